@@ -7,7 +7,7 @@ MINUTES ?= 10
 SIMULATION := cargo test --locked --profile simulation --features mutants --test simulation --test nookeeper --
 
 .DEFAULT_GOAL := help
-.PHONY: help build install cluster run1 run2 run3 test check lint verify fix sim chaos fuzz bench bench-doors bench-join bench-overload bench-peers bench-plan debian clean-data
+.PHONY: help build install cluster run1 run2 run3 test check lint verify fix sim chaos fuzz bench bench-doors bench-join bench-locked bench-overload bench-peers bench-plan debian clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -76,6 +76,10 @@ bench-doors: build ## measure what an operation costs the nodes by native frames
 
 bench-join: build ## measure what a joining node costs applications, and how fast it gets its share; takes three minutes
 	@$(BIN)/kv-bench join --dir $(TARGET)
+
+bench-locked: build ## measure what TLS and users cost, and what users notice of strangers; takes three minutes
+	@$(BIN)/kv-bench doors --tls --dir $(TARGET)
+	@$(BIN)/kv-bench strangers --dir $(TARGET)
 
 bench-overload: build ## offer three nodes twice what they can carry: how much is answered and how fast, memory, recovery; takes a minute
 	@$(BIN)/kv-bench overload --dir $(TARGET)

@@ -14,7 +14,7 @@
 //! | [`core`](crate::core) | what Dynamo decides: placement, versions, quorums. Pure: no thread, socket, clock or random source |
 //! | [`wire`] | what travels between programs, and what applications and nodes say to each other |
 //! | [`storage`] | bytes on stable storage; knows nothing of versions |
-//! | [`coordination`] | what the nodes must agree on: members, liveness, buckets. A tree as ZooKeeper has it, kept by Raft in the nodes themselves or by a ZooKeeper |
+//! | [`coordination`] | what the nodes must agree on: members, liveness, buckets, users. A tree as ZooKeeper has it, kept by Raft in the nodes themselves or by a ZooKeeper |
 //! | [`node`] | the actors. They hold state, move messages, and do what `core` decided |
 //! | [`api`] | the door: applications and other nodes connect here |
 //! | [`client`] | the library for applications: plain tokio, without actix or storage |
@@ -28,7 +28,7 @@
 //!
 //! 1. An application describes a [`Put`] and awaits it. The client has learnt the ring from some node, and sends the
 //!    [`Request`](crate::core::request::Request) to an owner of the key. There the [`acceptor`] has given the connection to one arbiter, and there
-//!    everything stays: [`native`] reads whatever came, and hands it in one batch to the arbiter's [`Coordinator`].
+//!    everything stays: [`native`] reads whatever came, has it judged by its caller's [grants](crate::core::access), and hands it in one batch to the arbiter's [`Coordinator`].
 //! 2. The Coordinator looks the key's [preference list](crate::core::ring) up in the published [`view`]. `coordinator/writing.rs` completes the
 //!    options [from the bucket](crate::core::quorum::size) and starts a [`WriteMachine`]; from here on the machine decides and the actor
 //!    executes. A node that does not own the key forwards the write once.

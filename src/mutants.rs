@@ -78,6 +78,12 @@ pub enum Mutant {
     EditAgain,
     /// Whether a key has a value is judged by what a round has read, not by what edits before have made of it.
     JudgeByTheRead,
+    /// A connection goes by the users as they were when it was let in.
+    JudgeAtLoginOnly,
+    /// A change of users waits only for nodes that hold a session.
+    AwaitOnlyLiveNodes,
+    /// A node says that it goes by a change of users without keeping that for its next start.
+    ConfirmUsersUnsaved,
 }
 
 #[cfg(feature = "mutants")]
@@ -138,6 +144,10 @@ mod active {
 
         /// Those of writes without a context: a simulation in which all write so finds them.
         pub const PLAIN: [Mutant; 2] = [Mutant::StayOvertaken, Mutant::KeepOldCommands];
+
+        /// Those of users: a simulation of a locked cluster in which they are removed finds them.
+        pub const ACCESS: [Mutant; 3] =
+            [Mutant::JudgeAtLoginOnly, Mutant::AwaitOnlyLiveNodes, Mutant::ConfirmUsersUnsaved];
 
         /// Whether this one is switched on, on this thread: a simulation runs in one.
         pub fn is_active(self) -> bool {

@@ -5,9 +5,10 @@
 //! answers pile up unread.
 //!
 //! When the node stops it says goodbye and goes on reading for a moment: what the application sent before it heard that
-//! is served like everything else, so that no outcome is unknown only because a node was stopped.
+//! is served like everything else, so that no outcome is unknown only because a node was stopped. Who has ceased to be a user is seen off likewise.
 
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -16,30 +17,32 @@ use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 
+use crate::core::access::Need;
 use crate::core::id::Epoch;
 use crate::core::request::{Answer, Failure};
 use crate::node::NodeHandle;
-use crate::node::admission::overloaded;
+use crate::node::access::Caller;
 use crate::node::coordinator::messages::{Answers, Call};
-use crate::node::env::now;
+use crate::node::env::{Moment, now};
 use crate::node::gateway::GatewayConnection;
-use crate::node::inspector::Show;
-use crate::node::lister::messages::List;
 use crate::node::outbox::{Outbox, OutboxLimits, Weigh};
-use crate::node::stats::Counter;
 use crate::wire::frame::{self, FrameReader};
-use crate::wire::list::ListRequest;
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::Stream;
-use crate::wire::report::{BackupAnswer, Inspect, Inspection};
-use crate::wire::tree::TreeRequest;
+use crate::wire::report::{BackupAnswer, Inspection};
 
 /// How long an application is listened to after the goodbye, if it does not end its side of the connection by itself.
 const LAST_CALLS: Duration = Duration::from_millis(500);
 
 /// Serves an application until it goes, breaks the protocol, or the node stops. Holds on to `stop` until the last
 /// answer is written.
-pub async fn serve(node: NodeHandle, arbiter: usize, stream: Stream, stop: watch::Receiver<bool>) -> io::Result<()> {
+pub async fn serve(
+    node: NodeHandle,
+    caller: Caller,
+    arbiter: usize,
+    stream: Stream,
+    stop: watch::Receiver<bool>,
+) -> io::Result<()> {
     let (read, mut write) = split(stream);
     let limits = node.config.node.limits.clone();
     let idle = Duration::from_millis(limits.idle_timeout_ms);
@@ -48,8 +51,8 @@ pub async fn serve(node: NodeHandle, arbiter: usize, stream: Stream, stop: watch
         in_flight: AtomicU32::new(0),
         answered: Notify::new(),
     });
-    let gateway = Arc::new(GatewayConnection::new(node.gateway.clone()));
-    let session = Session { node, arbiter, answers: answers.clone(), idle, gateway: gateway.clone() };
+    let gateway = GatewayConnection::new(node.gateway.clone());
+    let session = Rc::new(Session { node, caller, arbiter, answers: answers.clone(), idle, gateway });
     let reader = FrameReader::new(read, limits.frames());
     let served = tokio::select! {
         biased;
@@ -65,7 +68,7 @@ pub async fn serve(node: NodeHandle, arbiter: usize, stream: Stream, stop: watch
         }
         result = answers.outbox.write_to(&mut write, limits.frame_bytes_max, idle) => result,
     };
-    gateway.leave().await;
+    session.gateway.leave().await;
     served
 }
 
@@ -100,15 +103,16 @@ impl Answers for SessionAnswers {
 
 struct Session {
     node: NodeHandle,
+    caller: Caller,
     arbiter: usize,
     answers: Arc<SessionAnswers>,
     idle: Duration,
-    gateway: Arc<GatewayConnection>,
+    gateway: GatewayConnection,
 }
 
 impl Session {
     async fn receive<R: AsyncRead + Unpin>(
-        &self,
+        self: &Rc<Self>,
         mut reader: FrameReader<R>,
         mut stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
@@ -122,9 +126,7 @@ impl Session {
             let more = tokio::select! {
                 biased;
                 _ = stop.changed(), if last_calls_until.is_none() => {
-                    let _ = self.answers.outbox.push(ToClient::Goodbye("the node is stopping".into()));
-                    last_calls_until = Some(now() + LAST_CALLS);
-                    self.gateway.hurry();
+                    last_calls_until = Some(self.say_goodbye("the node is stopping"));
                     continue;
                 }
                 read = timeout_at(until, reader.read(&mut frames)) => read,
@@ -147,66 +149,62 @@ impl Session {
             }
             if !calls.is_empty() {
                 self.node.hand_over(self.arbiter, calls);
+            } else if last_calls_until.is_none()
+                && let Err(denied) = self.caller.may(Need::Login)
+            {
+                last_calls_until = Some(self.say_goodbye(&denied.told()));
             }
         }
     }
 
-    fn sort(&self, message: ToNode, calls: &mut Vec<Call>) {
+    /// Answers until when the application is still listened to.
+    fn say_goodbye(&self, why: &str) -> Moment {
+        let _ = self.answers.outbox.push(ToClient::Goodbye(why.into()));
+        self.gateway.hurry();
+        now() + LAST_CALLS
+    }
+
+    fn sort(self: &Rc<Self>, message: ToNode, calls: &mut Vec<Call>) {
+        let millis = |ms: u32| Duration::from_millis(ms.into());
         match message {
             ToNode::Call { id, request, .. } => {
                 self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
-                match self.node.admit(id, request, self.answers.clone()) {
+                match self.node.admit(&self.caller, id, request, self.answers.clone()) {
                     Ok(call) => calls.push(call),
                     Err(failure) => self.answers.answer(id, self.node.ring.load().ring.epoch, Err(failure)),
                 }
             }
-            ToNode::Inspect { id, what } => self.show(id, what),
-            ToNode::Tree { id, timeout_ms, request } => self.ask_tree(id, timeout_ms, request),
-            ToNode::List { id, timeout_ms, request } => self.list(id, timeout_ms, request),
+            ToNode::Inspect { id, what } => self.answer_later(async move |Session { node, caller, .. }| {
+                ToClient::Shown { id, result: node.show(caller, what).await.map(Box::new) }
+            }),
+            ToNode::Tree { id, timeout_ms, request } => {
+                self.answer_later(async move |Session { caller, gateway, .. }| {
+                    let result = NodeHandle::ask_tree(caller, gateway, request, millis(timeout_ms)).await;
+                    ToClient::Tree { id, result: result.map(Box::new) }
+                })
+            }
+            ToNode::List { id, timeout_ms, request } => {
+                self.answer_later(async move |Session { node, caller, .. }| {
+                    let result = node.list(caller, request, false, now() + millis(timeout_ms)).await;
+                    ToClient::Listed { id, epoch: node.ring.load().ring.epoch, result }
+                })
+            }
+            ToNode::Access { id, timeout_ms, request } => {
+                self.answer_later(async move |Session { node, caller, .. }| ToClient::Access {
+                    id,
+                    result: node.access(caller, request, millis(timeout_ms)).await.map(Box::new),
+                })
+            }
             ToNode::Ping(ping) => {
                 let _ = self.answers.outbox.push(ToClient::Pong(ping));
             }
         }
     }
 
-    fn show(&self, id: u64, what: Inspect) {
+    fn answer_later(self: &Rc<Self>, answer: impl AsyncFnOnce(&Session) -> ToClient + 'static) {
         self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
-        let (answers, inspector) = (self.answers.clone(), self.node.inspector.clone());
-        actix_rt::spawn(async move {
-            let shown = inspector.send(Show(what)).await;
-            answers.push(ToClient::Shown { id, result: shown.map(Box::new).map_err(|_| Failure::ShuttingDown) });
-        });
-    }
-
-    fn list(&self, id: u64, timeout_ms: u32, request: ListRequest) {
-        self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
-        let refuse = |failure| {
-            let epoch = self.node.ring.load().ring.epoch;
-            self.answers.push(ToClient::Listed { id, epoch, result: Err(failure) });
-        };
-        if let Err(failure) = self.node.config.node.limits.object.check_prefix(&request.bucket, &request.prefix) {
-            return refuse(failure);
-        }
-        let Some(permit) = self.node.admission.admit() else {
-            self.node.stats.count(Counter::Overloaded);
-            return refuse(overloaded("limits.calls_in_flight_max"));
-        };
-        let deadline = now() + Duration::from_millis(timeout_ms.into());
-        let (answers, ring, lister) = (self.answers.clone(), self.node.ring.clone(), self.node.lister.clone());
-        actix_rt::spawn(async move {
-            let result = lister.send(List { request, deleted: false, deadline, permit }).await;
-            let result = result.unwrap_or(Err(Failure::ShuttingDown));
-            answers.push(ToClient::Listed { id, epoch: ring.load().ring.epoch, result });
-        });
-    }
-
-    fn ask_tree(&self, id: u64, timeout_ms: u32, request: TreeRequest) {
-        self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
-        let (answers, gateway) = (self.answers.clone(), self.gateway.clone());
-        actix_rt::spawn(async move {
-            let result = gateway.perform(request, Duration::from_millis(timeout_ms.into())).await;
-            answers.push(ToClient::Tree { id, result: result.map(Box::new) });
-        });
+        let session = self.clone();
+        actix_rt::spawn(async move { session.answers.push(answer(&session).await) });
     }
 }
 

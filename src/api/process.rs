@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use actix_rt::System;
 use rand::{Rng, TryRngCore};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::server::{ServeError, Server};
 use super::signals;
@@ -46,6 +47,11 @@ pub enum RunError {
 
 /// Runs a node until a signal stops it, or until it has left the cluster.
 pub fn run(config: Config) -> Result<(), RunError> {
+    // The usual 1024 descriptors are fewer than strangers may hold for a moment, and the store must not be left without any.
+    let allowed = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed }) {
+        log::debug!("the limit on open files stays as it is: {error}");
+    }
     run_until(config, |_| (), signals::told_to_stop)
 }
 

@@ -88,11 +88,12 @@ impl Server {
         let door = Door::new(reception.clone(), node, own, stats.clone(), env.clone());
         let http = Http::start(&config, &door)?;
         if let Some(listener) = for_redis {
-            actix_rt::spawn(resp::listener::serve(door.clone(), listener, stopped.clone()));
+            resp::listener::open(&door, listener, stopped.clone());
         }
-        actix_rt::spawn(acceptor::accept(door, listener, stopped));
+        acceptor::open(&door, listener, stopped.clone());
+        door.spawn(|door| door.tend(stopped));
         let member = bootstrap.run(given).await?;
-        let node = Node::start(member, home, reception, resp::interpret, stats, env).await?;
+        let node = Node::start(member, home, reception, door.guard, resp::interpret, stats, env).await?;
         serves.send_replace(Some(node.handle.clone()));
         Ok(Server { node, address, http, serves, stop })
     }

@@ -91,7 +91,7 @@ impl Client {
             match answer {
                 Ok(BackupAnswer::Taken(snapshot)) => snapshots.push(snapshot),
                 Ok(_) => missing.push((node, "it answered something else".into())),
-                Err(error) if !nodes.is_empty() => return Err(error),
+                Err(error) if !nodes.is_empty() || error.is_denied() => return Err(error),
                 Err(error) => missing.push((node, error.to_string())),
             }
         }

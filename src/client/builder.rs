@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::topology::Topology;
 use super::{Client, ClientError, servers};
+use crate::wire::access::{Login, Secret};
 use crate::wire::tls::{Tls, Transport};
 
 /// What a [`Builder`] collects.
@@ -20,6 +21,7 @@ pub(crate) struct Settings {
     pub retries: u32,
     pub seed: Option<u64>,
     pub transport: Transport,
+    pub login: Option<Login>,
 }
 
 /// Makes a [`Client`].
@@ -55,6 +57,7 @@ impl Default for Builder {
             retries: 3,
             seed: None,
             transport: Transport::default(),
+            login: None,
         })
     }
 }
@@ -77,6 +80,14 @@ impl Builder {
     /// [`cluster`](Builder::cluster), too.
     pub fn tls(mut self, file: impl Into<PathBuf>) -> Builder {
         self.0.transport = Transport::new(Some(Tls::new(file)), false);
+        self
+    }
+
+    /// Comes as this user, with the secret that `kv-cli user add` has printed. The file of [`tls`](Builder::tls) then needs nothing but the
+    /// authorities (`ca.crt`). Without such a file a secret is sent to no other machine.
+    pub fn user(mut self, name: impl Into<String>, secret: impl Into<String>) -> Builder {
+        // One that was read from a file has the end of its line.
+        self.0.login = Some(Login { user: name.into(), secret: Secret(secret.into().trim().into()) });
         self
     }
 

@@ -110,9 +110,7 @@ fn shown(told: Result<Told, LinkError>, address: &str, after: Duration) -> Resul
     let address = address.to_string();
     match told {
         Ok(Told::Shown(result)) => Ok(*result?),
-        Ok(Told::Answer { .. } | Told::Tree(_) | Told::Listed { .. }) => {
-            Err(ClientError::Protocol { address, reason: "it answered an inspection as something else".into() })
-        }
+        Ok(_) => Err(ClientError::Protocol { address, reason: "it answered an inspection as something else".into() }),
         Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => {
             Err(ClientError::Connect { tried: vec![(address, reason)] })
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::servers::BadServers;
+use crate::core::access::is_denial;
 use crate::core::id::NodeId;
 use crate::core::request::Failure;
 use crate::wire::tree::TreeFailure;
@@ -16,8 +17,8 @@ pub enum ClientError {
     /// The answer of the coordination service, or of the node that asked it.
     #[error(transparent)]
     Tree(#[from] TreeFailure),
-    /// No node could be reached; nothing was done.
-    #[error("no node could be reached ({})", list(tried))]
+    /// No node could be reached, or none lets this client in ([`ClientError::is_denied`]); nothing was done.
+    #[error("{}", unreached(tried))]
     Connect {
         /// Each address that was tried, and what went wrong there.
         tried: Vec<(String, String)>,
@@ -55,6 +56,16 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Whether a node has said that this client is no user, or lacks a grant. Nothing was done.
+    pub fn is_denied(&self) -> bool {
+        match self {
+            ClientError::Failure(failure) => failure.is_denied(),
+            ClientError::Tree(TreeFailure::Invalid { reason }) => is_denial(reason),
+            ClientError::Connect { tried } => tried.iter().any(|(_, reason)| is_denial(reason)),
+            _ => false,
+        }
+    }
+
     /// Whether the write may have taken effect all the same. Never send such a write again as a new one.
     pub fn outcome_unknown(&self) -> bool {
         match self {
@@ -70,12 +81,18 @@ impl ClientError {
         match self {
             ClientError::Failure(failure) => failure.retryable(),
             ClientError::Tree(failure) => failure.retryable(),
-            ClientError::Connect { .. } | ClientError::Timeout { .. } => true,
+            ClientError::Connect { .. } | ClientError::Timeout { .. } => !self.is_denied(),
             _ => false,
         }
     }
 }
 
-fn list(tried: &[(String, String)]) -> String {
-    tried.iter().map(|(address, reason)| format!("{address}: {reason}")).collect::<Vec<_>>().join("; ")
+fn unreached(tried: &[(String, String)]) -> String {
+    match tried {
+        [(_, first), rest @ ..] if is_denial(first) && rest.iter().all(|(_, reason)| reason == first) => first.clone(),
+        _ => {
+            let each: Vec<_> = tried.iter().map(|(address, reason)| format!("{address}: {reason}")).collect();
+            format!("no node could be reached ({})", each.join("; "))
+        }
+    }
 }

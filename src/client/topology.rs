@@ -242,6 +242,7 @@ fn open(address: &str, settings: &Settings, cluster: &Arc<OnceLock<String>>, see
         connect_timeout: settings.connect_timeout,
         dead_after: settings.dead_after,
         transport: settings.transport.clone(),
+        login: settings.login.clone(),
         seed,
     };
     Link::open(address.into(), dialling)
@@ -278,9 +279,7 @@ async fn ask_for_ring(
                 _ => "it showed something else than the ring".into(),
             },
             Ok(Told::Shown(Err(failure))) => failure.to_string(),
-            Ok(Told::Answer { .. } | Told::Tree(_) | Told::Listed { .. }) => {
-                "it answered an inspection as something else".into()
-            }
+            Ok(_) => "it answered an inspection as something else".into(),
             Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => reason,
             Err(LinkError::Late { .. }) => "it did not answer in time".into(),
         };

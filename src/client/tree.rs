@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 use super::link::{Ask, Link, LinkError, Told};
 use super::{Client, ClientError};
+use crate::core::access::UserChange;
 use crate::core::id::NodeId;
+use crate::wire::access::{AccessAnswer, AccessRequest, DoorsReport, UsersReport};
 use crate::wire::change::{ChangeAnswer, ChangeRequest};
 use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
@@ -22,10 +24,38 @@ impl Client {
     /// [`ClientError::Tree`] with the answer; [`ClientError::Connect`] if no node can be reached;
     /// [`ClientError::OutcomeUnknown`] if a write was sent and its answer never came.
     pub async fn tree(&self, request: TreeRequest) -> Result<TreeAnswer, ClientError> {
+        self.through_any(Ask::Tree(request), of_the_tree).await
+    }
+
+    /// The users, and which nodes do not go by them yet: now, or after waiting for those up to the client's timeout.
+    ///
+    /// # Errors
+    /// As [`Client::tree`].
+    pub async fn users(&self, wait: bool) -> Result<UsersReport, ClientError> {
+        self.through_any(Ask::Access(AccessRequest::Users { wait }), of_users).await
+    }
+
+    /// Changes a user, and waits likewise. Unless the report names nodes as missing, the change holds for every request that begins afterwards.
+    ///
+    /// # Errors
+    /// As [`Client::tree`].
+    pub async fn change_user(&self, user: &str, change: UserChange) -> Result<UsersReport, ClientError> {
+        self.through_any(Ask::Access(AccessRequest::Change { user: user.into(), change }), of_users).await
+    }
+
+    /// How the doors of a node are.
+    ///
+    /// # Errors
+    /// As [`Client::tree_through`].
+    pub async fn doors(&self, node: NodeId) -> Result<DoorsReport, ClientError> {
+        self.through(node, Ask::Access(AccessRequest::Doors), of_doors).await
+    }
+
+    async fn through_any<T>(&self, request: Ask, pick: Pick<T>) -> Result<T, ClientError> {
         let deadline = self.deadline(&request);
         let (mut tried, mut unreached, mut last) = (Vec::new(), Vec::new(), None);
         while let Some(link) = self.topology.view().pick_any(&tried) {
-            match self.ask_tree(&link, request.clone(), deadline).await {
+            match self.ask_tree(&link, request.clone(), pick, deadline).await {
                 Err(Unanswered::Elsewhere(failure)) => last = Some(failure),
                 Err(Unanswered::Unreached(reason)) => {
                     self.topology.saw_failure();
@@ -72,37 +102,47 @@ impl Client {
     /// # Errors
     /// As [`Client::tree`], and [`ClientError::UnknownNode`] if not even a ring that was just asked for knows it.
     pub async fn tree_through(&self, node: NodeId, request: TreeRequest) -> Result<TreeAnswer, ClientError> {
+        self.through(node, Ask::Tree(request), of_the_tree).await
+    }
+
+    async fn through<T>(&self, node: NodeId, request: Ask, pick: Pick<T>) -> Result<T, ClientError> {
         let deadline = self.deadline(&request);
         let link = self.topology.node(node, deadline).await?;
-        self.ask_tree(&link, request, deadline).await.map_err(|unanswered| match unanswered {
+        self.ask_tree(&link, request, pick, deadline).await.map_err(|unanswered| match unanswered {
             Unanswered::Elsewhere(failure) => failure.into(),
             Unanswered::Unreached(reason) => ClientError::Connect { tried: vec![(link.address().into(), reason)] },
             Unanswered::For(error) => error,
         })
     }
 
-    fn deadline(&self, request: &TreeRequest) -> Instant {
-        let wait_ms = if let TreeRequest::Watch { wait_ms, .. } = request { *wait_ms } else { 0 };
+    fn deadline(&self, request: &Ask) -> Instant {
+        let wait_ms = if let Ask::Tree(TreeRequest::Watch { wait_ms, .. }) = request { *wait_ms } else { 0 };
         Instant::now() + self.topology.settings().timeout + Duration::from_millis(wait_ms.into())
     }
 
-    async fn ask_tree(
+    async fn ask_tree<T>(
         &self,
         link: &Arc<Link>,
-        request: TreeRequest,
+        request: Ask,
+        pick: Pick<T>,
         deadline: Instant,
-    ) -> Result<TreeAnswer, Unanswered> {
-        let (is_write, began) = (request.is_write(), Instant::now());
+    ) -> Result<T, Unanswered> {
+        let is_write = match &request {
+            Ask::Tree(request) => request.is_write(),
+            other => matches!(other, Ask::Access(AccessRequest::Change { .. })),
+        };
+        let began = Instant::now();
         let address = || link.address().to_string();
         let unknown = |reason| Err(Unanswered::For(ClientError::OutcomeUnknown { address: address(), reason }));
-        match link.ask(Ask::Tree(request), deadline, None).await {
-            Ok(Told::Tree(Ok(answer))) => Ok(*answer),
-            Ok(Told::Tree(Err(failure))) if failure.is_of_this_node() => Err(Unanswered::Elsewhere(failure)),
-            Ok(Told::Tree(Err(failure))) => Err(Unanswered::For(failure.into())),
-            Ok(Told::Answer { .. } | Told::Shown(_) | Told::Listed { .. }) => {
+        match link.ask(request, deadline, None).await {
+            Ok(Told::Tree(Err(failure)) | Told::Access(Err(failure))) => match failure.is_of_this_node() {
+                true => Err(Unanswered::Elsewhere(failure)),
+                false => Err(Unanswered::For(failure.into())),
+            },
+            Ok(told) => pick(told).ok_or_else(|| {
                 let reason = "it answered a question to the coordination service as something else".into();
-                Err(Unanswered::For(ClientError::Protocol { address: address(), reason }))
-            }
+                Unanswered::For(ClientError::Protocol { address: address(), reason })
+            }),
             Err(LinkError::Lost(reason)) if is_write => unknown(reason),
             Err(LinkError::Late { sent: true }) if is_write => unknown("no answer came in time".into()),
             Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => Err(Unanswered::Unreached(reason)),
@@ -111,6 +151,23 @@ impl Client {
             }
         }
     }
+}
+
+/// Takes out of an answer what was asked for.
+type Pick<T> = fn(Told) -> Option<T>;
+
+fn of_the_tree(told: Told) -> Option<TreeAnswer> {
+    if let Told::Tree(Ok(answer)) = told { Some(*answer) } else { None }
+}
+
+fn of_users(told: Told) -> Option<UsersReport> {
+    let Told::Access(Ok(answer)) = told else { return None };
+    if let AccessAnswer::Users(report) = *answer { Some(report) } else { None }
+}
+
+fn of_doors(told: Told) -> Option<DoorsReport> {
+    let Told::Access(Ok(answer)) = told else { return None };
+    if let AccessAnswer::Doors(report) = *answer { Some(report) } else { None }
 }
 
 /// Why a node's answer is not the result.

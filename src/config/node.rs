@@ -42,9 +42,9 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// Whether its empty folder is on a new disk, by an operator's word: the old one is not waited for.
     pub new_disk: bool,
-    /// Its certificate, key and the authorities that it believes: all its ports speak TLS and let in who has a certificate, too.
+    /// Its certificate, key and the authorities that it believes: all its ports speak TLS and let in only users.
     pub tls: Option<Tls>,
-    /// Whether it lets in whoever reaches it, without TLS and without a certificate, also from other machines.
+    /// Whether it lets in whoever reaches it, plain and nameless, also from other machines.
     pub insecure: bool,
     /// Threads with an event loop each, over which partitions and connections are spread. 0 is one per core.
     pub arbiters: u16,
@@ -229,6 +229,11 @@ impl NodeConfig {
         }
     }
 
+    /// Whether it takes only TLS, and only users.
+    pub fn is_locked(&self) -> bool {
+        self.tls.is_some() && !self.insecure
+    }
+
     /// Whether somebody has thought of who may reach it from other machines.
     fn is_guarded(&self) -> bool {
         self.insecure || self.tls.is_some()
@@ -236,7 +241,7 @@ impl NodeConfig {
 
     fn check_listen(&self, source: &Source, problems: &mut Problems) {
         if let Some(tls) = &self.tls
-            && let Err(bad) = tls.check_node()
+            && let Err(bad) = tls.check_node(None)
         {
             let complaint = Complaint::Certificates { file: tls.path().display().to_string(), bad };
             problems.push(source.problem("tls", complaint));

@@ -60,7 +60,7 @@ impl Config {
         if node.insecure {
             let how = match node.tls {
                 None => "links are neither encrypted nor authenticated",
-                Some(_) => "who has no certificate comes in without one, until this line goes",
+                Some(_) => "who comes plain or nameless may do everything, until this line goes",
             };
             warnings.push(format!("INSECURE: {} accepts whoever reaches it; {how} (insecure = true)", node.listen));
         }
@@ -71,6 +71,9 @@ impl Config {
             (&node.resp.listen, node.insecure && node.resp.is_exposed(), &node.resp.password)
         {
             warnings.push(format!("INSECURE: {listen} serves every Redis client that reaches it (resp.password)"));
+        }
+        if node.is_locked() && node.resp.password.is_some() {
+            warnings.push("UNUSED: with tls only users come in (kv-cli user add), and nobody by resp.password".into());
         }
         if node.storage.engine == EngineKind::Memory {
             warnings.push("VOLATILE: everything is lost when this node stops (storage.engine = \"memory\")".into());

@@ -139,6 +139,11 @@ impl<'de> de::Visitor<'de> for BlobVisitor {
         Ok(Bytes::copy_from_slice(text.as_bytes()))
     }
 
+    /// JSON has bytes as a list of numbers.
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut numbers: A) -> Result<Bytes, A::Error> {
+        std::iter::from_fn(|| numbers.next_element::<u8>().transpose()).collect()
+    }
+
     fn visit_borrowed_bytes<E: de::Error>(self, bytes: &'de [u8]) -> Result<Bytes, E> {
         Ok(BUFFER.with(|b| match &*b.borrow() {
             Some(buffer) if contains(buffer, bytes) => buffer.slice_ref(bytes),

@@ -10,8 +10,9 @@
 //! what was deleted may be forgotten, and [`listing`] puts what owners hold of a bucket together.
 //!
 //! When there is too much to do, [`shedding`] tells how much a node refuses, and [`yielding`] when background work may go on.
-//! [`skew`] tells whose clock is wrong.
+//! [`skew`] tells whose clock is wrong. Before all that, [`access`] says who may ask what.
 
+pub mod access;
 pub mod anti_entropy;
 pub mod blob;
 pub mod bucket;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use tokio::sync::{oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::bootstrap::{ClusterMember, Ending, Reception, SharedHome, Thread, lock, refused_for_good};
 use super::driver::Driver;
@@ -19,16 +19,19 @@ use super::membership_watcher::{LastKnown, Leave, Listener, MembershipWatcher, W
 use super::ring_manager::{NewMembership, RingManager};
 use super::start::{StartError, Stop};
 use super::transfer::{Presence, Watched};
-use super::view::SharedRing;
+use super::view::{SharedRing, SharedUsers};
 use crate::config::Config;
 use crate::coordination::nookeeper::Nookeeper;
 use crate::coordination::registry::{self, Joiner, Verdict, View};
 use crate::coordination::status::SharedStatus;
 use crate::coordination::{Membership, SharedSession};
+use crate::core::access::Users;
 use crate::core::ring::Ring;
 
 /// Between two attempts to tell operators of a copy.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
+/// How long a node that starts waits to hear whether its users are still that, before it goes by what it knew.
+const USERS_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A node's ties to its cluster.
 pub struct ClusterConnection {
@@ -57,6 +60,7 @@ impl ClusterConnection {
         member: &ClusterMember,
         home: SharedHome,
         reception: Arc<Reception>,
+        users: SharedUsers,
         env: &Env,
     ) -> Result<ClusterConnection, StartError> {
         let config = &member.config;
@@ -70,7 +74,8 @@ impl ClusterConnection {
         };
         let ring_manager = env.start(0, move |_| RingManager::new(publish, tell));
         let last_known = Arc::new(RingAtHome { home, thread: member.thread.clone() });
-        if let Some(known) = last_known.load() {
+        if let Some((known, known_users)) = last_known.load() {
+            users.store(known_users.into());
             log::info!("the last known ring, epoch {}, is good enough to begin with", known.epoch);
             ring_manager.do_send(NewMembership(known));
         }
@@ -92,6 +97,7 @@ impl ClusterConnection {
             config: config.clone(),
             lease: lease.clone(),
             session: session.clone(),
+            users: users.clone(),
             last_known,
             ring_manager: ring_manager.clone(),
             listener: Arc::new(listener),
@@ -109,6 +115,12 @@ impl ClusterConnection {
             ring = first => ring.map_err(|_| StartError::NoRing)?,
             ending = ending(ended.clone()) => return Err(ending.into()),
         };
+        // Somebody may have been removed while this node was down.
+        if !users.load().by_name.is_empty()
+            && timeout(USERS_PATIENCE, presence.clone().wait_for(Option::is_some)).await.is_err()
+        {
+            log::warn!("the coordination service does not answer yet: this node goes by the users that it last knew");
+        }
         let thread = member.thread.clone();
         Ok(ClusterConnection {
             ring,
@@ -183,30 +195,31 @@ async fn tell_of_copies(reception: Arc<Reception>, session: SharedSession) {
     }
 }
 
-/// Keeps the last known ring at home. The coordination thread waits for the disk.
+/// Keeps the last known ring and users at home. The coordination thread waits for the disk.
 struct RingAtHome {
     home: SharedHome,
     thread: Thread,
 }
 
 impl RingAtHome {
-    fn load(&self) -> Option<Membership> {
+    fn load(&self) -> Option<(Membership, Users)> {
         let content = lock(&self.home).load_ring()?;
         registry::decode_membership(&content).map_err(|error| log::warn!("{error}")).ok()
     }
 }
 
 impl LastKnown for RingAtHome {
-    fn save(&self, membership: &Membership) {
-        let (home, membership) = (self.home.clone(), membership.clone());
+    fn save(&self, membership: Membership, users: Arc<Users>) -> oneshot::Receiver<()> {
+        let (home, (tell, told)) = (self.home.clone(), oneshot::channel());
         self.thread.spawn(async move {
-            let saved = registry::encode_membership(&membership).map(|content| lock(&home).save_ring(&content));
+            let saved = registry::encode_membership(&membership, &users).map(|content| lock(&home).save_ring(&content));
             match saved {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => log::error!("the ring is not kept for the next start: {error}"),
-                Err(error) => log::error!("the ring is not kept for the next start: {error}"),
+                Ok(Ok(())) => _ = tell.send(()),
+                Ok(Err(error)) => log::error!("ring and users are not kept for the next start: {error}"),
+                Err(error) => log::error!("ring and users are not kept for the next start: {error}"),
             }
         });
+        told
     }
 }
 

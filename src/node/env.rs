@@ -7,7 +7,7 @@
 use std::ops::Add;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use actix::prelude::*;
 use rand::rngs::StdRng;
@@ -21,7 +21,7 @@ use crate::core::ring::{Member, Ring};
 use crate::core::version::{Dot, Object, Timestamp};
 use crate::node::hybrid::HybridClock;
 use crate::wire::heartbeat::Told;
-use crate::wire::net::{self, World};
+use crate::wire::net;
 
 /// Monotonic time: real, or virtual in a simulation.
 pub type Moment = tokio::time::Instant;
@@ -210,7 +210,7 @@ impl Env {
 
     fn own_wall_us(&self) -> u64 {
         let skew_ms = self.simulated.as_ref().map_or(0, |s| s.skew_ms.load(Ordering::Relaxed));
-        (wall().as_micros() as i64).saturating_add(skew_ms * 1000).max(0) as u64
+        (net::wall().as_micros() as i64).saturating_add(skew_ms * 1000).max(0) as u64
     }
 
     /// Now, by the clock that counts suspend. A simulated node is never suspended.
@@ -285,9 +285,4 @@ impl Env {
             }
         }
     }
-}
-
-fn wall() -> Duration {
-    let simulated = net::simulated().and_then(World::wall);
-    simulated.unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }

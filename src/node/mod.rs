@@ -8,6 +8,7 @@
 //!                  Handoff, Mover, AntiEntropy, Reaper, Lister, Inspector ─▶ stores
 //! ```
 //!
+//! Doors ask in the name of a caller, whom [`access`] judges.
 //! A request stays on the arbiter of its connection: every arbiter has a [`coordinator`], a [`connection_pool`] with links of its own, and
 //! a [`replica`] for the partitions pinned to it; only a key pinned elsewhere costs a hop. Who wants something of a store, whichever it is, asks
 //! [`stores`]. [`disk`] is the queue before
@@ -24,6 +25,7 @@
 //! coordinators, and those in the background; then the door is open to all. Stopping goes the other way round: door, operations in
 //! flight, session and coordination service, links, replicas, disk.
 
+pub mod access;
 pub mod admission;
 pub mod anti_entropy;
 pub mod archivist;
@@ -57,30 +59,30 @@ pub mod work;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::Addr;
 
+use self::access::Guard;
 use self::admission::Admission;
 use self::anti_entropy::AntiEntropy;
 use self::archivist::Archivist;
 use self::connection_pool::ConnectionPool;
 use self::coordinator::Coordinator;
-use self::coordinator::messages::{Answers, Call, Calls};
-use self::env::{Env, now};
+use self::coordinator::messages::{Call, Calls};
+use self::env::Env;
 use self::gateway::Gateway;
 use self::inspector::Inspector;
 use self::lease::Lease;
 use self::lister::Lister;
 use self::reap::Reaper;
 use self::replica::Replica;
-use self::stats::{Counter, Stats};
+use self::stats::Stats;
 use self::stores::arbiter_of;
 use self::transfer::Mover;
 use self::view::SharedRing;
 use crate::config::Config;
 use crate::core::id::{ClusterId, Start};
-use crate::core::request::{Failure, Operation, Request};
+use crate::core::request::Operation;
 
 pub use start::{Node, StartError};
 
@@ -102,11 +104,11 @@ pub struct NodeHandle {
     /// One for each arbiter.
     pub pools: Arc<Vec<Addr<ConnectionPool>>>,
     /// For operators.
-    pub inspector: Addr<Inspector>,
+    inspector: Addr<Inspector>,
     /// For backups.
-    pub archivist: Addr<Archivist>,
+    archivist: Addr<Archivist>,
     /// For listings.
-    pub lister: Addr<Lister>,
+    lister: Addr<Lister>,
     /// Moves partitions to where they belong.
     pub mover: Addr<Mover>,
     /// Forgets what was deleted.
@@ -117,6 +119,8 @@ pub struct NodeHandle {
     pub gateway: Arc<Gateway>,
     /// How long strict requests may be served.
     pub lease: Lease,
+    /// Who comes in.
+    pub guard: Arc<Guard>,
     /// Permits for calls.
     pub admission: Arc<Admission>,
     /// What it counts.
@@ -126,18 +130,6 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Makes a call of a request that has just come, for a Coordinator.
-    ///
-    /// # Errors
-    /// [`Failure::Overloaded`] if as much is in flight as may be.
-    pub fn admit(&self, id: u64, request: Request, caller: Arc<dyn Answers>) -> Result<Call, Failure> {
-        let permit = self.admission.admit_call(&request).inspect_err(|_| self.stats.count(Counter::Overloaded))?;
-        let arrived = now();
-        let timeout_ms = request.options.timeout_ms.map_or(self.config.node.timing.request_timeout_ms, u64::from);
-        let deadline = arrived + Duration::from_millis(timeout_ms);
-        Ok(Call { id, request, caller, permit, arrived, deadline, forwarded: None })
-    }
-
     /// Hands calls that came together to the Coordinator of their connection's arbiter. Edits go to the one of their partition's arbiter:
     /// there all edits of a key queue.
     pub fn hand_over(&self, arbiter: usize, calls: Vec<Call>) {

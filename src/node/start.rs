@@ -6,6 +6,7 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::NodeHandle;
+use super::access::Guard;
 use super::admission::Admission;
 use super::anti_entropy::{AntiEntropy, AntiEntropyParts};
 use super::archivist::{Archivist, ArchivistParts};
@@ -98,11 +99,12 @@ impl Node {
         member: ClusterMember,
         home: SharedHome,
         reception: Arc<Reception>,
+        guard: Arc<Guard>,
         interpret: Interpret,
         stats: Arc<Stats>,
         env: Env,
     ) -> Result<Node, StartError> {
-        let connection = ClusterConnection::begin(&member, home.clone(), reception, &env).await?;
+        let connection = ClusterConnection::begin(&member, home.clone(), reception, guard.users.clone(), &env).await?;
         let ClusterMember { config, cluster, start, .. } = member;
         let (ring, lease) = (connection.ring.clone(), connection.lease.clone());
         let Opened { engine, free_space, was_clean, kept_trees } = open(&env, home).await?;
@@ -316,6 +318,7 @@ impl Node {
             anti_entropy,
             gateway,
             lease,
+            guard,
             admission,
             stats,
             env,

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 
+use crate::core::access::Users;
 use crate::core::bucket::Buckets;
 use crate::core::id::{Partition, StoreId};
 use crate::core::ring::{Ring, Route};
@@ -37,6 +38,9 @@ impl RingView {
 
 /// The present ring.
 pub type SharedRing = Arc<ArcSwap<RingView>>;
+
+/// The present users. The membership watcher publishes them.
+pub type SharedUsers = Arc<ArcSwap<Users>>;
 
 /// Which stores one arbiter's links reach now. Sorted.
 pub type SharedHealth = Arc<ArcSwap<Vec<StoreId>>>;

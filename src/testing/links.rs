@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::ClusterError;
-use crate::client::Client;
+use crate::client::{Builder, Client};
 use crate::core::id::NodeId;
 use crate::wire::report::{Inspect, Inspection};
 
@@ -19,16 +19,19 @@ const ASK_EVERY: Duration = Duration::from_millis(20);
 /// # Errors
 /// [`ClusterError::NotLinked`] if that does not come about in time.
 pub async fn wait_until_linked(running: &BTreeMap<NodeId, String>, within: Duration) -> Result<(), ClusterError> {
-    until(within, || check(running, false)).await
+    until(&Client::builder(), running, false, within).await
 }
 
-async fn until<F>(within: Duration, check: impl Fn() -> F) -> Result<(), ClusterError>
-where
-    F: Future<Output = Result<(), String>>,
-{
+/// Waits for links, and for leases if that is wanted, asking as a client of this kind.
+pub(super) async fn until(
+    client: &Builder,
+    running: &BTreeMap<NodeId, String>,
+    with_lease: bool,
+    within: Duration,
+) -> Result<(), ClusterError> {
     let deadline = Instant::now() + within;
     loop {
-        let Err(trouble) = check().await else { return Ok(()) };
+        let Err(trouble) = check(client, running, with_lease).await else { return Ok(()) };
         if Instant::now() >= deadline {
             return Err(ClusterError::NotLinked { within, trouble });
         }
@@ -41,13 +44,13 @@ where
 /// # Errors
 /// As [`wait_until_linked`].
 pub async fn wait_until_ready(running: &BTreeMap<NodeId, String>, within: Duration) -> Result<(), ClusterError> {
-    until(within, || check(running, true)).await
+    until(&Client::builder(), running, true, within).await
 }
 
 /// Asks each node how it is; the error says what is not as it shall be.
-async fn check(running: &BTreeMap<NodeId, String>, with_lease: bool) -> Result<(), String> {
+async fn check(client: &Builder, running: &BTreeMap<NodeId, String>, with_lease: bool) -> Result<(), String> {
     // One that lives through restarts would wait before it dials again.
-    let client = Client::connect(running.values()).await.map_err(|error| error.to_string())?;
+    let client = client.clone().servers(running.values()).connect().await.map_err(|error| error.to_string())?;
     for node in running.keys() {
         let shown = client.inspect(*node, Inspect::Status).await;
         let Inspection::Status(status) = shown.map_err(|error| format!("node {node}: {error}"))? else {

@@ -41,7 +41,7 @@ use tempfile::TempDir;
 
 use self::node::Running;
 use crate::api::process::RunError;
-use crate::client::{Client, ClientError};
+use crate::client::{self, Client, ClientError};
 use crate::config::{ClusterConfig, Config, CoordinationConfig, NodeEntry, SyncPolicy};
 use crate::core::id::NodeId;
 use crate::core::ring::REPLICATION_DEFAULT;
@@ -167,7 +167,7 @@ impl Builder {
         for running in cluster.running.values_mut() {
             running.started().await?;
         }
-        wait_until_ready(&cluster.listening(), LINKED_WITHIN).await?;
+        links::until(&cluster.asking(), &cluster.listening(), true, LINKED_WITHIN).await?;
         Ok(cluster)
     }
 }
@@ -194,12 +194,17 @@ impl Cluster {
         Builder { nodes: 3, sync: SyncPolicy::default(), configure: vec![] }
     }
 
-    /// A client of this cluster, with the defaults of [`Client::connect`].
+    /// A client of this cluster, with the defaults of [`Client::connect`]. If the nodes have certificates, it shows the first one's, and may do everything.
     ///
     /// # Errors
     /// [`ClusterError::Client`] if no node runs.
     pub async fn client(&self) -> Result<Client, ClusterError> {
-        Ok(Client::connect(self.servers()).await?)
+        Ok(self.asking().servers(self.servers()).connect().await?)
+    }
+
+    fn asking(&self) -> client::Builder {
+        let tls = self.configs.values().find_map(|config| config.node.tls.as_ref());
+        tls.map_or_else(Client::builder, |tls| Client::builder().tls(tls.path()))
     }
 
     /// Where the nodes listen, running or not, as `host:port` in the order of their ids.
@@ -247,12 +252,9 @@ impl Cluster {
         let voters = config.cluster.voters();
         let voting = voters.iter().filter(|node| servers.contains_key(node)).count();
         if servers.is_empty() {
-            Ok(())
-        } else if voting > voters.len() / 2 {
-            wait_until_ready(&servers, LINKED_WITHIN).await
-        } else {
-            wait_until_linked(&servers, LINKED_WITHIN).await
+            return Ok(());
         }
+        links::until(&self.asking(), &servers, voting > voters.len() / 2, LINKED_WITHIN).await
     }
 }
 

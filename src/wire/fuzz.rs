@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::access::{AccessRequest, Login};
 use super::frame::{self, FrameError, FrameLimits, Splitter};
 use super::handshake::{Hello, Role, Welcome};
 use super::join::{Join, Joined};
@@ -102,6 +103,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         ToNode::Inspect { id: 1, what: Inspect::Status },
         ToNode::List { id: 2, timeout_ms: 5, request: list },
         ToNode::Tree { id: 3, timeout_ms: 5, request: tree },
+        ToNode::Access { id: 4, timeout_ms: 5, request: AccessRequest::Users { wait: true } },
         ToNode::Ping(9),
     ];
     let epoch = Epoch::default();
@@ -121,6 +123,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         Join { node: Some(NodeId(2)), start, address: "h:1".into(), zone: "z".into(), weight: 1, new_disk: false };
     vec![
         seed(0, &Hello::new(Some("c".into()), Role::Client { name: "n".into() })),
+        seed(0, &Hello::new(None, Role::User { name: "n".into(), login: Login::of(b"u", b"s") })),
         seed(1, &Welcome::Refused(super::handshake::Refusal::NotKv)),
         seed(2, &join),
         seed(3, &Joined::NotYet { reason: "r".into() }),

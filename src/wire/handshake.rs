@@ -2,11 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::access::Login;
 use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 
-/// Protocol versions that this program speaks, oldest and newest. A release speaks its own and the one before. The second has programs
-/// among the edits ([`crate::core::request::Change::Run`]), and counts.
-pub const VERSIONS: (u16, u16) = (1, 2);
+/// Protocol versions that this program speaks, oldest and newest. A release speaks its own and those of the release before. The second has programs
+/// among the edits ([`crate::core::request::Change::Run`]), and counts; the third has users.
+pub const VERSIONS: (u16, u16) = (1, 3);
+
+/// The first version that has [`super::access`] and [`Refusal::Unproven`].
+pub const VERSION_OF_USERS: u16 = 3;
 
 /// First word of every connection, so that a stranger is told apart from an old version.
 pub const MAGIC: &str = "kv";
@@ -49,6 +53,13 @@ pub enum Role {
     },
     /// Another node's coordination service, on a link of its own so that bulk data never keeps a heartbeat waiting.
     Keeper(Keeper),
+    /// An application or a tool that names its user. Nodes before [`VERSION_OF_USERS`] answer [`Refusal::NotKv`].
+    User {
+        /// As of a `Client`.
+        name: String,
+        /// Who it is.
+        login: Login,
+    },
 }
 
 /// Who calls, or answers, on a link of the coordination service. Both sides say it, and both judge it.
@@ -180,7 +191,7 @@ pub enum Refusal {
         /// The limit.
         limit: u32,
     },
-    /// The certificate says too little. Only programs that speak TLS are told so.
+    /// The caller has not proven to be a user, or a node.
     #[error("{reason}")]
     Unproven {
         /// What it lacks.
@@ -220,10 +231,10 @@ mod tests {
 
     #[test]
     fn highest_common_version_wins() {
-        assert_eq!(hello(1, 7).agree("c"), Ok(2));
+        assert_eq!(hello(1, 7).agree("c"), Ok(3));
         assert_eq!(hello(1, 1).agree("c"), Ok(1));
-        assert_eq!(hello(3, 7).agree("c"), Err(Refusal::Version { oldest: 1, newest: 2 }));
-        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 2 }));
+        assert_eq!(hello(4, 7).agree("c"), Err(Refusal::Version { oldest: 1, newest: 3 }));
+        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 3 }));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::access::{AccessAnswer, AccessRequest};
 use super::exchange::{LeavesAnswer, SumsAnswer};
 use super::list::{ListPage, ListRequest, Scan, Scanned};
 use super::report::{Inspect, Inspection};
@@ -57,6 +58,15 @@ pub enum ToNode {
     },
     /// Are you there? Answered by [`ToClient::Pong`]; an idle connection is closed after `limits.idle_timeout_ms`.
     Ping(u64),
+    /// Something about who comes in. Answered by [`ToClient::Access`]; if the connection breaks first, a change's outcome is unknown.
+    Access {
+        /// As in `Call`.
+        id: u64,
+        /// Milliseconds left.
+        timeout_ms: u32,
+        /// What to ask.
+        request: AccessRequest,
+    },
 }
 
 /// From a node to an application.
@@ -98,6 +108,13 @@ pub enum ToClient {
     Pong(u64),
     /// The node closes this connection after its answers in flight; go elsewhere.
     Goodbye(String),
+    /// What came of a question about who comes in.
+    Access {
+        /// The call's.
+        id: u64,
+        /// The answer, or why there is none.
+        result: Result<Box<AccessAnswer>, TreeFailure>,
+    },
 }
 
 /// From a coordinating node to a replica's.

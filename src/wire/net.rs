@@ -10,15 +10,18 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io, mem};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::tls;
+
+/// How long the other side is given to read last words.
+const LINGER: Duration = Duration::from_millis(500);
 
 /// A connected stream, encrypted or not.
 #[derive(Debug)]
@@ -81,6 +84,22 @@ pub fn simulated() -> Option<&'static dyn World> {
     WORLD.get().copied().filter(|world| world.wall().is_some())
 }
 
+/// The wall clock of the host that the caller is on, since 1970.
+pub fn wall() -> Duration {
+    let simulated = simulated().and_then(World::wall);
+    simulated.unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+/// Ends a connection, and waits a moment until the other side has, too: with unread bytes a close would take the last words with it.
+pub async fn hang_up(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    let ended = async {
+        stream.shutdown().await?;
+        tokio::io::copy(stream, &mut tokio::io::sink()).await
+    };
+    // Who does not close has had his time.
+    _ = tokio::time::timeout(LINGER, ended).await;
+}
+
 /// Connects to `host:port`, resolving the name anew.
 pub async fn connect(address: &str) -> io::Result<Stream> {
     if let Some(world) = simulated() {
@@ -91,12 +110,24 @@ pub async fn connect(address: &str) -> io::Result<Stream> {
     Ok(stream.into())
 }
 
+/// Lets more callers wait at a listening socket than the usual 128: who finds no room tries again only after a second.
+#[cfg(feature = "server")]
+pub fn roomy<L: std::os::fd::AsFd>(listener: L) -> io::Result<L> {
+    rustix::net::listen(&listener, 1024)?;
+    Ok(listener)
+}
+
 impl Listener {
     /// Listens on `host:port`.
     pub async fn bind(address: &str) -> io::Result<Listener> {
         Ok(Listener(match simulated() {
             Some(world) => Either::Right(world.bind(address).await?),
-            None => Either::Left(TcpListener::bind(address).await?),
+            None => {
+                let real = TcpListener::bind(address).await?;
+                #[cfg(feature = "server")]
+                let real = roomy(real)?;
+                Either::Left(real)
+            }
         }))
     }
 
@@ -112,6 +143,18 @@ impl Listener {
                 let (stream, from) = simulated.accept().await?;
                 Ok((Stream::Plain(Socket::Simulated(stream)), from))
             }
+        }
+    }
+
+    /// Takes it off the event loop that it was made on. What is answered puts it on the one that is running.
+    pub fn detach(self) -> impl FnOnce() -> io::Result<Listener> + Send {
+        let away = match self.0 {
+            Either::Left(real) => Either::Left(real.into_std()),
+            Either::Right(simulated) => Either::Right(simulated),
+        };
+        move || match away {
+            Either::Left(real) => Ok(Listener(Either::Left(TcpListener::from_std(real?)?))),
+            Either::Right(simulated) => Ok(Listener(Either::Right(simulated))),
         }
     }
 
@@ -159,7 +202,35 @@ impl From<TcpStream> for Stream {
     }
 }
 
+impl Socket {
+    /// Waits for the first byte and leaves it to be read; `None` if the connection ends before.
+    pub(super) async fn peek(self) -> io::Result<(Option<u8>, Socket)> {
+        if let Socket::Real(real) = &self {
+            let mut first = [0];
+            let has_come = real.peek(&mut first).await? == 1;
+            return Ok((has_come.then_some(first[0]), self));
+        }
+        let mut buffered = BufReader::new(self);
+        let first = buffered.fill_buf().await?.first().copied();
+        Ok((first, Socket::Simulated(Box::new(buffered))))
+    }
+}
+
 impl Stream {
+    /// Whether nobody on a network can read along: it is encrypted, or stays on this machine.
+    pub fn is_private(&self) -> bool {
+        matches!(self, Stream::Encrypted(_)) || self.peer().is_some_and(|peer| peer.ip().is_loopback())
+    }
+
+    /// Where the other end is, if that is a real one and still there.
+    pub fn peer(&self) -> Option<SocketAddr> {
+        let socket = match self {
+            Stream::Plain(socket) => socket,
+            Stream::Encrypted(encrypted) => encrypted.get_ref().0,
+        };
+        if let Socket::Real(real) = socket { real.peer_addr().ok() } else { None }
+    }
+
     fn socket(&mut self) -> &mut Socket {
         match self {
             Stream::Plain(socket) => socket,
@@ -194,6 +265,15 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         with_socket!(self, io => io.poll_write(cx, bytes))
+    }
+
+    /// TLS hands over its records so: one system call for all of them.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        with_socket!(self, io => io.poll_write_vectored(cx, pieces))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

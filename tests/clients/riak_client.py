@@ -1,10 +1,12 @@
-"""PyPI's riak against a node's HTTP port: python3 riak_client.py HOST PORT
+"""PyPI's riak against a node's HTTP port: python3 riak_client.py HOST PORT [CA.CRT USER SECRET]
 
-The library is from 2016. What it takes from `collections` and Python has dropped since is put back before it is loaded.
+The library is from 2016. What it takes from `collections` and Python has dropped since is put back before it is loaded, and
+its TLS is given a way to make a socket that Python still has.
 """
 
 import collections
 import collections.abc
+import socket
 import sys
 
 for name in collections.abc.__all__:
@@ -15,7 +17,16 @@ collections.namedtuple = lambda name, fields, verbose=False, **options: namedtup
 import riak
 
 host, port = sys.argv[1], int(sys.argv[2])
-client = riak.RiakClient(protocol="http", host=host, http_port=port)
+credentials = None
+if len(sys.argv) > 3:
+    credentials = riak.security.SecurityCreds(cacert_file=sys.argv[3], username=sys.argv[4], password=sys.argv[5])
+
+    def connect(self):
+        context = riak.transports.security.configure_ssl_context(self.credentials)
+        self.sock = context.wrap_socket(socket.create_connection((self.host, self.port)), server_hostname=self.host)
+
+    riak.transports.http.RiakHTTPSConnection.connect = connect
+client = riak.RiakClient(protocol="http", host=host, http_port=port, credentials=credentials)
 assert client.ping()
 
 bucket = client.bucket("py-people")
@@ -38,6 +49,7 @@ assert sorted(key for keys in bucket.stream_keys() for key in keys) == ["ada", "
 assert "py-people" in [listed.name for listed in client.get_buckets()]
 bucket.get("ada").delete()
 assert not bucket.get("ada").exists
+client.bucket_type("py").bucket("typed").new("ada", data=1).store()
 
 # Two who do not know of each other, and one who decides between them.
 carts = client.bucket("py-carts")

@@ -52,8 +52,18 @@ fn has(program: &str, arguments: &[&str]) -> bool {
 
 /// Runs a script, which ends well if all that it asks for is true.
 fn run(program: &str, script: &str, libraries: &Path, address: &str) {
+    run_with(program, script, libraries, address, &[]);
+}
+
+/// The same with more arguments.
+pub fn run_with(program: &str, script: &str, libraries: &Path, address: &str, more: &[&str]) {
     let (host, port) = address.rsplit_once(':').unwrap();
-    let ran = command(program, libraries).arg(Path::new(SCRIPTS).join(script)).args([host, port]).output().unwrap();
+    let ran = command(program, libraries)
+        .arg(Path::new(SCRIPTS).join(script))
+        .args([host, port])
+        .args(more)
+        .output()
+        .unwrap();
     let (told, complained) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
     assert!(ran.status.success() && told.ends_with("ok\n"), "{script}: {told}{complained}");
 }

@@ -1,200 +1,283 @@
-//! Locked doors: certificates are made by one command, and only who has one comes in.
+//! Locked doors, as an operator gets there: certificates by one command, users by another, and no request fails on the way.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kv::client::Client;
-use kv::core::id::NodeId;
+use kv::client::{Builder, Client};
+use kv::core::id::{ClusterId, NodeId, Start, StoreId};
 use kv::testing::free_addresses;
+use kv::wire::dial::dial;
+use kv::wire::handshake::{Hello, Keeper, Role};
 use kv::wire::report::{Inspect, Inspection};
+use kv::wire::tls::{Authority, Holder, Tls, Transport};
 
+use crate::clients::{libraries, run_with};
 use crate::load::{Load, lost};
 use crate::process::{Cluster, Setup};
-use crate::wait::until;
+use crate::wait::{SOON, until, until_ok};
 
-/// Makes certificates for a cluster in a folder beside its files.
-fn make(cluster: &Cluster, folder: &str, more: &[&str]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-    command.arg("certs").arg("--config").arg(cluster.path("cluster.toml")).arg("--dir").arg(cluster.path(folder));
-    let made = command.args(more).env_remove("KV_TLS").output().unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    String::from_utf8(made.stdout).unwrap()
+const CERTS: &str = "kv-cli certs --config cluster.toml";
+const ADMIN: &str = "KV_TLS=certs/admin.pem kv-cli";
+
+/// Types a line beside the cluster's files; its exit code, and all that it says.
+fn typed(cluster: &Cluster, line: &str) -> (i32, String) {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(line.replace("kv-cli", "\"$CLI\"")).current_dir(cluster.path("")).stdin(Stdio::null());
+    shell.env("CLI", env!("CARGO_BIN_EXE_kv-cli")).env("KV_SERVERS", cluster.server_list());
+    let ran = shell.env_remove("KV_TLS").env_remove("KV_USER").output().unwrap();
+    (ran.status.code().unwrap(), String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned())
 }
 
-/// Puts lines before all others in a node's file.
-fn say(cluster: &Cluster, id: u32, lines: &str) {
+#[track_caller]
+fn says(cluster: &Cluster, line: &str, code: i32, words: &str) {
+    let said = typed(cluster, line);
+    assert!(said.0 == code && said.1.contains(words), "{line}: not {code} and '{words}', but {said:?}");
+}
+
+fn read(cluster: &Cluster, file: &str) -> String {
+    fs::read_to_string(cluster.path(file)).unwrap()
+}
+
+/// Adds a user, whose secret is then in a file of its name.
+fn add(cluster: &Cluster, user: &str, grant: &str) -> String {
+    says(
+        cluster,
+        &format!("{ADMIN} --timeout 30s user add {user} >{user} && {ADMIN} --timeout 30s user grant {user} {grant}"),
+        0,
+        user,
+    );
+    read(cluster, user).trim().into()
+}
+
+/// Gives a node its file, as `scp` does.
+fn give(cluster: &Cluster, id: u32) {
+    fs::copy(cluster.path(&format!("certs/node{id}.pem")), cluster.path(&format!("tls{id}.pem"))).unwrap();
+}
+
+fn configure(cluster: &Cluster, id: u32, is_insecure: bool) {
+    give(cluster, id);
     let file = fs::read_to_string(cluster.config(id)).unwrap();
-    let own = file.find("cluster = ").expect("it names the cluster's file");
-    fs::write(cluster.config(id), format!("{lines}{}", &file[own..])).unwrap();
+    let own = &file[file.find("cluster = ").expect("it names the cluster's file")..];
+    fs::write(cluster.config(id), format!("tls = \"tls{id}.pem\"\ninsecure = {is_insecure}\n{own}")).unwrap();
 }
 
-fn certificate(id: u32) -> String {
-    format!("tls = \"certs/node{id}.pem\"\n")
+fn with(cluster: &Cluster, file: &str) -> Builder {
+    Client::builder().servers(cluster.addresses.values()).cluster("test").tls(cluster.path(file))
 }
 
-/// A client with a certificate.
-async fn client(cluster: &Cluster, certificate: &str) -> Client {
-    let builder = Client::builder().servers(cluster.addresses.values()).cluster("test");
-    until("a node lets the client in", async || {
-        builder.clone().tls(cluster.path(certificate)).connect().await.inspect_err(|error| println!("{error}")).ok()
-    })
-    .await
-}
-
-/// Waits until each node reaches all others.
-async fn wait_until_linked(client: &Client, cluster: &Cluster) {
+/// Waits until each node reaches all others and the coordination service.
+async fn wait_until_whole(cluster: &Cluster) -> Client {
+    let admin = until_ok("a node lets the client in", async || with(cluster, "certs/admin.pem").connect().await).await;
     for id in cluster.ids() {
-        until("nodes are linked", async || match client.inspect(NodeId(id), Inspect::Status).await {
-            Ok(Inspection::Status(status)) => {
-                (status.peers.len() + 1 == cluster.ids().len() && status.peers.iter().all(|peer| peer.up)).then_some(())
-            }
-            _ => None,
+        until("nodes are linked", async || {
+            let Ok(Inspection::Status(status)) = admin.inspect(NodeId(id), Inspect::Status).await else { return None };
+            (status.leased && status.peers.iter().filter(|peer| peer.up).count() + 1 == cluster.ids().len())
+                .then_some(())
         })
         .await;
     }
+    admin
 }
 
-/// Runs a program as a user does; what it says, and whether it went well. `None` if it is not installed.
-fn run(program: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Option<(bool, String)> {
-    let mut command = Command::new(program);
-    command.args(arguments).env_remove("KV_TLS").envs(environment.iter().copied()).stdin(Stdio::null());
-    let ran = command.output().inspect_err(|error| println!("skipped, {program} is not installed: {error}")).ok()?;
-    Some((ran.status.success(), String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned()))
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_who_has_a_certificate_comes_in() {
-    let free = free_addresses(2).unwrap();
-    let mut cluster = Cluster::prepare(Setup::default());
-    assert!(make(&cluster, "certs", &[]).contains("made "));
-    assert!(make(&cluster, "certs", &[]).contains("nothing to do"));
-    make(&cluster, "foreign", &[]);
+/// Three nodes that take only TLS; where the first serves HTTP, and Redis's clients.
+async fn locked() -> (Cluster, Vec<String>) {
+    let (mut cluster, free) =
+        (Cluster::prepare(Setup { partitions: 16, ..Setup::default() }), free_addresses(2).unwrap());
+    says(&cluster, CERTS, 0, "made certs/node3.pem");
+    let doors = format!("\n[http]\nlisten = \"{}\"\n[resp]\nlisten = \"{}\"\n", free[0], free[1]);
+    fs::write(cluster.config(1), read(&cluster, "node1.toml") + &doors).unwrap();
     for id in cluster.ids() {
-        say(&cluster, id, &certificate(id));
+        configure(&cluster, id, false);
+        cluster.run(id);
     }
-    let own = fs::read_to_string(cluster.config(1)).unwrap();
-    let doors = format!("{own}\n[http]\nlisten = \"{}\"\n[resp]\nlisten = \"{}\"\n", free[0], free[1]);
-    fs::write(cluster.config(1), doors).unwrap();
-    cluster.ids().into_iter().for_each(|id| cluster.run(id));
-    let admin = client(&cluster, "certs/admin.pem").await;
-    wait_until_linked(&admin, &cluster).await;
-    admin.put("foo", "bar").w(3).await.unwrap();
-
-    let cli = |arguments: &[&str], file: &str| {
-        let servers = cluster.server_list();
-        let file = cluster.path(file);
-        let environment = [("KV_SERVERS", servers.as_str()), ("KV_TLS", text(&file))];
-        let environment = if file.is_dir() { &environment[..1] } else { &environment[..] };
-        run(env!("CARGO_BIN_EXE_kv-cli"), arguments, environment).unwrap()
-    };
-    assert_eq!(cli(&["read", "foo", "3"], "certs/admin.pem"), (true, "bar\n".into()));
-    for (file, why) in [
-        ("", "this port takes only TLS"),
-        ("foreign/admin.pem", "of an authority that is not believed here"),
-        ("certs/ca.crt", "takes only who shows a certificate"),
-        ("certs/none.pem", "none.pem: no such file"),
-        ("certs/ca.key", "ca.key: no certificate stands before its key"),
-    ] {
-        let (is_done, said) = cli(&["read", "foo"], file);
-        assert!(!is_done && said.contains(why), "{file}: {said}");
-    }
-
-    let (ca, admin_pem) = (cluster.path("certs/ca.crt"), cluster.path("certs/admin.pem"));
-    let (ca, admin_pem) = (text(&ca), text(&admin_pem));
-    let page = |scheme: &str, path: &str| format!("{scheme}://{}{path}", free[0]);
-    for (arguments, said) in [
-        (vec!["--cacert", ca, "--cert", admin_pem, &page("https", "/buckets/default/keys/foo")], "bar"),
-        (vec!["--cacert", ca, &page("https", "/buckets/default/keys/foo")], "shows a certificate"),
-        (vec![&page("http", "/buckets/default/keys/foo")], "write https://"),
-        (vec!["--cacert", ca, &page("https", "/ping")], "OK"),
-        (vec![&page("http", "/health/live")], "true"),
-        (vec!["-S", &page("https", "/ping")], "certificate"),
-    ] {
-        let Some((_, answer)) = run("curl", &[&["-s"], &arguments[..]].concat(), &[]) else { break };
-        assert!(answer.contains(said), "{arguments:?}: {answer}");
-    }
-    let port = free[1].rsplit(':').next().unwrap();
-    let encrypted = ["-p", port, "--tls", "--cacert", ca];
-    for (more, said) in
-        [(vec!["--cert", admin_pem, "--key", admin_pem, "GET", "foo"], "bar\n"), (vec!["GET", "foo"], "NOAUTH")]
-    {
-        let Some((_, answer)) = run("redis-cli", &[&encrypted[..], &more].concat(), &[]) else { break };
-        assert!(answer.contains(said), "{more:?}: {answer}");
-    }
-    if let Some((_, answer)) = run("redis-cli", &["-p", port, "GET", "foo"], &[]) {
-        assert!(answer.contains("takes only TLS"), "{answer}");
-    }
-
-    // An application that says it is node 3.
-    assert!(cluster.stop(3).await.success());
-    say(&cluster, 3, "tls = \"certs/admin.pem\"\n");
-    cluster.run(3);
-    until("the others refuse it", async || {
-        cluster.log(3).contains("the certificate is not that of a node of this cluster").then_some(())
-    })
-    .await;
+    wait_until_whole(&cluster).await.put("user-1", "bar").w(3).await.unwrap();
+    (cluster, free)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_cluster_is_locked_while_it_runs() {
+async fn users_come_in_and_all_others_are_told_why_not() {
+    let (cluster, doors) = locked().await;
+    says(&cluster, CERTS, 0, "nothing to do");
+    says(&cluster, &format!("{CERTS} --client admin"), 2, "somebody else's");
+    says(
+        &cluster,
+        &format!("{CERTS} --client web --client gone && {CERTS} --dir foreign --client web"),
+        0,
+        "made certs/web.pem",
+    );
+    let secrets = [add(&cluster, "web", "read,write --bucket default --prefix user-"), add(&cluster, "gone", "all")];
+    says(&cluster, &format!("{ADMIN} --timeout 30s user remove gone"), 0, "removed gone");
+    let authority = Authority {
+        key: read(&cluster, "certs/ca.key"),
+        believed: read(&cluster, "certs/ca.crt"),
+        vouched: String::new(),
+    };
+    let expired = authority.issue(&Holder::user("web"), UNIX_EPOCH..SystemTime::now() - Duration::from_secs(60));
+    fs::write(cluster.path("expired.pem"), expired.unwrap()).unwrap();
+    fs::write(cluster.path("foreign.pem"), read(&cluster, "foreign/web.pem") + &authority.believed).unwrap();
+
+    let web = "KV_TLS=certs/ca.crt KV_USER=web KV_SECRET=$(cat web)";
+    for (who, code, words) in [
+        (web, 0, "bar"),
+        ("KV_TLS=certs/web.pem", 0, "bar"),
+        ("", 6, "this port takes only TLS"),
+        ("KV_TLS=certs/ca.crt", 6, "no user is named"),
+        ("KV_TLS=certs/ca.crt KV_USER=web KV_SECRET=wrong", 6, "the name or the secret is wrong"),
+        ("KV_TLS=certs/ca.crt KV_USER=$(cat web) KV_SECRET=web", 6, "the name or the secret is wrong"),
+        ("KV_TLS=certs/ca.crt KV_USER=gone KV_SECRET=$(cat gone)", 6, "the secret was revoked"),
+        ("KV_TLS=certs/gone.pem", 6, "'gone', who is no user"),
+        ("KV_TLS=expired.pem", 5, "shown to it has expired"),
+        ("KV_TLS=foreign.pem", 5, "does not believe the authority"),
+        ("KV_TLS=foreign/admin.pem", 5, "of an authority that is not believed here"),
+        ("KV_TLS=certs/none.pem", 5, "none.pem: no such file"),
+        ("KV_TLS=certs/ca.key", 5, "ca.key: no certificate stands before its key"),
+    ] {
+        says(&cluster, &format!("{who} kv-cli get user-1"), code, words);
+    }
+    for command in ["get foo", "status", "cluster status", "user list", "backup b", "repair", "keys --bucket other"] {
+        says(&cluster, &format!("{web} kv-cli {command}"), 6, "user web has no grant of");
+    }
+    let [http, resp] = [0, 1].map(|door| doors[door].rsplit(':').next().unwrap());
+    let (curl, key) =
+        ("curl -sS --noproxy '*' --cacert certs/ca.crt", format!("https://localhost:{http}/riak/default/user-1"));
+    let redis = format!("redis-cli -p {resp} --tls --cacert certs/ca.crt");
+    for (line, words) in [
+        (format!("{curl} -u web:$(cat web) {key}"), "bar"),
+        (format!("{curl} --cert certs/web.pem {key}"), "bar"),
+        (format!("{curl} -i {key}"), "Www-Authenticate: Basic"),
+        (format!("{curl} -u gone:$(cat gone) {key}"), "the secret was revoked"),
+        (format!("{curl} --cert expired.pem {key}"), "certificate expired"),
+        (format!("{curl} --cert foreign.pem {key}"), "unknown ca"),
+        (format!("{curl} --resolve other:{http}:127.0.0.1 https://other:{http}/ping"), "subject name matches"),
+        (format!("{curl} http://localhost:{http}/riak/default/user-1"), "write https://"),
+        (format!("{curl} http://localhost:{http}/health/live"), "true"),
+        (format!("{redis} --user web --pass $(cat web) get user-1"), "bar\n"),
+        (format!("{redis} --cert certs/web.pem --key certs/web.pem get user-1"), "bar\n"),
+        (format!("{redis} --cert certs/gone.pem --key certs/gone.pem get user-1"), "who is no user"),
+        (format!("{redis} get user-1"), "NOAUTH"),
+        (format!("redis-cli -p {resp} get user-1"), "takes only TLS"),
+    ] {
+        match typed(&cluster, &line) {
+            (127, said) => println!("skipped: {said}"),
+            (_, said) => assert!(said.contains(words), "{line}: {said}"),
+        }
+    }
+    if let Some(libraries) = libraries() {
+        let (believed, riak) =
+            (cluster.path("certs/ca.crt").display().to_string(), add(&cluster, "riak", "read,write"));
+        says(&cluster, &format!("{ADMIN} --timeout 30s user grant riak admin --bucket py-carts"), 0, "py-carts");
+        run_with("python3", "redis_locked.py", &libraries, &doors[1], &[&believed, "web", &secrets[0]]);
+        run_with("python3", "riak_client.py", &libraries, &doors[0], &[&believed, "riak", &riak]);
+    }
+
+    let start = Start { store: StoreId(9), number: 1, nonce: 1 };
+    let peer = Role::Peer { node: NodeId(3), cluster: ClusterId(9), start, callee: start.store, arbiter: 0 };
+    let keeper =
+        Role::Keeper(Keeper { cluster: None, generation: 0, node: None, start, address: cluster.address(3).into() });
+    for file in ["certs/web.pem", "certs/admin.pem", "certs/ca.crt"] {
+        let transport = Transport::new(Some(Tls::new(cluster.path(file))), false);
+        for role in [peer.clone(), keeper.clone()] {
+            let refused = dial(cluster.address(2), &Hello::new(None, role), SOON, &transport).await.unwrap_err();
+            assert!(refused.to_string().contains("not that of a node of this cluster"), "{file}: {refused}");
+        }
+    }
+
+    let logs: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
+    for line in ["login user=web", "refused user=gone", "denied user=web", "change user=admin", "handshake user=-"] {
+        assert!(logs.contains(&format!("kv::audit: {line} from=127.0.0.1:")), "{line}");
+    }
+    assert!(logs.contains("user gone remove: done") && !secrets.iter().any(|secret| logs.contains(secret)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_misses_a_change_is_named_and_one_alone_goes_by_what_it_knew() {
+    let (mut cluster, _) = locked().await;
+    let [old, gone] = ["web", "gone"].map(|user| add(&cluster, user, "read"));
+    says(&cluster, &format!("{ADMIN} --timeout 30s user rotate web >web"), 0, "user retire web");
+    let third = Client::builder().servers([cluster.address(3)]).tls(cluster.path("certs/ca.crt"));
+    let comes_in = async |user: &str, secret: &str| {
+        until_ok("node 3 judges", async || match third.clone().user(user, secret).connect().await {
+            Err(error) if !error.is_denied() => Err(error),
+            judged => Ok(judged.is_ok()),
+        })
+        .await
+    };
+    let new = read(&cluster, "web");
+    assert!(comes_in("web", &old).await && comes_in("web", &new).await);
+    says(&cluster, &format!("{ADMIN} --timeout 30s user retire web"), 0, "web");
+
+    assert!(cluster.stop(3).await.success());
+    until("there is a leader", async || (typed(&cluster, &format!("{ADMIN} user list")).0 == 0).then_some(())).await;
+    says(&cluster, &format!("{ADMIN} user remove gone"), 7, "Node 3 is missing");
+    cluster.run(3);
+    says(&cluster, &format!("{ADMIN} --timeout 60s user wait"), 0, "");
+
+    cluster.kill(&[1, 2, 3]);
+    cluster.run(3);
+    assert_eq!(
+        [comes_in("web", &new).await, comes_in("web", &old).await, comes_in("gone", &gone).await],
+        [true, false, false]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
     let mut cluster = Cluster::start().await;
-    make(&cluster, "certs", &[]);
-    let plain = cluster.client().await;
+    says(&cluster, &format!("{CERTS} --days 30"), 0, "made");
+    let plain = Client::builder().servers(cluster.addresses.values()).name("shop").connect().await.unwrap();
     let load = Load::start(&plain, 3);
     for id in cluster.ids() {
         assert!(cluster.stop(id).await.success());
-        say(&cluster, id, &format!("{}insecure = true\n", certificate(id)));
+        configure(&cluster, id, true);
         cluster.restart(id).await;
         cluster.wait_until_ready().await;
     }
-    let done = load.stop().await;
-    assert!(done.failures.is_empty(), "{:?}", done.failures[0]);
-    let mut acknowledged: BTreeMap<String, String> = done.acknowledged;
-
-    let encrypted = client(&cluster, "certs/admin.pem").await;
-    let load = Load::start_named("encrypted", &encrypted, 3);
-    for id in cluster.ids() {
-        assert!(cluster.stop(id).await.success());
-        say(&cluster, id, &certificate(id));
-        cluster.run(id);
-        wait_until_linked(&encrypted, &cluster).await;
-    }
-    // Another certificate of the same authority, taken from the next connection on; then another authority, in three steps.
-    make(&cluster, "certs", &["--renew"]);
     load.goes_on().await;
-    make(&cluster, "next", &[]);
-    let [old, new] = ["certs/ca.crt", "next/ca.crt"].map(|file| fs::read_to_string(cluster.path(file)).unwrap());
-    let files = ["node1.pem", "node2.pem", "node3.pem", "admin.pem"];
-    let held = |folder: &str, file| fs::read_to_string(cluster.path(folder).join(file)).unwrap();
-    let mixed = cluster.path("mixed.pem");
-    fs::write(&mixed, held("next", "admin.pem") + &old).unwrap();
-    // Each step is over when whoever shows, and believes, this is let in everywhere.
-    for (texts, lets_in) in [
-        (files.map(|file| held("certs", file) + &new), "mixed.pem"),
-        (files.map(|file| held("next", file) + &old), "next/admin.pem"),
-        (files.map(|file| held("next", file)), "next/admin.pem"),
-    ] {
-        for (file, text) in files.iter().zip(texts) {
-            fs::write(cluster.path("certs").join(file), text).unwrap();
+    let status = typed(&cluster, "KV_TLS=certs/ca.crt kv-cli status").1;
+    for (who, how) in [("shop", "plain"), ("kv-cli", "nameless")] {
+        assert!(status.lines().any(|line| [who, how, "127.0.0.1"].iter().all(|word| line.contains(word))), "{status}");
+    }
+    says(&cluster, &format!("{ADMIN} cluster status"), 0, "Node 2: its certificate ends in 29 days");
+    let secret = add(&cluster, "shop", "read,write");
+    let before = load.stop().await;
+    assert!(before.failures.is_empty(), "{:?}", before.failures[0]);
+
+    says(&cluster, "cp certs/ca.crt shop.crt && cp certs/admin.pem old.pem", 0, "");
+    let shop = with(&cluster, "shop.crt").user("shop", secret).connect().await.unwrap();
+    let load = Load::start_named("locked", &shop, 3);
+    let restart = async |cluster: &mut Cluster, id| {
+        assert!(cluster.stop(id).await.success());
+        cluster.run(id);
+        wait_until_whole(cluster).await;
+    };
+    for id in cluster.ids() {
+        configure(&cluster, id, false);
+        restart(&mut cluster, id).await;
+    }
+    fs::write(cluster.path("tls2.pem"), read(&cluster, "old.pem")).unwrap();
+    until("a bad file is logged", async || cluster.log(2).contains("what it held before goes on").then_some(())).await;
+    for (taken, step) in ["--renew", "--new-authority", "--retire-authority"].into_iter().enumerate() {
+        says(&cluster, &format!("{CERTS} {step}"), 0, "made certs/node1.pem");
+        for id in cluster.ids() {
+            give(&cluster, id);
+            until("it is read", async || (cluster.log(id).matches("were read again").count() > taken).then_some(()))
+                .await;
+            // New links, while the others have the files of the step before.
+            if id == 1 {
+                restart(&mut cluster, id).await;
+            }
+            if (step, id) == ("--new-authority", 2) {
+                says(&cluster, &format!("{CERTS} --retire-authority"), 2, "node 3: its certificate is of an authority");
+            }
         }
-        for address in cluster.addresses.values() {
-            until("the file is read again", async || {
-                Client::builder().servers([address]).tls(cluster.path(lets_in)).connect().await.ok()
-            })
-            .await;
-        }
+        says(&cluster, "cp certs/ca.crt shop.crt", 0, "");
         load.goes_on().await;
     }
-    let renewed = client(&cluster, "next/admin.pem").await;
-    let done = load.stop().await;
+    let mut done = load.stop().await;
     assert!(done.failures.is_empty(), "{:?}", done.failures[0]);
-    acknowledged.extend(done.acknowledged);
-    assert_eq!(lost(&renewed, &acknowledged, 2).await, [""; 0]);
-    assert!(Client::connect(cluster.addresses.values()).await.is_err(), "it has no certificate");
+    done.acknowledged.extend(before.acknowledged);
+    assert_eq!(lost(&shop, &done.acknowledged, 2).await, [""; 0]);
+    says(&cluster, "cat certs/ca.crt >>old.pem; KV_TLS=old.pem kv-cli status", 5, "does not believe the authority");
+    assert!(!typed(&cluster, &format!("{ADMIN} status")).1.contains("certificate"));
 }

@@ -59,6 +59,7 @@ mod described;
 mod disk_trouble;
 mod encrypted;
 mod fallback;
+mod granted;
 mod grown;
 mod hinted;
 mod http;

@@ -11,17 +11,21 @@ use kv::config::SyncPolicy;
 use kv::core::id::NodeId;
 use kv::node::stats::{Latency, Size};
 use kv::testing::{Cluster, free_addresses};
+use kv::wire::tls::Tls;
 
+use crate::granted::certificates;
 use crate::http_client::Http;
 use crate::wait::until;
 
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
 
-async fn cluster() -> (Cluster, Http) {
+/// With a certificate it has some figures more, and is open all the same.
+async fn cluster(tls: Option<Tls>) -> (Cluster, Http) {
     let addresses = free_addresses(3).unwrap();
     let first = addresses[0].clone();
     let builder = Cluster::builder().sync(SyncPolicy::Never).configure(move |config| {
+        (config.node.tls, config.node.insecure) = (tls.clone(), tls.is_some());
         config.node.http.listen = Some(addresses[config.node.id.0 as usize - 1].clone());
     });
     (builder.start().await.unwrap(), Http(first))
@@ -54,7 +58,8 @@ fn names(text: &str) -> BTreeSet<&str> {
 
 #[tokio::test]
 async fn they_are_listed_drawn_and_well_formed() {
-    let (cluster, http) = cluster().await;
+    let folder = certificates();
+    let (cluster, http) = cluster(Some(Tls::new(folder.path().join("node.pem")))).await;
     let client = cluster.client().await.unwrap();
     client.put("foo", "bar").w(3).await.unwrap();
     client.get("foo").r(3).await.unwrap();
@@ -91,7 +96,7 @@ async fn they_are_listed_drawn_and_well_formed() {
 
 #[tokio::test]
 async fn a_node_is_ready_while_it_reaches_a_majority_of_all_owners() {
-    let (mut cluster, http) = cluster().await;
+    let (mut cluster, http) = cluster(None).await;
     assert_eq!(http.get("/health/live").await.status, 200);
     assert_eq!(http.get("/health/ready").await.status, 200);
     for node in [2, 3] {

@@ -1,6 +1,7 @@
 //! Whole nodes in a simulated network: the same actors, frames and timeouts as in a process, the coordination service among
 //! them, with a watched drive below.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use kv::coordination::registry::{STORES, StoreRecord};
 use kv::core::bucket::{Bucket, Conflict};
 use kv::core::id::{NodeId, StoreId};
 use kv::node::bootstrap::Ending;
+use kv::wire::tls::Tls;
 use rand::rngs::StdRng;
 
 use crate::history::{Fault, What};
@@ -20,7 +22,10 @@ use crate::sessions::Sessions;
 /// The bucket in which the newest write wins.
 pub const LWW: &str = "lww";
 
-const PORT: u16 = 8000;
+/// What the cluster is called.
+pub const NAME: &str = "simulation";
+/// Where nodes serve native frames.
+pub const PORT: u16 = 8000;
 /// Where nodes serve Redis's clients.
 pub const RESP_PORT: u16 = 6380;
 /// How long a node that has left the ring stays away.
@@ -52,13 +57,15 @@ pub struct Shape {
     pub repair_ms: Option<u64>,
     /// Whether nodes serve Redis's clients.
     pub resp: bool,
+    /// Their file of certificates, if they are locked.
+    pub tls: Option<PathBuf>,
 }
 
 impl Shape {
     /// What a node is told.
     fn config(&self, id: u32) -> Config {
         let mut config = Config::default();
-        config.cluster.name = "simulation".into();
+        config.cluster.name = NAME.into();
         config.cluster.partitions = 16;
         let entry = |id: u32| {
             let owner = NodeEntry::new(NodeId(id), format!("n{id}:{PORT}"));
@@ -91,6 +98,7 @@ impl Shape {
             config.node.reap.context_entries_min = 1;
         }
         config.node.resp.listen = self.resp.then(|| format!("0.0.0.0:{RESP_PORT}"));
+        config.node.tls = self.tls.clone().map(Tls::new);
         let repair = &mut config.node.anti_entropy;
         repair.enabled = self.repair_ms.is_some();
         repair.interval_ms = self.repair_ms.unwrap_or(repair.interval_ms);

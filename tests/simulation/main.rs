@@ -33,5 +33,6 @@ mod sessions;
 mod shrink;
 #[path = "../support/simulated_net.rs"]
 mod simulated_net;
+mod warden;
 mod watched;
 mod workload;

@@ -21,7 +21,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// Each mutant and seeds that caught it; more than one where a change of the code elsewhere easily moves them.
-const RECORDED: [(Mutant, &[u64]); 31] = [
+const RECORDED: [(Mutant, &[u64]); 34] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -53,12 +53,18 @@ const RECORDED: [(Mutant, &[u64]); 31] = [
     (Mutant::ReapUnconditionally, &[0, 5, 15]),
     (Mutant::ReapBeforeGrace, &[0]),
     (Mutant::SkipLastLeaf, &[1, 2, 3]),
+    (Mutant::JudgeAtLoginOnly, &[0]),
+    (Mutant::AwaitOnlyLiveNodes, &[0, 1]),
+    (Mutant::ConfirmUsersUnsaved, &[0, 1]),
 ];
 
 /// A plan that gives the mutant something to do: the rest is up to the seed.
 fn plan(mutant: Mutant, seed: u64) -> Plan {
     if Mutant::MOVING.contains(&mutant) {
         return moving_plan(mutant, seed);
+    }
+    if Mutant::ACCESS.contains(&mutant) {
+        return locked_plan(mutant, seed);
     }
     if mutant == Mutant::MergeOutdated {
         return restoring_plan(seed);
@@ -288,6 +294,24 @@ fn restoring_plan(seed: u64) -> Plan {
     plan
 }
 
+/// Nodes are without the service for long, and for one mutant start so.
+fn locked_plan(mutant: Mutant, seed: u64) -> Plan {
+    let mut plan = Plan::locked(seed);
+    (plan.nodes, plan.temper.forget, plan.habits.forgetful) = (3, None, false);
+    (plan.temper.fault_min, plan.temper.fault_max) = (Duration::from_secs(3), Duration::from_secs(8));
+    plan.temper.pause_max = Duration::from_secs(8);
+    plan.temper.faults = match mutant {
+        Mutant::JudgeAtLoginOnly => vec![],
+        Mutant::AwaitOnlyLiveNodes => vec![Kind::Lonely],
+        _ => {
+            (plan.temper.fault_min, plan.temper.pause_max) = (Duration::from_millis(50), Duration::from_secs(6));
+            plan.habits.duration = Duration::from_secs(60);
+            vec![Kind::Kill, Kind::PowerLossOfMany, Kind::LoseMajority]
+        }
+    };
+    plan
+}
+
 fn run_mutant(mutant: Mutant, seed: u64) -> Report {
     activate(Some(mutant));
     let report = run(plan(mutant, seed));
@@ -363,6 +387,7 @@ fn every_mutant_is_found() {
         .chain(Mutant::PROGRAMS)
         .chain(Mutant::PLAIN)
         .chain(Mutant::MOVING)
+        .chain(Mutant::ACCESS)
         .chain(others)
         .filter(is_wanted)
     {

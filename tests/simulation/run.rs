@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kv::client::Client;
+use kv::client::{Builder, Client};
 use kv::core::id::NodeId;
 use kv::core::ring::Ring;
 use rand::rngs::StdRng;
@@ -26,10 +26,11 @@ use crate::recorder::Recorder;
 use crate::restorer::restore_again_and_again;
 use crate::shrink::Part;
 use crate::simulated_net;
+use crate::warden::{self, Papers};
 use crate::workload::{Character, Habits, Worker};
 
 /// Wall time of the first event: 2026, so that clocks may be wrong in both directions.
-const EPOCH: Duration = Duration::from_secs(1_767_225_600);
+pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// Clients at work.
 pub const CLIENTS: u32 = 4;
 /// How long the operator may take to end what he has begun, in peace.
@@ -66,6 +67,8 @@ pub struct Plan {
     pub repair_ms: Option<u64>,
     /// Up to how long after it was made a backup is restored, if any is.
     pub restore_after: Option<Duration>,
+    /// Whether all links are encrypted, and users come and go.
+    pub is_locked: bool,
 }
 
 impl Plan {
@@ -124,6 +127,7 @@ impl Plan {
             grace_ms: None,
             repair_ms: Some(rng.random_range(1000..10_000)),
             restore_after: None,
+            is_locked: false,
         }
     }
 
@@ -189,6 +193,15 @@ impl Plan {
         plan.skew_max_ms = 500;
         plan.habits.characters = &[Character::Plain];
         plan.habits.apart = true;
+        plan
+    }
+
+    /// The same with locked doors. A disk that is rolled back brings its users with it, as it does its ring, so none is.
+    pub fn locked(seed: u64) -> Plan {
+        let mut plan = Plan::of(seed);
+        plan.is_locked = true;
+        plan.temper.faults.push(Kind::Lonely);
+        plan.temper.forget.take_if(|fault| *fault == Fault::Rollback);
         plan
     }
 
@@ -276,6 +289,7 @@ pub fn run(plan: Plan) -> Report {
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let skews_ms =
         (0..plan.nodes + plan.guests).map(|_| rng.random_range(-plan.skew_max_ms..=plan.skew_max_ms)).collect();
+    let papers = plan.is_locked.then(|| Rc::new(Papers::new()));
     let shape = Shape {
         seed: plan.seed,
         nodes: plan.nodes,
@@ -287,7 +301,8 @@ pub fn run(plan: Plan) -> Report {
         auto_remove_ms: plan.auto_remove_ms,
         grace_ms: plan.grace_ms,
         repair_ms: plan.repair_ms,
-        resp: plan.habits.characters.iter().any(|character| character.is_of_redis()),
+        tls: papers.as_deref().map(Papers::for_nodes),
+        resp: plan.is_locked || plan.habits.characters.iter().any(|character| character.is_of_redis()),
     };
     let recorder = Recorder::new(LWW, 2 * plan.skew_max_ms as u64 * 1000, plan.grace_ms.unwrap_or_default() * 1000);
     let mut sim = simulated_net::builder()
@@ -300,7 +315,10 @@ pub fn run(plan: Plan) -> Report {
         .enable_random_order()
         .build();
     let mut cluster = SimCluster::start(&mut sim, &shape, recorder.clone());
-    let servers = cluster.servers();
+    let mut servers = Client::builder().servers(cluster.servers());
+    if let Some(papers) = &papers {
+        servers = servers.tls(papers.for_admins());
+    }
     let stage = Rc::new(Stage {
         phase: watch::channel(Phase::Forming).0,
         done: RefCell::default(),
@@ -323,6 +341,15 @@ pub fn run(plan: Plan) -> Report {
         });
     }
     sim.client("operator", operating(servers.clone(), &plan, recorder.clone(), stage.clone()));
+    if let Some(papers) = papers.clone() {
+        let (servers, recorder, stage, seed) = (servers.clone(), recorder.clone(), stage.clone(), plan.seed);
+        sim.client("warden", async move {
+            stage.reached(Phase::Working).await?;
+            let client = connect(servers, seed.rotate_left(24)).await;
+            warden::keep(client, papers, recorder, seed, &stage.desk.closing).await;
+            Ok(())
+        });
+    }
     sim.client("judge", judging(servers, &plan, recorder.clone(), stage.clone()));
 
     let copied = plan.copy.then(|| Recorder::new(LWW, 0, 0));
@@ -398,7 +425,7 @@ fn play(
 
 /// Does what is planned.
 fn operating(
-    servers: Vec<String>,
+    servers: Builder,
     plan: &Plan,
     recorder: Arc<Recorder>,
     stage: Rc<Stage>,
@@ -422,7 +449,7 @@ fn operating(
 }
 
 fn judging(
-    servers: Vec<String>,
+    servers: Builder,
     plan: &Plan,
     recorder: Arc<Recorder>,
     stage: Rc<Stage>,
@@ -449,15 +476,15 @@ fn judging(
 
 /// A client that knows nobody but the machine on a copy.
 async fn stray(seed: u64, recorder: Arc<Recorder>, habits: Habits) -> turmoil::Result {
-    let client = connect(vec![COPY.into()], !seed).await;
+    let client = connect(Client::builder().servers([COPY]), !seed).await;
     Worker::new(ClientId(0), client, recorder, !seed, habits, Part::default()).run().await;
     Ok(())
 }
 
 /// Nodes may be down when a client comes.
-async fn connect(servers: Vec<String>, seed: u64) -> Client {
+async fn connect(servers: Builder, seed: u64) -> Client {
     loop {
-        let builder = Client::builder().servers(servers.clone()).timeout(Duration::from_secs(2)).seed(seed);
+        let builder = servers.clone().timeout(Duration::from_secs(2)).seed(seed);
         match builder.connect().await {
             Ok(client) => return client,
             Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,

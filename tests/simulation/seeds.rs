@@ -82,6 +82,12 @@ fn seeds_pass_while_backups_are_restored() {
     pass(Plan::restoring, FEW_RESTORING, "seeds_pass_while_backups_are_restored");
 }
 
+/// All links are encrypted, certificates end, and users are removed while they work.
+#[test]
+fn seeds_pass_behind_locked_doors() {
+    pass(Plan::locked, FEW, "seeds_pass_behind_locked_doors");
+}
+
 /// A node that is no voter came back on an old copy of its disk. The leader did not call it any more, and as it asked nobody else it was not told why.
 #[test]
 fn whoever_is_on_an_old_copy_is_told() {

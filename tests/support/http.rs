@@ -1,5 +1,6 @@
 //! One request at a time over HTTP, as plain as it gets.
 
+use kv::wire::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -25,13 +26,24 @@ impl Http {
 
     /// The same, without waiting for the answer, which ends with the connection.
     pub async fn send(&self, method: &str, path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> TcpStream {
-        let (length, body) = (body.as_ref().len(), body.as_ref());
+        let mut stream = TcpStream::connect(&self.0).await.unwrap();
+        stream.write_all(&self.request(method, path, headers, body.as_ref())).await.unwrap();
+        stream
+    }
+
+    /// Asks on a connection that is made, and may be encrypted.
+    pub async fn ask_on(&self, mut stream: Stream, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
+        let mut answer = vec![];
+        stream.write_all(&self.request(method, path, headers, body.as_bytes())).await.unwrap();
+        stream.read_to_end(&mut answer).await.unwrap();
+        Response::parse(&answer)
+    }
+
+    fn request(&self, method: &str, path: &str, headers: &[&str], body: &[u8]) -> Vec<u8> {
         let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", self.0);
         headers.iter().for_each(|header| request += &format!("{header}\r\n"));
-        request += &format!("Content-Length: {length}\r\n\r\n");
-        let mut stream = TcpStream::connect(&self.0).await.unwrap();
-        stream.write_all(&[request.as_bytes(), body].concat()).await.unwrap();
-        stream
+        request += &format!("Content-Length: {}\r\n\r\n", body.len());
+        [request.as_bytes(), body].concat()
     }
 
     pub async fn get(&self, path: &str) -> Response {

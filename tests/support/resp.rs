@@ -42,7 +42,12 @@ impl Redis {
 
     /// Connects, if somebody is there.
     pub async fn dial(address: &str) -> io::Result<Redis> {
-        Ok(Redis(BufReader::new(net::connect(address).await?)))
+        net::connect(address).await.map(Redis::on)
+    }
+
+    /// On a connection that is made.
+    pub fn on(stream: Stream) -> Redis {
+        Redis(BufReader::new(stream))
     }
 
     /// Sends bytes as they are.

@@ -8,27 +8,26 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use actix_web::web;
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::refusal::Refusal;
+use crate::api::door::{Door, SEE_LOG};
 use crate::core::id::Epoch;
 use crate::core::request::{Answer, Failure, Operation, Options, Request};
 use crate::node::NodeHandle;
-use crate::node::admission::overloaded;
-use crate::node::bootstrap::Reception;
+use crate::node::access::Caller;
+use crate::node::admission::{Admission, Permit, overloaded};
 use crate::node::coordinator::messages::{Answers, Call};
 use crate::node::env::{Moment, now};
-use crate::node::lister::messages::List;
 use crate::wire::list::{ListPage, ListRequest};
 
 /// One for each worker.
 pub struct Desk {
-    /// The node, while it serves.
-    node: watch::Receiver<Option<NodeHandle>>,
-    /// Knows what it waits for before.
-    reception: Arc<Reception>,
+    door: Door,
+    /// For connections that have logged in, where the port takes more than `limits.connections_max`.
+    seats: Option<Arc<Admission>>,
     /// The number of the worker: its calls all go to one Coordinator.
     worker: usize,
     /// Calls of this turn of the worker's event loop.
@@ -60,21 +59,35 @@ impl Drop for Flush<'_> {
 
 impl Desk {
     /// The desk of a worker.
-    pub fn new(node: watch::Receiver<Option<NodeHandle>>, reception: Arc<Reception>, worker: usize) -> Desk {
-        Desk { node, reception, worker, gathered: RefCell::default() }
+    pub fn new(door: Door, seats: Option<Arc<Admission>>, worker: usize) -> Desk {
+        Desk { door, seats, worker, gathered: RefCell::default() }
+    }
+
+    /// Whether only users are served.
+    pub fn is_locked(&self) -> bool {
+        self.door.config.is_locked()
+    }
+
+    /// Gives a connection its place among `limits.connections_max`, unless it has one.
+    pub fn seat(&self, permit: &mut Option<Permit>) -> Result<(), Refusal> {
+        if let (Some(seats), None) = (&self.seats, &permit) {
+            *permit = Some(seats.admit().ok_or_else(|| overloaded("limits.connections_max"))?);
+        }
+        Ok(())
     }
 
     /// Looks at the node, if it serves.
     pub fn with<T>(&self, look: impl FnOnce(&NodeHandle) -> T) -> Result<T, Refusal> {
-        self.node.borrow().as_ref().map(look).ok_or_else(|| Refusal::not_ready(&self.reception.waits_for()))
+        let reason = || if self.is_locked() { SEE_LOG.into() } else { self.door.reception.waits_for() };
+        self.door.node.borrow().as_ref().map(look).ok_or_else(|| Refusal::not_ready(&reason()))
     }
 
     /// Has an operation done.
-    pub async fn ask(&self, operation: Operation, options: Options) -> Result<Answer, Refusal> {
+    pub async fn ask(&self, caller: &Caller, operation: Operation, options: Options) -> Result<Answer, Refusal> {
         let is_write = operation.is_write();
         let (waiting, answered) = oneshot::channel();
-        let caller = Arc::new(Waiting(Mutex::new(Some(waiting))));
-        let call = self.with(|node| node.admit(0, Request { operation, options }, caller))??;
+        let waiting = Arc::new(Waiting(Mutex::new(Some(waiting))));
+        let call = self.with(|node| node.admit(caller, 0, Request { operation, options }, waiting))??;
         let is_first = {
             let mut gathered = self.gathered.borrow_mut();
             gathered.push(call);
@@ -114,20 +127,19 @@ impl Desk {
     }
 
     /// The next page of a listing, at the latest at `until`. While the node is busy it is asked again.
-    pub async fn list(&self, request: &ListRequest, until: Option<Moment>) -> Result<ListPage, Refusal> {
+    pub async fn list(
+        &self,
+        caller: &Caller,
+        request: &ListRequest,
+        until: Option<Moment>,
+    ) -> Result<ListPage, Refusal> {
         let patience = self.with(|node| node.config.node.timing.request_timeout())?;
         let deadline = until.map_or(now() + patience, |until| until.min(now() + patience));
         loop {
-            let admitted = self.with(|node| match node.admission.admit() {
-                Some(permit) => Ok((node.lister.clone(), permit)),
-                None => Err(overloaded("limits.calls_in_flight_max")),
-            })?;
-            let page = match admitted {
-                Ok((lister, permit)) => {
-                    let page = lister.send(List { request: request.clone(), deleted: false, deadline, permit }).await;
-                    page.unwrap_or(Err(Failure::ShuttingDown))
-                }
-                Err(overloaded) => Err(overloaded),
+            let node = self.with(NodeHandle::clone)?;
+            let page = match request.bucket.is_empty() {
+                true => node.survey(caller, request.clone(), deadline).await,
+                false => node.list(caller, request.clone(), false, deadline).await,
             };
             match page {
                 Err(Failure::Overloaded { retry_after_ms, .. }) if now() < deadline => {

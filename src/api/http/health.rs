@@ -9,8 +9,8 @@ use serde_json::json;
 use super::desk::Desk;
 use crate::core::id::NodeId;
 use crate::core::ring::Ring;
-use crate::node::inspector::Show;
-use crate::wire::report::{Inspect, Inspection};
+use crate::node::NodeHandle;
+use crate::wire::report::Inspection;
 
 /// Answers as long as the process does.
 pub async fn live() -> HttpResponse {
@@ -28,17 +28,19 @@ pub async fn ready(desk: web::Data<Desk>) -> HttpResponse {
 }
 
 async fn troubles(desk: &Desk) -> Vec<String> {
-    let (inspector, view) = match desk.with(|node| (node.inspector.clone(), node.ring.load_full())) {
+    let node = match desk.with(NodeHandle::clone) {
         Ok(node) => node,
         Err(refusal) => return vec![refusal.reason().into()],
     };
-    let Ok(Inspection::Status(status)) = inspector.send(Show(Inspect::Status)).await else {
+    let Some(Inspection::Status(status)) = node.own_status().await else {
         return vec!["the node is stopping".into()];
     };
     let up = status.peers.iter().filter(|peer| peer.up).map(|peer| peer.node);
-    let lacking = without_majority(&view.ring, &up.chain([status.node]).collect());
+    let lacking = without_majority(&node.ring.load().ring, &up.chain([status.node]).collect());
     let lacking = (lacking > 0).then(|| format!("{lacking} partitions lack a majority of their owners"));
-    let read_only = status.read_only.map(|why| format!("not all writes are taken: {why}"));
+    // Anybody may ask, and a reason names files.
+    let why = status.read_only.map(|why| if desk.is_locked() { "`kv-cli status` says why".into() } else { why });
+    let read_only = why.map(|why| format!("not all writes are taken: {why}"));
     read_only.into_iter().chain(lacking).collect()
 }
 

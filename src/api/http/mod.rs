@@ -2,7 +2,7 @@
 //!
 //! [`server`] opens the port that `[http]` names and serves it with threads of its own. What a request names is looked up in
 //! `routes`; another resource is another line there. A worker's `desk` hands on what belongs to keys, the calls that came together in
-//! one batch, and waits for the answers without holding up others. `proof` tells who may ask, and `origin` keeps the pages of strangers out.
+//! one batch, and waits for the answers without holding up others. `proof` tells who asks, and `origin` keeps the pages of strangers out.
 //! What is no success is worded in `refusal`, and headers are named as `spelling` says.
 //!
 //! A path is read as a `target`, a query as `parameters`, and headers as `conditions` and as `metadata` that is kept with the value.

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use super::desk::Desk;
 use super::refusal::Refusal;
 use super::target::type_and_name;
+use crate::core::access::Need;
 use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
 use crate::core::request::Failure;
+use crate::node::access::Caller;
 use crate::node::env::Moment;
 use crate::wire::list::ListRequest;
 
@@ -27,6 +29,7 @@ pub trait Names {
 /// The live keys of a bucket.
 pub struct Keys {
     desk: web::Data<Desk>,
+    caller: Caller,
     request: ListRequest,
     until: Option<Moment>,
     ended: bool,
@@ -34,8 +37,8 @@ pub struct Keys {
 
 impl Keys {
     /// Nothing is asked yet.
-    pub fn new(desk: web::Data<Desk>, bucket: Bytes, until: Option<Moment>) -> Keys {
-        Keys { desk, request: request(bucket, PAGE_KEYS_MAX), until, ended: false }
+    pub fn new(desk: web::Data<Desk>, caller: Caller, bucket: Bytes, until: Option<Moment>) -> Keys {
+        Keys { desk, caller, request: request(bucket, PAGE_KEYS_MAX), until, ended: false }
     }
 }
 
@@ -44,19 +47,20 @@ impl Names for Keys {
         if self.ended {
             return Ok(None);
         }
-        let page = self.desk.list(&self.request, self.until).await?;
+        let page = self.desk.list(&self.caller, &self.request, self.until).await?;
         self.ended = page.next.is_none();
         self.request.cursor = page.next;
         Ok(Some(page.keys.into_iter().map(|key| key.name).collect()))
     }
 }
 
-/// The buckets of a type that have live keys.
+/// The buckets of a type that have live keys, and in which the caller may read.
 ///
 /// In a partition the keys of a bucket lie together. So of each bucket a few keys are looked at, and then the listing goes on
 /// behind its last one: it costs a page for each bucket of each partition, however many keys there are.
 pub struct BucketNames {
     desk: web::Data<Desk>,
+    caller: Caller,
     kind: Bytes,
     request: ListRequest,
     until: Option<Moment>,
@@ -66,8 +70,16 @@ pub struct BucketNames {
 
 impl BucketNames {
     /// Nothing is asked yet.
-    pub fn new(desk: web::Data<Desk>, kind: Bytes, until: Option<Moment>) -> BucketNames {
-        BucketNames { desk, kind, request: request(Bytes::new(), SAMPLE), until, seen: BTreeSet::new(), ended: false }
+    pub fn new(desk: web::Data<Desk>, caller: Caller, kind: Bytes, until: Option<Moment>) -> BucketNames {
+        BucketNames {
+            desk,
+            caller,
+            kind,
+            request: request(Bytes::new(), SAMPLE),
+            until,
+            seen: BTreeSet::new(),
+            ended: false,
+        }
     }
 }
 
@@ -76,7 +88,7 @@ impl Names for BucketNames {
         if self.ended {
             return Ok(None);
         }
-        let page = self.desk.list(&self.request, self.until).await?;
+        let page = self.desk.list(&self.caller, &self.request, self.until).await?;
         let place =
             |next: Bytes| Cursor::decode(&next, page.partitions).map_err(|bad| Failure::Invalid(bad.to_string()));
         let mut next = page.next.map(place).transpose()?;
@@ -91,7 +103,7 @@ impl Names for BucketNames {
         for key in page.keys {
             let bucket = with_length(&key.name).slice(2..);
             let (kind, name) = type_and_name(&bucket);
-            if kind == self.kind && !self.seen.contains(&bucket) {
+            if kind == self.kind && !self.seen.contains(&bucket) && self.caller.could(Need::Listing(&bucket, &[])) {
                 found.push(bucket.slice_ref(name));
                 self.seen.insert(bucket);
             }

@@ -15,10 +15,12 @@ use super::metadata::Metadata;
 use super::parameters::Parameters;
 use super::refusal::Refusal;
 use super::target::{Form, key_path};
+use crate::core::access::{Need, Right};
 use crate::core::bucket::{Bucket, OnSiblings, QuorumSize};
 use crate::core::key::Key;
 use crate::core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
 use crate::core::version::Context;
+use crate::node::access::Caller;
 
 /// A write only if nothing was written since this context.
 const IF_NOT_MODIFIED: HeaderName = HeaderName::from_static("x-riak-if-not-modified");
@@ -29,6 +31,7 @@ const JUDGED_MAX: usize = 20;
 /// A request for a key.
 pub struct ObjectRequest<'r> {
     desk: &'r Desk,
+    caller: &'r Caller,
     headers: &'r HeaderMap,
     form: Form,
     parameters: Parameters,
@@ -50,6 +53,7 @@ impl<'r> ObjectRequest<'r> {
     /// Reads what all requests for a key of `bucket` have.
     pub fn new(
         desk: &'r Desk,
+        caller: &'r Caller,
         headers: &'r HeaderMap,
         form: Form,
         parameters: Parameters,
@@ -61,7 +65,7 @@ impl<'r> ObjectRequest<'r> {
             let n = bucket.n.unwrap_or(replication).min(replication);
             (bucket, n)
         })?;
-        Ok(ObjectRequest { desk, headers, form, parameters, bucket, n })
+        Ok(ObjectRequest { desk, caller, headers, form, parameters, bucket, n })
     }
 
     /// What the key holds.
@@ -85,6 +89,7 @@ impl<'r> ObjectRequest<'r> {
 
     /// Writes a value under a new key of `bucket`, and says which.
     pub async fn create(self, bucket: Bytes, body: web::Payload) -> Result<HttpResponse, Refusal> {
+        self.caller.may(Need::Bucket(Right::Write, &bucket))?;
         let name: u128 = rand::rngs::OsRng.unwrap_err().random();
         let key = Key::new(bucket, format!("{name:032x}"));
         let location = key_path(self.form, &key);
@@ -100,23 +105,34 @@ impl<'r> ObjectRequest<'r> {
 
     /// Deletes what the caller has read; without a context, what the key holds now.
     pub async fn delete(mut self, key: Key) -> Result<HttpResponse, Refusal> {
+        self.caller.may(Need::key(Right::Write, &key))?;
         self.parameters = self.parameters.delete();
         let options = self.parameters.write(&self.bucket, self.n)?;
         if self.is_conditional() {
             self.change(&key, Change::Delete, options).await?;
             return Ok(done().finish());
         }
-        let found = self.fetch(key.clone(), self.parameters.read(self.n)?).await?;
-        if found.values.is_empty() {
-            return Err(found.nothing());
+        let mut seen = None;
+        // Who may not read is not told whether there was something.
+        if self.caller.could(Need::key(Right::Read, &key)) {
+            let found = self.fetch(key.clone(), self.parameters.read(self.n)?).await?;
+            if found.values.is_empty() {
+                return Err(found.nothing());
+            }
+            seen = found.context;
         }
-        let context = context(self.headers, &VCLOCK)?.or(found.context);
-        self.desk.ask(Operation::Delete { key, context }, options).await?;
+        let context = context(self.headers, &VCLOCK)?.or(seen);
+        self.desk.ask(self.caller, Operation::Delete { key, context }, options).await?;
         Ok(done().finish())
     }
 
     /// Writes the body under `key`; the context of the write, if it covers nothing that the writer has not seen.
     async fn store(&self, key: &Key, body: web::Payload) -> Result<Option<Bytes>, Refusal> {
+        // Before a body is taken in, and so that nothing is written and then refused.
+        self.caller.may(Need::key(Right::Write, key))?;
+        if self.parameters.returnbody {
+            self.caller.may(Need::key(Right::Read, key))?;
+        }
         let options = self.parameters.write(&self.bucket, self.n)?;
         let metadata = Some(Metadata::of(self.headers)?.encode());
         let context = context(self.headers, &VCLOCK)?;
@@ -126,7 +142,7 @@ impl<'r> ObjectRequest<'r> {
             return self.change(key, change, options).await;
         }
         let put = Operation::Put { key: key.clone(), value, metadata, context, ttl_ms: None, blind: None };
-        match self.desk.ask(put, options).await? {
+        match self.desk.ask(self.caller, put, options).await? {
             Answer::Written { context, .. } => Ok(Some(context)),
             Answer::Read { .. } | Answer::Edited(_) => Err(strange()),
         }
@@ -152,7 +168,7 @@ impl<'r> ObjectRequest<'r> {
             }
             let condition = Condition::Unchanged { since: found.context };
             let edit = Edit { condition, change: change.clone(), fetch: false, on_siblings: OnSiblings::Newest };
-            match self.desk.ask(Operation::Edit { key: key.clone(), edit }, options.clone()).await? {
+            match self.desk.ask(self.caller, Operation::Edit { key: key.clone(), edit }, options.clone()).await? {
                 Answer::Edited(edited) if edited.done => return Ok(edited.context),
                 Answer::Edited(_) => {}
                 Answer::Read { .. } | Answer::Written { .. } => return Err(strange()),
@@ -172,7 +188,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     async fn fetch(&self, key: Key, options: Options) -> Result<Found, Refusal> {
-        match self.desk.ask(Operation::Get { key: key.clone() }, options).await? {
+        match self.desk.ask(self.caller, Operation::Get { key: key.clone() }, options).await? {
             Answer::Read { values, context, .. } => Ok(Found { key, values, context }),
             Answer::Written { .. } | Answer::Edited(_) => Err(strange()),
         }

@@ -23,9 +23,9 @@ const WRITE: [&str; 11] = [
 ];
 const DELETE: [&str; 9] = ["rw", "r", "w", "pr", "pw", "n_val", "sloppy_quorum", "timeout", "x-riak-vclock"];
 
-/// What every request for a bucket or a key may be answered: it makes no sense, comes from a page of a stranger, has a name that is too long, or
+/// What every request for a bucket or a key may be answered: it makes no sense, comes from no user, one without the grant or a page of a stranger, has a name that is too long, or
 /// finds too few nodes.
-const ALWAYS: [u16; 4] = [400, 403, 413, 503];
+const ALWAYS: [u16; 5] = [400, 401, 403, 413, 503];
 
 /// The document.
 pub fn document() -> Value {
@@ -65,7 +65,9 @@ pub fn document() -> Value {
             "description": "Compatible with Riak KV's HTTP interface.",
         },
         "paths": paths,
-        "components": { "parameters": parameters() },
+        "components": { "parameters": parameters(), "securitySchemes": { "user": { "type": "http", "scheme": "basic" } } },
+        // An open node asks for none.
+        "security": [{}, { "user": [] }],
     })
 }
 

@@ -17,9 +17,11 @@ use super::desk::Desk;
 use super::refusal::Refusal;
 use super::target::{escape, type_and_name};
 use crate::coordination::registry::properties;
+use crate::core::access::Need;
 use crate::core::bucket::{Bucket, Buckets, Conflict, QuorumSize};
 use crate::core::id::Epoch;
 use crate::core::key::DEFAULT_BUCKET;
+use crate::node::access::Caller;
 use crate::node::gateway::GatewayConnection;
 use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
@@ -37,7 +39,8 @@ const FOLLOWED_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// The properties of a bucket, as an object.
-pub async fn get(desk: &Desk, bucket: &[u8]) -> Result<Value, Refusal> {
+pub async fn get(desk: &Desk, caller: &Caller, bucket: &[u8]) -> Result<Value, Refusal> {
+    caller.may(Need::Properties(bucket))?;
     let gateway = gateway(desk)?;
     let known = gateway.perform(TreeRequest::Buckets, PATIENCE).await;
     let (properties, n) = match known {
@@ -58,8 +61,19 @@ pub async fn get(desk: &Desk, bucket: &[u8]) -> Result<Value, Refusal> {
     Ok(Value::Object(unused().into_iter().chain(kept).chain(used).collect()))
 }
 
+/// Changes those that a body names; without one, all.
+pub async fn change(desk: &Desk, caller: &Caller, bucket: &[u8], body: Option<&[u8]>) -> Result<(), Refusal> {
+    caller.may(Need::to_configure(bucket))?;
+    let (verb, changed) = match body {
+        Some(body) => ("set", set(desk, bucket, body).await),
+        None => ("reset", reset(desk, bucket).await),
+    };
+    caller.changed(&format!("bucket {verb} {}", bucket.escape_ascii()), &changed);
+    changed
+}
+
 /// Changes those that the body names: `{"props":{...}}`.
-pub async fn set(desk: &Desk, bucket: &[u8], body: &[u8]) -> Result<(), Refusal> {
+async fn set(desk: &Desk, bucket: &[u8], body: &[u8]) -> Result<(), Refusal> {
     let form = || Refusal::bad("bucket PUT must be a JSON object of the form:\n{\"props\":{...bucket properties...}}");
     let body: Value = serde_json::from_slice(body).map_err(|_| form())?;
     let given = body.get("props").and_then(Value::as_object).ok_or_else(form)?;
@@ -75,7 +89,7 @@ pub async fn set(desk: &Desk, bucket: &[u8], body: &[u8]) -> Result<(), Refusal>
     };
     let (changes, rest) = changes(given, &present, n, is_single)?;
     if !changes.is_empty() {
-        change(desk, &gateway, bucket_name, changes).await?;
+        apply(desk, &gateway, bucket_name, changes).await?;
     }
     if !rest.is_empty() {
         keep(&gateway, bucket, rest).await?;
@@ -84,7 +98,7 @@ pub async fn set(desk: &Desk, bucket: &[u8], body: &[u8]) -> Result<(), Refusal>
 }
 
 /// Gives a bucket the properties of `default` again.
-pub async fn reset(desk: &Desk, bucket: &[u8]) -> Result<(), Refusal> {
+async fn reset(desk: &Desk, bucket: &[u8]) -> Result<(), Refusal> {
     let (bucket_name, gateway) = (text(bucket)?, gateway(desk)?);
     let (default, has_fewer) = desk.with(|node| {
         let view = node.ring.load();
@@ -99,7 +113,7 @@ pub async fn reset(desk: &Desk, bucket: &[u8]) -> Result<(), Refusal> {
     let all = properties(&default).map(|(name, value)| (name.to_string(), value));
     // The further owners hold nothing of the bucket: n can only be lowered.
     let changes = all.into_iter().filter(|(name, _)| name != "n" || !has_fewer).collect();
-    change(desk, &gateway, bucket_name, changes).await?;
+    apply(desk, &gateway, bucket_name, changes).await?;
     match gateway.perform(TreeRequest::Delete { path: path(bucket), expected: None }, PATIENCE).await {
         Ok(_) | Err(TreeFailure::NoNode { .. }) => Ok(()),
         Err(failure) => Err(failure.into()),
@@ -115,7 +129,7 @@ fn text(bucket: &[u8]) -> Result<String, Refusal> {
     text.map(String::from).map_err(|_| Refusal::bad("a bucket with properties of its own must have a name in UTF-8"))
 }
 
-async fn change(
+async fn apply(
     desk: &Desk,
     gateway: &GatewayConnection,
     bucket: String,

@@ -4,9 +4,10 @@ use std::fmt;
 
 use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER};
+use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
 
+use crate::core::access::Denied;
 use crate::core::request::{Failure, Kind};
 use crate::wire::tree::TreeFailure;
 
@@ -65,10 +66,21 @@ impl Refusal {
     }
 }
 
+impl From<Denied> for Refusal {
+    fn from(denied: Denied) -> Refusal {
+        match denied {
+            Denied::Plain => Refusal::bad(format!("{denied}: write https://")),
+            Denied::NotGranted { .. } => Refusal::new(StatusCode::FORBIDDEN, denied.told()),
+            _ => Refusal::new(StatusCode::UNAUTHORIZED, denied.told()).header(WWW_AUTHENTICATE, "Basic realm=\"KV\""),
+        }
+    }
+}
+
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Refusal {
         let unavailable = |riaks: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{riaks}\n{failure}"));
         match &failure {
+            _ if failure.is_denied() => Refusal::new(StatusCode::FORBIDDEN, failure.to_string()),
             Failure::Invalid(_) | Failure::BadContext(_) => Refusal::bad(failure.to_string()),
             Failure::TooLarge { .. } => Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
             Failure::TooMany { .. } | Failure::Siblings { .. } => {

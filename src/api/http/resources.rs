@@ -1,8 +1,12 @@
 //! The list of resources, by which Riak's clients find their way, and people who open the port in a browser.
 
 use actix_web::http::header::{ACCEPT, LINK};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::{Map, Value};
+
+use super::desk::Desk;
+use super::proof;
+use super::refusal::Refusal;
 
 /// What Riak calls the resources that are here, and where each begins.
 const RESOURCES: [(&str, &str); 7] = [
@@ -16,7 +20,8 @@ const RESOURCES: [(&str, &str); 7] = [
 ];
 
 /// Answers in JSON, or for a browser in HTML.
-pub async fn resources(request: HttpRequest) -> HttpResponse {
+pub async fn resources(desk: web::Data<Desk>, request: HttpRequest) -> Result<HttpResponse, Refusal> {
+    proof::user_if_locked(&request, &desk)?;
     let links: Vec<String> = RESOURCES.iter().map(|(name, path)| format!("<{path}>; rel=\"{name}\"")).collect();
     let mut response = HttpResponse::Ok();
     response.insert_header((LINK, links.join(", ")));
@@ -26,8 +31,8 @@ pub async fn resources(request: HttpRequest) -> HttpResponse {
         let items =
             RESOURCES.iter().chain(&others).map(|(name, path)| format!("<li><a href=\"{path}\">{name}</a></li>\n"));
         let items: String = items.collect();
-        return response.content_type("text/html").body(format!("<html><body><ul>\n{items}</ul></body></html>\n"));
+        return Ok(response.content_type("text/html").body(format!("<html><body><ul>\n{items}</ul></body></html>\n")));
     }
     let resources = RESOURCES.iter().map(|(name, path)| (name.to_string(), Value::from(*path)));
-    response.json(Value::Object(resources.collect::<Map<_, _>>()))
+    Ok(response.json(Value::Object(resources.collect::<Map<_, _>>())))
 }

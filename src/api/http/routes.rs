@@ -16,8 +16,9 @@ use super::refusal::Refusal;
 use super::resources::resources;
 use super::stats::stats;
 use super::target::Target;
-use super::{health, openapi, properties};
+use super::{health, openapi, proof, properties};
 use crate::core::key::DEFAULT_BUCKET;
+use crate::node::access::Caller;
 use crate::node::env::now;
 
 /// All resources: those with a path of their own, and then whatever names a bucket or a key.
@@ -38,8 +39,9 @@ async fn ping() -> HttpResponse {
     HttpResponse::Ok().content_type("text/html").body("OK")
 }
 
-async fn openapi() -> HttpResponse {
-    HttpResponse::Ok().json(openapi::document())
+async fn openapi(desk: web::Data<Desk>, request: HttpRequest) -> Result<HttpResponse, Refusal> {
+    proof::user_if_locked(&request, &desk)?;
+    Ok(HttpResponse::Ok().json(openapi::document()))
 }
 
 /// Methods that a named resource takes.
@@ -54,7 +56,12 @@ pub fn methods(target: &Target) -> &'static [&'static str] {
 }
 
 /// Serves a bucket, or something in one.
-async fn named(desk: web::Data<Desk>, request: HttpRequest, body: web::Payload) -> Result<HttpResponse, Refusal> {
+async fn named(
+    desk: web::Data<Desk>,
+    caller: Caller,
+    request: HttpRequest,
+    body: web::Payload,
+) -> Result<HttpResponse, Refusal> {
     let path = request.uri().path();
     let (form, target) = Target::parse(path).ok_or_else(|| nowhere(path))?;
     let (method, allowed) = (request.method(), methods(&target));
@@ -65,7 +72,7 @@ async fn named(desk: web::Data<Desk>, request: HttpRequest, body: web::Payload) 
     let headers = request.headers();
     let parameters = Parameters::parse(request.query_string())?;
     let until = parameters.timeout().map(|timeout| now() + timeout);
-    let object = |bucket: &[u8]| ObjectRequest::new(&desk, headers, form, parameters.clone(), bucket);
+    let object = |bucket: &[u8]| ObjectRequest::new(&desk, &caller, headers, form, parameters.clone(), bucket);
     match (target, method) {
         (Target::Object(key), &Method::PUT | &Method::POST) => object(&key.bucket)?.put(key, body).await,
         (Target::Object(key), &Method::DELETE) => object(&key.bucket)?.delete(key).await,
@@ -73,36 +80,39 @@ async fn named(desk: web::Data<Desk>, request: HttpRequest, body: web::Payload) 
         (Target::Keys(bucket) | Target::Bucket(bucket), &Method::POST) => object(&bucket)?.create(bucket, body).await,
         (Target::Properties(bucket) | Target::Bucket(bucket), &Method::PUT) => {
             check_json(headers)?;
-            properties::set(&desk, &bucket, &desk.read(headers, body).await?).await?;
+            properties::change(&desk, &caller, &bucket, Some(&desk.read(headers, body).await?)).await?;
             Ok(done().finish())
         }
         (Target::Properties(bucket), &Method::DELETE) => {
-            properties::reset(&desk, &bucket).await?;
+            properties::change(&desk, &caller, &bucket, None).await?;
             Ok(done().finish())
         }
         (Target::Properties(bucket), _) => {
-            Ok(HttpResponse::Ok().json(json!({ "props": properties::get(&desk, &bucket).await? })))
+            Ok(HttpResponse::Ok().json(json!({ "props": properties::get(&desk, &caller, &bucket).await? })))
         }
-        (Target::Type, _) => {
-            Ok(HttpResponse::Ok().json(json!({ "props": properties::get(&desk, DEFAULT_BUCKET.as_bytes()).await? })))
-        }
+        (Target::Type, _) => Ok(HttpResponse::Ok()
+            .json(json!({ "props": properties::get(&desk, &caller, DEFAULT_BUCKET.as_bytes()).await? }))),
         (Target::Keys(bucket), _) => match Style::of(parameters.keys.as_deref()) {
-            Some(style) => listing::send(style, Map::new(), "keys", Keys::new(desk.clone(), bucket, until)).await,
+            Some(style) => {
+                listing::send(style, Map::new(), "keys", Keys::new(desk.clone(), caller, bucket, until)).await
+            }
             None => Ok(HttpResponse::Ok().json(Map::new())),
         },
         (Target::Bucket(bucket), _) => {
             let mut besides = Map::new();
             if parameters.props.as_deref() != Some("false") {
-                besides.insert("props".into(), properties::get(&desk, &bucket).await?);
+                besides.insert("props".into(), properties::get(&desk, &caller, &bucket).await?);
             }
             match Style::of(parameters.keys.as_deref()) {
-                Some(style) => listing::send(style, besides, "keys", Keys::new(desk.clone(), bucket, until)).await,
+                Some(style) => {
+                    listing::send(style, besides, "keys", Keys::new(desk.clone(), caller, bucket, until)).await
+                }
                 None => Ok(HttpResponse::Ok().json(besides)),
             }
         }
         (Target::Buckets(kind), _) => match Style::of(parameters.buckets.as_deref()) {
             Some(style) => {
-                listing::send(style, Map::new(), "buckets", BucketNames::new(desk.clone(), kind, until)).await
+                listing::send(style, Map::new(), "buckets", BucketNames::new(desk.clone(), caller, kind, until)).await
             }
             None => Ok(HttpResponse::Ok().json(json!({ "buckets": [] }))),
         },

@@ -6,7 +6,9 @@ use serde_json::{Map, Value, json};
 
 use super::desk::Desk;
 use super::refusal::Refusal;
-use crate::node::inspector::Show;
+use crate::core::access::{Need, Right};
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
 use crate::wire::report::{Inspect, Inspection, StatsReport, StatusReport};
 
 /// The version of Riak KV whose interface this is. Clients look at it to know what they may ask.
@@ -22,15 +24,19 @@ const SAME: [(&str, &str); 5] = [
 ];
 
 /// Answers with one JSON object; with line breaks for who accepts plain text.
-pub async fn stats(desk: web::Data<Desk>, request: HttpRequest) -> Result<HttpResponse, Refusal> {
-    let (inspector, partitions) = desk.with(|node| (node.inspector.clone(), node.ring.load().ring.partitions()))?;
-    let show = |what| inspector.send(Show(what));
-    let (stats, status) = (show(Inspect::Stats).await, show(Inspect::Status).await);
-    let (Ok(Inspection::Stats(stats)), Ok(Inspection::Status(status))) = (stats, status) else {
+pub async fn stats(desk: web::Data<Desk>, caller: Caller, request: HttpRequest) -> Result<HttpResponse, Refusal> {
+    let accepts = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    // So Riak's clients ask on each new connection. Refused, they take the node for one without bucket types and streams.
+    if accepts == "application/json" && !caller.could(Need::All(Right::Watch)) {
+        return Ok(HttpResponse::Ok()
+            .json(json!({ "riak_kv_version": RIAK_VERSION, "error": "figures take a grant of watch" })));
+    }
+    let node = desk.with(NodeHandle::clone)?;
+    let (stats, status) = (node.show(&caller, Inspect::Stats).await?, node.show(&caller, Inspect::Status).await?);
+    let (Inspection::Stats(stats), Inspection::Status(status)) = (stats, status) else {
         return Err(Refusal::stopping());
     };
-    let figures = Value::Object(figures(stats, &status, partitions));
-    let accepts = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    let figures = Value::Object(figures(stats, &status, node.ring.load().ring.partitions()));
     Ok(match accepts.starts_with("text/plain") {
         true => HttpResponse::Ok().content_type("text/plain").body(format!("{figures:#}\n")),
         false => HttpResponse::Ok().json(figures),

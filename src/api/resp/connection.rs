@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::sleep_until;
 
 use super::commands;
-use super::loading::Unread;
+use super::lobby::Unread;
 use super::parser::{Parser, ParserLimits};
 use super::pipeline::{Outcome, Pipeline, Work};
 use super::reply::Reply;
@@ -31,17 +31,15 @@ use crate::core::request::{Answer, Failure};
 use crate::node::coordinator::messages::Answers;
 use crate::node::env::now;
 use crate::node::stats::Counter;
-use crate::wire::net::Stream;
+use crate::wire::net::{self, Stream};
 use crate::wire::stranger::Protocol;
 
 /// How much is read at once, at most; a quiet connection holds a sixteenth of it.
 const READ_CHUNK: usize = 64 << 10;
 /// Arguments of a command.
 const ARGUMENTS_MAX: usize = 1 << 20;
-/// What a stranger may send before it has said the password.
+/// What a stranger may send before it has logged in.
 const STRANGER: ParserLimits = ParserLimits { arguments_max: 10, bytes_max: 16 << 10 };
-/// How long a client is given to notice that it is answered for good: closed earlier, it might lose the last answers.
-const LINGER: Duration = Duration::from_millis(500);
 
 /// Brings results back, from whatever thread.
 #[derive(Default)]
@@ -90,7 +88,7 @@ pub struct Connection {
     has_ended: bool,
 }
 
-/// How large the commands of a client may be, before and after it has said the password.
+/// How large the commands of a client may be, before and after it has logged in.
 pub fn parser_limits(is_authenticated: bool, limits: &NodeLimits) -> ParserLimits {
     match is_authenticated {
         true => ParserLimits { arguments_max: ARGUMENTS_MAX, bytes_max: limits.message_bytes_max as usize },
@@ -117,7 +115,7 @@ impl Connection {
     }
 
     /// Serves it until it ends or the node stops. Holds on to `stop` until the last answer is written. As long as a client wants, it may be
-    /// silent, as pools of connections are; only who owes the password may not.
+    /// silent, as pools of connections are; only who has yet to log in may not.
     ///
     /// # Errors
     /// If it breaks, or a stranger is silent for too long.
@@ -130,8 +128,8 @@ impl Connection {
         loop {
             self.turn();
             if self.has_ended && self.pipeline.is_empty() && self.waiting.is_none() && self.output.is_empty() {
-                write.shutdown().await?;
-                return linger(&mut read).await;
+                net::hang_up(&mut read.unsplit(write)).await;
+                return Ok(());
             }
             let (listens, has_output) = (self.listens(), !self.output.is_empty() || self.is_unflushed);
             tokio::select! {
@@ -140,7 +138,7 @@ impl Connection {
                 () = inbox.arrived.notified() => {}
                 written = send(&mut write, &mut self.output, &mut self.is_unflushed), if has_output => written?,
                 read = read.read_buf(&mut self.input), if listens => self.has_ended |= read? == 0,
-                () = &mut silence, if !self.session.is_authenticated => {
+                () = &mut silence, if !self.session.is_trusted() => {
                     if last.elapsed() >= idle {
                         return Err(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
                     }
@@ -204,7 +202,7 @@ impl Connection {
         if self.session.is_leaving || self.is_new && self.is_stranger() {
             return None;
         }
-        let limits = parser_limits(self.session.is_authenticated, &self.session.node.config.node.limits);
+        let limits = parser_limits(self.session.is_trusted(), &self.session.node.config.node.limits);
         match self.parser.next(&mut self.input, limits) {
             Ok(Some(command)) => {
                 let step = commands::begin(command, &mut self.session);
@@ -214,7 +212,7 @@ impl Connection {
             Ok(None) => None,
             Err(error) => {
                 self.session.node.stats.count(Counter::ConnectionErrors);
-                log::info!("Redis client {} closed: {error}", self.session.from);
+                log::info!("Redis client {} closed: {error}", self.session.caller.from());
                 (self.session.is_leaving, self.has_ended) = (true, true);
                 Some(Reply::Error(format!("ERR Protocol error: {error}").into()).into())
             }
@@ -227,7 +225,7 @@ impl Connection {
         let Some(other) = Protocol::of(&self.input).filter(|protocol| *protocol != Protocol::Redis) else {
             return false;
         };
-        log::info!("Redis client {} closed: it speaks {other}", self.session.from);
+        log::info!("Redis client {} closed: it speaks {other}", self.session.caller.from());
         self.session.node.stats.count(Counter::ConnectionErrors);
         self.output.extend_from_slice(&stranger::answer(&self.session.node.config.node, Protocol::Redis, other));
         (self.session.is_leaving, self.has_ended) = (true, true);
@@ -239,7 +237,7 @@ impl Connection {
         let (limit, mut calls) = (node.config.node.limits.connection_calls_max as usize, vec![]);
         while let Some((id, work)) = self.pipeline.work(limit) {
             match work {
-                Work::Request(request) => match node.admit(id, request, self.inbox.clone()) {
+                Work::Request(caller, request) => match node.admit(&caller, id, request, self.inbox.clone()) {
                     Ok(call) => calls.push(call),
                     Err(failure) => self.inbox.push(id, Outcome::Came(Err(failure))),
                 },
@@ -267,14 +265,5 @@ async fn send(write: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut, is_u
         write.flush().await?;
         *is_unflushed = false;
     }
-    Ok(())
-}
-
-/// Waits until the client has closed its side too: with unread bytes a close would take the last answers with it.
-pub async fn linger(read: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    let mut unread = [0; 1024];
-    let drained = async { while read.read(&mut unread).await.is_ok_and(|bytes| bytes > 0) {} };
-    // Who does not close has had his time.
-    let _ = timeout(LINGER, drained).await;
     Ok(())
 }

@@ -10,18 +10,18 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use super::connection::{Connection, linger};
-use super::loading::until_served;
+use super::connection::Connection;
+use super::lobby::{Unread, until_logged_in, until_served};
 use super::session::{Session, Shared};
 use crate::api::door::Door;
 use crate::config::{ListenError, Port};
-use crate::node::admission::{Admission, Permit};
+use crate::node::access::Caller;
+use crate::node::admission::Admission;
 use crate::node::stats::Counter;
 use crate::wire::net::{self, Listener, Socket, Stream};
-use crate::wire::tls::Unproven;
 
-/// How long to wait after a failure to accept, such as no file descriptors left.
-const PAUSE: Duration = Duration::from_millis(50);
+/// What the door is called in logs and reports.
+const NAME: &str = "resp";
 /// After so long without a word the system asks whether a client is still there, as Redis has it.
 const SILENCE: Duration = Duration::from_secs(300);
 
@@ -37,41 +37,21 @@ pub async fn listen(address: Option<&String>) -> Result<Option<Listener>, Listen
 
 /// Accepts connections and spreads them over the arbiters, until `stop` says so. They hold on to `stop` until all that
 /// they asked is answered.
-pub async fn serve(door: Door, listener: Listener, mut stop: watch::Receiver<bool>) {
+pub fn open(door: &Door, listener: Listener, stop: watch::Receiver<bool>) {
     let permits = Admission::new(door.config.limits.connections_max);
-    let shared = Arc::new(Shared::default());
-    let mut id = 0;
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            _ = stop.changed() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let (mut stream, from) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                log::error!("cannot accept a Redis client: {error}");
-                tokio::time::sleep(PAUSE).await;
-                continue;
-            }
-        };
-        door.stats.count(Counter::Connections);
-        let Some(permit) = permits.admit() else {
-            // It fits into any socket's buffer; if not, being closed says it too.
-            actix_rt::spawn(async move { _ = stream.write_all(b"-ERR max number of clients reached\r\n").await });
-            continue;
-        };
-        if let Stream::Plain(Socket::Real(stream)) = &stream {
-            watch_over(stream).unwrap_or_else(|error| log::debug!("{from} is not watched over: {error}"));
-        }
+    let (shared, mut id) = (Arc::new(Shared::default()), 0);
+    door.open(NAME, listener, stop.clone(), move |door, stream, from| {
         id += 1;
-        let beginnings = door.beginnings.clone();
-        let (door, shared, stop) = (door.clone(), shared.clone(), stop.clone());
-        let caller = Caller { door, shared, id, from, stop, _permit: permit };
-        if let Err(error) = beginnings.begin(stream, |stream| caller.receive(stream)) {
-            log::debug!("{from} is gone already: {error}");
-        }
-    }
+        let arrival = Arrival {
+            door: door.clone(),
+            shared: shared.clone(),
+            permits: permits.clone(),
+            id,
+            from,
+            stop: stop.clone(),
+        };
+        async move { arrival.receive(stream).await.unwrap_or_else(|error| door.lost(NAME, from, &error)) }
+    });
 }
 
 /// Clients may be silent for as long as they like: the system notices who is gone.
@@ -83,68 +63,63 @@ fn watch_over(stream: &TcpStream) -> io::Result<()> {
 /// Says why, and waits a moment for the client to read it.
 async fn refuse(mut stream: Stream, why: &str) -> io::Result<()> {
     stream.write_all(why.as_bytes()).await?;
-    stream.shutdown().await?;
-    linger(&mut stream).await
+    net::hang_up(&mut stream).await;
+    Ok(())
 }
 
-/// Who has called.
-struct Caller {
+/// A connection at its beginning.
+struct Arrival {
     door: Door,
     shared: Arc<Shared>,
+    permits: Arc<Admission>,
     /// Its number.
     id: u64,
     from: SocketAddr,
     stop: watch::Receiver<bool>,
-    /// Taken for as long as the connection is open.
-    _permit: Permit,
 }
 
-impl Caller {
-    async fn receive(self, stream: Stream) {
-        match self.door.secure(stream).await {
-            Ok(stream) => self.pass_on(stream),
-            Err(error) => self.closed(&error),
-        }
-    }
-
-    fn pass_on(self, stream: Stream) {
-        let env = self.door.env.clone();
-        let stream = match net::detach(stream) {
-            Ok(stream) => stream,
-            Err(error) => return self.closed(&error),
+impl Arrival {
+    async fn receive(self, stream: Stream) -> io::Result<()> {
+        let mut stop = self.stop.clone();
+        let received = tokio::select! {
+            biased;
+            // It has asked for nothing yet that would be done.
+            _ = stop.changed() => None,
+            received = self.let_in(stream) => received?,
         };
-        let arbiter = self.id as usize % env.arbiters();
+        let Some((stream, session, unread)) = received else { return Ok(()) };
+        let Some(permit) = self.permits.admit() else {
+            return refuse(stream, "-ERR max number of clients reached\r\n").await;
+        };
+        let Arrival { door: Door { env, stats, .. }, id, from, .. } = self;
+        let (stream, arbiter) = (net::detach(stream)?, id as usize % env.arbiters());
         env.spawn(arbiter, move || async move {
-            let served = match stream.attach() {
-                Ok(stream) => self.serve(stream, arbiter).await,
-                Err(error) => Err(error),
-            };
-            served.unwrap_or_else(|error| self.closed(&error));
+            // Taken for as long as the connection is open.
+            let _permit = permit;
+            let served = async { Connection::new(session, arbiter, unread).serve(stream.attach()?, stop).await };
+            if let Err(error) = served.await {
+                stats.count(Counter::ConnectionErrors);
+                log::info!("Redis client {from} closed: {error}");
+            }
         });
+        Ok(())
     }
 
-    async fn serve(&self, mut stream: Stream, arbiter: usize) -> io::Result<()> {
-        let is_known = stream.is_certified();
-        match self.door.transport.admit(&stream) {
-            Err(Unproven::Plain) => {
-                let how = "-ERR This port takes only TLS: rediss:// in an address, or redis-cli --tls.\r\n";
-                return refuse(stream, how).await;
-            }
-            // Who knows the password needs no certificate.
-            Err(unproven) if self.door.config.resp.password.is_none() => {
-                return refuse(stream, &format!("-NOAUTH {unproven}, and there is no password (resp.password).\r\n"))
-                    .await;
-            }
-            _ => {}
+    /// `None` if the connection ends before the node serves, or before a locked one knows who is there.
+    async fn let_in(&self, stream: Stream) -> io::Result<Option<(Stream, Session, Unread)>> {
+        let Arrival { door, from, .. } = self;
+        if let Stream::Plain(Socket::Real(stream)) = &stream {
+            watch_over(stream).unwrap_or_else(|error| log::debug!("{from} is not watched over: {error}"));
         }
-        let served = until_served(&self.door, &mut stream, self.stop.clone()).await?;
-        let Some((node, unread)) = served else { return Ok(()) };
-        let session = Session::new(node, self.shared.clone(), self.id, self.from, is_known);
-        Connection::new(session, arbiter, unread).serve(stream, self.stop.clone()).await
-    }
-
-    fn closed(&self, error: &io::Error) {
-        self.door.stats.count(Counter::ConnectionErrors);
-        log::info!("Redis client {} closed: {error}", self.from);
+        let mut stream = door.secure(stream).await?;
+        let caller = Caller::new(&door.guard, NAME, *from, &stream);
+        if caller.is_heard().is_err() {
+            refuse(stream, "-ERR This port takes only TLS: rediss:// in an address, or redis-cli --tls.\r\n").await?;
+            return Ok(None);
+        }
+        let Some((node, mut unread)) = until_served(door, &mut stream).await? else { return Ok(None) };
+        let mut session = Session::new(node, self.shared.clone(), self.id, caller);
+        let is_in = !door.config.is_locked() || until_logged_in(door, &mut stream, &mut session, &mut unread).await?;
+        Ok(is_in.then_some((stream, session, unread)))
     }
 }

@@ -3,7 +3,7 @@
 //! A thin skin over the same [`Request`](crate::core::request::Request) as native frames: the same quorums, limits and errors. [`listener`]
 //! accepts; a `connection` is one task on one arbiter: its `parser` cuts what was read into `commands`, each of which turns into requests,
 //! `pipeline` lets them overlap and keeps the answers in their order, `reply` writes them. Database 0 is the bucket `default`. Until the node
-//! serves, `loading` answers.
+//! serves, and on a locked one until the client has logged in, the `lobby` answers.
 //!
 //! A command about one key is a `deed`: alone it is a request; between `MULTI` and `EXEC`, or from a script (`lua`), it is part of a
 //! `program`, which is run where the key is edited. What each command promises stands in `docs/redis.md`.
@@ -20,7 +20,7 @@ mod glob;
 mod inline;
 mod lcs;
 pub mod listener;
-mod loading;
+mod lobby;
 mod lua;
 mod order;
 mod parser;

@@ -15,14 +15,16 @@ use super::session::Session;
 use super::step::{AndThen, Beside, Came, Step, Then};
 use crate::core::key::Key;
 use crate::core::request::{Answer, Operation, Options, Request, Value};
+use crate::node::access::Caller;
 
 /// Bits of a call's number that tell the requests of one command apart; those above them are the command's.
 const REQUEST_BITS: u32 = 32;
 
 /// Something to be done, whose result is to be brought back under a number.
+#[expect(clippy::large_enum_variant, reason = "nearly all are requests, and a box would cost each of them")]
 pub enum Work {
-    /// By the Coordinator.
-    Request(Request),
+    /// By the Coordinator, in this name.
+    Request(Caller, Request),
     /// By a task of its own.
     Run(Pin<Box<dyn Future<Output = Reply>>>),
 }
@@ -38,6 +40,8 @@ pub enum Outcome {
 struct Slot {
     /// As the connection spoke when the command came.
     protocol: Protocol,
+    /// Who it was then.
+    caller: Caller,
     uses: Vec<(Key, Use)>,
     state: State,
     /// What it puts there, whatever was there before.
@@ -94,7 +98,8 @@ impl Pipeline {
         self.undone += 1;
         let (who, place) = (self.first.wrapping_add(self.slots.len() as u32), self.slots.len());
         let state = State::Running(None);
-        self.slots.push_back(Slot { protocol: session.protocol, uses: vec![], state, put: None, lookers: vec![] });
+        let (protocol, caller) = (session.protocol, session.caller.clone());
+        self.slots.push_back(Slot { protocol, caller, uses: vec![], state, put: None, lookers: vec![] });
         match step {
             Step::Ask { requests, then, beside: Beside::Alike } if let Some(earlier) = self.putter(&requests) => {
                 self.slots[earlier].lookers.push(who);
@@ -198,7 +203,8 @@ impl Pipeline {
                 }
                 Step::Ask { requests, then, .. } => {
                     let missing = requests.len();
-                    self.work.extend((number..).zip(requests.into_iter().map(Work::Request)));
+                    let work = requests.into_iter().map(|request| Work::Request(slot.caller.clone(), request));
+                    self.work.extend((number..).zip(work));
                     break State::Asked { came: (0..missing).map(|_| None).collect(), missing, then };
                 }
                 Step::Run { task, then } => {

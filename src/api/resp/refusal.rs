@@ -1,8 +1,9 @@
 //! Why a command is not done, in the sentences that Redis's clients know.
 //!
-//! The first word is for programs. Redis's own are `ERR`, `NOAUTH`, `WRONGPASS`, `NOPROTO`, `NOREPLICAS`, `EXECABORT` and `TRYAGAIN`. Two are ours:
+//! The first word is for programs. Redis's own are `ERR`, `NOAUTH`, `WRONGPASS`, `NOPERM`, `NOPROTO`, `NOREPLICAS`, `EXECABORT` and `TRYAGAIN`. Two are ours:
 //! `UNKNOWN`, when nobody can tell whether a write took effect, and `SIBLINGS`, when a key has several values.
 
+use crate::core::access::Denied;
 use crate::core::request::Failure;
 
 use super::reply::Reply;
@@ -47,18 +48,25 @@ pub enum Refusal {
     /// A lifetime that cannot be.
     #[error("ERR invalid expire time in '{0}' command")]
     ExpireTime(&'static str),
-    /// A password is needed first.
-    #[error("NOAUTH Authentication required.")]
-    NotAuthenticated,
-    /// The wrong password, or another user than `default`.
-    #[error("WRONGPASS invalid username-password pair or user is disabled.")]
-    WrongPassword,
+    /// Not for who sent it.
+    #[error("{}", denial(.0))]
+    Denied(#[from] Denied),
     /// Another version than 2 or 3.
     #[error("NOPROTO unsupported protocol version")]
     Protocol,
     /// Anything else.
     #[error("ERR {0}")]
     Other(String),
+}
+
+fn denial(denied: &Denied) -> String {
+    match denied {
+        Denied::Nameless => "NOAUTH Authentication required.".into(),
+        Denied::WrongSecret => "WRONGPASS invalid username-password pair or user is disabled.".into(),
+        Denied::Revoked => format!("WRONGPASS {denied}"),
+        Denied::NotGranted { .. } => format!("NOPERM {denied}"),
+        Denied::Plain | Denied::NoUser(_) | Denied::NoNode => format!("NOAUTH {denied}"),
+    }
 }
 
 impl From<Refusal> for Reply {
@@ -74,6 +82,7 @@ impl From<Failure> for Reply {
             return siblings(count as usize);
         }
         let word = match &failure {
+            failure if failure.is_denied() => "NOPERM",
             failure if failure.outcome_unknown() => "UNKNOWN",
             Failure::QuorumNotMet { .. }
             | Failure::Timeout { .. }

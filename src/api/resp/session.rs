@@ -1,6 +1,5 @@
 //! What a connection has said of itself, and what its commands need of the node.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,10 +8,13 @@ use super::commands::{Transaction, Watched};
 use super::positions::Positions;
 use super::reply::Protocol;
 use super::scripts::Scripts;
+use crate::core::access::Denied;
 use crate::core::bucket::OnSiblings;
 use crate::core::key::{DEFAULT_BUCKET, Key};
-use crate::core::request::Options;
+use crate::core::request::{Options, Setting};
 use crate::node::NodeHandle;
+use crate::node::access::Caller;
+use crate::wire::access::Login;
 
 /// What a node remembers for all its connections.
 #[derive(Default)]
@@ -31,16 +33,14 @@ pub struct Session {
     pub shared: Arc<Shared>,
     /// Its number, unique on this node since it started.
     pub id: u64,
-    /// Where it comes from.
-    pub from: SocketAddr,
+    /// Who it is.
+    pub caller: Caller,
     /// What it speaks.
     pub protocol: Protocol,
     /// What it calls itself.
     pub name: Bytes,
-    /// Whether it has shown a certificate.
-    is_known: bool,
-    /// Whether it has sent the password, or need not.
-    pub is_authenticated: bool,
+    /// Why its certificate has not let it in, if it has shown one.
+    unknown: Option<Denied>,
     /// The database that it has selected.
     pub database: u32,
     /// The bucket of that.
@@ -65,17 +65,19 @@ pub fn bucket_of(database: u32) -> Bytes {
 
 impl Session {
     /// One that has said nothing yet.
-    pub fn new(node: NodeHandle, shared: Arc<Shared>, id: u64, from: SocketAddr, is_known: bool) -> Session {
-        let is_authenticated = is_known || node.config.node.resp.password.is_none();
+    pub fn new(node: NodeHandle, shared: Arc<Shared>, id: u64, stranger: Caller) -> Session {
+        let (caller, unknown) = match stranger.holder().map(|_| node.log_in(&stranger, "", None)) {
+            Some(Ok(caller)) => (caller, None),
+            other => (stranger, other.and_then(Result::err)),
+        };
         Session {
             node,
             shared,
             id,
-            from,
+            caller,
             protocol: Protocol::default(),
             name: Bytes::new(),
-            is_known,
-            is_authenticated,
+            unknown,
             database: 0,
             bucket: bucket_of(0),
             options: Options::default(),
@@ -87,7 +89,28 @@ impl Session {
 
     /// Forgets all that was said (`RESET`).
     pub fn reset(&mut self) {
-        *self = Session::new(self.node.clone(), self.shared.clone(), self.id, self.from, self.is_known);
+        *self = Session::new(self.node.clone(), self.shared.clone(), self.id, self.caller.logged_out());
+    }
+
+    /// Whether it has logged in, or need not.
+    pub fn is_trusted(&self) -> bool {
+        let config = &self.node.config.node;
+        !self.caller.is_stranger() || !config.is_locked() && config.resp.password.is_none()
+    }
+
+    /// Is this user from now on, or nameless. If that fails it stays who it was.
+    pub fn log_in(&mut self, login: Option<&Login>) -> Result<(), Denied> {
+        self.caller = self.node.log_in(&self.caller, &String::from_utf8_lossy(&self.name), login)?;
+        Ok(())
+    }
+
+    /// It asks for something. Only now is it known that it will not name a user first.
+    pub fn enter(&mut self) -> Result<(), Denied> {
+        match (self.caller.is_stranger(), self.is_trusted()) {
+            (false, _) => Ok(()),
+            (true, true) => self.log_in(None),
+            (true, false) => Err(self.caller.refuse(None, self.unknown.clone().unwrap_or(Denied::Nameless))),
+        }
     }
 
     /// A key of the selected database.
@@ -98,6 +121,15 @@ impl Session {
     /// Milliseconds since 1970, by the node's clock.
     pub fn wall_ms(&self) -> u64 {
         self.node.env.wall_ms()
+    }
+
+    /// What commands go by that are applied here to what was read.
+    pub fn setting(&self) -> Setting<'_> {
+        Setting {
+            limits: &self.node.config.node.limits.object,
+            now_ms: self.wall_ms(),
+            on_siblings: self.on_siblings(),
+        }
     }
 
     /// What a command that expects one value does about several: the bucket says.

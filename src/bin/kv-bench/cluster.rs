@@ -43,7 +43,7 @@ impl Cluster {
         let quorum = Some(QuorumSize::Count(2));
         let options = Options { n: Some(3), r: quorum, w: quorum, ..Options::default() };
         let data = Data { keys: KEYS, value_bytes: VALUE_BYTES as usize, options };
-        let driver = Driver::new(nodes.addresses(), CLIENTS, data).await?;
+        let driver = Driver::new(nodes.addresses(), nodes.pass(), CLIENTS, data).await?;
         driver.load(CLIENTS).await?;
         let mut rows = Vec::new();
         for in_flight in [1, 16] {

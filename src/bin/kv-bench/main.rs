@@ -22,6 +22,7 @@ mod peers;
 mod plan;
 mod report;
 mod run;
+mod strangers;
 
 use std::process::ExitCode;
 
@@ -36,6 +37,8 @@ Examples:
   kv-bench join --rate 2000 --dir .           what applications notice while a fourth node gets its share
   kv-bench overload --times 2 --dir .         what becomes of twice the load that three nodes can carry
   kv-bench doors --dir .                      processor time of an operation by native frames, Redis's protocol and HTTP
+  kv-bench doors --tls --dir .                the same with TLS and a user, as a multiple of without
+  kv-bench strangers --dir .                  what users notice of half handshakes and wrong logins by the thousand
   kv-bench peers --dir .                      the same work by Redis and etcd, if they are installed
   kv-bench exchange --different 0,1,100,10000  what two owners pay to find out where they differ
   kv-bench plan --nodes 100 --zones 3         who owns what: time, memory, balance and moves";
@@ -62,6 +65,8 @@ enum Command {
     Overload(overload::Overload),
     /// The same operations by native frames, Redis's protocol and HTTP: the processor time that the nodes take for each.
     Doors(doors::Doors),
+    /// Starts a locked cluster, and measures what its users notice of strangers who call all the time.
+    Strangers(strangers::Strangers),
     /// The same work by three nodes, by a Redis with two replicas and by three members of etcd, in turns.
     Peers(peers::Peers),
     /// Two owners compare a million keys of which a few differ: bytes and time; and what a put pays for that.
@@ -87,6 +92,9 @@ enum BenchError {
     /// The cluster cannot be measured as it is.
     #[error("{0}")]
     Cluster(String),
+    /// The same, as the client library says it.
+    #[error(transparent)]
+    Client(#[from] kv::client::ClientError),
 }
 
 impl BenchError {
@@ -108,6 +116,7 @@ async fn main() -> ExitCode {
         Command::Join(join) => join.execute().await,
         Command::Overload(overload) => overload.execute().await,
         Command::Doors(doors) => doors.execute().await,
+        Command::Strangers(strangers) => strangers.execute().await,
         Command::Peers(peers) => peers.execute().await,
         Command::Exchange(exchange) => exchange.execute().await,
         Command::Plan(plan) => plan.execute(),

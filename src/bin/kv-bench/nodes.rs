@@ -5,16 +5,25 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::ValueEnum;
+use kv::client::{Client, ClientError};
+use kv::core::access::{Grant, Right, Scope, UserChange};
+use kv::core::key::DEFAULT_BUCKET;
+use kv::wire::access::{Login, Secret};
+use kv::wire::tls::{Authority, Holder};
 use serde::Serialize;
 use tempfile::TempDir;
 
 use crate::BenchError;
-use crate::driver::{self, Interface};
+use crate::driver::{self, Interface, Pass};
 use crate::machine::{self, MemoryMib};
 
+/// What the cluster is called, and the user of a locked one.
+const NAME: &str = "bench";
+/// How long its certificates are valid.
+const VALID: Duration = Duration::from_secs(7 * 86_400);
 /// How many make the cluster.
 const NODES: u32 = 3;
 /// How long they may take to find each other.
@@ -75,6 +84,8 @@ struct NodeFile {
     join: Vec<String>,
     listen: String,
     advertise: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls: Option<PathBuf>,
     data_dir: PathBuf,
     arbiters: u16,
     storage: StorageTable,
@@ -102,19 +113,36 @@ pub struct Nodes {
     directory: TempDir,
     sync: Sync,
     transfer: toml::Table,
+    /// Who alone comes in, if they are locked.
+    user: Option<Login>,
 }
 
 impl Nodes {
     /// Starts three, with their data below a directory or in the system's temporary one. What `[transfer]` leaves out is as usual. They may
     /// not serve yet.
     pub fn start(sync: Sync, transfer: toml::Table, below: Option<&Path>) -> Result<Nodes, BenchError> {
+        Nodes::start_for(None, sync, transfer, below)
+    }
+
+    /// The same, taking only TLS, and only one user, who may read and write the keys of benchmarks once [`Nodes::add_user`] is done.
+    pub fn start_locked(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
+        Nodes::start_for(Some(Login { user: NAME.into(), secret: Secret::draw() }), sync, toml::Table::new(), below)
+    }
+
+    fn start_for(
+        user: Option<Login>,
+        sync: Sync,
+        transfer: toml::Table,
+        below: Option<&Path>,
+    ) -> Result<Nodes, BenchError> {
         let made = match below {
             Some(below) => TempDir::with_prefix_in("kv-bench-", below),
             None => TempDir::with_prefix("kv-bench-"),
         };
         let directory = made.map_err(BenchError::io("make a directory for the nodes"))?;
         let (addresses, others) = free_addresses(NODES).map_err(BenchError::io("find free ports"))?;
-        let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, sync, transfer };
+        let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, sync, transfer, user };
+        nodes.certify().map_err(BenchError::io("make certificates"))?;
         nodes.write_files().map_err(BenchError::io("write the nodes' configuration"))?;
         (1..=NODES).try_for_each(|id| nodes.spawn(id))?;
         Ok(nodes)
@@ -135,7 +163,11 @@ impl Nodes {
     pub async fn wait_until_ready(&mut self) -> Result<(), BenchError> {
         let deadline = Instant::now() + READY_WITHIN;
         loop {
-            let Err(reason) = driver::check_ready(&self.addresses).await else { return Ok(()) };
+            let Err(reason) =
+                driver::check_ready(&self.addresses, &Pass::new(self.certificate("node.pem"), None)).await
+            else {
+                return Ok(());
+            };
             let ended = self.processes.iter_mut().any(|p| !matches!(p.try_wait(), Ok(None)));
             if ended || Instant::now() >= deadline {
                 let verdict = if ended { "a node has ended" } else { "the nodes are not ready" };
@@ -143,6 +175,45 @@ impl Nodes {
             }
             tokio::time::sleep(ASK_EVERY).await;
         }
+    }
+
+    /// Makes their user known to nodes that are locked, and ready.
+    pub async fn add_user(&self) -> Result<(), ClientError> {
+        let (Some(Login { user, secret }), Some(file)) = (&self.user, self.certificate("node.pem")) else {
+            return Ok(());
+        };
+        let admin = Client::builder().servers(&self.addresses).tls(file).timeout(READY_WITHIN).connect().await?;
+        let scope = Scope { bucket: Some(DEFAULT_BUCKET.into()), prefix: Some("bench-".into()) };
+        let grants = [Right::Read, Right::Write].map(|right| Grant { scope: scope.clone(), right });
+        admin.change_user(user, UserChange::Add(Some(secret.digest()))).await?;
+        admin.change_user(user, UserChange::Grant(grants.into())).await.map(drop)
+    }
+
+    /// What a load comes in with.
+    pub fn pass(&self) -> Pass {
+        Pass::new(self.certificate("ca.crt"), self.user.clone())
+    }
+
+    /// The same for the client library.
+    pub fn client(&self) -> kv::client::Builder {
+        let client = Client::builder().servers(&self.addresses);
+        let (Some(Login { user, secret }), Some(file)) = (&self.user, self.certificate("ca.crt")) else {
+            return client;
+        };
+        client.tls(file).user(user, &secret.0)
+    }
+
+    /// A file that nodes have if they are locked.
+    fn certificate(&self, name: &str) -> Option<PathBuf> {
+        self.user.as_ref().map(|_| self.directory.path().join(name))
+    }
+
+    fn certify(&self) -> std::io::Result<()> {
+        let Some((own, believed)) = self.certificate("node.pem").zip(self.certificate("ca.crt")) else { return Ok(()) };
+        let valid = SystemTime::now() - VALID..SystemTime::now() + VALID;
+        let authority = Authority::new(valid.clone()).map_err(std::io::Error::other)?;
+        fs::write(own, authority.issue(&Holder::node(NAME, &[]), valid).map_err(std::io::Error::other)?)?;
+        fs::write(believed, authority.believed)
     }
 
     /// The memory of each; empty where the system does not tell.
@@ -174,7 +245,7 @@ impl Nodes {
         let entries = (1..).zip(&self.addresses).map(|(id, address)| NodeEntry { id, address: address.clone() });
         let coordination = CoordinationTable { bootstrap: true };
         let cluster =
-            ClusterFile { name: "bench", partitions: 256, replication: 3, nodes: entries.collect(), coordination };
+            ClusterFile { name: NAME, partitions: 256, replication: 3, nodes: entries.collect(), coordination };
         fs::write(self.directory.path().join("cluster.toml"), to_toml(&cluster))?;
         (1..=NODES).try_for_each(|id| self.write_file(id))
     }
@@ -189,6 +260,7 @@ impl Nodes {
             listen: address.clone(),
             advertise: address.clone(),
             data_dir: self.directory.path().join(format!("data{id}")),
+            tls: self.certificate("node.pem"),
             arbiters: 1,
             storage: StorageTable { sync: self.sync },
             transfer: self.transfer.clone(),

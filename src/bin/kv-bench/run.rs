@@ -1,5 +1,6 @@
 //! `kv-bench run`: closed loops against a cluster that is running.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,7 +9,7 @@ use kv::core::bucket::QuorumSize;
 use kv::core::request::Options;
 
 use crate::BenchError;
-use crate::driver::{Data, Driver};
+use crate::driver::{Data, Driver, Pass};
 use crate::floor::{self, Direction};
 use crate::measure::Load;
 use crate::report::{self, Row};
@@ -57,6 +58,9 @@ pub struct Run {
     /// Measures the floor right before and after, and prints each result as a share of it.
     #[arg(long)]
     floor: bool,
+    /// For a cluster that is locked: the certificate of an administrator, or of a user who may read and write.
+    #[arg(long, value_name = "FILE", env = "KV_TLS")]
+    tls: Option<PathBuf>,
     /// JSON instead of a table.
     #[arg(long)]
     json: bool,
@@ -78,7 +82,7 @@ impl Run {
             warmup: Duration::from_secs(self.warmup.into()),
             measured: Duration::from_secs(self.seconds.into()),
         };
-        let driver = Driver::new(&self.servers, load.clients, data).await?;
+        let driver = Driver::new(&self.servers, Pass::new(self.tls, None), load.clients, data).await?;
         driver.load(load.clients).await?;
         let mut rows = Vec::new();
         for read_percent in self.read_percent.map_or(vec![0, 100], |mix| vec![mix]) {

@@ -36,7 +36,7 @@ impl AntiEntropy {
         let AntiEntropy::Status(Status {}) = self;
         let client = at.connect(None).await?;
         let mut reports: Vec<AntiEntropyReport> = vec![];
-        for (member, told) in ask_all(&client, Inspect::AntiEntropy).await {
+        for (member, told) in ask_all(&client, Inspect::AntiEntropy).await? {
             match told {
                 Ok(Inspection::AntiEntropy(report)) => reports.push(*report),
                 other => note(format_args!("note: node {} is missing: {}", member.node, trouble(&other))),

@@ -1,29 +1,43 @@
-//! `kv-cli certs`: an authority of the cluster's own, and a certificate for each node and whoever looks after them.
+//! `kv-cli certs`: an authority of the cluster's own, and a certificate for each node, whoever looks after them, and programs.
+//!
+//! The folder is all that is remembered: what is made anew is made for whom the file was before.
 
-use std::fs::{self, OpenOptions, Permissions};
+use std::collections::BTreeMap;
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::ops::Range;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use kv::client::Client;
+use kv::core::access::{BadChange, is_name};
+use kv::wire::report::Inspect;
 use kv::wire::servers::split_address;
-use kv::wire::tls::node_name;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-};
+use kv::wire::tls::{self, Authority, Holder, Tls};
+use rustls::pki_types::ServerName;
 use serde_json::json;
 
 use crate::cluster::{Named, Where, quoted};
 use crate::exit::{CliError, Exit};
 use crate::options;
 use crate::output::Output;
+use crate::status::{ask_all, trouble};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The clocks of machines that are to believe a new certificate may be behind.
 const CLOCKS: Duration = DAY;
 /// An authority's time, in days: it is replaced on every machine.
 const AUTHORITY_DAYS: u32 = 3650;
+/// Who calls a node by one of these may call it by any.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+const KEY: &str = "ca.key";
+const BELIEVED: &str = "ca.crt";
+/// There between the two steps to another authority.
+const VOUCHED: &str = "ca-vouched.crt";
+const ADMIN: &str = "admin.pem";
 
 const HELP: &str = "\
 Files that are there are kept, so after a node was added to the file the same command makes what is missing.
@@ -31,12 +45,14 @@ Files that are there are kept, so after a node was added to the file the same co
 Examples:
   kv-cli certs --config cluster.toml
       For the nodes of that file, and admin.pem for kv-cli, in the folder certs.
-  kv-cli certs --config cluster.toml --node db4
-      Also for a node that joins later, at db4.
+  kv-cli certs --config cluster.toml --node db4 --client web
+      Also for a node that joins later, at db4, and for programs of the user web.
   kv-cli certs --config cluster.toml --renew
-      All anew, by the same authority. Nodes take a file that is replaced at once, while they run.";
+      All anew, by the same authority. Nodes take a file that is replaced at once, while they run.
+  kv-cli certs --config cluster.toml --new-authority
+      The first of two steps to another authority; it says what comes next.";
 
-/// Make the certificates of a cluster: its links are encrypted, and only who has one comes in
+/// Make the certificates of a cluster: its links are encrypted, and only users come in
 #[derive(Args, Debug)]
 #[command(after_help = HELP)]
 pub struct Certs {
@@ -44,40 +60,206 @@ pub struct Certs {
     #[arg(long, value_name = "FOLDER", default_value = "certs", value_parser = options::path())]
     dir: PathBuf,
     /// A name or an IP address of a node that is not in the file
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = host)]
     node: Vec<String>,
+    /// One more name or IP address for all nodes, such as a load balancer's
+    #[arg(long, value_name = "HOST", value_parser = host)]
+    host: Vec<String>,
+    /// A user who is to come by a certificate, NAME.pem
+    #[arg(long, value_name = "NAME")]
+    client: Vec<String>,
     /// How long they are valid
     #[arg(long, value_name = "DAYS", default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
     /// Replace those that are there
-    #[arg(long)]
+    #[arg(long, group = "anew")]
     renew: bool,
+    /// Step 1: all anew by another authority, in files that go with the old ones
+    #[arg(long, group = "anew")]
+    new_authority: bool,
+    /// Step 2, when all have the files of step 1: all anew, believing the old authority no more
+    #[arg(long, group = "anew")]
+    retire_authority: bool,
+    /// Take step 2 without asking the nodes whether they have taken step 1
+    #[arg(long, requires = "retire_authority")]
+    force: bool,
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    let name = ServerName::try_from(text.trim_matches(['[', ']']));
+    name.map(|name| name.to_str().to_lowercase()).map_err(|_| "give a host's name or an IP address, without a port")
 }
 
 impl Certs {
     /// Makes them.
-    pub fn run(self, at: &Where, output: &mut Output) -> Result<Exit, CliError> {
-        let Named { name, nodes } = at.named()?;
-        let mut wanted = vec![];
-        for (id, address) in nodes {
-            let (host, _) = split_address(&address).map_err(|error| CliError::Usage(error.to_string()))?;
-            wanted.push((format!("node{id}.pem"), host.trim_matches(['[', ']']).to_string()));
-        }
-        wanted.extend(self.node.iter().map(|host| (format!("{}.pem", host.replace([':', '/'], "-")), host.clone())));
+    pub async fn run(self, at: &Where, output: &mut Output) -> Result<Exit, CliError> {
+        let cluster = at.named()?;
         fs::create_dir_all(&self.dir).map_err(|error| wrong(&self.dir, error))?;
-        let authority = self.authority(&name)?;
-        let mut made = vec![];
-        for (file, host) in &wanted {
-            let names = [node_name(None), node_name(Some(&name)), host.clone()];
-            let uses = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-            made.extend(self.certificate(&authority, file, host, &names, &uses)?);
+        let (is_first, there) = (!self.dir.join(BELIEVED).exists(), self.there()?);
+        let changes_authority = is_first || self.new_authority || self.retire_authority;
+        let mut wanted = self.wanted(&cluster, there.clone())?;
+        wanted.retain(|file, holder| changes_authority || self.renew || there.get(file) != Some(holder));
+        if wanted.is_empty() {
+            self.tell(&[], &wanted, at, output);
+            return Ok(Exit::Done);
         }
-        made.extend(self.certificate(&authority, "admin.pem", "admin", &[], &[ExtendedKeyUsagePurpose::ClientAuth])?);
-        self.tell(&made, &wanted, output);
+        let authority = self.authority(&cluster).await?;
+        let mut files = vec![];
+        if changes_authority {
+            files.extend(
+                [(VOUCHED, &authority.vouched), (KEY, &authority.key), (BELIEVED, &authority.believed)]
+                    .map(|(file, text)| (file, text.clone())),
+            );
+            files.retain(|(_, text)| !text.is_empty());
+        }
+        for (file, holder) in &wanted {
+            files.push((file, authority.issue(holder, valid(self.days)).map_err(refused)?));
+        }
+        let made = self.write(&files)?;
+        if self.retire_authority {
+            fs::remove_file(self.dir.join(VOUCHED)).map_err(|error| wrong(&self.dir.join(VOUCHED), error))?;
+        }
+        self.tell(&made, &wanted, at, output);
         Ok(Exit::Done)
     }
 
-    fn tell(&self, made: &[PathBuf], wanted: &[(String, String)], output: &mut Output) {
+    /// Whose the files of the folder are.
+    fn there(&self) -> Result<BTreeMap<String, Holder>, CliError> {
+        let entries = fs::read_dir(&self.dir).map_err(|error| wrong(&self.dir, error))?;
+        let files = entries
+            .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+            .filter(|file| file.ends_with(".pem"));
+        Ok(files.filter_map(|file| Tls::new(self.dir.join(&file)).holder().map(|holder| (file, holder))).collect())
+    }
+
+    /// Those, with what the cluster's file and the options add.
+    fn wanted(
+        &self,
+        cluster: &Named,
+        mut files: BTreeMap<String, Holder>,
+    ) -> Result<BTreeMap<String, Holder>, CliError> {
+        let mut nodes =
+            Vec::from_iter(self.node.iter().map(|host| (format!("{}.pem", host.replace(':', "-")), host.clone())));
+        for (id, address) in &cluster.nodes {
+            let (name, _) = split_address(address).map_err(|error| CliError::Usage(error.to_string()))?;
+            nodes.push((
+                format!("node{id}.pem"),
+                host(name).map_err(|why| CliError::Usage(format!("{address}: {why}")))?,
+            ));
+        }
+        let mut named = vec![(ADMIN.to_string(), Holder::admin(&cluster.name))];
+        for (file, host) in nodes {
+            let hosts = if LOOPBACK.contains(&&*host) { LOOPBACK.map(String::from).into() } else { vec![host] };
+            named.push((file, Holder::node(&cluster.name, &hosts)));
+        }
+        for user in &self.client {
+            if !is_name(user) {
+                return Err(CliError::Usage(format!("--client {}: {}", quoted(user), BadChange::Name)));
+            }
+            named.push((format!("{user}.pem"), Holder::user(user)));
+        }
+        let kind = |holder: &Holder| (holder.is_node(None), holder.is_admin(&cluster.name));
+        for (file, holder) in named {
+            let known = files.entry(file.clone()).or_insert_with(|| holder.clone());
+            // Whoever is given the file must not get more than was meant.
+            if kind(known) != kind(&holder) {
+                return Err(wrong(
+                    &self.dir.join(file),
+                    "it is somebody else's, or of another cluster; take another name or --dir, or delete it",
+                ));
+            }
+            add(&mut known.aliases, &holder.aliases);
+        }
+        files.values_mut().filter(|holder| holder.is_node(None)).for_each(|node| add(&mut node.aliases, &self.host));
+        Ok(files)
+    }
+
+    /// The one that signs now.
+    async fn authority(&self, cluster: &Named) -> Result<Authority, CliError> {
+        let [key, believed, vouched] = [KEY, BELIEVED, VOUCHED].map(|file| self.dir.join(file));
+        let read = |path: &Path| tls::read(path).map_err(|error| wrong(path, error));
+        if !key.exists() {
+            // A new one would make files that no running node believes.
+            if believed.exists()
+                || self.renew
+                || self.new_authority
+                || self.retire_authority
+                || !self.there()?.is_empty()
+            {
+                return Err(wrong(
+                    &key,
+                    "it is not there: put it there, name its folder with --dir, or begin anew in an empty one",
+                ));
+            }
+            return Authority::new(valid(AUTHORITY_DAYS)).map_err(refused);
+        }
+        let is_between = vouched.exists();
+        let vouched = if is_between { read(&vouched)? } else { String::new() };
+        let mut authority = Authority { key: read(&key)?, believed: read(&believed)?, vouched };
+        if !authority.has_its_key() {
+            return Err(wrong(&key, "it is not the key of the first certificate in ca.crt"));
+        }
+        match (self.new_authority, self.retire_authority, is_between) {
+            (true, _, true) => {
+                Err(CliError::Usage("step 1 was taken: give out its files, then --retire-authority".into()))
+            }
+            (true, _, false) => authority.successor(valid(AUTHORITY_DAYS)).map_err(refused),
+            (_, true, false) => Err(CliError::Usage("there is no old authority: step 1 is --new-authority".into())),
+            (_, true, true) => {
+                authority.retire();
+                if !self.force {
+                    self.try_out(&authority, cluster).await?;
+                }
+                Ok(authority)
+            }
+            _ => Ok(authority),
+        }
+    }
+
+    /// Makes sure that every member goes with a file that knows this authority alone.
+    async fn try_out(&self, authority: &Authority, cluster: &Named) -> Result<(), CliError> {
+        let text = authority.issue(&Holder::admin(&cluster.name), valid(1)).map_err(refused)?;
+        let file = tempfile::NamedTempFile::new_in(&self.dir).and_then(|file| fs::write(&file, text).map(|()| file));
+        let file = file.map_err(|error| wrong(&self.dir, error))?;
+        let client = Client::builder().servers(cluster.nodes.iter().map(|(_, address)| address)).cluster(&cluster.name);
+        let troubles: Vec<String> = match client.tls(file.path()).connect().await {
+            Ok(client) => {
+                let failed = ask_all(&client, Inspect::Status).await?.into_iter().filter(|(_, told)| told.is_err());
+                failed.map(|(member, told)| format!("node {}: {}", member.node, trouble(&told))).collect()
+            }
+            Err(error) => vec![error.to_string()],
+        };
+        match troubles.is_empty() {
+            true => Ok(()),
+            false => Err(CliError::Usage(format!(
+                "not all nodes are seen to have their files of step 1; nothing was changed\n  {}\n\
+                 Give them out first. If the nodes cannot be reached from here and you are sure: --force",
+                troubles.join("\n  ")
+            ))),
+        }
+    }
+
+    /// Writes all beside their places first, so that a full disk leaves the folder as it was. Keys are for the owner alone.
+    fn write(&self, files: &[(&str, String)]) -> Result<Vec<PathBuf>, CliError> {
+        let beside = |file| self.dir.join(format!("{file}.new"));
+        for (file, text) in files {
+            let written = || -> io::Result<()> {
+                let _ = fs::remove_file(beside(file));
+                let mode = if file.ends_with(".crt") { 0o644 } else { 0o600 };
+                let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(beside(file))?;
+                file.write_all(text.as_bytes())?;
+                file.sync_all()
+            };
+            written().map_err(|error| wrong(&beside(file), error))?;
+        }
+        let placed = files.iter().map(|(file, _)| {
+            let path = self.dir.join(file);
+            fs::rename(beside(file), &path).map_err(|error| wrong(&path, error)).map(|()| path)
+        });
+        placed.collect()
+    }
+
+    fn tell(&self, made: &[PathBuf], whose: &BTreeMap<String, Holder>, at: &Where, output: &mut Output) {
         if output.is_json() {
             return output.json(&json!({ "made": made, "folder": self.dir }));
         }
@@ -87,93 +269,45 @@ impl Certs {
         }
         made.iter().for_each(|file| output.line(format_args!("made {}", quoted(file.display().to_string()))));
         output.line("");
-        if let Some((file, host)) = wanted.first() {
-            output.line(format_args!(
-                "To each node its own, as in   scp {} {}:/etc/kv/tls.pem",
-                path(file),
-                quoted(host)
-            ));
-            output.line("In each node's file           tls = \"tls.pem\"   instead of insecure = true");
+        let mut next = |what: &str, how: String| output.line(format_args!("{what:<30}{how}"));
+        if self.new_authority {
+            next("Step 1 of 2", "these go with the old files: give them out in any order".into());
+        } else if self.retire_authority {
+            next("Step 2 of 2", "who has one of these believes the old authority no more".into());
         }
-        output.line(format_args!("For kv-cli                    export KV_TLS={}", path("admin.pem")));
-        output.line(format_args!("For other programs            {} says whom to believe", path("ca.crt")));
-        output
-            .line(format_args!("Keep {} where no node is: who has it makes nodes and administrators.", path("ca.key")));
-    }
-
-    /// That of this folder, made if there is none.
-    fn authority(&self, cluster: &str) -> Result<Authority, CliError> {
-        let (key_file, file) = (self.dir.join("ca.key"), self.dir.join("ca.crt"));
-        let mut parameters = valid(&[], AUTHORITY_DAYS)?;
-        parameters.distinguished_name.push(DnType::CommonName, format!("authority of KV cluster {cluster}"));
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        if !key_file.exists() {
-            if file.exists() {
-                let reason =
-                    "its key, ca.key, is not in this folder: put it there, or take another folder for a new authority";
-                return Err(wrong(&file, reason));
+        if let Some((file, node)) = whose.iter().find(|(_, holder)| holder.is_node(None)) {
+            next("To each node its own, as in", format!("scp {} {}:/etc/kv/tls.pem", path(file), quoted(&node.name)));
+            if !(self.renew || self.new_authority || self.retire_authority) {
+                next("In each node's file", "tls = \"tls.pem\"   instead of insecure = true".into());
             }
-            let key = KeyPair::generate().map_err(refused)?;
-            let certificate = parameters.self_signed(&key).map_err(refused)?;
-            write(&key_file, &key.serialize_pem())?;
-            write(&file, &certificate.pem())?;
-            fs::set_permissions(&file, Permissions::from_mode(0o644)).map_err(|error| wrong(&file, error))?;
         }
-        let read = |path: &Path| fs::read_to_string(path).map_err(|error| wrong(path, error));
-        let key = KeyPair::from_pem(&read(&key_file)?).map_err(|error| wrong(&key_file, error))?;
-        Ok(Authority { certificate: read(&file)?, issuer: Issuer::new(parameters, key) })
-    }
-
-    /// Writes a file with a certificate, its key and its authority, unless it is there.
-    fn certificate(
-        &self,
-        authority: &Authority,
-        file: &str,
-        subject: &str,
-        names: &[String],
-        uses: &[ExtendedKeyUsagePurpose],
-    ) -> Result<Option<PathBuf>, CliError> {
-        let path = self.dir.join(file);
-        if path.exists() && !self.renew {
-            return Ok(None);
+        if whose.contains_key(ADMIN) {
+            next("For kv-cli", format!("export KV_TLS={}", path(ADMIN)));
         }
-        let mut parameters = valid(names, self.days)?;
-        parameters.distinguished_name.push(DnType::CommonName, subject);
-        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        parameters.extended_key_usages = uses.to_vec();
-        parameters.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(refused)?;
-        let certificate = parameters.signed_by(&key, &authority.issuer).map_err(refused)?;
-        write(&path, &format!("{}{}{}", certificate.pem(), key.serialize_pem(), authority.certificate))?;
-        Ok(Some(path))
+        if made.contains(&self.dir.join(BELIEVED)) {
+            next("To all other programs", format!("{}, which says whom to believe", path(BELIEVED)));
+        }
+        self.client.iter().for_each(|user| next("If it is no user yet", format!("kv-cli user add {user} --no-secret")));
+        if self.dir.join(VOUCHED).exists() {
+            next(
+                "When all have theirs, step 2",
+                format!("kv-cli certs{} --dir {} --retire-authority", at.as_arguments(None), path("")),
+            );
+        }
+        output.line(format_args!("Keep {} where no node is: who has it makes nodes and administrators.", path(KEY)));
     }
 }
 
-struct Authority {
-    certificate: String,
-    issuer: Issuer<'static, KeyPair>,
+fn add(names: &mut Vec<String>, more: &[String]) {
+    for name in more {
+        if !names.contains(name) {
+            names.push(name.clone());
+        }
+    }
 }
 
-fn valid(names: &[String], days: u32) -> Result<CertificateParams, CliError> {
-    let mut parameters = CertificateParams::new(names).map_err(refused)?;
-    parameters.distinguished_name = rcgen::DistinguishedName::new();
-    parameters.not_before = (SystemTime::now() - CLOCKS).into();
-    parameters.not_after = (SystemTime::now() + days * DAY).into();
-    Ok(parameters)
-}
-
-/// Writes a file that only its owner may read, whole or not at all.
-fn write(path: &Path, text: &str) -> Result<(), CliError> {
-    let beside = path.with_extension("new");
-    let written = || -> io::Result<()> {
-        let _ = fs::remove_file(&beside);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&beside, path)
-    };
-    written().map_err(|error| wrong(path, error))
+fn valid(days: u32) -> Range<SystemTime> {
+    SystemTime::now() - CLOCKS..SystemTime::now() + days * DAY
 }
 
 fn refused(error: rcgen::Error) -> CliError {

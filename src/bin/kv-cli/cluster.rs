@@ -1,5 +1,6 @@
 //! Which cluster to talk to, and how to name it again in what is to be typed next.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,6 +15,8 @@ use crate::text;
 
 /// The environment variable that names servers.
 const KV_SERVERS: &str = "KV_SERVERS";
+/// The one with a user's secret. It is no option: everybody on a machine sees the arguments of a process.
+const KV_SECRET: &str = "KV_SECRET";
 /// What `make cluster` starts.
 const LOCAL: &str = "localhost:8000,localhost:8001,localhost:8002";
 
@@ -29,6 +32,9 @@ pub struct Where {
     /// Certificate, key and trusted authorities in one PEM file, or only the authorities: the connection is encrypted
     #[arg(long, value_name = "FILE", global = true, value_parser = path(), env = "KV_TLS", hide_env_values = true)]
     tls: Option<PathBuf>,
+    /// Come as this user, whose secret is in the environment's KV_SECRET
+    #[arg(long = "user", value_name = "NAME", global = true, env = "KV_USER", hide_env_values = true)]
+    login: Option<String>,
     /// How long to try, such as 500ms or 2s
     #[arg(long, value_name = "TIME", global = true, value_parser = duration, default_value = "5s")]
     timeout: Duration,
@@ -53,19 +59,39 @@ impl Where {
             .timeout(self.timeout)
             .connect_timeout(self.timeout.min(Duration::from_secs(1)))
             .retries(1);
-        if let Some(file) = self.tls.as_ref().filter(|file| !file.as_os_str().is_empty()) {
+        if let Some(file) = self.tls() {
             client = client.tls(file);
+        }
+        if let Some(user) = self.login.as_ref().filter(|user| !user.is_empty()) {
+            let missing = || CliError::Usage(format!("put the secret of user {user} into {KV_SECRET}"));
+            client = client
+                .user(user, std::env::var(KV_SECRET).ok().filter(|secret| !secret.is_empty()).ok_or_else(missing)?);
         }
         Ok(client.connect().await?)
     }
 
-    /// The options that name the same cluster again, for commands that are suggested.
+    /// The file of certificates, if one is named.
+    pub fn tls(&self) -> Option<&Path> {
+        self.tls.as_deref().filter(|file| !file.as_os_str().is_empty())
+    }
+
+    /// The options that name the same cluster and the same caller again, for commands that are suggested.
     pub fn as_arguments(&self, position: Option<&str>) -> String {
-        match (position.or(self.list.as_deref()), &self.config) {
+        let mut arguments = match (position.or(self.list.as_deref()), &self.config) {
             (Some(list), _) => format!(" --servers {}", quoted(list)),
             (None, Some(file)) => format!(" --config {}", quoted(file.as_os_str().as_bytes())),
             (None, None) => String::new(),
+        };
+        let who = [
+            ("tls", "KV_TLS", self.tls().map(Path::as_os_str)),
+            ("user", "KV_USER", self.login.as_ref().map(OsStr::new)),
+        ];
+        for (option, variable, value) in who {
+            if let Some(value) = value.filter(|value| std::env::var_os(variable).as_deref() != Some(value)) {
+                arguments += &format!(" --{option} {}", quoted(value.as_bytes()));
+            }
         }
+        arguments
     }
 
     /// The cluster as its file, which must be given, says it.
@@ -158,7 +184,13 @@ mod tests {
     use super::*;
 
     fn at(list: Option<&str>, config: Option<&str>) -> Where {
-        Where { list: list.map(Into::into), config: config.map(Into::into), tls: None, timeout: Duration::from_secs(1) }
+        Where {
+            list: list.map(Into::into),
+            config: config.map(Into::into),
+            tls: None,
+            login: None,
+            timeout: Duration::from_secs(1),
+        }
     }
 
     #[test]

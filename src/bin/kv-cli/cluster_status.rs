@@ -10,6 +10,7 @@ use crate::advice::advise;
 use crate::cluster::Where;
 use crate::cluster_changes::brief;
 use crate::coord::session;
+use crate::doors::Doors;
 use crate::exit::{CliError, Exit};
 use crate::output::Output;
 use crate::table::{self, Table, list, millis};
@@ -44,12 +45,16 @@ impl Status {
             let reason = "it showed another report than the one that was asked for".into();
             return Err(ClientError::Protocol { address: "the node".into(), reason }.into());
         };
+        let doors =
+            Doors::ask(&client, report.members.iter().filter(|member| member.up).map(|member| member.node)).await;
         if output.is_json() {
             let mut document = json!(report);
             document["epoch"] = json!(report.epoch.to_string());
+            document["doors"] = json!(doors.0);
             output.json(&document);
         } else {
             print(&report, &at.as_arguments(None), output);
+            doors.tell_what_ends(&at, output);
         }
         Ok(Exit::Done)
     }

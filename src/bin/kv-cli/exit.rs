@@ -24,6 +24,10 @@ pub enum Exit {
     OutcomeUnknown = 4,
     /// No node could be reached.
     CannotConnect = 5,
+    /// Who asks is no user, or lacks a grant.
+    Denied = 6,
+    /// A change of users is stored, and some nodes do not go by it yet.
+    Unconfirmed = 7,
     /// Ctrl-C came before the end. As shells have it: 128 and the signal's number.
     Interrupted = 130,
 }
@@ -83,6 +87,7 @@ impl CliError {
         };
         match error {
             error if error.outcome_unknown() => Exit::OutcomeUnknown,
+            error if error.is_denied() => Exit::Denied,
             ClientError::Failure(failure) => match failure {
                 Failure::Invalid(_)
                 | Failure::BadContext(_)
@@ -105,6 +110,20 @@ impl CliError {
     pub fn advice(&self, cluster: &str) -> Option<String> {
         if let CliError::Advised { advice, .. } = self {
             return Some(advice.clone());
+        }
+        match self {
+            CliError::Client(ClientError::Connect { tried })
+                if self.exit() == Exit::Denied || tried.iter().any(|(_, why)| why.contains("certificate")) =>
+            {
+                return Some(
+                    "KV_TLS names a file of `kv-cli certs`: your own, or ca.crt together with KV_USER and KV_SECRET."
+                        .into(),
+                );
+            }
+            _ if self.exit() == Exit::Denied => {
+                return Some("An administrator sees who may do what by `kv-cli user list`, and gives more by `kv-cli user grant`.".into());
+            }
+            _ => {}
         }
         if let CliError::Client(ClientError::Tree(failure)) = self {
             return tree_advice(failure, &format!("kv-cli{cluster} coord"));

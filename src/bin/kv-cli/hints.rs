@@ -30,7 +30,7 @@ impl Hints {
     pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
         let client = at.connect(None).await?;
         let mut reports: Vec<(NodeId, HintsReport)> = vec![];
-        for (member, told) in ask_all(&client, Inspect::Hints).await {
+        for (member, told) in ask_all(&client, Inspect::Hints).await? {
             match told {
                 Ok(Inspection::Hints(report)) => reports.push((member.node, *report)),
                 other => note(format_args!("note: node {} is missing: {}", member.node, trouble(&other))),

@@ -16,6 +16,7 @@ mod coord;
 mod covered;
 mod delete;
 mod documents;
+mod doors;
 mod exit;
 mod export;
 mod export_format;
@@ -40,6 +41,7 @@ mod status;
 mod table;
 mod text;
 mod tombstones;
+mod user;
 mod write;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -83,6 +85,8 @@ Exit codes:
   3  too few nodes could do it in time, or promise it (--strict, --pr, --pw); a write was not applied
   4  the outcome of a write is unknown: read before writing again
   5  cannot connect
+  6  access denied: no user, or one without the grant
+  7  a change of users is stored, but the nodes that are named do not go by it yet
   130  stopped with Ctrl-C before the end";
 
 #[derive(Subcommand, Debug)]
@@ -118,6 +122,9 @@ enum Command {
     /// Look into the coordination service, and change what is there
     #[command(subcommand)]
     Coord(coord::Coord),
+    /// Show and change who may come in, and do what
+    #[command(subcommand, after_help = user::AFTER_HELP)]
+    User(user::User),
     Certs(certs::Certs),
     Completions(documents::Completions),
     Man(documents::Man),
@@ -198,7 +205,8 @@ fn run(at: Where, command: Command, output: &mut Output) -> Result<Exit, CliErro
             Command::Cluster(cluster) => cluster.run(at, output).await,
             Command::Bucket(bucket) => bucket.run(at, output).await,
             Command::Coord(coord) => coord.run(at, output).await,
-            Command::Certs(certs) => certs.run(&at, output),
+            Command::User(user) => user.run(at, output).await,
+            Command::Certs(certs) => certs.run(&at, output).await,
             Command::Completions(completions) => completions.run(output),
             Command::Man(man) => man.run(),
         }

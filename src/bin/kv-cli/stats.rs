@@ -27,7 +27,7 @@ impl Stats {
     pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
         let client = at.connect(None).await?;
         let mut columns: Vec<(String, StatsReport)> = Vec::new();
-        for (member, told) in ask_all(&client, Inspect::Stats).await {
+        for (member, told) in ask_all(&client, Inspect::Stats).await? {
             match told {
                 Ok(Inspection::Stats(stats)) => columns.push((format!("node {}", member.node), stats)),
                 other => note(format_args!("note: node {} is missing: {}", member.node, trouble(&other))),

@@ -10,13 +10,14 @@ use kv::wire::report::{Inspect, Inspection, PeerReport, StatusReport};
 use serde_json::json;
 
 use crate::cluster::Where;
+use crate::doors::Doors;
 use crate::exit::{CliError, Exit};
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from here; CANNOT REACH are the nodes that this node has no link to. HINTS are writes that \
-it keeps for owners that are down.
+it keeps for owners that are down. Nodes with tls and insecure = true name who still comes plain or nameless.
 
 Examples:
   kv-cli status
@@ -32,9 +33,11 @@ impl Status {
     pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
         let client = at.connect(None).await?;
         let ring = client.ring();
-        let reports = ask_all(&client, Inspect::Status).await;
+        let reports = ask_all(&client, Inspect::Status).await?;
+        let up = reports.iter().filter(|(_, told)| told.is_ok()).map(|(member, _)| member.node);
+        let doors = Doors::ask(&client, up).await;
         if output.is_json() {
-            let nodes: Vec<_> = reports.iter().map(|(member, told)| as_json(member, told)).collect();
+            let nodes: Vec<_> = reports.iter().map(|(member, told)| as_json(member, told, &doors)).collect();
             output.json(&json!({ "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes }));
             return Ok(Exit::Done);
         }
@@ -67,12 +70,17 @@ impl Status {
             output.line("");
             output.line(format_args!("* Node {node}: {trouble}"));
         }
+        doors.tell_who_comes(output);
+        doors.tell_what_ends(&at, output);
         Ok(Exit::Done)
     }
 }
 
-/// Asks every member at once; answers come in the order of the nodes.
-pub async fn ask_all(client: &Client, what: Inspect) -> Vec<(Member, Result<Inspection, ClientError>)> {
+/// Asks every member at once; answers come in the order of the nodes. Fails if the caller may not ask: that is no trouble of a node.
+pub async fn ask_all(
+    client: &Client,
+    what: Inspect,
+) -> Result<Vec<(Member, Result<Inspection, ClientError>)>, ClientError> {
     let mut members: Vec<Member> = client.ring().ring.members().to_vec();
     members.sort_by_key(|member| member.node);
     let asking: Vec<_> = members
@@ -86,11 +94,13 @@ pub async fn ask_all(client: &Client, what: Inspect) -> Vec<(Member, Result<Insp
     let mut answers = Vec::new();
     for (member, answer) in asking {
         // The task neither panics nor is it aborted.
-        if let Ok(told) = answer.await {
-            answers.push((member, told));
+        match answer.await {
+            Ok(Err(ClientError::Failure(failure))) if failure.is_denied() => return Err(failure.into()),
+            Ok(told) => answers.push((member, told)),
+            Err(_) => {}
         }
     }
-    answers
+    Ok(answers)
 }
 
 /// Why there is no report.
@@ -132,12 +142,12 @@ fn described(peer: &PeerReport) -> String {
     peer.trouble.as_ref().map_or_else(|| peer.node.to_string(), |why| format!("{} ({why})", peer.node))
 }
 
-fn as_json(member: &Member, told: &Result<Inspection, ClientError>) -> serde_json::Value {
+fn as_json(member: &Member, told: &Result<Inspection, ClientError>, doors: &Doors) -> serde_json::Value {
     match told {
         Ok(Inspection::Status(status)) => {
             let mut shown = json!(status);
             shown["epoch"] = json!(status.epoch.to_string());
-            json!({ "node": member.node, "address": member.address, "up": true, "status": shown })
+            json!({ "node": member.node, "address": member.address, "up": true, "status": shown, "doors": doors.0.get(&member.node) })
         }
         other => json!({ "node": member.node, "address": member.address, "up": false, "trouble": trouble(other) }),
     }

@@ -57,7 +57,7 @@ impl Tombstones {
                     None => return told.map(|_| Exit::Done).map_err(CliError::from),
                 }
             }
-            None => ask_all(&client, what).await,
+            None => ask_all(&client, what).await?,
         };
         let reports = reports(&told);
         if output.is_json() {

@@ -158,7 +158,7 @@ struct Flags {
     #[arg(long, global = true, value_name = "FILE")]
     tls: Option<PathBuf>,
 
-    /// Let in whoever reaches it, without TLS and without a certificate, also from other machines
+    /// Let in whoever reaches it, without TLS and without a user, also from other machines
     #[arg(long, global = true)]
     insecure: bool,
 }

@@ -16,10 +16,11 @@ use tokio::time::{sleep, timeout};
 
 use super::flight::Flight;
 use super::health::Health;
-use super::{Queued, Told};
+use super::{Ask, Queued, Told};
 use crate::core::id::NodeId;
+use crate::wire::access::Login;
 use crate::wire::frame::{self, FrameLimits, FrameReader, GREETING};
-use crate::wire::handshake::{Hello, Role, Welcome};
+use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_USERS, Welcome};
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::Stream;
 use crate::wire::stranger;
@@ -37,6 +38,8 @@ const BACKOFF_LONGEST: Duration = Duration::from_secs(2);
 const WATCHES: u32 = 5;
 /// An idle connection is pinged when nothing was heard for so long; a node closes one that is idle for longer.
 const IDLE_PING: Duration = Duration::from_secs(5);
+/// Why a node of the first release is not asked.
+const NO_USERS: &str = "it is of a release that knows no users";
 
 /// How a link dials and when it gives up.
 #[derive(Clone)]
@@ -53,6 +56,8 @@ pub(crate) struct Dialling {
     pub seed: u64,
     /// Encrypted or not.
     pub transport: Transport,
+    /// As which user, if not by a certificate.
+    pub login: Option<Login>,
 }
 
 /// Lives until the last handle on the queue is gone.
@@ -107,6 +112,7 @@ struct Connection {
     writer: WriteHalf<Stream>,
     flight: Arc<Flight>,
     frame_bytes_max: u32,
+    version: u16,
     node: NodeId,
 }
 
@@ -120,8 +126,17 @@ async fn dial(address: &str, dialling: &Dialling) -> Result<Connection, String> 
 
 async fn greet(address: &str, dialling: &Dialling) -> io::Result<Connection> {
     let cluster = dialling.cluster.get().cloned();
-    let (read, mut writer) = tokio::io::split(dialling.transport.connect(address, cluster.as_deref()).await?);
-    let hello = Hello::new(cluster, Role::Client { name: dialling.name.clone() });
+    let (stream, name) = (dialling.transport.connect(address, cluster.as_deref()).await?, dialling.name.clone());
+    let role = match dialling.login.clone() {
+        None => Role::Client { name },
+        Some(login) if stream.is_private() => Role::User { name, login },
+        Some(_) => {
+            return Err(io::Error::other(
+                "a secret is sent to other machines only by TLS; name the authority's certificate",
+            ));
+        }
+    };
+    let ((read, mut writer), hello) = (tokio::io::split(stream), Hello::new(cluster, role));
     let mut out = BytesMut::new();
     frame::encode(&hello, GREETING.frame_bytes_max, &mut out);
     writer.write_all(&out).await?;
@@ -130,13 +145,14 @@ async fn greet(address: &str, dialling: &Dialling) -> io::Result<Connection> {
     let mut reader = FrameReader::new(Listening { read, flight: flight.clone() }, GREETING);
     match reader.read_one().await.map_err(|error| stranger::explain(error, reader.unread()))? {
         None => Err(io::Error::other("it closed the connection without a greeting")),
+        Some(Welcome::Refused(Refusal::NotKv)) if dialling.login.is_some() => Err(io::Error::other(NO_USERS)),
         Some(Welcome::Refused(refusal)) => Err(io::Error::other(refusal)),
         Some(Welcome::Keeper { .. }) => Err(io::Error::other("it answers as to another node")),
-        Some(Welcome::Accepted { frame_bytes_max, in_flight_max, node, .. }) => {
+        Some(Welcome::Accepted { frame_bytes_max, in_flight_max, version, node, .. }) => {
             let limits = FrameLimits::default();
             reader.set_limits(FrameLimits { frame_bytes_max: frame_bytes_max.max(limits.frame_bytes_max), ..limits });
             flight.open(in_flight_max);
-            Ok(Connection { reader, writer, flight, frame_bytes_max: frame_bytes_max.max(1), node })
+            Ok(Connection { reader, writer, flight, frame_bytes_max: frame_bytes_max.max(1), version, node })
         }
     }
 }
@@ -150,12 +166,12 @@ impl Connection {
         health: &Health,
         dead_after: Duration,
     ) -> Option<String> {
-        let Connection { reader, writer, flight, frame_bytes_max, .. } = self;
+        let Connection { reader, writer, flight, frame_bytes_max, version, .. } = self;
         let reason = tokio::select! {
             biased;
             end = read(reader, &flight, health) => Some(end),
             silence = watch(&flight, dead_after) => Some(silence),
-            end = write(writer, frame_bytes_max, first, queue, &flight) => end,
+            end = write(writer, frame_bytes_max, version, first, queue, &flight) => end,
         };
         flight.lose_all(reason.as_deref().unwrap_or("the client closed"));
         reason
@@ -182,6 +198,7 @@ async fn read(mut reader: FrameReader<Listening>, flight: &Flight, health: &Heal
                     ToClient::Shown { id, result } => flight.complete(id, Told::Shown(result)),
                     ToClient::Tree { id, result } => flight.complete(id, Told::Tree(result)),
                     ToClient::Listed { id, epoch, result } => flight.complete(id, Told::Listed { epoch, result }),
+                    ToClient::Access { id, result } => flight.complete(id, Told::Access(result)),
                     ToClient::Pong(_) => flight.pong(),
                     ToClient::Goodbye(reason) => {
                         health.down();
@@ -208,6 +225,7 @@ async fn watch(flight: &Flight, dead_after: Duration) -> String {
 async fn write(
     mut writer: WriteHalf<Stream>,
     frame_bytes_max: u32,
+    version: u16,
     first: Option<Queued>,
     queue: &mut mpsc::Receiver<Queued>,
     flight: &Flight,
@@ -229,6 +247,11 @@ async fn write(
         let mut bytes = 0;
         while bytes < BATCH_BYTES && flight.has_room() {
             let Some(call) = next.take().or_else(|| queue.try_recv().ok()) else { break };
+            // It would close the connection, with all that is in flight.
+            if version < VERSION_OF_USERS && matches!(call.ask, Ask::Access(_)) {
+                call.refuse(NO_USERS);
+                continue;
+            }
             bytes += call.ask.weight();
             batch.extend(flight.admit(call));
         }

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::core::id::{Epoch, NodeId};
 use crate::core::request::{Answer, Failure, Operation, Request};
+use crate::wire::access::{AccessAnswer, AccessRequest};
 use crate::wire::list::{ListPage, ListRequest};
 use crate::wire::message::ToNode;
 use crate::wire::report::{Inspect, Inspection};
@@ -46,6 +47,8 @@ pub(crate) enum Ask {
     Tree(TreeRequest),
     /// A page of a listing.
     List(ListRequest),
+    /// Something about who comes in.
+    Access(AccessRequest),
 }
 
 /// What it answered.
@@ -59,6 +62,8 @@ pub(crate) enum Told {
     Tree(Result<Box<TreeAnswer>, TreeFailure>),
     /// To the question for a page of a listing.
     Listed { epoch: Epoch, result: Result<ListPage, Failure> },
+    /// To a question about who comes in.
+    Access(Result<Box<AccessAnswer>, TreeFailure>),
 }
 
 /// Why there is no answer.
@@ -186,6 +191,7 @@ impl Ask {
             Ask::Inspect(what) => ToNode::Inspect { id, what },
             Ask::Tree(request) => ToNode::Tree { id, timeout_ms: left_ms, request },
             Ask::List(request) => ToNode::List { id, timeout_ms: left_ms, request },
+            Ask::Access(request) => ToNode::Access { id, timeout_ms: left_ms, request },
             Ask::Call { epoch, mut request } => {
                 request.options.timeout_ms = Some(left_ms);
                 ToNode::Call { id, epoch: Some(epoch), request }
@@ -197,7 +203,7 @@ impl Ask {
     fn weight(&self) -> usize {
         const FIXED: usize = 64;
         match self {
-            Ask::Inspect(_) => FIXED,
+            Ask::Inspect(_) | Ask::Access(_) => FIXED,
             Ask::Tree(request) => FIXED + request.data_bytes(),
             Ask::List(request) => {
                 FIXED + request.bucket.len() + request.prefix.len() + request.cursor.as_ref().map_or(0, |c| c.len())

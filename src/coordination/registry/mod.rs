@@ -8,6 +8,7 @@
 //! | `/kv/live/NODE` | [`Live`], ephemeral: a node that holds a session | [`register`], [`acknowledge`] |
 //! | `/kv/buckets/NAME` | [`BucketRecord`]: a bucket with properties of its own | [`set_bucket`] |
 //! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | ring changes | see [`change`] |
+//! | `/kv/users` | all users with their grants | [`users::change`] |
 //! | `/kv/alarms/STORE` | [`Alarm`]: a copy of this store called, and was refused | [`register`], [`dismiss`] |
 //!
 //! Data is JSON, so that people can read it with any tool. `STORE` is the store's id in hexadecimal, `NODE` the node's number,
@@ -59,6 +60,7 @@ mod register;
 mod stored;
 #[cfg(test)]
 mod tests;
+pub mod users;
 mod view;
 
 pub use alarms::{dismiss, raise};
@@ -67,7 +69,7 @@ pub use differences::differences;
 pub use error::{Error, Verdict};
 pub use founding::{Founding, found, recovered};
 pub use judge::{judge, judge_by};
-pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS};
+pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};
 pub use predecessor::{Predecessor, predecessor};
 pub use reading::{Reader, read};
 pub use records::{

@@ -19,6 +19,8 @@ pub const LIVE: &str = "/kv/live";
 pub const BUCKETS: &str = "/kv/buckets";
 /// Stores whose copies called and were refused, one node each.
 pub const ALARMS: &str = "/kv/alarms";
+/// Who may come in, and do what; not there until somebody is.
+pub const USERS: &str = "/kv/users";
 
 /// What operators have staged.
 pub const PLAN: &str = "/kv/plan";

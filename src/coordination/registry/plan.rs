@@ -117,6 +117,7 @@ fn live_entry(
         nonce: start.nonce,
         address: joiner.address.clone(),
         epoch: None,
+        users: None,
         rest: Rest::new(),
     };
     let create = access::create(path, &entry, CreateMode::Ephemeral)?;

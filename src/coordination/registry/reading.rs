@@ -4,9 +4,11 @@
 //! has changed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::coordination::api::Session;
 use crate::coordination::tree::{Path, Revision, Stat};
+use crate::core::access::Users;
 use crate::core::id::{NodeId, StoreId};
 
 use super::access::{self, Attempts, Record};
@@ -45,6 +47,7 @@ pub(super) async fn read_with_versions(session: &dyn Session) -> Result<(View, V
 pub struct Reader {
     ring: Option<Record<RingRecord>>,
     change: Option<Record<ChangeRecord>>,
+    users: Option<Record<Arc<Users>>>,
 }
 
 impl Reader {
@@ -54,6 +57,12 @@ impl Reader {
     /// As [`read`].
     pub async fn read(&mut self, session: &dyn Session) -> Result<View, Error> {
         Ok(self.read_with_versions(session).await?.0)
+    }
+
+    /// The users. They are no part of the view: no ring changes when a user does, and none waits for a record of them that is damaged.
+    pub async fn users(&mut self, session: &dyn Session) -> Result<Arc<Users>, Error> {
+        let record = read_if_changed(session, &paths::path(paths::USERS)?, &mut self.users).await?;
+        Ok(record.map(|record| record.value).unwrap_or_default())
     }
 
     /// Whether there is another ring than the one that was read last. Costs little.

@@ -238,6 +238,9 @@ pub struct Live {
     /// The ring that it works with; `None` until it has loaded one in this session.
     #[serde(default)]
     pub epoch: Option<Epoch>,
+    /// The version of the users that it goes by, also after a restart; `None` if it has said none in this session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<u64>,
     /// Of newer versions.
     #[serde(flatten)]
     pub rest: Rest,

@@ -83,6 +83,11 @@ pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Re
 /// # Errors
 /// Those of the service.
 pub async fn acknowledge(session: &dyn Session, node: NodeId, epoch: Epoch) -> Result<bool, Error> {
+    amend(session, node, |live| live.epoch = Some(epoch)).await
+}
+
+/// Changes the node's live entry, if it is this session's and says something else.
+pub(super) async fn amend(session: &dyn Session, node: NodeId, change: impl Fn(&mut Live)) -> Result<bool, Error> {
     let path = paths::live(node)?;
     let mut attempts = Attempts::at(paths::LIVE);
     loop {
@@ -91,11 +96,12 @@ pub async fn acknowledge(session: &dyn Session, node: NodeId, epoch: Epoch) -> R
         if live.stat.owner != Some(session.id()) {
             return Ok(false);
         }
-        if live.value.epoch == Some(epoch) {
+        let mut amended = live.value.clone();
+        change(&mut amended);
+        if amended == live.value {
             return Ok(true);
         }
-        let acknowledged = Live { epoch: Some(epoch), ..live.value };
-        access::write(session, vec![access::set(path.clone(), &acknowledged, &live.stat)?]).await?;
+        access::write(session, vec![access::set(path.clone(), &amended, &live.stat)?]).await?;
     }
 }
 

@@ -47,6 +47,15 @@ impl Cursor {
         (next < partitions).then_some(Cursor { partition: Partition(next as u16), after: None })
     }
 
+    /// The same place in a listing of the names that begin so; `None` if all of them in its partition lie before it.
+    pub fn within(&self, prefix: &[u8]) -> Option<Cursor> {
+        match &self.after {
+            Some(after) if after.starts_with(prefix) => Some(self.clone()),
+            Some(after) if **after > *prefix => None,
+            _ => Some(Cursor { partition: self.partition, after: None }),
+        }
+    }
+
     /// The opaque form.
     pub fn encode(&self) -> Bytes {
         let name = self.after.as_deref().unwrap_or_default();

@@ -3,12 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::Kind;
+use crate::core::access::is_denial;
 use crate::core::id::{Epoch, NodeId, Partition};
 
 /// Why a request was not met.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
-    /// The request can never be met as it stands; nothing was sent.
+    /// The request can never be met as it stands, or not for who asks ([`Failure::is_denied`]); nothing was sent.
     #[error("{0}")]
     Invalid(String),
     /// The context is not one that this cluster gave out; nothing was sent.
@@ -159,6 +160,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether who asks is no user any more, or lacks a grant.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Failure::Invalid(reason) if is_denial(reason))
+    }
+
     /// Whether the operation may have taken effect all the same. Never send such a write again as a new one.
     pub fn outcome_unknown(&self) -> bool {
         match self {

@@ -72,7 +72,10 @@ impl Bootstrap {
     /// asked in any case: it may be of another cluster, and an operator who says so is told.
     fn known_others(&self) -> BTreeSet<String> {
         let config = &self.config;
-        let ring = lock(&self.home).load_ring().and_then(|content| registry::decode_membership(&content).ok());
+        let ring = lock(&self.home)
+            .load_ring()
+            .and_then(|content| registry::decode_membership(&content).ok())
+            .map(|(ring, _)| ring);
         let known = ring.into_iter().flat_map(|ring| ring.members).map(|member| member.address);
         let listed =
             config.cluster.nodes.iter().map(|node| node.address.clone()).chain(config.node.join.iter().cloned());

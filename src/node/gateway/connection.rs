@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::failure::path;
 use super::held::{self, Held, HeldNode};
-use super::{Gateway, REQUESTS_MAX, read, watching};
+use super::{Gateway, read, watching};
 use crate::coordination::api::Session;
 use crate::coordination::tree::{CreateMode, Path, Stat};
 use crate::node::admission::Admission;
@@ -50,9 +50,7 @@ impl GatewayConnection {
     /// # Errors
     /// [`TreeFailure`]; *outcome unknown* for a write whose time was over before its answer came.
     pub async fn perform(&self, request: TreeRequest, within: Duration) -> Result<TreeAnswer, TreeFailure> {
-        let Some(_permit) = self.gateway.admission.admit() else {
-            return Err(too_many("requests of operators are being carried out", REQUESTS_MAX));
-        };
+        let _permit = self.gateway.admit()?;
         let mut within = within.min(WITHIN_MAX);
         if let TreeRequest::Watch { wait_ms, .. } = &request {
             within += wait(*wait_ms);

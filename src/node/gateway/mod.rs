@@ -18,11 +18,12 @@ mod knowledge;
 mod read;
 #[cfg(test)]
 mod tests;
+mod users;
 mod watching;
 
 use std::sync::Arc;
 
-use super::admission::Admission;
+use super::admission::{Admission, Permit};
 use crate::coordination::SharedSession;
 use crate::coordination::api::Session;
 use crate::coordination::status::SharedStatus;
@@ -64,6 +65,11 @@ impl Gateway {
     /// How the service is; `None` of one that the node was started with by the program around it, which tells nothing of itself.
     pub fn service(&self) -> Option<ServiceReport> {
         Some(self.status.load_full()?.report())
+    }
+
+    fn admit(&self) -> Result<Permit, TreeFailure> {
+        let what = "requests of operators are being carried out";
+        self.admission.admit().ok_or_else(|| TreeFailure::TooMany { what: what.into(), limit: REQUESTS_MAX })
     }
 
     /// The session of now. It may end while it is used; who asks next gets the one that follows.

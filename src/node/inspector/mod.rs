@@ -304,6 +304,8 @@ impl InspectorParts {
         counters.push(("hint_bytes".into(), backlogs.bytes()));
         counters.extend(self.stats.gauges());
         counters.push(("disk_bytes".into(), self.engine.disk_bytes()));
+        let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());
+        counters.extend(left_s.map(|left_s| ("certificate_days".into(), left_s.max(0) as u64 / 86_400)));
         StatsReport { node: Some(self.config.node.id), counters, latencies: self.stats.latencies() }
     }
 

@@ -4,7 +4,7 @@
 //!
 //! 1. open a session, catch up, register this start of the store; the live entry that comes with it tells the others that the node
 //!    is there;
-//! 2. read the registry, hand the ring to the RingManager, keep it on disk, acknowledge its epoch;
+//! 2. read the registry, hand the ring to the RingManager, keep it on disk, acknowledge its epoch; likewise the users;
 //! 3. only now extend the lease: from here on strict requests are served;
 //! 4. follow every change of the registry in the same way, and renew the session every quarter of its timeout. A renewal that
 //!    fails or comes late ends nothing by itself: the lease runs out, strict requests are refused, sloppy ones go on;
@@ -16,7 +16,7 @@
 //! It ends for good when the registry says that this store is not the node's any more: it was rolled back or cloned, another
 //! start of it was registered since, or the node came with another store. The [`Listener`] then ends the node.
 //!
-//! Nobody waits for it. While the service is away, the node serves by the ring that it has.
+//! Nobody waits for it. While the service is away, the node serves by the ring and the users that it has.
 
 mod session;
 #[cfg(test)]
@@ -26,22 +26,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use tokio::sync::oneshot;
 
 use super::env::Env;
 use super::lease::Lease;
 use super::ring_manager::RingManager;
+use super::view::SharedUsers;
 use crate::config::Config;
 use crate::coordination::api::Service;
 use crate::coordination::registry::{Joiner, Verdict, View};
 use crate::coordination::{Membership, SharedSession};
+use crate::core::access::Users;
 
 /// How long [`Leave`] waits for the service to end the session; after that it ends by its timeout.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Keeps the last known membership, for a start without the service.
+/// Keeps the last known membership and users, for a start without the service.
 pub trait LastKnown: Send + Sync {
-    /// Keeps it instead of the one before. Called on an arbiter: must not wait for a disk.
-    fn save(&self, membership: &Membership);
+    /// Keeps them instead of those before, and says so once they are durable. Called on an arbiter: must not wait for a disk.
+    fn save(&self, membership: Membership, users: Arc<Users>) -> oneshot::Receiver<()>;
 }
 
 /// Is told what the watcher sees. Called on an arbiter: must not block.
@@ -68,7 +71,9 @@ pub struct WatcherParts {
     pub lease: Lease,
     /// Where the session is published while there is one.
     pub session: SharedSession,
-    /// Who keeps the ring for the next start.
+    /// Where the users are published.
+    pub users: SharedUsers,
+    /// Who keeps ring and users for the next start.
     pub last_known: Arc<dyn LastKnown>,
     /// Who owns the ring.
     pub ring_manager: Addr<RingManager>,

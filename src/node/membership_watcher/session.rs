@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 use super::WatcherParts;
 use crate::coordination::api::{self, Session, SessionState, Watch};
-use crate::coordination::registry::{self, Admitted, Error};
+use crate::coordination::registry::{self, Admitted, Error, View};
 use crate::coordination::watch::Watched;
 use crate::core::id::{Epoch, Start};
 use crate::mutant;
@@ -61,6 +61,7 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
         pauses: Pauses { rng, next: PAUSE_MIN },
         published: None,
         adopted: None,
+        are_users_kept: true,
         compared: false,
         reader: registry::Reader::default(),
         parts,
@@ -98,6 +99,8 @@ struct Watcher {
     published: Option<Epoch>,
     /// The newest ring by which alone this node works.
     adopted: Option<Epoch>,
+    /// Whether the published users are those on the disk.
+    are_users_kept: bool,
     /// Whether the configuration was compared with what the service keeps.
     compared: bool,
     /// What was read last.
@@ -153,7 +156,11 @@ impl Watcher {
         mut watch: Box<dyn Watch>,
     ) -> Result<Infallible, Ended> {
         loop {
-            watch.changed().await?;
+            match self.are_users_kept {
+                true => watch.changed().await?,
+                // A disk that was full may have room again.
+                false => timeout(session.timeout(), watch.changed()).await.unwrap_or(Ok(()))?,
+            }
             self.gather(session, &mut *watch).await?;
             while let Err(ended) = self.refresh(session, admitted).await {
                 match ended {
@@ -181,16 +188,17 @@ impl Watcher {
 
     /// Reads the registry, judges oneself, and passes on what is new. The ring is acknowledged once this node works by it alone.
     async fn refresh(&mut self, session: &dyn Session, admitted: &Admitted) -> Result<(), Ended> {
-        let parts = &self.parts;
-        let start = Start { store: admitted.store, ..parts.joiner.start };
+        let start = Start { store: admitted.store, ..self.parts.joiner.start };
         loop {
             let view = Arc::new(self.reader.read(session).await?);
             registry::judge(view.stores.get(&start.store), start).map_err(Error::from)?;
-            let epoch = view.ring.epoch;
+            // Before the ring: with its first one a node begins to serve.
+            self.publish_users(session).await?;
+            let (parts, epoch) = (&self.parts, view.ring.epoch);
             if self.published != Some(epoch) {
                 let membership = view.membership();
                 parts.ring_manager.send(NewMembership(membership.clone())).await??;
-                parts.last_known.save(&membership);
+                drop(parts.last_known.save(membership, parts.users.load_full()));
                 self.published = Some(epoch);
             }
             if !std::mem::replace(&mut self.compared, true) {
@@ -205,11 +213,34 @@ impl Watcher {
             }
             let is_member = view.ring.members.iter().any(|member| member.store == start.store);
             if is_member && registry::acknowledge(session, admitted.node, epoch).await? {
-                return Ok(());
+                return self.confirm_users(session, admitted, &view).await;
             }
             // Somebody deleted the live entry, or took this node for gone and out of the ring.
             registry::register(session, &parts.joiner, parts.env.wall_ms()).await?;
         }
+    }
+
+    async fn publish_users(&mut self, session: &dyn Session) -> Result<(), Ended> {
+        match self.reader.users(session).await {
+            Ok(users) => self.are_users_kept &= self.parts.users.swap(users.clone()) == users,
+            Err(error @ Error::Malformed { .. }) => log::error!("this node goes by the users that it knew: {error}"),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Says by which users this node goes, once no restart can take it back to earlier ones.
+    async fn confirm_users(&mut self, session: &dyn Session, admitted: &Admitted, view: &View) -> Result<(), Ended> {
+        let users = self.parts.users.load_full();
+        if !self.are_users_kept {
+            let save = || timeout(session.timeout() / 2, self.parts.last_known.save(view.membership(), users.clone()));
+            self.are_users_kept = mutant!(ConfirmUsersUnsaved) || matches!(save().await, Ok(Ok(())));
+        }
+        let said = view.live.get(&admitted.node).and_then(|live| live.users).unwrap_or(0);
+        if self.are_users_kept && said != users.version {
+            registry::users::acknowledge(session, admitted.node, users.version).await?;
+        }
+        Ok(())
     }
 }
 

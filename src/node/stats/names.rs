@@ -134,6 +134,16 @@ named! {
         Connections => "connections",
         /// Connections closed for what they sent.
         ConnectionErrors => "connection_errors",
+        /// Connections to a node with TLS that ended before it was known who is there: a certificate that does not count, too slow, or too many at once.
+        HandshakesFailed => "handshakes_failed",
+        /// Users and administrators let in.
+        Logins => "logins",
+        /// Callers not let in: plain, nameless, with a wrong or revoked secret, or the certificate of no user.
+        LoginsRefused => "logins_refused",
+        /// Requests refused for want of a grant, or because their user is none any more.
+        RequestsDenied => "requests_denied",
+        /// Administrative changes asked of this node by who may make them.
+        AdminChanges => "admin_changes",
     }
 }
 

@@ -27,7 +27,7 @@ pub enum BadFile {
     )]
     Locked,
     /// A node must prove itself.
-    #[error("it has no key (-----BEGIN PRIVATE KEY-----), which a node needs")]
+    #[error("it has no key (-----BEGIN PRIVATE KEY-----), without which it proves nothing")]
     NoKey,
     /// The order tells what a certificate is for.
     #[error("no certificate stands before its key; the order is: own certificate, key, authorities to believe")]
@@ -72,7 +72,7 @@ pub(super) struct Material {
 }
 
 /// Reads the file, or the parts of the folder.
-pub(super) fn read(path: &Path) -> Result<String, BadFile> {
+pub fn read(path: &Path) -> Result<String, BadFile> {
     let read = |path: &Path| fs::read(path).map(|bytes| plain(&bytes));
     let text = match path.is_dir() {
         true => PARTS.map(|part| read(&path.join(part)).map_err(|error| (part, error))).into_iter().collect(),

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use super::super::net::{self, Socket, Stream};
-use super::{Tls, is_node};
+use super::super::net::{self, Stream};
+use super::Tls;
 
 /// First byte of whoever speaks TLS.
 const HANDSHAKE: u8 = 0x16;
@@ -12,7 +12,7 @@ const HANDSHAKE: u8 = 0x16;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transport {
     tls: Option<Tls>,
-    /// Whether it is done without TLS or a certificate, too: there is no file, or the cluster is on its way to one.
+    /// Whether it is done without TLS, too: there is no file, or the cluster is on its way to one.
     takes_anybody: bool,
 }
 
@@ -20,20 +20,6 @@ impl Default for Transport {
     fn default() -> Transport {
         Transport::new(None, false)
     }
-}
-
-/// Why somebody is not let in.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Unproven {
-    /// It speaks no TLS.
-    #[error("this port takes only TLS")]
-    Plain,
-    /// It has shown no certificate.
-    #[error("this port takes only who shows a certificate of an authority that the node believes")]
-    Nameless,
-    /// Its certificate is not that of a node.
-    #[error("the certificate is not that of a node of this cluster")]
-    NoNode,
 }
 
 impl Transport {
@@ -70,35 +56,12 @@ impl Transport {
     /// If it breaks, or the caller's certificate is none that counts.
     pub async fn accept(&self, stream: Stream) -> io::Result<Stream> {
         match (&self.tls, stream) {
-            (Some(tls), Stream::Plain(Socket::Real(real))) => {
-                let mut first = [0];
-                let is_tls = real.peek(&mut first).await? == 1 && first == [HANDSHAKE];
-                if is_tls { tls.accept(Socket::Real(real)).await.map_err(super::explain) } else { Ok(real.into()) }
-            }
+            (Some(tls), Stream::Plain(socket)) => match socket.peek().await? {
+                (Some(HANDSHAKE), socket) => tls.accept(socket).await.map_err(super::explain),
+                (_, socket) => Ok(Stream::Plain(socket)),
+            },
             (_, stream) => Ok(stream),
         }
-    }
-
-    /// Whether the caller is let in.
-    ///
-    /// # Errors
-    /// [`Unproven`].
-    pub fn admit(&self, caller: &Stream) -> Result<(), Unproven> {
-        match caller {
-            _ if self.takes_anybody => Ok(()),
-            Stream::Plain(_) => Err(Unproven::Plain),
-            Stream::Encrypted(_) => caller.certificate().map(|_| ()).ok_or(Unproven::Nameless),
-        }
-    }
-
-    /// Whether the caller is let in as a node of the cluster.
-    ///
-    /// # Errors
-    /// [`Unproven`].
-    pub fn admit_node(&self, caller: &Stream, cluster: Option<&str>) -> Result<(), Unproven> {
-        self.admit(caller)?;
-        let is_proven = self.takes_anybody || caller.certificate().is_some_and(|shown| is_node(shown, cluster));
-        if is_proven { Ok(()) } else { Err(Unproven::NoNode) }
     }
 }
 

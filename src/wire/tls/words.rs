@@ -12,7 +12,7 @@ pub fn explain(error: io::Error) -> io::Error {
     }
 }
 
-fn words(error: &Error) -> String {
+pub(super) fn words(error: &Error) -> String {
     use AlertDescription as Alert;
     let told = match error {
         Error::InvalidMessage(_) => "it speaks no TLS: a node does once its file names a certificate (tls)",
@@ -34,7 +34,9 @@ fn words(error: &Error) -> String {
         },
         Error::AlertReceived(alert) => match alert {
             Alert::CertificateExpired => "it says that the certificate shown to it has expired",
-            Alert::UnknownCA => "it does not believe the authority of the certificate shown to it",
+            Alert::UnknownCA | Alert::DecryptError => {
+                "it does not believe the authority of the certificate shown to it"
+            }
             Alert::CertificateRequired | Alert::NoCertificate => "it wants a certificate",
             Alert::BadCertificate | Alert::UnsupportedCertificate | Alert::CertificateUnknown => {
                 "it does not believe the certificate shown to it"

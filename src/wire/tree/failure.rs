@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::core::access::Denied;
 use crate::core::id::NodeId;
 use crate::wire::change::ChangeFailure;
 
@@ -82,6 +83,12 @@ pub enum TreeFailure {
     /// The node is stopping.
     #[error("the node is stopping")]
     ShuttingDown,
+}
+
+impl From<Denied> for TreeFailure {
+    fn from(denied: Denied) -> TreeFailure {
+        TreeFailure::Invalid { reason: denied.told() }
+    }
 }
 
 impl TreeFailure {

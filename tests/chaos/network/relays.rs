@@ -143,7 +143,7 @@ impl Relay {
     fn party(&self, role: Role) -> Party {
         let at = |address: &str| self.known.iter().find(|(_, known)| *known == address).map(|(node, _)| *node);
         match role {
-            Role::Client { .. } => Party::Client,
+            Role::Client { .. } | Role::User { .. } => Party::Client,
             Role::Peer { node, .. } => Party::Node(node.0),
             Role::Keeper(keeper) => at(&keeper.address).map_or(Party::Client, Party::Node),
         }

@@ -10,6 +10,7 @@ use kv::wire::frame::{self, FrameLimits, FrameReader, GREETING};
 use kv::wire::handshake::{Hello, Welcome};
 use kv::wire::message::{ToClient, ToNode};
 use kv::wire::net::{Listener, Stream};
+use kv::wire::tree::TreeFailure;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -123,6 +124,7 @@ impl State {
         match message {
             ToNode::Ping(id) => Handled::Say(ToClient::Pong(id)),
             ToNode::Tree { .. } => unreachable!("the tree answers by itself"),
+            ToNode::Access { id, .. } => Handled::Say(ToClient::Access { id, result: Err(TreeFailure::ShuttingDown) }),
             ToNode::List { id, request, .. } => {
                 let epoch = self.ring.lock().unwrap().ring.epoch;
                 Handled::Say(ToClient::Listed { id, epoch, result: Ok(self.memory.lock().unwrap().list(request)) })

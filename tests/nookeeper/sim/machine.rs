@@ -239,7 +239,7 @@ impl Machine {
         // There is no data behind this door: the node never serves.
         let node = watch::channel(None).1;
         let door = Door::new(reception.clone(), node, own, Arc::default(), env.clone());
-        tokio::task::spawn_local(acceptor::accept(door, listener, closed));
+        acceptor::open(&door, listener, closed);
         let member = bootstrap.run(None).await?;
         let listener = Listener::bind(&format!("0.0.0.0:{}", data_link::PORT)).await?;
         tokio::spawn(data_link::accept(listener, reception.clone(), member.config.clone()));

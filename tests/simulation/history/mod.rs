@@ -237,6 +237,17 @@ pub enum What {
         store: StoreId,
         by: Option<StoreId>,
     },
+    /// A user's removal was answered, which named these nodes as missing; or its certificate has ended.
+    ShutOut {
+        user: String,
+        missing: Vec<NodeId>,
+    },
+    /// A node has done what a user began to ask at that time.
+    Served {
+        user: String,
+        node: NodeId,
+        asked: Micros,
+    },
     /// Faults leave the coordination service no majority.
     MajorityLost,
     /// They do not any more.

@@ -43,6 +43,8 @@ impl fmt::Display for What {
             What::StrictCounted { store } => write!(f, "{store:?} relies on its lease"),
             What::Replaced { store, by: Some(by) } => write!(f, "{store:?} was replaced by {by:?}"),
             What::Replaced { store, by: None } => write!(f, "{store:?} was not replaced"),
+            What::ShutOut { user, missing } => write!(f, "{user} is shut out of all nodes but {missing:?}"),
+            What::Served { user, node, asked } => write!(f, "node {node} serves what {user} asked at {asked}"),
             What::MajorityLost => f.write_str("the coordination service has no majority"),
             What::MajorityBack => f.write_str("the coordination service can have a majority again"),
             What::Left { store, holds } if holds.is_empty() => write!(f, "{store:?} has left and holds nothing"),

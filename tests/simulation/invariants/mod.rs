@@ -22,6 +22,7 @@
 //! | [`forgetful_stores`] | P1, P6 | a store that was rolled back is recognised, vouches for nothing, and is replaced | |
 //! | [`reaped`] | P2 | no key is forgotten sooner than the grace after an acknowledged write; where the grace is short, no deleted key is left at the end | ReapBeforeGrace |
 //! | [`ring_shape`] | P4 | at every epoch each partition has distinct owners, enough of them, who keep their places; epochs rise; no step is left out | SurvivorsChangePlace |
+//! | [`shut_out`] | rights | once a removal is answered, or a certificate has ended, only nodes that were named as missing serve that user | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
 //! Four more mutants are of the coordination service alone, and are caught in its own simulation, `tests/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.
@@ -55,6 +56,7 @@ mod quorum_honesty;
 mod reaped;
 mod resurrection;
 mod ring_shape;
+mod shut_out;
 #[cfg(test)]
 mod sketch;
 mod stale_leases;
@@ -69,7 +71,7 @@ use timeline::Timeline;
 type Check = fn(&Timeline) -> Vec<Finding>;
 
 /// Every invariant, by name.
-const INVARIANTS: [(&str, Check); 17] = [
+const INVARIANTS: [(&str, Check); 18] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -87,6 +89,7 @@ const INVARIANTS: [(&str, Check); 17] = [
     ("forgetful stores", forgetful_stores::check),
     ("ring shape", ring_shape::check),
     ("reaped", reaped::check),
+    ("shut out", shut_out::check),
 ];
 
 /// Checks every invariant; no violation is a pass.

@@ -144,6 +144,8 @@ impl<'h> Timeline<'h> {
                 | What::StrictCounted { .. }
                 | What::SetAside { .. }
                 | What::Replaced { .. }
+                | What::ShutOut { .. }
+                | What::Served { .. }
                 | What::MajorityLost
                 | What::MajorityBack
                 | What::Left { .. }

@@ -12,7 +12,8 @@ use super::super::refusal::Refusal;
 use super::gauges::GAUGES;
 use crate::core::id::NodeId;
 use crate::core::request::Kind;
-use crate::node::inspector::Show;
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
 use crate::node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size, Stats};
 use crate::wire::report::{ClusterReport, HintReport, HintsReport, Inspect, Inspection, StatusReport};
 
@@ -48,6 +49,8 @@ pub struct Figures {
     clocks: Vec<(NodeId, i64)>,
     /// Requests in flight.
     pub in_flight: u32,
+    /// Seconds until its certificate ends, if it has one.
+    pub certificate_left_s: Option<i64>,
     /// How the node is.
     pub status: StatusReport,
     /// How it sees the cluster.
@@ -60,17 +63,16 @@ impl Figures {
     /// Asks the node.
     ///
     /// # Errors
-    /// While it does not serve.
-    pub async fn gather(desk: &Desk) -> Result<Figures, Refusal> {
-        let (inspector, stats, in_flight, clocks) = desk.with(|node| {
-            let clocks = node.env.clocks().ahead_ms(node.config.node.id);
-            (node.inspector.clone(), node.stats.clone(), node.admission.taken(), clocks)
-        })?;
-        let show = |what| inspector.send(Show(what));
-        let shown = (show(Inspect::Status).await, show(Inspect::Cluster).await, show(Inspect::Hints).await);
-        match shown {
-            (Ok(Inspection::Status(status)), Ok(Inspection::Cluster(cluster)), Ok(Inspection::Hints(hints))) => {
-                Ok(Figures { stats, clocks, in_flight, status, cluster: *cluster, hints: *hints })
+    /// While it does not serve, and for who may not watch.
+    pub async fn gather(desk: &Desk, caller: &Caller) -> Result<Figures, Refusal> {
+        let node = desk.with(NodeHandle::clone)?;
+        let (stats, in_flight) = (node.stats.clone(), node.admission.taken());
+        let clocks = node.env.clocks().ahead_ms(node.config.node.id);
+        let certificate_left_s = node.config.node.tls.as_ref().and_then(|tls| tls.left_s());
+        let show = |what| node.show(caller, what);
+        match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
+            (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
+                Ok(Figures { stats, clocks, in_flight, certificate_left_s, status, cluster: *cluster, hints: *hints })
             }
             _ => Err(Refusal::stopping()),
         }

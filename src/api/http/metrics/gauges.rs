@@ -22,7 +22,7 @@ fn number(of: impl Into<u64>) -> Option<f64> {
 }
 
 /// In the order in which they are served.
-pub const GAUGES: [Plain; 19] = [
+pub const GAUGES: [Plain; 20] = [
     plain("kv_uptime_seconds", "Since the node's start.", |f| number(f.status.uptime_s)),
     plain("kv_requests_in_flight", "Requests that wait for their answer.", |f| number(f.in_flight)),
     plain("kv_ring_epoch", "The counter of the ring's epoch.", |f| number(f.status.epoch.counter)),
@@ -62,6 +62,11 @@ pub const GAUGES: [Plain; 19] = [
     }),
     plain("kv_storage_free_bytes", "Bytes free on the disk.", |f| number(f.status.disk_free_bytes?)),
     plain("kv_hint_bytes_max", "What hints may weigh together.", |f| number(f.hints.bytes_max)),
+    plain(
+        "kv_certificate_remaining_seconds",
+        "Until the node's certificate ends, or its authority; only with tls.",
+        |f| Some(f.certificate_left_s? as f64),
+    ),
     plain("process_resident_memory_bytes", "Memory that the process occupies.", |_| resident_bytes()),
     plain("process_open_fds", "File descriptors that are open.", |_| {
         number(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)

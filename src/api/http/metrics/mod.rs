@@ -17,14 +17,15 @@ pub use self::gauges::resident_bytes;
 use super::desk::Desk;
 use super::found::{accepted, quality};
 use super::refusal::Refusal;
+use crate::node::access::Caller;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// What every reader understands.
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Answers with all figures.
-pub async fn metrics(desk: web::Data<Desk>, request: HttpRequest) -> Result<HttpResponse, Refusal> {
-    let figures = Figures::gather(&desk).await?;
+pub async fn metrics(desk: web::Data<Desk>, caller: Caller, request: HttpRequest) -> Result<HttpResponse, Refusal> {
+    let figures = Figures::gather(&desk, &caller).await?;
     let mut registry = Registry::default();
     registry.register_collector(Box::new(figures));
     let mut written = String::new();

@@ -1,4 +1,4 @@
-//! The connection itself: `PING ECHO HELLO AUTH SELECT CLIENT RESET QUIT`.
+//! The connection itself: `PING ECHO HELLO AUTH ACL SELECT CLIENT RESET QUIT`.
 
 use bytes::Bytes;
 
@@ -9,15 +9,19 @@ use crate::api::resp::refusal::Refusal;
 use crate::api::resp::reply::{Protocol, Reply};
 use crate::api::resp::session::{Session, bucket_of};
 use crate::api::resp::step::Begun;
+use crate::core::access::{Denied, Need};
+use crate::wire::access::Login;
 
-/// The only user.
-const USER: &[u8] = b"default";
+/// Who is meant where no user is named.
+const UNNAMED: &str = "default";
 
 pub const COMMANDS: &[Command] = &[
     Command::new("ping", -1, Kind::Admin, "[message]", Run::Free(ping)),
     Command::new("echo", 2, Kind::Admin, "message", Run::Free(echo)),
     Command::own("hello", -1, Kind::Open, "[2 | 3 [AUTH user password] [SETNAME name]]", hello),
-    Command::own("auth", -2, Kind::Open, "[user] password", auth).note("the only user is `default`"),
+    Command::own("auth", -2, Kind::Open, "[user] password", auth)
+        .note("a user and its secret; without a name `default`"),
+    Command::own("acl", -2, Kind::Admin, "WHOAMI", acl).note("users are changed by `kv-cli user`"),
     Command::own("select", 2, Kind::Admin, "database", select)
         .note("each database is a bucket: 0 is `default`, 1 is `db1`"),
     Command::own(
@@ -57,8 +61,9 @@ fn hello(arguments: &mut Arguments, session: &mut Session) -> Begun {
             _ => return Err(Refusal::Syntax),
         }
     }
-    if !session.is_authenticated {
-        return Err(Refusal::NotAuthenticated);
+    if !session.is_trusted() || !session.caller.is_stranger() {
+        session.enter()?;
+        session.caller.may(Need::Login)?;
     }
     session.protocol = protocol;
     session.name = name.unwrap_or(std::mem::take(&mut session.name));
@@ -84,19 +89,33 @@ fn auth(arguments: &mut Arguments, session: &mut Session) -> Begun {
 }
 
 fn log_in(user: Option<Bytes>, password: &[u8], session: &mut Session) -> Result<(), Refusal> {
-    let Some(right) = &session.node.config.node.resp.password else {
-        // A client that is configured with a password believes to be protected by it.
-        let without = "AUTH <password> called without any password configured for the default user. Are you sure your \
-                       configuration is correct?";
-        return if user.is_some_and(|user| user == USER) { Ok(()) } else { Err(Refusal::Other(without.into())) };
-    };
+    let (login, config) =
+        (Login::of(user.as_deref().unwrap_or(UNNAMED.as_bytes()), password), &session.node.config.node);
     // Looks at every byte, so that the time that it takes tells nothing.
-    let differs = right.bytes().zip(password).fold(0, |differs, (one, other)| differs | (one ^ other));
-    if differs != 0 || right.len() != password.len() || user.is_some_and(|user| user != USER) {
-        return Err(Refusal::WrongPassword);
+    let is_right = |right: &str| {
+        let differs = right.bytes().zip(password).fold(0, |differs, (one, other)| differs | (one ^ other));
+        differs == 0 && right.len() == password.len()
+    };
+    match &config.resp.password {
+        _ if config.is_locked() || login.user != UNNAMED => Ok(session.log_in(Some(&login))?),
+        Some(right) if is_right(right) => Ok(session.log_in(None)?),
+        _ if session.node.guard.knows(UNNAMED) => Ok(session.log_in(Some(&login))?),
+        Some(_) => Err(session.caller.refuse(Some(UNNAMED), Denied::WrongSecret).into()),
+        None if user.is_some() => Ok(()),
+        // A client that is configured with a password believes to be protected by it.
+        None => Err(Refusal::Other(
+            "AUTH <password> called without any password configured for the default user. Are you sure your \
+             configuration is correct?"
+                .into(),
+        )),
     }
-    session.is_authenticated = true;
-    Ok(())
+}
+
+fn acl(arguments: &mut Arguments, session: &mut Session) -> Begun {
+    if arguments.option().as_deref() != Some("WHOAMI") {
+        return Err(Refusal::Other("only ACL WHOAMI is there: users are shown and changed by `kv-cli user`".into()));
+    }
+    Ok(Reply::text(session.caller.name().unwrap_or(UNNAMED).to_string()).into())
 }
 
 fn select(arguments: &mut Arguments, session: &mut Session) -> Begun {
@@ -122,8 +141,8 @@ fn client(arguments: &mut Arguments, session: &mut Session) -> Begun {
             Reply::OK
         }
         "INFO" | "LIST" => {
-            let Session { id, from, database, protocol, .. } = session;
-            let name = String::from_utf8_lossy(&session.name);
+            let Session { id, database, protocol, .. } = session;
+            let (from, name) = (session.caller.from(), String::from_utf8_lossy(&session.name));
             Reply::Text(format!("id={id} addr={from} name={name} db={database} resp={}\n", *protocol as u8))
         }
         // What libraries say of themselves is not kept, and nothing here is evicted.

@@ -27,6 +27,7 @@ use super::refusal::Refusal;
 use super::reply::Reply;
 use super::session::Session;
 use super::step::{Begun, Step};
+use crate::core::access::{Denied, Need, Right};
 use crate::core::request::{Held, Setting};
 
 pub use transaction::{Transaction, Watched};
@@ -49,7 +50,7 @@ pub struct Command {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    /// For who has not sent the password too.
+    /// For who has not logged in, too.
     Open,
     /// About the connection or the node.
     Admin,
@@ -140,6 +141,26 @@ impl Command {
     fn takes(&self, words: usize) -> bool {
         let (words, limit) = (words as u64, self.words.unsigned_abs());
         if self.words < 0 { words >= limit } else { words == limit }
+    }
+
+    /// Whether the caller may do this to the keys among its words. Each request that it makes is judged, too; this is so that a
+    /// command of several is refused whole, and a transaction before `EXEC`.
+    fn allow(&self, words: &[Bytes], session: &Session) -> Result<(), Denied> {
+        let [first, last, step] = self.keys;
+        let rights: &[Right] = match (self.kind, self.name) {
+            _ if first == 0 || words.len() <= first as usize => return session.caller.may(Need::Login),
+            // It needs less of its source than of its target, which may be in another database, and writes once.
+            (_, "copy") => return session.caller.may(Need::Login),
+            (Kind::Read, _) => &[Right::Read],
+            (Kind::Write, _) => &[Right::Write],
+            _ => &[Right::Write, Right::Read],
+        };
+        let bucket = session.transaction.as_ref().and_then(Transaction::selected).unwrap_or(&session.bucket);
+        let end = if last < 0 { words.len() } else { last as usize + 1 };
+        let mut names = words.iter().take(end).skip(first as usize).step_by(step as usize);
+        names.try_for_each(|name| {
+            rights.iter().try_for_each(|right| session.caller.may(Need::Key(*right, bucket, name)))
+        })
     }
 
     /// Begins it, given all its words.
@@ -238,14 +259,19 @@ pub fn begin(words: Vec<Bytes>, session: &mut Session) -> Step {
     if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
         session.is_leaving = true;
     }
-    let begun = match command(&words) {
-        Ok(command) if !session.is_authenticated && command.kind != Kind::Open => Err(Refusal::NotAuthenticated),
-        command => match &mut session.transaction {
-            Some(transaction) if !command.as_ref().is_ok_and(|command| transaction::passes(command)) => {
-                transaction.take(command, words, &session.node.config.node.limits)
-            }
-            _ => command.and_then(|command| command.begin(&words, session)),
-        },
+    let command = command(&words).and_then(|command| {
+        if command.kind != Kind::Open {
+            session.enter()?;
+            // Who is no user any more is told so once.
+            command.allow(&words, session).inspect_err(|_| session.is_leaving |= !session.caller.could(Need::Login))?;
+        }
+        Ok(command)
+    });
+    let begun = match &mut session.transaction {
+        Some(transaction) if !command.as_ref().is_ok_and(|command| transaction::passes(command)) => {
+            transaction.take(command, words, &session.node.config.node.limits)
+        }
+        _ => command.and_then(|command| command.begin(&words, session)),
     };
     begun.unwrap_or_else(|refusal| Step::Reply(refusal.into()))
 }

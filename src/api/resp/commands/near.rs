@@ -1,7 +1,7 @@
 //! Commands of Redis that are not here, and what comes near to them.
 
 /// What to use instead, and for which commands. A star stands for whatever follows.
-const NEAR: [(&str, &str); 13] = [
+const NEAR: [(&str, &str); 12] = [
     (
         "there are no hashes yet: a key for each field comes near, or one value with all of them",
         "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals hexpire httl",
@@ -21,7 +21,6 @@ const NEAR: [(&str, &str); 13] = [
         "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe pubsub",
     ),
     ("there are no places", "geo*"),
-    ("there is one user, whose password is resp.password", "acl"),
     ("GET shows the bits", "bitop bitpos bitfield*"),
     ("TYPE and MEMORY USAGE come near", "object debug"),
     ("what is answered is on the disk already; kv-cli backup copies it", "save bgsave bgrewriteaof lastsave"),

@@ -20,15 +20,16 @@ use crate::api::resp::refusal::Refusal;
 use crate::api::resp::reply::Reply;
 use crate::api::resp::session::{Session, bucket_of};
 use crate::api::resp::step::{Begun, Step};
+use crate::core::access::{Need, Right};
 use crate::core::id::{Epoch, Partition};
 use crate::core::key::Key;
 use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
 use crate::core::request::{Answer, Failure, Operation, Options, Request};
 use crate::node::NodeHandle;
-use crate::node::admission::overloaded;
+use crate::node::access::Caller;
 use crate::node::coordinator::messages::Answers;
 use crate::node::env::{Purpose, now};
-use crate::node::lister::messages::{Count, Counted, List};
+use crate::node::lister::messages::Counted;
 use crate::wire::list::{ListPage, ListRequest, Listed};
 
 /// Keys that are asked for at once, even if fewer are wanted: most partitions then come whole.
@@ -120,9 +121,11 @@ async fn find(database: &Database, positions: &Positions, place: Place, prefix: 
     Ok(start)
 }
 
-/// One database, as a node sees it.
+/// One database, as a caller sees it.
+#[derive(Clone)]
 struct Database {
     node: NodeHandle,
+    caller: Caller,
     bucket: Bytes,
     /// Whose Coordinator is asked.
     arbiter: usize,
@@ -131,7 +134,7 @@ struct Database {
 impl Database {
     fn of(session: &Session) -> Database {
         let arbiter = session.id as usize % session.node.coordinators.len();
-        Database { node: session.node.clone(), bucket: session.bucket.clone(), arbiter }
+        Database { node: session.node.clone(), caller: session.caller.clone(), bucket: session.bucket.clone(), arbiter }
     }
 
     /// Some keys, with those that were `deleted` or without, and where to go on.
@@ -156,12 +159,10 @@ impl Database {
         values: bool,
     ) -> Result<(Vec<Listed>, Option<Cursor>), Failure> {
         let node = &self.node;
-        let permit = node.admission.admit().ok_or_else(|| overloaded("limits.calls_in_flight_max"))?;
         let request =
             ListRequest { bucket: self.bucket.clone(), prefix, cursor: Some(cursor.encode()), keys_max, values };
         let deadline = now() + Duration::from_millis(node.config.node.timing.request_timeout_ms);
-        let listed = node.lister.send(List { request, deleted, deadline, permit }).await;
-        let ListPage { keys, next, partitions, .. } = listed.unwrap_or(Err(Failure::ShuttingDown))?;
+        let ListPage { keys, next, partitions, .. } = node.list(&self.caller, request, deleted, deadline).await?;
         let next = next.map(|next| Cursor::decode(&next, partitions)).transpose();
         let next = next.map_err(|bad| Failure::Invalid(bad.to_string()))?;
         Ok((keys, next))
@@ -174,7 +175,7 @@ impl Database {
             let key = Key { bucket: self.bucket.clone(), name };
             let request = Request { operation: Operation::Delete { key, context }, options: Options::default() };
             let (told, done) = oneshot::channel();
-            calls.push(self.node.admit(0, request, Arc::new(Deleted(Mutex::new(Some(told)))))?);
+            calls.push(self.node.admit(&self.caller, 0, request, Arc::new(Deleted(Mutex::new(Some(told)))))?);
             deleted.push(done);
         }
         self.node.hand_over(self.arbiter, calls);
@@ -270,10 +271,11 @@ fn dbsize(_: &mut Arguments, session: &mut Session) -> Begun {
     let database = Database::of(session);
     Ok(Step::run(async move {
         let deadline = now() + Duration::from_millis(database.node.config.node.timing.request_timeout_ms);
-        let count = Count { bucket: database.bucket.clone(), deadline };
-        let Ok(Counted { keys, unknown }) = database.node.lister.send(count).await else {
-            return Failure::ShuttingDown.into();
-        };
+        let Counted { keys, unknown } =
+            match database.node.count(&database.caller, database.bucket.clone(), deadline).await {
+                Ok(counted) => counted,
+                Err(failure) => return failure.into(),
+            };
         let mut count = keys as usize;
         // Where nobody has counted yet, the keys are listed.
         for partition in unknown {
@@ -299,10 +301,16 @@ fn flush(arguments: &mut Arguments, session: &mut Session) -> Begun {
         "flushdb" => vec![session.bucket.clone()],
         _ => (0..session.node.config.node.resp.databases).map(bucket_of).collect(),
     };
+    for bucket in &buckets {
+        [Right::Write, Right::Read]
+            .into_iter()
+            .try_for_each(|right| session.caller.may(Need::Bucket(right, bucket)))?;
+    }
+    session.caller.began(&format!("{} in database {}", arguments.command(), session.database));
     let database = Database::of(session);
     Ok(Step::run(async move {
         for bucket in buckets {
-            let database = Database { node: database.node.clone(), bucket, arbiter: database.arbiter };
+            let database = Database { bucket, ..database.clone() };
             if let Err(failure) = database.flush().await {
                 return Reply::Error(format!("TRYAGAIN some keys are left: {failure}").into());
             }

@@ -12,7 +12,8 @@ use crate::api::resp::refusal::Refusal;
 use crate::api::resp::reply::Reply;
 use crate::api::resp::session::Session;
 use crate::api::resp::step::{Begun, Step};
-use crate::core::request::{Condition, Held, Setting};
+use crate::core::access::{Need, Right};
+use crate::core::request::{Condition, Held};
 
 const NOTE: &str = "of one key; one that fails has changed nothing";
 
@@ -50,22 +51,17 @@ fn eval(arguments: &mut Arguments, session: &mut Session) -> Begun {
     }
     let (key, only_reads) = (keys.into_iter().next(), name.ends_with("_ro"));
     let script = Script { source, key: key.clone(), arguments: arguments.all().collect(), only_reads };
-    let Some(key) = key.map(|key| session.key(key)) else { return Ok(run_here(&script, None, session).into()) };
+    let Some(key) = key.map(|key| session.key(key)) else {
+        return Ok(program::run(&script, None, &session.setting()).into());
+    };
     if only_reads {
         return Ok(Step::ask(read(key.clone(), session), move |came, session| {
             let Found { values, context } = found(came)?;
-            Ok(run_here(&script, Some(&mut Held::new(key, values, context)), session).into())
+            Ok(program::run(&script, Some(&mut Held::new(key, values, context)), &session.setting()).into())
         }));
     }
     let request = edit(key, Condition::Always, Program::Script(script).change(), session);
     Ok(Step::ask(request, |came, _| Ok(Program::answers(&edited(came)?)?.pop().unwrap_or(Reply::Null).into())))
-}
-
-/// Runs one that changes nothing.
-fn run_here(script: &Script, held: Option<&mut Held>, session: &Session) -> Reply {
-    let limits = &session.node.config.node.limits.object;
-    let setting = Setting { limits, now_ms: session.wall_ms(), on_siblings: session.on_siblings() };
-    program::run(script, held, &setting)
 }
 
 fn script(arguments: &mut Arguments, session: &mut Session) -> Begun {
@@ -76,6 +72,7 @@ fn script(arguments: &mut Arguments, session: &mut Session) -> Begun {
             Reply::Array(arguments.all().map(|digest| Reply::Integer(scripts.get(&digest).is_some().into())).collect())
         }
         "FLUSH" => {
+            session.caller.may(Need::All(Right::Admin))?;
             scripts.flush();
             Reply::OK
         }

@@ -13,11 +13,14 @@ use crate::api::resp::reply::Reply;
 use crate::api::resp::session::Session;
 use crate::api::resp::step::{Begun, Step};
 use crate::config::SyncPolicy;
+use crate::core::access::{Need, Right};
 use crate::core::request;
 use crate::node::stats::{Counter, Outcome};
 
 /// The Redis whose commands these are: clients choose by it what to send.
 const REDIS_VERSION: &str = "7.0.0";
+/// Sections of `INFO` by which clients tell what they have connected to, and whether it is ready: they need no grant.
+const PUBLIC: [&str; 3] = ["Server", "Persistence", "Replication"];
 
 pub const COMMANDS: &[Command] = &[
     Command::own("command", -1, Kind::Admin, "[COUNT | LIST | INFO [name ...] | DOCS [name ...]]", command),
@@ -118,6 +121,7 @@ fn config(arguments: &mut Arguments, session: &mut Session) -> Begun {
             format!("CONFIG {subcommand} is not there: settings are in the node's configuration, limits and [resp]");
         return Err(Refusal::Other(reason));
     }
+    session.caller.may(Need::All(Right::Watch))?;
     let node = &session.node.config.node;
     let is_durable = node.storage.sync == SyncPolicy::Always;
     let settings = [
@@ -187,6 +191,10 @@ fn info(arguments: &mut Arguments, session: &mut Session) -> Begun {
     let is_all =
         asked.is_empty() || asked.iter().any(|section| ["ALL", "DEFAULT", "EVERYTHING"].contains(&&section[..]));
     let is_asked = |name: &str| is_all || asked.iter().any(|section| section.eq_ignore_ascii_case(name));
-    let shown = sections.into_iter().filter(|(name, _)| is_asked(name));
+    if !is_all && sections.iter().any(|(name, _)| is_asked(name) && !PUBLIC.contains(name)) {
+        session.caller.may(Need::All(Right::Watch))?;
+    }
+    let watches = session.caller.could(Need::All(Right::Watch));
+    let shown = sections.into_iter().filter(|(name, _)| is_asked(name) && (watches || PUBLIC.contains(name)));
     Ok(Reply::Text(shown.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect::<Vec<_>>().join("\r\n")).into())
 }

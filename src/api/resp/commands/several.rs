@@ -4,14 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::values::{Found, edit, edited, found, one, put, read, write, written};
+use super::values::{edit, edited, found, one, put, read, write, written};
 use super::{Command, Join, Kind};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::lcs;
 use crate::api::resp::refusal::Refusal;
 use crate::api::resp::reply::Reply;
 use crate::api::resp::session::{Session, bucket_of};
-use crate::api::resp::step::{Begun, Step};
+use crate::api::resp::step::{Begun, Beside, Step};
+use crate::core::access::{Need, Right};
 use crate::core::key::Key;
 use crate::core::request::{Change, Condition, Lifetime, Operation, Request, Value};
 
@@ -114,15 +115,21 @@ fn exists(arguments: &mut Arguments, session: &mut Session) -> Begun {
 }
 
 /// Deletes exactly what it has read. The number is of the keys that had a value then.
+///
+/// For who may not read them it deletes blindly, and counts them all.
 fn del(arguments: &mut Arguments, session: &mut Session) -> Begun {
     let keys: BTreeSet<Key> = arguments.all().map(|name| session.key(name)).collect();
+    let (keys, unseen): (Vec<_>, Vec<_>) =
+        keys.into_iter().partition(|key| session.caller.could(Need::key(Right::Read, key)));
+    // Commands keep their order by the keys that they ask for first, and those are not among them.
+    let beside = if unseen.is_empty() { Beside::Others } else { Beside::Nothing };
     let reads = keys.iter().map(|key| read(key.clone(), session)).collect();
     let step = Step::ask_all(reads, move |came, session| {
-        let mut deletes = vec![];
+        let mut deletes: Vec<_> = unseen.into_iter().map(|key| delete(key, None, session)).collect();
         for (key, came) in keys.into_iter().zip(came) {
             let found = found(came)?;
             if !found.values.is_empty() {
-                deletes.push(delete(key, found, session));
+                deletes.push(delete(key, found.context, session));
             }
         }
         Ok(Step::ask_all(deletes, |came, _| {
@@ -131,11 +138,11 @@ fn del(arguments: &mut Arguments, session: &mut Session) -> Begun {
             Ok(Reply::count(count).into())
         }))
     });
-    Ok(step.alone())
+    Ok(step.beside(beside))
 }
 
-fn delete(key: Key, found: Found, session: &Session) -> Request {
-    Request { operation: Operation::Delete { key, context: found.context }, options: session.options.clone() }
+fn delete(key: Key, context: Option<bytes::Bytes>, session: &Session) -> Request {
+    Request { operation: Operation::Delete { key, context }, options: session.options.clone() }
 }
 
 /// A write of what another key holds, for as long as that lives; `if_absent`: only if there is nothing yet.
@@ -177,7 +184,7 @@ fn rename(arguments: &mut Arguments, session: &mut Session) -> Begun {
             if !is_written(came, if_absent)? {
                 return Ok(Reply::Integer(0).into());
             }
-            Ok(Step::ask(delete(from, found, session), move |came, _| {
+            Ok(Step::ask(delete(from, found.context, session), move |came, _| {
                 written(came)?;
                 Ok(if if_absent { Reply::Integer(1) } else { Reply::OK }.into())
             }))

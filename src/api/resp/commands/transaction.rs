@@ -12,19 +12,20 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 
-use super::values::{Found, edit, edited, found};
-use super::{Command, Join, Kind, command};
+use super::values::{Found, edit, edited, found, read};
+use super::{Command, Join, Kind, applied, command, find};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::deed::{Told, Words};
 use crate::api::resp::program::Program;
 use crate::api::resp::refusal::Refusal;
 use crate::api::resp::reply::Reply;
-use crate::api::resp::session::Session;
+use crate::api::resp::session::{Session, bucket_of};
 use crate::api::resp::step::{Begun, Beside, Came, Step};
 use crate::config::NodeLimits;
+use crate::core::access::{Need, Right};
 use crate::core::bucket::QuorumSize;
 use crate::core::key::Key;
-use crate::core::request::{Condition, Operation, Options, Request};
+use crate::core::request::{Condition, Held, Operation, Options, Request};
 
 pub const COMMANDS: &[Command] = &[
     Command::own("multi", 1, Kind::Admin, "", multi),
@@ -58,19 +59,30 @@ pub struct Transaction {
     bytes: usize,
     /// One was refused: none is done.
     is_broken: bool,
+    /// The bucket of the last `SELECT` among them.
+    selected: Option<Bytes>,
 }
 
 impl Transaction {
+    /// The bucket that the next command will be about, if not that of the connection.
+    pub fn selected(&self) -> Option<&Bytes> {
+        self.selected.as_ref()
+    }
+
     /// Keeps a command until `EXEC`.
     pub fn take(&mut self, command: Result<&Command, Refusal>, words: Vec<Bytes>, limits: &NodeLimits) -> Begun {
         self.bytes += words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
         let fits = self.bytes <= limits.message_bytes_max as usize;
-        let checked = command.and_then(|_| match fits {
-            true => Ok(()),
+        let checked = command.and_then(|command| match fits {
+            true => Ok(command),
             false => Err(Refusal::Other("the transaction is too large (limits.message_bytes_max)".into())),
         });
         self.is_broken |= checked.is_err();
-        checked?;
+        if checked?.name == "select"
+            && let Ok(database) = Arguments::new("select", &words[1..]).number()
+        {
+            self.selected = Some(bucket_of(database));
+        }
         self.commands.push(words);
         Ok(Reply::status("QUEUED").into())
     }
@@ -284,6 +296,17 @@ fn request(key: Key, commands: &[Words], session: &Session) -> (Request, ToldAll
     {
         let (request, told): (_, Told) = deed.ask(key, words, session);
         return (request, Box::new(move |came, session| Ok(vec![told(came, session).unwrap_or_else(|error| error)])));
+    }
+    // A program is an edit, which is not for who may only read. One read is as atomic.
+    let only_looks = |words: &Words| find(words.command.as_bytes()).is_some_and(|command| command.kind == Kind::Read);
+    if !session.caller.could(Need::key(Right::Write, &key)) && commands.iter().all(only_looks) {
+        let (request, commands) = (read(key.clone(), session), commands.to_vec());
+        let told: ToldAll = Box::new(move |came, session| {
+            let Found { values, context } = found(came)?;
+            let mut held = Held::new(key, values, context);
+            Ok(commands.iter().map(|words| applied(words, &mut held, &session.setting())).collect())
+        });
+        return (request, told);
     }
     let change = Program::Commands(commands.iter().map(Words::all).collect()).change();
     let told: ToldAll = Box::new(|came, _| Program::answers(&edited(came)?));

@@ -4,6 +4,9 @@
 //! protocol and over HTTP, in turns, so that whatever else happens on the machine meets all of them. Each connection asks an owner of
 //! its keys, with the quorums of the bucket. Counted is the processor time of all nodes, in their own code and in the system's.
 //!
+//! With `--tls` a second cluster takes turns with the first: all its links are encrypted, and requests are those of a user with a secret and a
+//! grant for a prefix.
+//!
 //! The load has a core to itself where there is more than one, so that nothing but the interface differs.
 
 mod outcome;
@@ -47,6 +50,9 @@ pub struct Doors {
     /// Where to put the data; the default is the system's temporary directory.
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// Measures a locked cluster beside the open one: each door with TLS and a user, as a multiple of the same without.
+    #[arg(long)]
+    tls: bool,
     /// JSON instead of a table.
     #[arg(long)]
     json: bool,
@@ -55,16 +61,28 @@ pub struct Doors {
 impl Doors {
     /// Runs the command.
     pub async fn execute(self) -> Result<(), BenchError> {
-        let start = || Nodes::start(self.sync, toml::Table::new(), self.dir.as_deref());
-        let (nodes, has_own_core) = machine::apart(start);
-        let mut nodes = nodes?;
-        nodes.wait_until_ready().await?;
-        let clients = self.clients.into();
-        let data = Data { keys: KEYS, value_bytes: self.value_bytes as usize, options: Options::default() };
-        let native = Driver::new(nodes.addresses(), clients, data).await?;
-        native.load(clients).await?;
-        let doors = Interface::ALL
-            .map(|interface| (interface, native.through(interface, |node| nodes.address_for(interface, node))));
+        let (clusters, has_own_core) = machine::apart(|| {
+            let locked = self.tls.then(|| Nodes::start_locked(self.sync, self.dir.as_deref()));
+            [Nodes::start(self.sync, toml::Table::new(), self.dir.as_deref())]
+                .into_iter()
+                .chain(locked)
+                .collect::<Result<Vec<_>, _>>()
+        });
+        let (mut clusters, clients, mut natives) = (clusters?, self.clients.into(), vec![]);
+        for nodes in &mut clusters {
+            nodes.wait_until_ready().await?;
+            nodes.add_user().await?;
+            let data = Data { keys: KEYS, value_bytes: self.value_bytes as usize, options: Options::default() };
+            let native = Driver::new(nodes.addresses(), nodes.pass(), clients, data).await?;
+            native.load(clients).await?;
+            natives.push(native);
+        }
+        let mut doors = vec![];
+        for interface in Interface::ALL {
+            for (nodes, native) in clusters.iter().zip(&natives) {
+                doors.push((nodes, interface, native.through(interface, |node| nodes.address_for(interface, node))));
+            }
+        }
 
         let mut outcome = Outcome::new(has_own_core);
         for in_flight in IN_FLIGHT {
@@ -74,8 +92,8 @@ impl Doors {
                 let mut rounds = vec![];
                 for _ in 0..self.rounds {
                     let mut round = vec![];
-                    for (interface, driver) in &doors {
-                        round.push(turn(&nodes, *interface, driver, &load, read_percent).await?);
+                    for (nodes, interface, driver) in &doors {
+                        round.push(turn(nodes, *interface, driver, &load, read_percent).await?);
                     }
                     rounds.push(round);
                 }
@@ -107,5 +125,5 @@ async fn turn(
         return Err(BenchError::Cluster(format!("{count} requests by {interface} failed: {kind}")));
     }
     let processor_us = taken.as_secs_f64() * 1e6 / measured.ops.max(1) as f64;
-    Ok(Cost { interface, processor_us, ops_per_s: measured.ops_per_s })
+    Ok(Cost { interface, tls: nodes.pass().transport.has_tls(), processor_us, ops_per_s: measured.ops_per_s })
 }

@@ -11,6 +11,8 @@ use crate::report::{self, median};
 pub struct Cost {
     /// Which.
     pub interface: Interface,
+    /// Whether the cluster is locked.
+    pub tls: bool,
     /// Processor time of all nodes by operation, in microseconds.
     pub processor_us: f64,
     /// Operations a second.
@@ -40,6 +42,9 @@ struct Median {
     cost: Cost,
     /// Its processor time by that of native frames in the same round.
     to_native: f64,
+    /// With TLS: by that of the same interface without.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to_plain: Option<f64>,
 }
 
 impl Outcome {
@@ -48,18 +53,19 @@ impl Outcome {
         Outcome { has_own_core, rows: vec![] }
     }
 
-    /// Adds a load; each round has the interfaces in the same order, native frames first.
+    /// Adds a load; each round has the interfaces in the same order, native frames first, and each with TLS right after itself without.
     pub fn add(&mut self, operation: &'static str, load: &Load, rounds: &[Vec<Cost>]) {
         let interfaces = rounds.first().map_or(0, Vec::len);
         let median_of = |place: usize| {
             let of = |figure: fn(&Cost) -> f64| median(rounds.iter().map(|round| figure(&round[place])));
             let cost = Cost {
-                interface: rounds[0][place].interface,
                 processor_us: of(|cost| cost.processor_us),
                 ops_per_s: of(|cost| cost.ops_per_s),
+                ..rounds[0][place]
             };
-            let to_native = median(rounds.iter().map(|round| round[place].processor_us / round[0].processor_us));
-            Median { cost, to_native }
+            let to =
+                |other: usize| median(rounds.iter().map(|round| round[place].processor_us / round[other].processor_us));
+            Median { cost, to_native: to(0), to_plain: cost.tls.then(|| to(place - 1)) }
         };
         let interfaces = (0..interfaces).map(median_of).collect();
         self.rows.push(Row { operation, clients: load.clients, in_flight: load.in_flight, interfaces });
@@ -73,14 +79,22 @@ impl Outcome {
     fn text(&self) -> String {
         let mut text = "processor time of all nodes for an operation, and as a multiple of native frames\n".to_string();
         let Some(first) = self.rows.first() else { return text };
+        if first.interfaces.iter().any(|median| median.cost.tls) {
+            text += "with TLS: as a multiple of the same door without\n";
+        }
         text += &format!("{:<8} {:>8}", "", "clients");
         for median in &first.interfaces {
-            text += &format!("  {:>10} {:>5}", format!("{} µs", median.cost.interface), "times");
+            let name = if median.cost.tls { "TLS".into() } else { median.cost.interface.to_string() };
+            text += &format!("  {:>10} {:>5}", format!("{name} µs"), "times");
         }
         for row in &self.rows {
             text += &format!("\n{:<8} {:>8}", row.operation, format!("{}×{}", row.clients, row.in_flight));
             for median in &row.interfaces {
-                text += &format!("  {:>10.1} {:>5.2}", median.cost.processor_us, median.to_native);
+                text += &format!(
+                    "  {:>10.1} {:>5.2}",
+                    median.cost.processor_us,
+                    median.to_plain.unwrap_or(median.to_native)
+                );
             }
         }
         text += "\n";
@@ -99,13 +113,19 @@ mod tests {
 
     #[test]
     fn the_median_round_counts_and_each_is_held_against_its_own() {
-        let cost = |interface, processor_us| Cost { interface, processor_us, ops_per_s: 1.0 };
-        let round = |native, resp| vec![cost(Interface::Native, native), cost(Interface::Resp, resp)];
+        let cost = |interface, processor_us| Cost { interface, tls: false, processor_us, ops_per_s: 1.0 };
+        let round = |native, resp| {
+            vec![
+                cost(Interface::Native, native),
+                cost(Interface::Resp, resp),
+                Cost { tls: true, ..cost(Interface::Resp, 1.5 * resp) },
+            ]
+        };
         let load = Load { clients: 6, in_flight: 16, warmup: Duration::ZERO, measured: Duration::ZERO };
         let mut outcome = Outcome::new(true);
         outcome.add("reads", &load, &[round(10.0, 11.0), round(100.0, 120.0), round(20.0, 26.0)]);
         let text = outcome.text();
         let line: Vec<&str> = text.lines().last().unwrap().split_whitespace().collect();
-        assert_eq!(line, ["reads", "6×16", "20.0", "1.00", "26.0", "1.20"], "{text}");
+        assert_eq!(line, ["reads", "6×16", "20.0", "1.00", "26.0", "1.20", "39.0", "1.50"], "{text}");
     }
 }

@@ -1,16 +1,19 @@
 //! One connection to a node, greeted.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv::wire::frame::{self, FrameLimits, FrameReader, GREETING};
+use kv::wire::access::Login;
+use kv::wire::dial::dial;
+use kv::wire::frame::{self, FrameLimits, FrameReader};
 use kv::wire::handshake::{Hello, Role, Welcome};
 use kv::wire::message::{ToClient, ToNode};
+use kv::wire::net::Stream;
 use kv::wire::report::{Inspect, Inspection};
+use kv::wire::tls::{Tls, Transport};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 
 use crate::BenchError;
@@ -18,12 +21,27 @@ use crate::BenchError;
 /// How long a node may take to greet or to show something, and how long a loop waits for any answer at all.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
+/// What it takes to be let in; by default nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Pass {
+    /// Encrypted or not.
+    pub transport: Transport,
+    /// As which user, if not by a certificate.
+    pub login: Option<Login>,
+}
+
+impl Pass {
+    /// With this file of certificates, if any.
+    pub fn new(tls: Option<PathBuf>, login: Option<Login>) -> Pass {
+        Pass { transport: Transport::new(tls.map(Tls::new), false), login }
+    }
+}
+
 /// A connection in the role of a client.
 #[derive(Debug)]
 pub struct Connection {
     address: String,
-    reader: FrameReader<OwnedReadHalf>,
-    writer: OwnedWriteHalf,
+    reader: FrameReader<Stream>,
     frame_bytes_max: u32,
     frames: Vec<Bytes>,
     out: BytesMut,
@@ -31,34 +49,27 @@ pub struct Connection {
 
 impl Connection {
     /// Connects and greets.
-    pub async fn open(address: &str) -> Result<Connection, BenchError> {
-        let connecting = timeout(PATIENCE, Connection::greet(address)).await;
-        let opened = connecting.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        opened.map_err(BenchError::io(format!("connect to {address}")))
+    pub async fn open(address: &str, pass: &Pass) -> Result<Connection, BenchError> {
+        Connection::greet(address, pass).await.map_err(BenchError::io(format!("connect to {address}")))
     }
 
-    async fn greet(address: &str) -> io::Result<Connection> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let (read, mut writer) = stream.into_split();
-        let (mut reader, mut out) = (FrameReader::new(read, GREETING), BytesMut::new());
-        let hello = Hello::new(None, Role::Client { name: "kv-bench".into() });
-        frame::encode(&hello, GREETING.frame_bytes_max, &mut out);
-        writer.write_all_buf(&mut out).await?;
-        let frame_bytes_max = match reader.read_one().await? {
-            Some(Welcome::Accepted { frame_bytes_max, .. }) => frame_bytes_max,
-            Some(Welcome::Refused(refusal)) => return Err(io::Error::other(refusal)),
-            Some(Welcome::Keeper { .. }) => return Err(io::ErrorKind::InvalidData.into()),
-            None => return Err(io::ErrorKind::UnexpectedEof.into()),
+    async fn greet(address: &str, pass: &Pass) -> io::Result<Connection> {
+        let name = "kv-bench".into();
+        let role = match pass.login.clone() {
+            Some(login) => Role::User { name, login },
+            None => Role::Client { name },
         };
-        reader.set_limits(FrameLimits::default());
-        Ok(Connection { address: address.into(), reader, writer, frame_bytes_max, frames: Vec::new(), out })
+        let (welcome, stream) = dial(address, &Hello::new(None, role), PATIENCE, &pass.transport).await?;
+        let Welcome::Accepted { frame_bytes_max, .. } = welcome else { return Err(io::ErrorKind::InvalidData.into()) };
+        let reader = FrameReader::new(stream, FrameLimits::default());
+        Ok(Connection { address: address.into(), reader, frame_bytes_max, frames: Vec::new(), out: BytesMut::new() })
     }
 
     /// Sends a batch as one message.
     pub async fn send(&mut self, batch: &[ToNode]) -> io::Result<()> {
         frame::encode(batch, self.frame_bytes_max, &mut self.out);
-        self.writer.write_all_buf(&mut self.out).await
+        self.reader.get_mut().write_all_buf(&mut self.out).await?;
+        self.reader.get_mut().flush().await
     }
 
     /// Waits for answers, for up to [`PATIENCE`], and takes all that have come. `false`: the connection ended.

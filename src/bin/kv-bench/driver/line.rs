@@ -10,7 +10,7 @@ use kv::core::request::{Answer, Failure, Operation, Options, Request};
 use kv::wire::message::{ToClient, ToNode};
 use serde::Serialize;
 
-use super::connection::Connection;
+use super::connection::{Connection, Pass};
 use super::text::{self, TextLine};
 use crate::BenchError;
 
@@ -56,7 +56,7 @@ pub enum Line {
     /// In native frames.
     Native(Box<NativeLine>),
     /// In text.
-    Text(TextLine),
+    Text(Box<TextLine>),
 }
 
 /// One in native frames, and what waits to be sent on it.
@@ -71,10 +71,10 @@ pub struct NativeLine {
 
 impl Line {
     /// Connects. Only native frames carry `options`; by the others every request is as sure as its bucket says.
-    pub async fn open(interface: Interface, address: &str, options: Options) -> Result<Line, BenchError> {
+    pub async fn open(interface: Interface, address: &str, pass: &Pass, options: Options) -> Result<Line, BenchError> {
         let dialect = match interface {
             Interface::Native => {
-                let connection = Connection::open(address).await?;
+                let connection = Connection::open(address, pass).await?;
                 let native = NativeLine { connection, options, calls: vec![], answers: vec![] };
                 return Ok(Line::Native(Box::new(native)));
             }
@@ -83,7 +83,7 @@ impl Line {
             Interface::RedisWait => text::REDIS_WAIT,
             Interface::Etcd => text::ETCD,
         };
-        TextLine::open(dialect, address).await.map(Line::Text)
+        TextLine::open(dialect, address, pass).await.map(|line| Line::Text(Box::new(line)))
     }
 
     /// Puts a request under a number that is not in use: a write of `value`, or a read.

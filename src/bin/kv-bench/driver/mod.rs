@@ -32,9 +32,9 @@ use crate::BenchError;
 use crate::measure::{Load, Measured, Recorder};
 use connection::Connection;
 use keep_going::{Loop, Source};
-use line::Line;
 
-pub use line::{Interface, kind};
+pub use connection::Pass;
+pub use line::{Interface, Line, kind};
 
 /// Requests in flight on each connection while the keys are loaded.
 const LOAD_IN_FLIGHT: usize = 16;
@@ -56,6 +56,7 @@ pub struct Driver {
     /// The nodes that get connections.
     nodes: Vec<Node>,
     interface: Interface,
+    pass: Pass,
     data: Data,
 }
 
@@ -68,11 +69,11 @@ struct Node {
 
 impl Driver {
     /// Learns the ring from the first of `servers` that answers, and plans for `clients` connections.
-    pub async fn new(servers: &[String], clients: usize, data: Data) -> Result<Driver, BenchError> {
-        let report = learn(servers).await?;
+    pub async fn new(servers: &[String], pass: Pass, clients: usize, data: Data) -> Result<Driver, BenchError> {
+        let report = learn(servers, &pass).await?;
         let n = data.options.n.unwrap_or(report.ring.replication);
         let keys = (0..data.keys).map(name);
-        Ok(Driver { nodes: route(&report.ring, n, clients, keys), interface: Interface::Native, data })
+        Ok(Driver { nodes: route(&report.ring, n, clients, keys), interface: Interface::Native, pass, data })
     }
 
     /// For servers of another kind, which all have every key.
@@ -81,13 +82,13 @@ impl Driver {
         let share = |i: usize| keys.iter().skip(i).step_by(servers.len()).cloned().collect::<Vec<_>>();
         let nodes = servers.iter().enumerate();
         let nodes = nodes.map(|(i, address)| Node { address: address.clone(), keys: share(i).into() }).collect();
-        Driver { nodes, interface, data }
+        Driver { nodes, interface, pass: Pass::default(), data }
     }
 
     /// The same requests to the same nodes by another interface, for which each node has another address. Its options are the buckets'.
     pub fn through(&self, interface: Interface, address: impl Fn(&str) -> String) -> Driver {
         let nodes = self.nodes.iter().map(|node| Node { address: address(&node.address), keys: node.keys.clone() });
-        Driver { nodes: nodes.collect(), interface, data: self.data.clone() }
+        Driver { nodes: nodes.collect(), interface, pass: self.pass.clone(), data: self.data.clone() }
     }
 
     /// Writes every key once, with a progress bar on standard error.
@@ -130,7 +131,7 @@ impl Driver {
         for i in 0..load.clients {
             let node = i % self.nodes.len();
             let Node { address, keys } = &self.nodes[node];
-            let line = Line::open(self.interface, address, self.data.options.clone()).await?;
+            let line = Line::open(self.interface, address, &self.pass, self.data.options.clone()).await?;
             loops.push(Loop {
                 source: source(node, i),
                 keys: keys.clone(),
@@ -155,9 +156,9 @@ fn name(number: usize) -> Key {
 }
 
 /// Whether every one of `servers` sees all others up; if not, why.
-pub async fn check_ready(servers: &[String]) -> Result<(), BenchError> {
+pub async fn check_ready(servers: &[String], pass: &Pass) -> Result<(), BenchError> {
     for server in servers {
-        let peers = status(server).await?.peers;
+        let peers = status(server, pass).await?.peers;
         if peers.len() + 1 < servers.len() || peers.iter().any(|p| !p.up) {
             return Err(BenchError::Cluster(format!("{server} does not see all its peers")));
         }
@@ -165,17 +166,17 @@ pub async fn check_ready(servers: &[String]) -> Result<(), BenchError> {
     Ok(())
 }
 
-async fn status(server: &str) -> Result<StatusReport, BenchError> {
-    match Connection::open(server).await?.inspect(Inspect::Status).await? {
+async fn status(server: &str, pass: &Pass) -> Result<StatusReport, BenchError> {
+    match Connection::open(server, pass).await?.inspect(Inspect::Status).await? {
         Inspection::Status(report) => Ok(report),
         _ => Err(BenchError::Cluster(format!("{server} showed something else than its status"))),
     }
 }
 
-async fn learn(servers: &[String]) -> Result<RingReport, BenchError> {
+async fn learn(servers: &[String], pass: &Pass) -> Result<RingReport, BenchError> {
     let mut failed = Vec::new();
     for server in servers {
-        let shown = match Connection::open(server).await {
+        let shown = match Connection::open(server, pass).await {
             Ok(mut connection) => connection.inspect(Inspect::Ring).await,
             Err(error) => Err(error),
         };
@@ -218,7 +219,7 @@ mod tests {
 
     async fn measure(node: FakeNode, read_percent: u8, loaded: bool) -> Measured {
         let server = [node.start().await];
-        let driver = Driver::new(&server, LOAD.clients, data(100)).await.unwrap();
+        let driver = Driver::new(&server, Pass::default(), LOAD.clients, data(100)).await.unwrap();
         if loaded {
             driver.load(LOAD.clients).await.unwrap();
         }
@@ -255,7 +256,7 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_there_is_an_error_that_names_the_server() {
-        let error = Driver::new(&["127.0.0.1:1".into()], 1, data(1)).await.unwrap_err();
+        let error = Driver::new(&["127.0.0.1:1".into()], Pass::default(), 1, data(1)).await.unwrap_err();
         assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
     }
 }

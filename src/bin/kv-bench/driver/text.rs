@@ -7,11 +7,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv::core::key::Key;
+use kv::wire::access::Login;
+use kv::wire::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::connection::PATIENCE;
+use super::connection::{PATIENCE, Pass};
 use super::line::Met;
 use crate::BenchError;
 
@@ -23,8 +24,10 @@ const HEAD_END: &[u8] = b"\r\n\r\n";
 /// How requests are written and answers read.
 #[derive(Clone, Copy, Debug)]
 pub struct Dialect {
-    /// Appends a write of a value under a name, or a read.
-    ask: fn(&mut BytesMut, &[u8], Option<&[u8]>),
+    /// Appends a write of a value under a name, or a read, with these headers if it has any.
+    ask: fn(&mut BytesMut, &[u8], Option<&[u8]>, &str),
+    /// Whether a user is named once, by `AUTH`; otherwise by a header of each request.
+    has_auth: bool,
     /// Takes an answer off the front, if it is there whole.
     answer: fn(&mut BytesMut) -> io::Result<Option<Met>>,
     /// What follows the writes that are sent together: only its answer says that they are done.
@@ -32,13 +35,13 @@ pub struct Dialect {
 }
 
 /// `SET` and `GET`.
-pub const RESP: Dialect = Dialect { ask: ask_resp, answer: answer_resp, confirm: None };
+pub const RESP: Dialect = Dialect { ask: ask_resp, has_auth: true, answer: answer_resp, confirm: None };
 /// The same with a `WAIT 1` after the writes.
 pub const REDIS_WAIT: Dialect = Dialect { confirm: Some(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"), ..RESP };
 /// `PUT` and `GET` of `/buckets/default/keys/…`.
-pub const HTTP: Dialect = Dialect { ask: ask_http, answer: answer_http, confirm: None };
+pub const HTTP: Dialect = Dialect { ask: ask_http, has_auth: false, answer: answer_http, confirm: None };
 /// `/v3/kv/put` and `/v3/kv/range`.
-pub const ETCD: Dialect = Dialect { ask: ask_etcd, answer: answer_http, confirm: None };
+pub const ETCD: Dialect = Dialect { ask: ask_etcd, ..HTTP };
 
 /// Stands for a confirmation among the requests.
 const CONFIRMATION: u64 = u64::MAX;
@@ -47,7 +50,8 @@ const CONFIRMATION: u64 = u64::MAX;
 #[derive(Debug)]
 pub struct TextLine {
     dialect: Dialect,
-    stream: TcpStream,
+    stream: Stream,
+    headers: String,
     /// The numbers of the requests that are not answered yet, and whether each is a write.
     asked: VecDeque<(u64, bool)>,
     /// Writes since the last confirmation was asked for.
@@ -60,30 +64,44 @@ pub struct TextLine {
 
 impl TextLine {
     /// Connects.
-    pub async fn open(dialect: Dialect, address: &str) -> Result<TextLine, BenchError> {
-        let connect = async {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            Ok(stream)
-        };
+    pub async fn open(dialect: Dialect, address: &str, pass: &Pass) -> Result<TextLine, BenchError> {
+        let connect = pass.transport.connect(address, None);
         let connected = timeout(PATIENCE, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = connected.map_err(BenchError::io(format!("connect to {address}")))?;
-        Ok(TextLine {
+        let mut line = TextLine {
             dialect,
             stream,
+            headers: String::new(),
             asked: VecDeque::new(),
             has_written: false,
             unconfirmed: vec![],
             input: BytesMut::new(),
             output: BytesMut::new(),
-        })
+        };
+        if let Some(login) = &pass.login {
+            line.log_in(login).await.map_err(BenchError::io(format!("log in at {address}")))?;
+        }
+        Ok(line)
+    }
+
+    async fn log_in(&mut self, Login { user, secret }: &Login) -> io::Result<()> {
+        if !self.dialect.has_auth {
+            self.headers = format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{user}:{}", secret.0)));
+            return Ok(());
+        }
+        self.output.put_slice(format!("AUTH {user} {}\r\n", secret.0).as_bytes());
+        self.asked.push_back((0, false));
+        self.send().await?;
+        let mut met = vec![];
+        while met.is_empty() && self.receive(&mut met).await? {}
+        met.pop().ok_or(io::ErrorKind::UnexpectedEof)?.1.map_err(io::Error::other)
     }
 
     /// Puts a request.
     pub fn ask(&mut self, id: u64, key: &Key, value: Option<&Bytes>) {
         self.asked.push_back((id, value.is_some()));
         self.has_written |= value.is_some();
-        (self.dialect.ask)(&mut self.output, &key.name, value.map(|value| &value[..]));
+        (self.dialect.ask)(&mut self.output, &key.name, value.map(|value| &value[..]), &self.headers);
     }
 
     /// Sends what was put.
@@ -92,7 +110,8 @@ impl TextLine {
             self.asked.push_back((CONFIRMATION, false));
             self.output.put_slice(confirm);
         }
-        self.stream.write_all_buf(&mut self.output).await
+        self.stream.write_all_buf(&mut self.output).await?;
+        self.stream.flush().await
     }
 
     /// Waits for answers, and takes all that have come whole. `false`: the connection ended.
@@ -111,7 +130,7 @@ impl TextLine {
     }
 }
 
-fn ask_resp(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>) {
+fn ask_resp(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, _: &str) {
     let command: &[&[u8]] = match &value {
         Some(value) => &[b"SET", name, value],
         None => &[b"GET", name],
@@ -139,12 +158,13 @@ fn answer_resp(input: &mut BytesMut) -> io::Result<Option<Met>> {
     Ok(take(input, length).then_some(met))
 }
 
-fn ask_http(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>) {
+fn ask_http(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, headers: &str) {
     let method = if value.is_some() { "PUT" } else { "GET" };
     // The names of a benchmark's keys need no escapes.
     out.put_slice(format!("{method} /buckets/default/keys/").as_bytes());
     out.put_slice(name);
     out.put_slice(b" HTTP/1.1\r\nHost: kv\r\n");
+    out.put_slice(headers.as_bytes());
     if let Some(value) = value {
         out.put_slice(format!("Content-Type: text/plain\r\nContent-Length: {}\r\n", value.len()).as_bytes());
     }
@@ -152,7 +172,7 @@ fn ask_http(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>) {
     out.put_slice(value.unwrap_or_default());
 }
 
-fn ask_etcd(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>) {
+fn ask_etcd(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, _: &str) {
     let key = STANDARD.encode(name);
     let (path, body) = match value {
         Some(value) => ("put", format!(r#"{{"key":"{key}","value":"{}"}}"#, STANDARD.encode(value))),
@@ -199,7 +219,7 @@ mod tests {
 
     fn asked(dialect: Dialect, value: Option<&[u8]>) -> String {
         let mut out = BytesMut::new();
-        (dialect.ask)(&mut out, b"k", value);
+        (dialect.ask)(&mut out, b"k", value, "");
         String::from_utf8(out.into()).unwrap()
     }
 

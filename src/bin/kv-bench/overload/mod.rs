@@ -117,7 +117,7 @@ impl Overload {
         let mut clients = vec![];
         for _ in 0..self.clients {
             let timeout = Duration::from_millis(self.timeout_ms.into());
-            let connecting = Client::builder().servers(nodes.addresses().to_vec()).timeout(timeout).connect();
+            let connecting = nodes.client().timeout(timeout).connect();
             clients.push(connecting.await.map_err(|error| BenchError::Cluster(format!("the nodes: {error}")))?);
         }
         Ok(clients)

@@ -89,7 +89,7 @@ impl Peers {
         let data = || Data { keys: KEYS, value_bytes: self.value_bytes as usize, options: Options::default() };
         let mut nodes = Nodes::start(sync, toml::Table::new(), self.dir.as_deref())?;
         nodes.wait_until_ready().await?;
-        let native = Driver::new(nodes.addresses(), CLIENTS, data()).await?;
+        let native = Driver::new(nodes.addresses(), nodes.pass(), CLIENTS, data()).await?;
         let driver = native.through(Interface::Resp, |node| nodes.address_for(Interface::Resp, node));
         let mut peers = vec![("KV", Peer::Kv(nodes), driver)];
         let others = [

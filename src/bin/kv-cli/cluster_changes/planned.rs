@@ -38,8 +38,11 @@ impl Planned {
 
 /// Works out what is staged.
 pub async fn planned(changes: &Changes) -> Result<Planned, CliError> {
-    let partition_bytes =
-        partition_bytes(&changes.client.ring().ring, &ask_all(&changes.client, Inspect::Status).await);
+    // Who may not watch gets a plan without sizes.
+    let partition_bytes = partition_bytes(
+        &changes.client.ring().ring,
+        &ask_all(&changes.client, Inspect::Status).await.unwrap_or_default(),
+    );
     let mut attempts = 1..=ATTEMPTS;
     loop {
         let plan = changes.plan().await?;

@@ -38,7 +38,7 @@ impl Status {
     pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
         let client = at.connect(None).await?;
         if self.all {
-            let told = ask_all(&client, Inspect::Service).await;
+            let told = ask_all(&client, Inspect::Service).await?;
             if output.is_json() {
                 output.json(&json!({ "nodes": told.iter().map(|(m, t)| member_json(m, t)).collect::<Vec<_>>() }));
             } else {

@@ -97,7 +97,7 @@ impl Repair {
             return Ok((vec![NodeId(node)], vec![]));
         }
         let (mut begun, mut missing) = (vec![], vec![]);
-        for (member, told) in ask_all(client, what).await {
+        for (member, told) in ask_all(client, what).await? {
             match told {
                 Ok(Inspection::Repairing { .. }) => begun.push(member.node),
                 other => missing.push(format!("node {} compares nothing: {}", member.node, trouble(&other))),

@@ -65,8 +65,9 @@ struct Notes {
 }
 
 impl LastKnown for Notes {
-    fn save(&self, membership: &Membership) {
+    fn save(&self, membership: Membership, _: Arc<Users>) -> oneshot::Receiver<()> {
         self.saved.lock().unwrap().push(membership.epoch);
+        oneshot::channel().1
     }
 }
 
@@ -161,6 +162,7 @@ impl Stage {
             config: Arc::new(Config::default()),
             lease: Lease::none(),
             session: SharedSession::default(),
+            users: Arc::default(),
             last_known: notes.clone(),
             ring_manager,
             listener: notes.clone(),

@@ -1,4 +1,4 @@
-//! Who calls before the node serves.
+//! Who is not served yet: because the node does not serve, or because a locked one does not know who is there.
 //!
 //! A Redis that still reads its data answers `LOADING`, and clients know what to do: try again, or another one. So does a node that is no member
 //! of its cluster yet, on the same connection that it serves afterwards.
@@ -8,20 +8,26 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::task::yield_now;
+use tokio::time::{timeout, timeout_at};
 
+use super::commands;
 use super::connection::parser_limits;
 use super::parser::{Parser, ParserLimits};
 use super::reply::{self, Reply};
-use crate::api::door::Door;
+use super::session::Session;
+use super::step::Step;
+use crate::api::door::{Door, SEE_LOG};
 use crate::api::stranger;
 use crate::node::NodeHandle;
-use crate::wire::net::Stream;
+use crate::node::env::now;
+use crate::wire::net::{self, Stream};
 use crate::wire::stranger::Protocol;
 
 /// Words that end a connection: a goodbye, and what begins a browser's request, whose body must not be taken for commands later.
 const LAST: [&[u8]; 3] = [b"quit", b"post", b"host:"];
+/// How long somebody has to log in who has sent a command: he may be typing.
+const TYPING: Duration = Duration::from_secs(60);
 
 /// What a connection has sent and nobody has answered yet.
 #[derive(Default)]
@@ -32,20 +38,16 @@ pub struct Unread {
     pub input: BytesMut,
 }
 
-/// Answers each command with `LOADING` until the node serves; `None` if the connection ends before. Strangers to a node with a password are not
+/// Answers each command with `LOADING` until the node serves; `None` if the connection ends before. Strangers to a node with a lock or a password are not
 /// told what it waits for.
 ///
 /// # Errors
 /// If the connection breaks, or is silent for too long.
-pub async fn until_served(
-    door: &Door,
-    stream: &mut Stream,
-    mut stop: watch::Receiver<bool>,
-) -> io::Result<Option<(NodeHandle, Unread)>> {
+pub async fn until_served(door: &Door, stream: &mut Stream) -> io::Result<Option<(NodeHandle, Unread)>> {
     let (mut node, mut unread) = (door.node.clone(), Unread::default());
-    let (node_limits, has_password) = (&door.config.limits, door.config.resp.password.is_some());
-    let (limits, idle) =
-        (parser_limits(!has_password, node_limits), Duration::from_millis(node_limits.idle_timeout_ms));
+    let (node_limits, is_guarded) =
+        (&door.config.limits, door.config.resp.password.is_some() || door.config.is_locked());
+    let (limits, idle) = (parser_limits(!is_guarded, node_limits), Duration::from_millis(node_limits.idle_timeout_ms));
     let mut is_new = true;
     loop {
         if let Some(node) = &*node.borrow_and_update() {
@@ -56,8 +58,8 @@ pub async fn until_served(
             return Ok(None);
         }
         is_new &= unread.input.is_empty();
-        let reason = (!has_password).then(|| door.reception.waits_for());
-        let (answers, is_last) = unread.refuse(limits, reason.as_deref().unwrap_or("its log says what it waits for"));
+        let reason = (!is_guarded).then(|| door.reception.waits_for());
+        let (answers, is_last) = unread.refuse(limits, reason.as_deref().unwrap_or(SEE_LOG));
         stream.write_all(&answers).await?;
         stream.flush().await?;
         if is_last {
@@ -65,12 +67,60 @@ pub async fn until_served(
         }
         tokio::select! {
             biased;
-            _ = stop.changed() => return Ok(None),
             changed = node.changed() => if changed.is_err() { return Ok(None) },
             read = timeout(idle, stream.read_buf(&mut unread.input)) => match read {
                 Ok(read) => if read? == 0 { return Ok(None) },
                 Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)")),
             },
+        }
+    }
+}
+
+/// Answers a stranger's commands until he is none any more; `false` if the connection ends before.
+///
+/// # Errors
+/// If it breaks, or that takes too long.
+pub async fn until_logged_in(
+    door: &Door,
+    stream: &mut Stream,
+    session: &mut Session,
+    unread: &mut Unread,
+) -> io::Result<bool> {
+    let (began, mut patience) = (now(), door.patience());
+    let (limits, mut answers) = (parser_limits(false, &door.config.limits), BytesMut::new());
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "it has not logged in in time");
+    loop {
+        while !session.is_trusted() && !session.is_leaving {
+            let reply = match unread.parser.next(&mut unread.input, limits) {
+                Ok(None) => break,
+                Ok(Some(command)) => match commands::begin(command, session) {
+                    Step::Reply(reply) => reply,
+                    _ => return Err(io::Error::other("a stranger's command has asked the store")),
+                },
+                Err(error) => {
+                    session.is_leaving = true;
+                    Reply::Error(format!("NOAUTH Authentication required; before it: Protocol error: {error}").into())
+                }
+            };
+            reply.encode(session.protocol, &mut answers);
+            patience = patience.max(TYPING);
+        }
+        let written = async {
+            stream.write_all_buf(&mut answers).await?;
+            stream.flush().await
+        };
+        timeout_at(began + patience, written).await.map_err(late)??;
+        if session.is_leaving {
+            net::hang_up(stream).await;
+            return Ok(false);
+        }
+        if session.is_trusted() {
+            return Ok(true);
+        }
+        // One who guesses without a pause must not keep others from their handshakes.
+        yield_now().await;
+        if timeout_at(began + patience, stream.read_buf(&mut unread.input)).await.map_err(late)?? == 0 {
+            return Ok(false);
         }
     }
 }

@@ -1,0 +1,231 @@
+//! What doors ask of a node, each in a caller's name, and what it takes.
+//!
+//! The matches here name every case: a new kind of request does not compile before somebody has said who may make it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Caller;
+use crate::core::access::{Denied, Need, Right};
+use crate::core::bucket::Bucket;
+use crate::core::id::Partition;
+use crate::core::listing::Cursor;
+use crate::core::request::{Failure, Operation, Request};
+use crate::node::NodeHandle;
+use crate::node::admission::overloaded;
+use crate::node::coordinator::messages::{Answers, Call};
+use crate::node::env::{Moment, now};
+use crate::node::gateway::GatewayConnection;
+use crate::node::inspector::Show;
+use crate::node::lister::messages::{Count, Counted, List};
+use crate::node::stats::Counter;
+use crate::wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
+use crate::wire::list::{ListPage, ListRequest};
+use crate::wire::report::{BackupRequest, Inspect, Inspection};
+use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+
+const ADMIN: Need = Need::All(Right::Admin);
+const WATCH: Need = Need::All(Right::Watch);
+
+impl NodeHandle {
+    /// Finds out who a caller is: by his name and secret, else by his certificate. `program` is what he calls himself.
+    ///
+    /// # Errors
+    /// If that is no user, or he shows neither to a node that is locked.
+    pub fn log_in(&self, caller: &Caller, program: &str, login: Option<&Login>) -> Result<Caller, Denied> {
+        caller.log_in(&self.config.cluster.name, program, login)
+    }
+
+    /// Makes a call of a request that has just come, for a Coordinator.
+    ///
+    /// # Errors
+    /// A denial, or [`Failure::Overloaded`] if as much is in flight as may be.
+    pub fn admit(
+        &self,
+        caller: &Caller,
+        id: u64,
+        request: Request,
+        answers: Arc<dyn Answers>,
+    ) -> Result<Call, Failure> {
+        Need::of(&request.operation).try_for_each(|need| caller.may(need))?;
+        if let Operation::Merge { .. } = request.operation {
+            caller.restores();
+        }
+        let permit = self.admission.admit_call(&request).inspect_err(|_| self.stats.count(Counter::Overloaded))?;
+        let arrived = now();
+        let timeout_ms = request.options.timeout_ms.map_or(self.config.node.timing.request_timeout_ms, u64::from);
+        let deadline = arrived + Duration::from_millis(timeout_ms);
+        Ok(Call { id, request, caller: answers, permit, arrived, deadline, forwarded: None })
+    }
+
+    /// A page of the keys that the caller may read, with those that were `deleted` or without.
+    ///
+    /// Others are not looked at, rather than left out: a cursor names the last key that was looked at. So a partition is listed once for
+    /// each prefix of his, in their order.
+    ///
+    /// # Errors
+    /// A denial if he may read none of them, and those of [`List`].
+    pub async fn list(
+        &self,
+        caller: &Caller,
+        request: ListRequest,
+        deleted: bool,
+        deadline: Moment,
+    ) -> Result<ListPage, Failure> {
+        self.config.node.limits.object.check_prefix(&request.bucket, &request.prefix)?;
+        let prefixes = caller.readable(&request.bucket, &request.prefix)?;
+        let partitions = self.ring.load().ring.partitions();
+        let from = request.cursor.as_ref().map_or(Ok(Cursor::START), |cursor| Cursor::decode(cursor, partitions));
+        let from = from.map_err(|bad| Failure::Invalid(bad.to_string()))?;
+        let partitions_done = u32::from(from.partition.0);
+        for (i, prefix) in prefixes.iter().enumerate() {
+            let Some(cursor) = from.within(prefix) else { continue };
+            let part = ListRequest { prefix: prefix.clone(), cursor: Some(cursor.encode()), ..request.clone() };
+            let page = self.page(part, deleted, deadline).await?;
+            if page.partitions_done == partitions_done || i + 1 == prefixes.len() {
+                return Ok(page);
+            }
+            if let Some(last) = page.keys.last() {
+                let next = Some(Cursor { after: Some(last.name.clone()), ..from }.encode());
+                return Ok(ListPage { next, partitions_done, ..page });
+            }
+        }
+        let next = from.advance(None, partitions).map(|next| next.encode());
+        Ok(ListPage { keys: vec![], next, partitions_done: partitions_done + 1, partitions })
+    }
+
+    /// A page of the names in all buckets, to find buckets by. Not for the caller's eyes: he is told of those that he [could](Caller::could) list.
+    ///
+    /// # Errors
+    /// As [`NodeHandle::list`].
+    pub async fn survey(&self, caller: &Caller, request: ListRequest, deadline: Moment) -> Result<ListPage, Failure> {
+        caller.may(Need::Buckets)?;
+        self.page(request, false, deadline).await
+    }
+
+    async fn page(&self, request: ListRequest, deleted: bool, deadline: Moment) -> Result<ListPage, Failure> {
+        let Some(permit) = self.admission.admit() else {
+            self.stats.count(Counter::Overloaded);
+            return Err(overloaded("limits.calls_in_flight_max"));
+        };
+        self.lister.send(List { request, deleted, deadline, permit }).await.unwrap_or(Err(Failure::ShuttingDown))
+    }
+
+    /// How many keys a bucket has. Owners count whole buckets: who may read less is left to list what he may.
+    ///
+    /// # Errors
+    /// While the node stops.
+    pub async fn count(&self, caller: &Caller, bucket: Bytes, deadline: Moment) -> Result<Counted, Failure> {
+        if !caller.could(Need::Bucket(Right::Read, &bucket)) {
+            let unknown = (0..self.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
+            return Ok(Counted { keys: 0, unknown: unknown.collect() });
+        }
+        self.lister.send(Count { bucket, deadline }).await.map_err(|_| Failure::ShuttingDown)
+    }
+
+    /// A report.
+    ///
+    /// # Errors
+    /// A denial, and while the node stops.
+    pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
+        caller.may(match &what {
+            // Every client finds its way by it.
+            Inspect::Ring => Need::Login,
+            Inspect::Locate(key) => Need::key(Right::Read, key),
+            Inspect::Status | Inspect::Stats | Inspect::Tombstones(_) => WATCH,
+            Inspect::Cluster | Inspect::Service | Inspect::Transfers | Inspect::Hints | Inspect::AntiEntropy => {
+                Need::Progress
+            }
+            Inspect::Repair { .. } | Inspect::Backup(_) => ADMIN,
+        })?;
+        match &what {
+            Inspect::Repair { .. } => caller.began("repair"),
+            Inspect::Backup(BackupRequest::Take) => caller.began("backup"),
+            _ => {}
+        }
+        let mut shown = self.inspector.send(Show(what)).await.map_err(|_| Failure::ShuttingDown)?;
+        if let Inspection::Ring(report) = &mut shown {
+            hide_others(caller, &mut report.buckets);
+        }
+        Ok(shown)
+    }
+
+    /// How the node is, for a door's own use: whether it is ready is told to anybody.
+    pub async fn own_status(&self) -> Option<Inspection> {
+        self.inspector.send(Show(Inspect::Status)).await.ok()
+    }
+
+    /// Asks the coordination service.
+    ///
+    /// # Errors
+    /// A denial, and those of [`GatewayConnection::perform`].
+    pub async fn ask_tree(
+        caller: &Caller,
+        gateway: &GatewayConnection,
+        request: TreeRequest,
+        within: Duration,
+    ) -> Result<TreeAnswer, TreeFailure> {
+        // Without data, which may be anybody's secret.
+        let (need, change) = match &request {
+            TreeRequest::Buckets => (Need::Login, None),
+            TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
+            TreeRequest::Create { path, .. } => (ADMIN, Some(format!("coord create {path}"))),
+            TreeRequest::Set { path, .. } => (ADMIN, Some(format!("coord set {path}"))),
+            TreeRequest::Delete { path, .. } => (ADMIN, Some(format!("coord delete {path}"))),
+            TreeRequest::SetBucket { bucket, properties } => {
+                (Need::to_configure(bucket.as_bytes()), Some(format!("bucket set {bucket} {properties:?}")))
+            }
+            TreeRequest::Change(change) if change.is_write() => (ADMIN, Some(format!("cluster {change:?}"))),
+            TreeRequest::Change(_) => (Need::Progress, None),
+        };
+        caller.may(need)?;
+        let mut answer = gateway.perform(request, within).await;
+        match (&mut answer, change) {
+            (answer, Some(change)) => caller.changed(&change, answer),
+            (Ok(TreeAnswer::Buckets(report)), _) => hide_others(caller, &mut report.buckets),
+            // It tells of what happened long after it was asked for.
+            (Ok(TreeAnswer::Watched(_)), _) => caller.may(ADMIN)?,
+            _ => {}
+        }
+        answer
+    }
+
+    /// Shows or changes who comes in.
+    ///
+    /// # Errors
+    /// A denial, and those of the coordination service.
+    pub async fn access(
+        &self,
+        caller: &Caller,
+        request: AccessRequest,
+        within: Duration,
+    ) -> Result<AccessAnswer, TreeFailure> {
+        // The answer that names who is missing must arrive in time, too.
+        let until = now() + within.mul_f64(0.9);
+        let (users, wait) = match request {
+            AccessRequest::Doors => {
+                caller.may(Need::Progress)?;
+                return Ok(AccessAnswer::Doors(self.guard.report()));
+            }
+            AccessRequest::Users { wait } => {
+                caller.may(ADMIN)?;
+                (self.gateway.users(until).await?, wait)
+            }
+            AccessRequest::Change { user, change } => {
+                caller.may(ADMIN)?;
+                let changed = self.gateway.change_user(&user, &change, until).await;
+                caller.changed(&format!("user {user} {change}"), &changed);
+                (Arc::new(changed?), true)
+            }
+        };
+        let missing = self.gateway.missing(users.version, wait, until).await?;
+        Ok(AccessAnswer::Users(UsersReport::new(&users, missing, self.guard.is_locked)))
+    }
+}
+
+/// Leaves out the buckets that the caller has nothing to do with.
+fn hide_others(caller: &Caller, buckets: &mut Vec<(String, Bucket)>) {
+    buckets.retain(|(name, _)| caller.could(Need::Properties(name.as_bytes())));
+}

@@ -1,0 +1,70 @@
+//! The users as the service has them, and waiting until nodes go by them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout_at};
+
+use super::Gateway;
+use crate::coordination::registry::{self, Reader};
+use crate::core::access::{UserChange, Users};
+use crate::core::id::NodeId;
+use crate::node::env::Moment;
+use crate::wire::tree::TreeFailure;
+
+/// How often it is looked who is missing.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LATE: &str = "no answer in time";
+
+impl Gateway {
+    /// All users, with every change that was acknowledged before.
+    pub(in crate::node) async fn users(&self, until: Moment) -> Result<Arc<Users>, TreeFailure> {
+        let (_permit, session) = (self.admit()?, self.session()?);
+        let read = async {
+            session.sync().await?;
+            Reader::default().users(&**session).await
+        };
+        let read = timeout_at(until, read).await.map_err(|_| TreeFailure::Unavailable { reason: LATE.into() })?;
+        read.map_err(|error| self.tell_registry(error))
+    }
+
+    /// Changes one; answers all as they are then.
+    pub(in crate::node) async fn change_user(
+        &self,
+        name: &str,
+        change: &UserChange,
+        until: Moment,
+    ) -> Result<Users, TreeFailure> {
+        let (_permit, session) = (self.admit()?, self.session()?);
+        let changed = timeout_at(until, registry::users::change(&**session, name, change)).await;
+        changed
+            .map_err(|_| TreeFailure::OutcomeUnknown { reason: LATE.into() })?
+            .map_err(|error| self.tell_registry(error))
+    }
+
+    /// The nodes that may go by users before this version: now, or after waiting for them.
+    pub(in crate::node) async fn missing(
+        &self,
+        version: u64,
+        wait: bool,
+        until: Moment,
+    ) -> Result<Vec<(NodeId, String)>, TreeFailure> {
+        let (mut reader, mut missing) = (Reader::default(), None);
+        let looking = async {
+            // Another session may not have seen the nodes that came before this version.
+            let session = self.session().ok()?;
+            session.sync().await.ok()?;
+            loop {
+                let view = reader.read(&**session).await.ok()?;
+                if missing.insert(registry::users::missing(&view, version)).is_empty() || !wait {
+                    return Some(());
+                }
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        // What was seen last is the answer.
+        _ = timeout_at(until, looking).await;
+        let reason = format!("the users are stored, but node {} cannot see which nodes go by them", self.node);
+        missing.ok_or(TreeFailure::OutcomeUnknown { reason })
+    }
+}

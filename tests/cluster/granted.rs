@@ -1,0 +1,288 @@
+//! Who may do what, at each door.
+//!
+//! `table` has every operation. Here is the locked node that they are tried on, and what grants for some keys show and hide.
+
+mod table;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use kv::client::Client;
+use kv::config::SyncPolicy;
+use kv::core::access::{Grant, Right, Scope, UserChange};
+use kv::core::listing::Cursor;
+use kv::testing::{Cluster, free_addresses};
+use kv::wire::access::Login;
+use kv::wire::dial::{DialError, dial};
+use kv::wire::frame::{FrameLimits, FrameReader};
+use kv::wire::handshake::{Hello, Role};
+use kv::wire::list::ListRequest;
+use kv::wire::message::{ToClient, ToNode};
+use kv::wire::net::Stream;
+use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv::wire::tree::TreeRequest;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::http_client::{Http, Response};
+use crate::native::framed;
+use crate::redis::Redis;
+use crate::wait::{SOON, until, within};
+
+const PARTITIONS: u32 = 4;
+const CONNECTIONS_MAX: u32 = 40;
+
+/// A folder with `node.pem` and `ca.crt` for a cluster of `kv::testing`.
+pub fn certificates() -> TempDir {
+    let (folder, valid) = (TempDir::new().unwrap(), UNIX_EPOCH..SystemTime::now() + Duration::from_secs(86_400));
+    let authority = Authority::new(valid.clone()).unwrap();
+    fs::write(folder.path().join("node.pem"), authority.issue(&Holder::node("testing", &[]), valid).unwrap()).unwrap();
+    fs::write(folder.path().join("ca.crt"), authority.believed).unwrap();
+    folder
+}
+
+/// One node with all its doors.
+struct Locked {
+    admin: Client,
+    http: Http,
+    resp: String,
+    transport: Transport,
+    cluster: Cluster,
+    folder: TempDir,
+}
+
+struct Native(FrameReader<Stream>);
+
+fn login(user: &str) -> Login {
+    Login::of(user.as_bytes(), format!("secret-of-{user}").as_bytes())
+}
+
+fn grants(rights: &[Right], bucket: Option<&'static str>, prefix: Option<&'static str>) -> Vec<Grant> {
+    let scope = Scope { bucket: bucket.map(Into::into), prefix: prefix.map(Into::into) };
+    rights.iter().map(|right| Grant { scope: scope.clone(), right: *right }).collect()
+}
+
+fn basic(user: &str) -> String {
+    format!("Authorization: Basic {}", BASE64_STANDARD.encode(format!("{user}:{}", login(user).secret.0)))
+}
+
+impl Locked {
+    async fn start() -> Locked {
+        let (folder, free) = (certificates(), free_addresses(2).unwrap());
+        let (tls, http, resp) = (Tls::new(folder.path().join("node.pem")), Http(free[0].clone()), free[1].clone());
+        let builder = Cluster::builder().nodes(1).sync(SyncPolicy::Never).configure(move |config| {
+            (config.node.http.listen, config.node.resp.listen) = (Some(free[0].clone()), Some(free[1].clone()));
+            (config.node.tls, config.cluster.partitions) = (Some(tls.clone()), PARTITIONS);
+            config.node.limits.connections_max = CONNECTIONS_MAX;
+            config.node.resp.password = Some("of-before".into());
+        });
+        let cluster = builder.start().await.unwrap();
+        let transport = Transport::new(Some(Tls::new(folder.path().join("ca.crt"))), false);
+        Locked { admin: cluster.client().await.unwrap(), http, resp, transport, cluster, folder }
+    }
+
+    async fn change(&self, user: &str, change: UserChange) {
+        assert_eq!(self.admin.change_user(user, change).await.unwrap().missing, []);
+    }
+
+    async fn add(&self, user: &str, grants: Vec<Grant>) {
+        self.change(user, UserChange::Add(Some(login(user).secret.digest()))).await;
+        self.change(user, UserChange::Grant(grants)).await;
+    }
+
+    async fn client(&self, user: &str) -> Client {
+        let builder = Client::builder().servers(self.cluster.servers()).tls(self.folder.path().join("ca.crt"));
+        builder.user(user, login(user).secret.0).connect().await.unwrap()
+    }
+
+    async fn native(&self, user: &str) -> Result<Native, DialError> {
+        let hello = Hello::new(None, Role::User { name: "test".into(), login: login(user) });
+        let (_, stream) = dial(&self.cluster.servers()[0], &hello, SOON, &self.transport).await?;
+        Ok(Native(FrameReader::new(stream, FrameLimits::default())))
+    }
+
+    /// Logged in if that is a user.
+    async fn redis(&self, user: &str) -> Redis {
+        let mut redis = Redis::on(self.transport.connect(&self.resp, None).await.unwrap());
+        redis.ask(&format!("AUTH {user} {}", login(user).secret.0)).await;
+        redis
+    }
+
+    async fn http(&self, user: &str, method: &str, path: &str) -> Response {
+        let stream = self.transport.connect(&self.http.0, None).await.unwrap();
+        let body = if method.starts_with('P') { r#"{"props":{}}"# } else { "" };
+        self.http.ask_on(stream, method, path, &[&basic(user), "Content-Type: application/json"], body).await
+    }
+}
+
+impl Native {
+    async fn ask(&mut self, message: &ToNode) -> ToClient {
+        self.0.get_mut().write_all(&framed(&vec![message])).await.unwrap();
+        self.0.read_one::<Vec<ToClient>>().await.unwrap().expect("an answer").remove(0)
+    }
+}
+
+#[tokio::test]
+async fn listings_show_what_may_be_read_and_nothing_else() {
+    let locked = Locked::start().await;
+    let mut own = BTreeSet::new();
+    for (prefix, is_own) in [("a", false), ("b", true), ("c", false), ("e", true), ("f", false)] {
+        for name in (0..12).map(|i| format!("{prefix}{i}")).chain([prefix.into()]) {
+            locked.admin.put(&name, "v").await.unwrap();
+            own.extend(is_own.then_some(name));
+        }
+    }
+    locked.admin.put("b0", "v").bucket("salaries").await.unwrap();
+    locked.admin.set_bucket("salaries", [("w", "all")]).await.unwrap();
+    let prefixes = ["b", "b1", "d", "e"].map(|prefix| grants(&[Right::Read], Some("default"), Some(prefix)));
+    locked.add("web", prefixes.concat()).await;
+
+    let mut native = locked.native("web").await.unwrap();
+    for keys_max in [1, 2, 100] {
+        let (mut next, mut listed) = (Some(Cursor::START.encode()), vec![]);
+        while let Some(cursor) = next {
+            let after = Cursor::decode(&cursor, PARTITIONS).unwrap().after;
+            assert!(after.iter().all(|name| own.contains(str::from_utf8(name).unwrap())), "a cursor names {after:?}");
+            let request = ListRequest {
+                bucket: "default".into(),
+                prefix: "".into(),
+                cursor: Some(cursor),
+                keys_max,
+                values: false,
+            };
+            let ToClient::Listed { result: Ok(page), .. } =
+                native.ask(&ToNode::List { id: 0, timeout_ms: 30_000, request }).await
+            else {
+                panic!("no page");
+            };
+            listed.extend(page.keys.iter().map(|key| key.name.escape_ascii().to_string()));
+            next = page.next;
+        }
+        listed.sort();
+        assert_eq!(listed, Vec::from_iter(own.clone()));
+    }
+    let client = locked.client("web").await;
+    let buckets = format!("{:?} {:?}", client.ring().buckets, client.tree(TreeRequest::Buckets).await.unwrap());
+    assert!(!buckets.contains("salaries"), "{buckets}");
+
+    let names = |text: &str| {
+        BTreeSet::from_iter(text.rsplit('[').next().unwrap().split('"').skip(1).step_by(2).map(String::from))
+    };
+    let mut redis = locked.redis("web").await;
+    assert_eq!(names(&redis.ask("KEYS *").await), own);
+    assert_eq!(names(&redis.ask("SCAN 0 COUNT 1000").await), own);
+    assert_eq!(redis.ask("DBSIZE").await, own.len().to_string());
+    assert!(own.contains(redis.ask("RANDOMKEY").await.trim_matches('"')));
+    assert_eq!(redis.ask("GET a1").await, redis.ask("GET none").await.replace("none", "a1"), "there or not");
+    let info = redis.ask("INFO").await;
+    assert!(info.contains("loading:0") && !info.contains("used_memory") && !info.contains("ring_epoch"), "{info}");
+    assert_eq!(names(locked.http("web", "GET", "/buckets/default/keys?keys=true").await.text()), own);
+    assert_eq!(locked.http("web", "GET", "/buckets?buckets=true").await.text(), r#"{"buckets":["default"]}"#);
+}
+
+#[tokio::test]
+async fn what_is_refused_is_refused_whole_and_as_whose_it_was() {
+    let locked = Locked::start().await;
+    let both = [Right::Read, Right::Write];
+    let web = [
+        grants(&both, Some("default"), Some("own")),
+        grants(&both, Some("db1"), None),
+        grants(&both[..1], None, Some("seen")),
+    ];
+    locked.add("web", web.concat()).await;
+    locked.add("drop", grants(&[Right::Write], None, None)).await;
+    locked.admin.put("seen", "v").await.unwrap();
+    for (user, commands, answers) in [
+        ("web", "MSET own 1 other 2; GET own", "-NOPERM nil"),
+        ("web", "RENAME seen own; GET own; COPY seen own; COPY other own2", "-NOPERM nil 1 -NOPERM"),
+        ("web", "MULTI; DEL own; SET other 1; EXEC; EXISTS own", "OK QUEUED -NOPERM -EXECABORT 1"),
+        ("web", "MULTI; GET seen; TTL seen; EXEC", r#"OK QUEUED QUEUED ["v", -1]"#),
+        ("web", "MULTI; SELECT 1; SET other 1; EXEC; COPY other other DB 0", "OK QUEUED QUEUED [OK, OK] -NOPERM"),
+        ("web", r#"EVAL "return redis.call('get', 'other')" 1 own; FLUSHDB; EXISTS own"#, "-ERR -NOPERM 1"),
+        (
+            "web",
+            "INCR own3; AUTH drop secret-of-drop; SET own3 5; GET own3; RESET; PING",
+            "1 OK OK -NOPERM RESET -NOAUTH",
+        ),
+        ("web", "AUTH drop wrong; ACL WHOAMI", r#"-WRONGPASS "web""#),
+        ("drop", "SET own 1 GET; SET own 2; DEL own; AUTH web secret-of-web; GET own", "-NOPERM OK 1 OK nil"),
+        (
+            "nobody",
+            "AUTH of-before; AUTH default of-before; HELLO 3; GET seen",
+            "-WRONGPASS -WRONGPASS -NOAUTH -NOAUTH",
+        ),
+        ("nobody", "AUTH web secret-of-web; GET seen", r#"OK "v""#),
+    ] {
+        let replies = locked.redis(user).await.ask_all(&Vec::from_iter(commands.split("; "))).await.unwrap();
+        let brief =
+            |reply: String| if reply.starts_with('-') { reply.split(' ').next().unwrap().into() } else { reply };
+        assert_eq!(
+            Vec::from_iter(replies.iter().map(ToString::to_string).map(brief)).join(" "),
+            answers,
+            "{commands}: {replies:?}"
+        );
+    }
+    assert_eq!(locked.http("drop", "PUT", "/buckets/default/keys/new?returnbody=true").await.status, 403);
+    assert_eq!(locked.http("drop", "DELETE", "/buckets/default/keys/seen").await.status, 204);
+    for key in ["new", "seen"] {
+        assert_eq!(locked.admin.get(key).await.unwrap().value(), None);
+    }
+}
+
+#[tokio::test]
+async fn a_removal_holds_on_connections_that_are_open() {
+    let locked = Locked::start().await;
+    locked.add("web", grants(&Right::ALL, None, None)).await;
+    let (client, mut redis) = (locked.client("web").await, locked.redis("web").await);
+    client.put("k", "v").await.unwrap();
+    assert_eq!([redis.ask("MULTI").await, redis.ask("DEL k").await], ["OK", "QUEUED"]);
+    let mut http = locked.transport.connect(&locked.http.0, None).await.unwrap();
+    let mut status = async || {
+        let (request, mut answer) =
+            (format!("HEAD /riak/default/k HTTP/1.1\r\nHost: kv\r\n{}\r\n\r\n", basic("web")), vec![]);
+        http.write_all(request.as_bytes()).await.unwrap();
+        while !answer.ends_with(b"\r\n\r\n") {
+            answer.push(http.read_u8().await.unwrap());
+        }
+        Response::parse(&answer).status
+    };
+    assert_eq!(status().await, 200);
+
+    locked.change("web", UserChange::Remove).await;
+    assert_eq!(status().await, 401);
+    assert!(redis.ask("EXEC").await.contains("revoked") && redis.reply().await.is_none());
+    for _ in 0..3 {
+        let error = client.delete("k").await.unwrap_err();
+        assert!(error.is_denied() && !error.retryable() && error.to_string().contains("revoked"), "{error}");
+    }
+    assert!(locked.admin.get("k").await.unwrap().value().is_some());
+}
+
+#[tokio::test]
+async fn strangers_take_no_places_of_users_and_do_not_stay() {
+    let locked = Locked::start().await;
+    locked.add("web", grants(&Right::ALL, None, None)).await;
+    let mut strangers = vec![];
+    for address in [&locked.cluster.servers()[0], &locked.resp, &locked.http.0] {
+        for _ in 0..=CONNECTIONS_MAX {
+            let mut half = TcpStream::connect(address).await.unwrap();
+            half.write_all(b"\x16\x03\x01\x02\x00\x01").await.unwrap();
+            strangers.extend([half.into(), locked.transport.connect(address, None).await.unwrap()]);
+        }
+    }
+    locked.client("web").await.put("k", "v").await.unwrap();
+    assert_eq!(locked.redis("web").await.ask("GET k").await, "\"v\"");
+    assert_eq!(locked.http("web", "GET", "/riak/default/k").await.status, 200);
+    for mut stranger in strangers {
+        _ = within(SOON, "a stranger is seen off", stranger.read_to_end(&mut vec![])).await;
+    }
+    until("they are counted", async || {
+        let failed = locked.http("web", "GET", "/stats").await.json()["handshakes_failed"].as_u64();
+        (failed > Some(3 * u64::from(CONNECTIONS_MAX))).then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,258 @@
+//! Every operation of every door, by a user for each set of rights: it is refused exactly if one that it takes is missing.
+//!
+//! The tables are held against what the node says that it has, so an operation that is not in them fails the test.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kv::core::access::Right::{self, Admin, Read, Watch, Write};
+use kv::core::access::UserChange;
+use kv::core::bucket::OnSiblings;
+use kv::core::id::{NodeId, StoreId};
+use kv::core::key::Key;
+use kv::core::request::{Change, Condition, Edit, Operation, Options, Request};
+use kv::core::ring::change::Action;
+use kv::wire::access::AccessRequest;
+use kv::wire::change::ChangeRequest;
+use kv::wire::list::ListRequest;
+use kv::wire::message::ToNode;
+use kv::wire::report::{BackupRequest, Inspect};
+use kv::wire::tree::TreeRequest;
+use serde::de::DeserializeOwned;
+
+use super::{Locked, grants};
+
+#[derive(Clone, Copy, Debug)]
+enum Takes {
+    Nothing,
+    All(&'static [Right]),
+    Any(&'static [Right]),
+}
+
+const LOGIN: Takes = Takes::All(&[]);
+const READ: Takes = Takes::All(&[Read]);
+const WRITE: Takes = Takes::All(&[Write]);
+const BOTH: Takes = Takes::All(&[Read, Write]);
+const WATCH: Takes = Takes::All(&[Watch]);
+const ADMIN: Takes = Takes::All(&[Admin]);
+const PROGRESS: Takes = Takes::Any(&[Watch, Admin]);
+const ANY: Takes = Takes::Any(&Right::ALL);
+
+impl Takes {
+    /// `None`: by who is no user.
+    fn is_met(self, has: Option<&[Right]>) -> bool {
+        match (self, has) {
+            (Takes::Nothing, _) => true,
+            (_, None) => false,
+            (Takes::All(rights), Some(has)) => rights.iter().all(|right| has.contains(right)),
+            (Takes::Any(rights), Some(has)) => rights.iter().any(|right| has.contains(right)),
+        }
+    }
+}
+
+/// `SHA` stands for the digest of `return 1`, which is loaded first.
+const RESP: [(Takes, &str); 7] = [
+    (
+        LOGIN,
+        r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
+        INFO; TIME; PUBLISH a b; MULTI; EXEC; DISCARD; UNWATCH; KV.QUORUM"#,
+    ),
+    (
+        READ,
+        r#"GET k; STRLEN k; GETRANGE k 0 1; SUBSTR k 0 1; GETBIT k 0; BITCOUNT k; TYPE k; TTL k; PTTL k; EXPIRETIME k; PEXPIRETIME k; MGET k l;
+        EXISTS k; TOUCH k; LCS k l; SCAN 0; KEYS *; RANDOMKEY; DBSIZE; WATCH k; EVAL_RO "return 1" 1 k; EVALSHA_RO SHA 1 k; MEMORY USAGE k; KV.GET k"#,
+    ),
+    (WRITE, "SET k 1; SETEX k 99 1; PSETEX k 99000 1; MSET k 1 l 1; DEL k; UNLINK k; KV.SET k 1; KV.DEL k"),
+    (
+        BOTH,
+        r#"COPY there l; SET k 1 NX; SET k 1 GET; SET k 1 IFEQ 1; SETNX k 1; GETSET k 1; GETDEL k; GETEX k EX 99; DELEX k; APPEND k 1; SETRANGE k 0 1; INCR k;
+        DECR k; INCRBY k 1; DECRBY k 1; INCRBYFLOAT k 1; SETBIT k 0 1; EXPIRE k 99; PEXPIRE k 99; EXPIREAT k 99; PEXPIREAT k 99; PERSIST k;
+        MSETNX k 1; RENAME k l; RENAMENX k l; EVAL "return 1" 1 k; EVALSHA SHA 1 k; KV.RESOLVE k 1; FLUSHDB; FLUSHALL"#,
+    ),
+    (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *"),
+    (ADMIN, "SCRIPT FLUSH"),
+    (Takes::Nothing, "AUTH a b; RESET; QUIT"),
+];
+
+/// Paths as `/openapi.json` has them; those of buckets stand for those below `/types/{type}` as well.
+const HTTP: [(Takes, &str); 8] = [
+    (Takes::Nothing, "GET /ping; GET /health/live; GET /health/ready"),
+    (LOGIN, "GET /; GET /openapi.json; GET /types/{type}/props"),
+    (ANY, "GET /buckets/{bucket}/props; GET /riak/{bucket}"),
+    (
+        READ,
+        "GET /buckets/{bucket}/keys/{key}; HEAD /buckets/{bucket}/keys/{key}; GET /riak/{bucket}/{key}; HEAD /riak/{bucket}/{key};
+        GET /buckets/{bucket}/keys?keys=true; GET /buckets/{bucket}/keys?keys=stream; GET /riak/{bucket}?keys=true;
+        GET /buckets?buckets=true; GET /riak?buckets=stream",
+    ),
+    (
+        WRITE,
+        "PUT /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys/{key}; DELETE /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys;
+        PUT /riak/{bucket}/{key}; POST /riak/{bucket}/{key}; DELETE /riak/{bucket}/{key}; POST /riak/{bucket}",
+    ),
+    (BOTH, "PUT /buckets/{bucket}/keys/{key}?returnbody=true"),
+    (WATCH, "GET /stats; GET /metrics"),
+    (ADMIN, "PUT /buckets/{bucket}/props; DELETE /buckets/{bucket}/props; PUT /riak/{bucket}"),
+];
+
+/// What would change the cluster is such that it fails for another reason.
+fn native() -> Vec<(Takes, ToNode)> {
+    let (id, timeout_ms) = (0, 30_000);
+    let call =
+        |operation| ToNode::Call { id, epoch: None, request: Request { operation, options: Options::default() } };
+    let show = |what| ToNode::Inspect { id, what };
+    let tree = |request| ToNode::Tree { id, timeout_ms, request };
+    let change = |request| tree(TreeRequest::Change(request));
+    let access = |request| ToNode::Access { id, timeout_ms, request };
+    let (key, path, none) = (|| Key::bare("k"), || "/no/such".to_string(), Bytes::new);
+    let edit =
+        Edit { condition: Condition::Present, change: Change::Delete, fetch: false, on_siblings: OnSiblings::Newest };
+    let request = ListRequest { bucket: "default".into(), prefix: none(), cursor: None, keys_max: 1, values: true };
+    vec![
+        (LOGIN, ToNode::Ping(0)),
+        (LOGIN, show(Inspect::Ring)),
+        (LOGIN, tree(TreeRequest::Buckets)),
+        (READ, call(Operation::Get { key: key() })),
+        (READ, ToNode::List { id, timeout_ms, request }),
+        (READ, show(Inspect::Locate(key()))),
+        (
+            WRITE,
+            call(Operation::Put {
+                key: key(),
+                value: none(),
+                metadata: None,
+                context: None,
+                ttl_ms: None,
+                blind: None,
+            }),
+        ),
+        (WRITE, call(Operation::Delete { key: key(), context: None })),
+        (BOTH, call(Operation::Edit { key: key(), edit })),
+        (WATCH, show(Inspect::Status)),
+        (WATCH, show(Inspect::Stats)),
+        (WATCH, show(Inspect::Tombstones(None))),
+        (PROGRESS, show(Inspect::Service)),
+        (PROGRESS, show(Inspect::Cluster)),
+        (PROGRESS, show(Inspect::Transfers)),
+        (PROGRESS, show(Inspect::Hints)),
+        (PROGRESS, show(Inspect::AntiEntropy)),
+        (PROGRESS, change(ChangeRequest::Plan)),
+        (PROGRESS, change(ChangeRequest::Progress)),
+        (PROGRESS, access(AccessRequest::Doors)),
+        (ADMIN, call(Operation::Merge { key: key(), object: none(), held_ms: None })),
+        (ADMIN, show(Inspect::Repair { bucket: None, all: false })),
+        (ADMIN, show(Inspect::Backup(BackupRequest::Take))),
+        (ADMIN, show(Inspect::Backup(BackupRequest::Read { snapshot: 0, after: None, strays: false }))),
+        (ADMIN, show(Inspect::Backup(BackupRequest::Keep { snapshot: 0 }))),
+        (ADMIN, show(Inspect::Backup(BackupRequest::Release { snapshot: 0 }))),
+        (ADMIN, tree(TreeRequest::Get { path: path(), sync: false })),
+        (ADMIN, tree(TreeRequest::List { path: path(), recursive: false, sync: false })),
+        (ADMIN, tree(TreeRequest::Create { path: path(), data: none(), sequential: false, held: false })),
+        (ADMIN, tree(TreeRequest::Set { path: path(), data: none(), expected: None })),
+        (ADMIN, tree(TreeRequest::Delete { path: path(), expected: None })),
+        (ADMIN, tree(TreeRequest::Watch { path: path(), subtree: false, seen: None, wait_ms: 1 })),
+        (ADMIN, tree(TreeRequest::SetBucket { bucket: "bucket".into(), properties: vec![] })),
+        (ADMIN, change(ChangeRequest::Stage(Action::Leave { node: NodeId(9) }))),
+        (ADMIN, change(ChangeRequest::Clear)),
+        (ADMIN, change(ChangeRequest::Commit { version: 99, force: false })),
+        (ADMIN, change(ChangeRequest::TurnBack { number: 99 })),
+        (ADMIN, change(ChangeRequest::Forget { store: StoreId(9) })),
+        (ADMIN, change(ChangeRequest::AutoRemove { after_ms: None })),
+        (ADMIN, access(AccessRequest::Users { wait: false })),
+        (ADMIN, access(AccessRequest::Change { user: "nobody".into(), change: UserChange::Remove })),
+    ]
+}
+
+fn rows(table: &[(Takes, &'static str)]) -> Vec<(Takes, String)> {
+    table.iter().flat_map(|(takes, all)| all.split(';').map(|one| (*takes, one.trim().into()))).collect()
+}
+
+fn http() -> Vec<(Takes, String)> {
+    let typed = rows(&HTTP).into_iter().filter(|(_, request)| request.contains(" /buckets"));
+    typed.map(|(takes, request)| (takes, request.replace(" /", " /types/{type}/"))).chain(rows(&HTTP)).collect()
+}
+
+/// The variants of an enum, as serde lists them for one that there is not, each behind what `Debug` prints before it.
+fn variants<T: DeserializeOwned>(before: &str) -> Vec<String> {
+    let error = serde_json::from_str::<T>("\"?\"").err().unwrap().to_string();
+    let names: Vec<_> = error.split('`').skip(3).step_by(2).map(|name| format!("{before}{name}")).collect();
+    assert!(names.len() > 1, "{error}");
+    names
+}
+
+#[tokio::test]
+async fn every_operation_is_in_the_tables() {
+    let listed: String = native().iter().map(|(_, message)| format!("\n{message:?}")).collect();
+    let asked = |kind| format!("\n{kind} {{ id: 0, timeout_ms: 30000, request: ");
+    let all = [
+        variants::<ToNode>("\n"),
+        variants::<Operation>("operation: "),
+        variants::<Inspect>("what: "),
+        variants::<BackupRequest>("Backup("),
+        variants::<TreeRequest>(&asked("Tree")),
+        variants::<ChangeRequest>("Change("),
+        variants::<AccessRequest>(&asked("Access")),
+    ];
+    for variant in all.concat() {
+        assert!([' ', '(', ')'].iter().any(|end| listed.contains(&format!("{variant}{end}"))), "{variant} is not");
+    }
+
+    let locked = Locked::start().await;
+    locked.add("web", vec![]).await;
+    let commands = locked.redis("web").await.ask("COMMAND LIST").await.to_uppercase();
+    let before = |rows: Vec<(Takes, String)>, end| {
+        BTreeSet::from_iter(rows.iter().map(|(_, row)| row.split(end).next().unwrap().to_string()))
+    };
+    assert_eq!(before(rows(&RESP), ' '), commands.split('"').skip(1).step_by(2).map(String::from).collect());
+
+    let described = locked.http("web", "GET", "/openapi.json").await.json();
+    let described = described["paths"].as_object().unwrap().iter().flat_map(|(path, item)| {
+        let methods = item.as_object().unwrap().keys().filter(|method| *method != "parameters");
+        methods.map(move |method| format!("{} {path}", method.to_uppercase()))
+    });
+    assert_eq!(before(http(), '?'), described.collect());
+}
+
+#[tokio::test]
+async fn each_is_refused_exactly_if_a_grant_is_missing() {
+    let locked = Locked::start().await;
+    for set in 0..1 << Right::ALL.len() {
+        let has = Vec::from_iter(Right::ALL.into_iter().filter(|right| set >> *right as u8 & 1 == 1));
+        locked.add(&format!("set{set}"), grants(&has, None, None)).await;
+        try_all(&locked, &format!("set{set}"), Some(&has)).await;
+    }
+    locked.add("elsewhere", grants(&[Read, Write, Admin], Some("another"), None)).await;
+    try_all(&locked, "elsewhere", Some(&[])).await;
+    try_all(&locked, "nobody", None).await;
+}
+
+async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {
+    let judge = |takes: Takes, what: &str, answer: String, is_refused: bool| {
+        assert_eq!(is_refused, !takes.is_met(has), "{what} takes {takes:?}, {user} has {has:?}: {answer}");
+    };
+    match locked.native(user).await {
+        Err(error) => judge(LOGIN, "a greeting", error.to_string(), true),
+        Ok(mut connection) => {
+            for (takes, message) in native() {
+                let answer = format!("{:?}", connection.ask(&message).await);
+                judge(takes, &format!("{message:?}"), answer.clone(), answer.contains("access denied"));
+            }
+        }
+    }
+    locked.admin.put("there", "v").await.unwrap();
+    let mut redis = locked.redis(user).await;
+    for (takes, command) in rows(&RESP) {
+        let answer = redis.ask(&command.replace(" SHA", " e0e1f9fabfc9d4800c877a703b823ac0578ff8db")).await;
+        judge(takes, &command, answer.clone(), answer.starts_with(if has.is_some() { "-NOPERM" } else { "-NOAUTH" }));
+    }
+    for (takes, request) in http() {
+        let (method, path) = request.split_once(' ').unwrap();
+        let answer = locked.http(user, method, &path.replace(['{', '}'], "")).await;
+        match user == "elsewhere" && path.contains("buckets=") {
+            true => assert_eq!(answer.text(), r#"{"buckets":[]}"#),
+            false => {
+                judge(takes, &request, answer.text().into(), answer.status == if has.is_some() { 403 } else { 401 })
+            }
+        }
+    }
+}
