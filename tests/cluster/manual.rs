@@ -222,6 +222,7 @@ pages! {
     repair_holds "docs/repair.md"
     scaling_holds "docs/scaling.md"
     siblings_hold "docs/siblings.md"
+    users_hold "docs/security.md"
 }
 
 #[test]
