@@ -14,7 +14,7 @@ for protocol in (2, 3):
         return redis.from_url(f"rediss://{who}{host}:{port}", ssl_ca_certs=authority, protocol=protocol)
 
     own = client(f"{user}:{secret}@")
-    assert own.acl_whoami() == user and own.info()["loading"] == 0
+    assert own.acl_whoami() in (user, user.encode()) and own.info()["loading"] == 0
     assert own.pipeline().set("user-py", 1).incr("user-py").execute() == [True, 2]
     with own.lock("user-lock"):
         assert all(key.startswith(b"user-") for key in own.scan_iter())

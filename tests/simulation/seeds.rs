@@ -29,6 +29,9 @@ const FEW_OF_ALL: u64 = 1;
 /// Shorter ones.
 const FEW_RESTORING: u64 = 1;
 
+/// Handshakes take long without optimisation.
+const FEW_LOCKED: u64 = 1;
+
 fn replay(seed: u64, test: &str) -> String {
     format!(
         "KV_SIM_SEED={seed} KV_SIM_TRACE=1 cargo test --profile simulation --features mutants --test simulation -- seeds::{test} --exact --nocapture"
@@ -85,7 +88,7 @@ fn seeds_pass_while_backups_are_restored() {
 /// All links are encrypted, certificates end, and users are removed while they work.
 #[test]
 fn seeds_pass_behind_locked_doors() {
-    pass(Plan::locked, FEW, "seeds_pass_behind_locked_doors");
+    pass(Plan::locked, FEW_LOCKED, "seeds_pass_behind_locked_doors");
 }
 
 /// A node that is no voter came back on an old copy of its disk. The leader did not call it any more, and as it asked nobody else it was not told why.

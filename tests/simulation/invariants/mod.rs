@@ -22,7 +22,7 @@
 //! | [`forgetful_stores`] | P1, P6 | a store that was rolled back is recognised, vouches for nothing, and is replaced | |
 //! | [`reaped`] | P2 | no key is forgotten sooner than the grace after an acknowledged write; where the grace is short, no deleted key is left at the end | ReapBeforeGrace |
 //! | [`ring_shape`] | P4 | at every epoch each partition has distinct owners, enough of them, who keep their places; epochs rise; no step is left out | SurvivorsChangePlace |
-//! | [`shut_out`] | rights | once a removal is answered, or a certificate has ended, only nodes that were named as missing serve that user | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
+//! | [`shut_out`] | docs/security.md | once a removal is answered, or a certificate has ended, only nodes that were named as missing serve that user | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
 //! Four more mutants are of the coordination service alone, and are caught in its own simulation, `tests/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn every_invariant_has_a_row() {
         for (name, _) in super::INVARIANTS {
-            let row = format!("\n//! | [`{}`] | P", name.replace(' ', "_"));
+            let row = format!("\n//! | [`{}`] | ", name.replace(' ', "_"));
             assert!(include_str!("mod.rs").contains(&row), "{name}");
         }
     }
