@@ -90,6 +90,9 @@ pub async fn keep(client: Client, papers: Rc<Papers>, recorder: Arc<Recorder>, s
         let (user, is_guest) = (format!("user{number}"), number == 0);
         let login =
             (!is_guest && rng.random()).then(|| Login::of(user.as_bytes(), format!("secret{number}").as_bytes()));
+        // Whatever comes of these, the removal has to hold.
+        _ = client.change_user(&user, UserChange::Add(login.as_ref().map(|login| login.secret.digest()))).await;
+        _ = client.change_user(&user, UserChange::Grant(Grants::all().0)).await;
         let file = match login {
             Some(_) => papers.write("ca", &papers.authority.believed),
             None => papers.issue(&Holder::user(&user), net::wall() + if is_guest { GUEST } else { LONG }),
@@ -109,10 +112,7 @@ pub async fn keep(client: Client, papers: Rc<Papers>, recorder: Arc<Recorder>, s
                 recorder.record(What::ShutOut { user, missing: vec![] });
             });
         }
-        // Whatever comes of these, the removal has to hold.
-        _ = client.change_user(&user, UserChange::Add(login.map(|login| login.secret.digest()))).await;
-        _ = client.change_user(&user, UserChange::Grant(Grants::all().0)).await;
-        sleep(Duration::from_millis(rng.random_range(300..2500))).await;
+        sleep(Duration::from_millis(rng.random_range(1000..2500))).await;
         if !is_guest && let Ok(report) = client.change_user(&user, UserChange::Remove).await {
             recorder
                 .record(What::ShutOut { user, missing: report.missing.into_iter().map(|(node, _)| node).collect() });
