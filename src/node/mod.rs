@@ -68,7 +68,7 @@ use self::anti_entropy::AntiEntropy;
 use self::archivist::Archivist;
 use self::connection_pool::ConnectionPool;
 use self::coordinator::Coordinator;
-use self::coordinator::messages::{Call, Calls};
+use self::coordinator::messages::{Call, Calls, OrderedCall};
 use self::env::Env;
 use self::gateway::Gateway;
 use self::inspector::Inspector;
@@ -130,6 +130,24 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
+    /// Submits the requests of Redis commands. Deletes go through the key's edit queue.
+    pub(crate) fn submit_ordered(&self, arbiter: usize, calls: Vec<OrderedCall>) {
+        use crate::core::request::{Change, Condition, Edit};
+        let calls = calls.into_iter().map(|OrderedCall { mut call, expires_ms }| {
+            match &mut call.request.operation {
+                Operation::Put { ttl_ms, .. } => *ttl_ms = expires_ms.map(|at| at.saturating_sub(self.env.wall_ms())),
+                Operation::Delete { key, .. } => {
+                    let (condition, change) = (Condition::Always, Change::Delete);
+                    let edit = Edit { condition, change, fetch: false, on_siblings: Default::default() };
+                    call.request.operation = Operation::Edit { key: key.clone(), edit };
+                }
+                _ => {}
+            }
+            call
+        });
+        self.hand_over(arbiter, calls.collect());
+    }
+
     /// Hands calls that came together to the Coordinator of their connection's arbiter. Edits go to the one of their partition's arbiter:
     /// there all edits of a key queue.
     pub fn hand_over(&self, arbiter: usize, calls: Vec<Call>) {

@@ -33,6 +33,13 @@ pub struct Call {
     pub forwarded: Option<Epoch>,
 }
 
+/// A call that takes part in its key's total order.
+pub(crate) struct OrderedCall {
+    pub call: Call,
+    /// For a `Put`: when the value expires, in milliseconds since 1970. Unlike a TTL, this does not drift in a queue.
+    pub expires_ms: Option<u64>,
+}
+
 /// Takes answers, at once and without waiting.
 pub trait Answers: Send + Sync {
     /// What came of call `id`, by the ring of `epoch`.
