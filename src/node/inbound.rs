@@ -83,6 +83,10 @@ impl Inbound {
                             let deadline = arrived + Duration::from_millis(deadline_ms.into());
                             forwards.extend(self.admit(id, epoch, request, arrived, deadline, &answers));
                         }
+                        ToReplica::Script { id, request } => {
+                            let source = self.node.scripts.serve(request);
+                            let _ = self.outbox.push(ToCoordinator::Script { id, source });
+                        }
                         question => {
                             let partition = self.partition_of(&question);
                             let batch = &mut batches[arbiter_of(partition, self.node.replicas.len())];
@@ -116,7 +120,7 @@ impl Inbound {
             | ToReplica::Reap { partition, .. }
             | ToReplica::Count { partition, .. } => *partition,
             ToReplica::Scan { scan, .. } => scan.partition,
-            ToReplica::Forward { .. } | ToReplica::Ping(_) => Partition(0),
+            ToReplica::Forward { .. } | ToReplica::Script { .. } | ToReplica::Ping(_) => Partition(0),
         }
     }
 
@@ -181,6 +185,7 @@ impl Weigh for ToCoordinator {
                 ToCoordinator::Clocks { result: Ok(page), .. } => clocks_weight(page),
                 ToCoordinator::Page { result: Ok(page), .. } => page.weight(),
                 ToCoordinator::Scanned { scanned, .. } => scanned.weight(),
+                ToCoordinator::Script { source: Some(source), .. } => source.len(),
                 _ => 0,
             }
     }

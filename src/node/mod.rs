@@ -50,6 +50,7 @@ pub mod outbox;
 pub mod reap;
 pub mod replica;
 pub mod ring_manager;
+pub(crate) mod script_cache;
 mod start;
 pub mod stats;
 pub mod stores;
@@ -76,6 +77,7 @@ use self::lease::Lease;
 use self::lister::Lister;
 use self::reap::Reaper;
 use self::replica::Replica;
+use self::script_cache::{ScriptBroadcaster, ScriptCache};
 use self::stats::Stats;
 use self::stores::arbiter_of;
 use self::transfer::Mover;
@@ -109,6 +111,8 @@ pub struct NodeHandle {
     archivist: Addr<Archivist>,
     /// For listings.
     lister: Addr<Lister>,
+    pub(crate) scripts: Arc<ScriptCache>,
+    script_broadcaster: Addr<ScriptBroadcaster>,
     /// Moves partitions to where they belong.
     pub mover: Addr<Mover>,
     /// Forgets what was deleted.

@@ -27,6 +27,7 @@ use super::replica::messages::Halt;
 use super::replica::needs_sync::NeedsSync;
 use super::replica::{HintGauge, KeptTrees, Missed, ReapTimes, Replica, ReplicaParts, reaping};
 use super::ring_manager::{Follow, Follower, RingManager};
+use super::script_cache::ScriptBroadcaster;
 use super::stats::Stats;
 use super::stores::{AskThrough, Origin, StoreEvent};
 use super::transfer::{Mover, MoverParts, ToRegistry};
@@ -90,6 +91,7 @@ stops!(
     Lister,
     Mover,
     Reaper,
+    ScriptBroadcaster,
     AntiEntropy
 );
 
@@ -248,6 +250,8 @@ impl Node {
             env: env.clone(),
         };
         let lister = env.start(0, move |_| Lister::new(lister));
+        let script_broadcaster = ScriptBroadcaster::new(health[0].clone());
+        let script_broadcaster = env.start(0, move |_| script_broadcaster);
 
         let (mut pools, mut coordinators) = (vec![], vec![]);
         for (arbiter, health) in health.into_iter().enumerate() {
@@ -277,6 +281,7 @@ impl Node {
                 (Origin::Handoff, handoff.clone().recipient()),
                 (Origin::Inspector, inspector.clone().recipient()),
                 (Origin::Lister, lister.clone().recipient()),
+                (Origin::Scripts, script_broadcaster.clone().recipient()),
                 (Origin::Transfer, mover.clone().recipient()),
                 (Origin::Reaper, reaper.clone().recipient()),
                 (Origin::AntiEntropy, anti_entropy.clone().recipient()),
@@ -313,6 +318,8 @@ impl Node {
             inspector,
             archivist,
             lister,
+            scripts: Arc::default(),
+            script_broadcaster,
             mover,
             reaper,
             anti_entropy,
@@ -361,6 +368,7 @@ impl Node {
         self.handle.inspector.do_send(Stop);
         self.handle.archivist.do_send(Stop);
         self.handle.lister.do_send(Stop);
+        self.handle.script_broadcaster.do_send(Stop);
         self.handle.pools.iter().for_each(|pool| pool.do_send(Stop));
         self.handle.coordinators.iter().for_each(|coordinator| coordinator.do_send(Stop));
         for replica in self.handle.replicas.iter() {
@@ -400,7 +408,7 @@ async fn pair(
     pool: PoolParts,
     coordinator: CoordinatorParts,
     replicas: Arc<Vec<Addr<Replica>>>,
-    others: [(Origin, Recipient<StoreEvent>); 6],
+    others: [(Origin, Recipient<StoreEvent>); 7],
 ) -> (Addr<ConnectionPool>, Addr<Coordinator>) {
     let (tell, told) = tokio::sync::oneshot::channel();
     let coordinator = env.start(arbiter, move |ctx: &mut Context<Coordinator>| {

@@ -34,6 +34,8 @@ pub enum Origin {
     Reaper = 6,
     /// The comparison of owners.
     AntiEntropy = 5,
+    /// A lookup in, or a flush of, the script caches of peers.
+    Scripts = 7,
 }
 
 const ORIGIN_SHIFT: u32 = 56;
@@ -46,7 +48,7 @@ impl Origin {
 
     /// Who numbered this question.
     pub fn of(id: u64) -> Option<Origin> {
-        const ALL: [Origin; 7] = [
+        const ALL: [Origin; 8] = [
             Origin::Coordinator,
             Origin::Handoff,
             Origin::Inspector,
@@ -54,6 +56,7 @@ impl Origin {
             Origin::Transfer,
             Origin::AntiEntropy,
             Origin::Reaper,
+            Origin::Scripts,
         ];
         ALL.into_iter().find(|origin| *origin as u64 == id >> ORIGIN_SHIFT)
     }

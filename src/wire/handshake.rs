@@ -7,7 +7,8 @@ use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 
 /// Protocol versions that this program speaks, oldest and newest. A release speaks its own and those of the release before. The second has programs
 /// among the edits ([`crate::core::request::Change::Run`]), and counts; the third has users.
-pub const VERSIONS: (u16, u16) = (1, 3);
+/// Version 4 adds requests to the script cache.
+pub const VERSIONS: (u16, u16) = (1, 4);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
 pub const VERSION_OF_USERS: u16 = 3;
@@ -231,10 +232,10 @@ mod tests {
 
     #[test]
     fn highest_common_version_wins() {
-        assert_eq!(hello(1, 7).agree("c"), Ok(3));
+        assert_eq!(hello(1, 7).agree("c"), Ok(4));
         assert_eq!(hello(1, 1).agree("c"), Ok(1));
-        assert_eq!(hello(4, 7).agree("c"), Err(Refusal::Version { oldest: 1, newest: 3 }));
-        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 3 }));
+        assert_eq!(hello(5, 7).agree("c"), Err(Refusal::Version { oldest: 1, newest: 4 }));
+        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 4 }));
     }
 
     #[test]

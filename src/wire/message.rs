@@ -278,12 +278,30 @@ pub enum ToReplica {
         #[serde(with = "crate::core::blob")]
         bucket: Bytes,
     },
+    /// A request to the node's script cache, answered by [`ToCoordinator::Script`]. Idempotent; a lost answer counts as
+    /// a cache miss. Since version 4.
+    Script {
+        /// The request ID.
+        id: u64,
+        /// The cache operation.
+        request: ScriptRequest,
+    },
+}
+
+/// An operation on a peer's cache of Lua scripts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ScriptRequest {
+    /// Returns the source that has this SHA-1 digest.
+    Find([u8; 20]),
+    /// Removes all scripts.
+    Flush,
 }
 
 impl ToReplica {
     /// The first version of the frames that knows it.
     pub fn version(&self) -> u16 {
         match self {
+            ToReplica::Script { .. } => 4,
             ToReplica::Count { .. } => 2,
             ToReplica::Forward { request, .. } if request.operation.is_program() => 2,
             _ => 1,
@@ -316,6 +334,7 @@ impl ToReplica {
             | ToReplica::Missed { id, .. }
             | ToReplica::Reap { id, .. }
             | ToReplica::Count { id, .. }
+            | ToReplica::Script { id, .. }
             | ToReplica::Scan { id, .. } => *id,
             ToReplica::Ping(_) => 0,
         }
@@ -337,6 +356,7 @@ impl ToCoordinator {
             | ToCoordinator::Page { id, .. }
             | ToCoordinator::Reap { id, .. }
             | ToCoordinator::Counted { id, .. }
+            | ToCoordinator::Script { id, .. }
             | ToCoordinator::Scanned { id, .. } => *id,
             ToCoordinator::Pong(_) => 0,
         }
@@ -439,6 +459,13 @@ pub enum ToCoordinator {
         partition: Partition,
         /// So many, if that is known.
         keys: Option<u64>,
+    },
+    /// The answer to [`ToReplica::Script`].
+    Script {
+        /// The request ID.
+        id: u64,
+        /// `None` after a miss or a flush.
+        source: Option<Bytes>,
     },
 }
 

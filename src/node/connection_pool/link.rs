@@ -263,7 +263,9 @@ impl Weigh for ToReplica {
                 ToReplica::Pull { after, .. } => after.as_ref().map_or(0, Bytes::len),
                 ToReplica::Objects { keys, .. } => keys.iter().map(|key| size_of::<Bytes>() + key.len()).sum(),
                 ToReplica::Reap { question, .. } => reap_weight(question),
-                ToReplica::Leaves { .. } | ToReplica::Missed { .. } | ToReplica::Ping(_) => 0,
+                ToReplica::Leaves { .. } | ToReplica::Missed { .. } | ToReplica::Script { .. } | ToReplica::Ping(_) => {
+                    0
+                }
             }
     }
 

@@ -301,7 +301,7 @@ impl Replica {
             ToReplica::Pull { id, after, bytes_max, .. } => self.pull(id, partition, after, bytes_max as usize),
             ToReplica::Objects { id, keys, .. } => self.objects(id, partition, keys),
             ToReplica::Reap { id, epoch, question, .. } => self.reap(turn, id, epoch, partition, question),
-            ToReplica::Forward { .. } | ToReplica::Ping(_) => {
+            ToReplica::Forward { .. } | ToReplica::Script { .. } | ToReplica::Ping(_) => {
                 Err(ReplicaError::Malformed("a question that is not for a replica".into()))
             }
         }

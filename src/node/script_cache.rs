@@ -1,0 +1,270 @@
+//! Lua script sources by SHA-1 digest, for `EVALSHA`.
+//!
+//! Each node has its own in-memory LRU cache and asks its peers on a miss, so a script loaded through one node runs
+//! through any. Nothing is persisted: Redis clients send the source again when they get `NOSCRIPT`.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use sha1::{Digest as _, Sha1};
+use tokio::sync::oneshot;
+
+use super::NodeHandle;
+use super::stores::{Origin, PeerSend, StoreEvent};
+use super::view::SharedHealth;
+use crate::core::id::StoreId;
+use crate::wire::message::{ScriptRequest, ToCoordinator, ToReplica};
+
+/// Beyond this size, the least recently used scripts are evicted.
+const BYTES_MAX: usize = 16 << 20;
+/// An entry's share of both maps, whose nodes may be half empty, and of the allocator's bookkeeping.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
+/// A peer that takes longer counts as a miss.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Digest = [u8; 20];
+
+fn digest_of(source: &[u8]) -> Digest {
+    Sha1::digest(source).into()
+}
+
+fn parse_digest(hex: &[u8]) -> Option<Digest> {
+    let hex: &[u8; 40] = hex.try_into().ok()?;
+    let mut digest = Digest::default();
+    for (index, digit) in hex.iter().enumerate() {
+        digest[index / 2] = (digest[index / 2] << 4) | char::from(*digit).to_digit(16)? as u8;
+    }
+    Some(digest)
+}
+
+fn format_digest(digest: &Digest) -> String {
+    let nibbles = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    nibbles.map(|nibble| char::from(b"0123456789abcdef"[usize::from(nibble)])).collect()
+}
+
+/// The SHA-1 of `data` in lowercase hexadecimal.
+pub(crate) fn sha1_hex(data: &[u8]) -> String {
+    format_digest(&digest_of(data))
+}
+
+/// The scripts of one node, shared by all its connections.
+#[derive(Default)]
+pub(crate) struct ScriptCache(Mutex<Lru>);
+
+#[derive(Default)]
+struct Lru {
+    /// Each source with its key in `by_last_use`.
+    sources: BTreeMap<Digest, (Bytes, u64)>,
+    by_last_use: BTreeMap<u64, Digest>,
+    uses: u64,
+    bytes: usize,
+}
+
+impl Lru {
+    fn get(&mut self, digest: &Digest) -> Option<Bytes> {
+        let (source, last_use) = self.sources.get_mut(digest)?;
+        if *last_use != self.uses {
+            self.by_last_use.remove(last_use);
+            self.uses += 1;
+            *last_use = self.uses;
+            self.by_last_use.insert(self.uses, *digest);
+        }
+        Some(source.clone())
+    }
+
+    fn insert(&mut self, digest: Digest, source: &[u8]) {
+        let weight = source.len() + ENTRY_OVERHEAD_BYTES;
+        if weight > BYTES_MAX || self.get(&digest).is_some() {
+            return;
+        }
+        while self.bytes + weight > BYTES_MAX
+            && let Some((_, oldest)) = self.by_last_use.pop_first()
+            && let Some((evicted, _)) = self.sources.remove(&oldest)
+        {
+            self.bytes -= evicted.len() + ENTRY_OVERHEAD_BYTES;
+        }
+        self.uses += 1;
+        self.bytes += weight;
+        // A slice would keep the connection's whole read buffer alive.
+        self.sources.insert(digest, (Bytes::copy_from_slice(source), self.uses));
+        self.by_last_use.insert(self.uses, digest);
+    }
+}
+
+impl ScriptCache {
+    /// Stores a copy of `source` and returns its digest in hexadecimal.
+    pub(crate) fn insert(&self, source: &[u8]) -> String {
+        let digest = digest_of(source);
+        self.lock().insert(digest, source);
+        format_digest(&digest)
+    }
+
+    /// Looks up a hexadecimal digest, in either case, on this node only.
+    pub(crate) fn get(&self, digest: &[u8]) -> Option<Bytes> {
+        self.lock().get(&parse_digest(digest)?)
+    }
+
+    /// Applies a request to this node's cache only.
+    pub(super) fn serve(&self, request: ScriptRequest) -> Option<Bytes> {
+        match request {
+            ScriptRequest::Find(digest) => self.lock().get(&digest),
+            ScriptRequest::Flush => {
+                *self.lock() = Lru::default();
+                None
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Lru> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl NodeHandle {
+    /// Looks up a hexadecimal digest on this node, then on every reachable peer.
+    pub(crate) async fn find_script(&self, digest: &[u8]) -> Option<Bytes> {
+        if let Some(source) = self.scripts.get(digest) {
+            return Some(source);
+        }
+        let digest = parse_digest(digest)?;
+        let source = self.broadcast(ScriptRequest::Find(digest)).await?;
+        self.scripts.lock().insert(digest, &source);
+        Some(source)
+    }
+
+    /// Empties the cache of this node and of every reachable peer.
+    pub(crate) async fn flush_scripts(&self) {
+        self.scripts.serve(ScriptRequest::Flush);
+        self.broadcast(ScriptRequest::Flush).await;
+    }
+
+    async fn broadcast(&self, request: ScriptRequest) -> Option<Bytes> {
+        let (reply, result) = oneshot::channel();
+        self.script_broadcaster.do_send(Broadcast { request, pool: self.pools[0].clone().recipient(), reply });
+        result.await.ok()
+    }
+}
+
+/// Sends `request` to all reachable peers. `reply` gets the first matching source. It is dropped instead once every
+/// peer has answered without one, failed or timed out.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Broadcast {
+    request: ScriptRequest,
+    pool: Recipient<PeerSend>,
+    reply: oneshot::Sender<Bytes>,
+}
+
+struct Pending {
+    request: ScriptRequest,
+    peers: Vec<StoreId>,
+    reply: oneshot::Sender<Bytes>,
+    timeout: SpawnHandle,
+}
+
+/// The actor that matches the answers of peers with the broadcasts in flight.
+pub(super) struct ScriptBroadcaster {
+    health: SharedHealth,
+    pending: BTreeMap<u64, Pending>,
+    sequence: u64,
+}
+
+impl ScriptBroadcaster {
+    pub(super) fn new(health: SharedHealth) -> ScriptBroadcaster {
+        ScriptBroadcaster { health, pending: BTreeMap::new(), sequence: 0 }
+    }
+
+    fn on_answer(&mut self, id: u64, from: StoreId, source: Option<Bytes>, ctx: &mut Context<Self>) {
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        pending.peers.retain(|peer| *peer != from);
+        let source = source.filter(|source| pending.request == ScriptRequest::Find(digest_of(source)));
+        if (source.is_some() || pending.peers.is_empty())
+            && let Some(pending) = self.pending.remove(&id)
+        {
+            ctx.cancel_future(pending.timeout);
+            if let Some(source) = source {
+                // The client may have disconnected.
+                let _ = pending.reply.send(source);
+            }
+        }
+    }
+}
+
+impl Actor for ScriptBroadcaster {
+    type Context = Context<Self>;
+}
+
+impl Handler<Broadcast> for ScriptBroadcaster {
+    type Result = ();
+
+    fn handle(&mut self, Broadcast { request, pool, reply }: Broadcast, ctx: &mut Context<Self>) {
+        let peers = self.health.load().to_vec();
+        if peers.is_empty() {
+            return;
+        }
+        self.sequence += 1;
+        let id = Origin::Scripts.number(self.sequence);
+        for peer in &peers {
+            pool.do_send(PeerSend { to: *peer, messages: vec![ToReplica::Script { id, request }] });
+        }
+        let timeout = ctx.run_later(PEER_TIMEOUT, move |actor, _| drop(actor.pending.remove(&id)));
+        self.pending.insert(id, Pending { request, peers, reply, timeout });
+    }
+}
+
+impl Handler<StoreEvent> for ScriptBroadcaster {
+    type Result = ();
+
+    fn handle(&mut self, event: StoreEvent, ctx: &mut Context<Self>) {
+        match event {
+            StoreEvent::Answers { from, answers } => {
+                for answer in answers {
+                    match answer {
+                        ToCoordinator::Script { id, source } => self.on_answer(id, from, source, ctx),
+                        failure => self.on_answer(failure.id(), from, None, ctx),
+                    }
+                }
+            }
+            // This includes peers whose release does not know the request.
+            StoreEvent::Refused { from, refused } => {
+                refused.into_iter().for_each(|(id, _)| self.on_answer(id, from, None, ctx));
+            }
+            StoreEvent::Lost { from } => {
+                let ids: Vec<u64> = self.pending.keys().copied().collect();
+                ids.into_iter().for_each(|id| self.on_answer(id, from, None, ctx));
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digests_match_in_either_case_until_a_flush() {
+        let cache = ScriptCache::default();
+        let digest = cache.insert(b"return 1");
+        assert_eq!(digest, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
+        assert_eq!(cache.get(digest.to_uppercase().as_bytes()).as_deref(), Some(&b"return 1"[..]));
+        assert_eq!(cache.get(&digest.as_bytes()[..39]), None);
+        cache.serve(ScriptRequest::Flush);
+        assert_eq!(cache.get(digest.as_bytes()), None);
+    }
+
+    #[test]
+    fn the_least_recently_used_script_is_evicted() {
+        let (mut lru, half) = (Lru::default(), vec![0; BYTES_MAX / 2 - ENTRY_OVERHEAD_BYTES]);
+        lru.insert([1; 20], &half);
+        lru.insert([2; 20], &half);
+        lru.get(&[1; 20]);
+        // Even an empty script takes space, and one that can never fit evicts nothing.
+        lru.insert([3; 20], b"");
+        lru.insert([4; 20], &vec![0; BYTES_MAX]);
+        assert_eq!([1, 2, 3, 4].map(|byte| lru.get(&[byte; 20]).is_some()), [true, false, true, false]);
+    }
+}
