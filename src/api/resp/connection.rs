@@ -19,9 +19,9 @@ use tokio::time::sleep_until;
 
 use super::commands;
 use super::lobby::Unread;
-use super::parser::{Parser, ParserLimits};
 use super::pipeline::{Outcome, Pipeline, Work};
-use super::reply::Reply;
+use super::protocol::Reply;
+use super::protocol::{Parser, ParserLimits};
 use super::session::Session;
 use super::step::Step;
 use crate::api::stranger;

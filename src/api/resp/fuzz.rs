@@ -4,8 +4,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::arguments::Arguments;
 use super::glob;
-use super::parser::{Parser, ParserLimits, ProtocolError};
-use super::reply::{Protocol, Reply};
+use super::protocol::{Parser, ParserLimits, ProtocolError};
+use super::protocol::{Protocol, Reply};
 
 /// Small enough to be reached.
 const LIMITS: ParserLimits = ParserLimits { arguments_max: 64, bytes_max: 1 << 13 };

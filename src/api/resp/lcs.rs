@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::arguments::Arguments;
+use super::protocol::Reply;
 use super::refusal::Refusal;
-use super::reply::Reply;
 
 /// Pairs of bytes that are compared: a moment's work, and 64 MiB for a moment.
 const PAIRS_MAX: usize = 16 << 20;

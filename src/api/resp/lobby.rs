@@ -13,8 +13,8 @@ use tokio::time::{timeout, timeout_at};
 
 use super::commands;
 use super::connection::parser_limits;
-use super::parser::{Parser, ParserLimits};
-use super::reply::{self, Reply};
+use super::protocol::{self, Reply};
+use super::protocol::{Parser, ParserLimits};
 use super::session::Session;
 use super::step::Step;
 use crate::api::door::{Door, SEE_LOG};
@@ -141,7 +141,7 @@ impl Unread {
                 }
                 Err(error) => (format!("ERR Protocol error: {error}"), true),
             };
-            Reply::Error(reply.into()).encode(reply::Protocol::Resp2, &mut answers);
+            Reply::Error(reply.into()).encode(protocol::Protocol::Resp2, &mut answers);
             if is_last {
                 return (answers, true);
             }

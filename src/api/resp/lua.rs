@@ -12,7 +12,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, Variadic, VmState};
 
 use super::program::Script;
-use super::reply::Reply;
+use super::protocol::Reply;
 use super::scripts;
 
 /// Instructions of one run: some milliseconds.
@@ -221,7 +221,6 @@ fn value(lua: &Lua, reply: Reply) -> Result<Value, Error> {
         Reply::Text(text) => Value::String(lua.create_string(text)?),
         Reply::Status(word) => named("ok", &word)?,
         Reply::Error(text) => named("err", &text)?,
-        Reply::Null | Reply::NullArray => Value::Boolean(false),
         Reply::Array(replies) => {
             let values: Result<Vec<Value>, Error> = replies.into_iter().map(|reply| value(lua, reply)).collect();
             Value::Table(lua.create_sequence_from(values?)?)
@@ -230,6 +229,7 @@ fn value(lua: &Lua, reply: Reply) -> Result<Value, Error> {
             let replies = entries.into_iter().flat_map(|(name, reply)| [Reply::text(name), reply]);
             value(lua, Reply::Array(replies.collect()))?
         }
+        _ => Value::Boolean(false),
     })
 }
 

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use bytes::BytesMut;
 
 use super::order::{Lines, Use};
-use super::reply::{Protocol, Reply};
+use super::protocol::{Protocol, Reply};
 use super::session::Session;
 use super::step::{AndThen, Beside, Came, Step, Then};
 use crate::core::key::Key;

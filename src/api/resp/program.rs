@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::commands;
 use super::lua;
-use super::reply::Reply;
+use super::protocol::Reply;
 use crate::core::blob;
 use crate::core::request::{Change, Edited, Failure, Held, Setting};
 use crate::mutant;

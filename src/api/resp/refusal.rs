@@ -6,7 +6,7 @@
 use crate::core::access::Denied;
 use crate::core::request::Failure;
 
-use super::reply::Reply;
+use super::protocol::Reply;
 
 /// What is wrong with a command, or with who sent it. Nothing was done.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

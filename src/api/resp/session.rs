@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::commands::{Transaction, Watched};
 use super::positions::Positions;
-use super::reply::Protocol;
+use super::protocol::Protocol;
 use super::scripts::Scripts;
 use crate::core::access::Denied;
 use crate::core::bucket::OnSiblings;

@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
+use super::protocol::Reply;
 use super::refusal::Refusal;
-use super::reply::Reply;
 use super::session::Session;
 use crate::core::request::{Answer, Failure, Request};
 

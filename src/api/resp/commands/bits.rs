@@ -4,8 +4,8 @@ use super::strings::{part, too_long};
 use super::{Command, Kind};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::deed::{Clock, Deed};
+use crate::api::resp::protocol::Reply;
 use crate::api::resp::refusal::Refusal;
-use crate::api::resp::reply::Reply;
 
 pub const COMMANDS: &[Command] = &[
     Command::key("setbit", 4, Kind::Edit, "key offset value", set),

@@ -4,8 +4,8 @@ use super::strings::done;
 use super::{Command, Kind};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::deed::{Clock, Deed};
+use crate::api::resp::protocol::Reply;
 use crate::api::resp::refusal::Refusal;
-use crate::api::resp::reply::Reply;
 use crate::core::request::{Change, Lifetime};
 
 pub const COMMANDS: &[Command] = &[

@@ -6,8 +6,8 @@ use super::values::lifetime;
 use super::{Command, Kind};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::deed::{Clock, Deed, Seen};
+use crate::api::resp::protocol::Reply;
 use crate::api::resp::refusal::Refusal;
-use crate::api::resp::reply::Reply;
 use crate::core::request::{Change, Condition, Edited, Lifetime};
 
 pub const COMMANDS: &[Command] = &[

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::deed::Clock;
+use crate::api::resp::protocol::Reply;
 use crate::api::resp::refusal::{Refusal, siblings};
-use crate::api::resp::reply::Reply;
 use crate::api::resp::session::Session;
 use crate::api::resp::step::Came;
 use crate::core::bucket::OnSiblings;

@@ -1,0 +1,217 @@
+//! Replies and their encoding in RESP2 and RESP3.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+/// A connection's protocol version, chosen with `HELLO`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub enum Protocol {
+    #[default]
+    Resp2 = 2,
+    Resp3 = 3,
+}
+
+/// A reply in RESP3's types. For RESP2, the encoder substitutes the same types as Redis.
+///
+/// The replies of programs travel between nodes, so the variant names are part of the wire format.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reply {
+    Status(Cow<'static, str>),
+    /// The first word is the error code.
+    Error(Cow<'static, str>),
+    Integer(i64),
+    Bulk(#[serde(with = "crate::core::blob")] Bytes),
+    /// A verbatim string in the format `txt`.
+    Text(String),
+    Null,
+    NullArray,
+    Array(Vec<Reply>),
+    /// A map with text keys.
+    Map(Vec<(Cow<'static, str>, Reply)>),
+    /// Already formatted.
+    Double(#[serde(with = "crate::core::blob")] Bytes),
+    Boolean(bool),
+    BigNumber(#[serde(with = "crate::core::blob")] Bytes),
+    Set(Vec<Reply>),
+    /// A map with arbitrary keys.
+    Pairs(Vec<(Reply, Reply)>),
+    Verbatim {
+        format: [u8; 3],
+        #[serde(with = "crate::core::blob")]
+        text: Bytes,
+    },
+}
+
+impl Reply {
+    pub const OK: Reply = Reply::status("OK");
+
+    pub const fn status(text: &'static str) -> Reply {
+        Reply::Status(Cow::Borrowed(text))
+    }
+
+    pub fn map(entries: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+        Reply::Map(entries.into_iter().map(|(name, reply)| (name.into(), reply)).collect())
+    }
+
+    /// A bulk string.
+    pub fn text(text: impl Into<String>) -> Reply {
+        Reply::Bulk(Bytes::from(text.into()))
+    }
+
+    pub fn count(count: usize) -> Reply {
+        Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+
+    /// A bulk string, or null.
+    pub fn maybe(bytes: Option<Bytes>) -> Reply {
+        bytes.map_or(Reply::Null, Reply::Bulk)
+    }
+
+    /// Appends the reply to `out`.
+    pub fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
+        let is_resp3 = protocol == Protocol::Resp3;
+        match self {
+            Reply::Status(text) => line(out, b"+", text.as_bytes()),
+            Reply::Error(text) => line(out, b"-", text.as_bytes()),
+            Reply::Integer(number) => head(out, b':', *number),
+            Reply::Text(text) if is_resp3 => verbatim(out, *b"txt", text.as_bytes()),
+            Reply::Text(text) => bulk(out, text.as_bytes()),
+            Reply::Verbatim { format, text } if is_resp3 => verbatim(out, *format, text),
+            Reply::Bulk(bytes) | Reply::Verbatim { text: bytes, .. } => bulk(out, bytes),
+            Reply::Null | Reply::NullArray if is_resp3 => out.put_slice(b"_\r\n"),
+            Reply::Null => out.put_slice(b"$-1\r\n"),
+            Reply::NullArray => out.put_slice(b"*-1\r\n"),
+            Reply::Double(digits) if is_resp3 => line(out, b",", digits),
+            Reply::BigNumber(digits) if is_resp3 => line(out, b"(", digits),
+            Reply::Double(digits) | Reply::BigNumber(digits) => {
+                head(out, b'$', digits.len() as i64);
+                line(out, b"", digits);
+            }
+            Reply::Boolean(value) if is_resp3 => line(out, b"#", if *value { b"t" } else { b"f" }),
+            Reply::Boolean(value) => head(out, b':', i64::from(*value)),
+            Reply::Array(replies) | Reply::Set(replies) => {
+                let is_set = is_resp3 && matches!(self, Reply::Set(_));
+                head(out, if is_set { b'~' } else { b'*' }, replies.len() as i64);
+                replies.iter().for_each(|reply| reply.encode(protocol, out));
+            }
+            Reply::Map(entries) => {
+                map_head(out, protocol, entries.len());
+                for (name, value) in entries {
+                    bulk(out, name.as_bytes());
+                    value.encode(protocol, out);
+                }
+            }
+            Reply::Pairs(entries) => {
+                map_head(out, protocol, entries.len());
+                for (key, value) in entries {
+                    key.encode(protocol, out);
+                    value.encode(protocol, out);
+                }
+            }
+        }
+    }
+}
+
+/// Replaces line breaks with spaces, because the client would take the rest of `text` for another reply.
+fn line(out: &mut BytesMut, mark: &[u8], text: &[u8]) {
+    out.put_slice(mark);
+    let start = out.len();
+    out.put_slice(text);
+    out[start..].iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
+    out.put_slice(b"\r\n");
+}
+
+fn verbatim(out: &mut BytesMut, format: [u8; 3], text: &[u8]) {
+    head(out, b'=', (format.len() + 1 + text.len()) as i64);
+    for part in [&format[..], b":", text, b"\r\n"] {
+        out.put_slice(part);
+    }
+}
+
+fn map_head(out: &mut BytesMut, protocol: Protocol, entries: usize) {
+    match protocol {
+        Protocol::Resp2 => head(out, b'*', 2 * entries as i64),
+        Protocol::Resp3 => head(out, b'%', entries as i64),
+    }
+}
+
+fn bulk(out: &mut BytesMut, bytes: &[u8]) {
+    head(out, b'$', bytes.len() as i64);
+    out.put_slice(bytes);
+    out.put_slice(b"\r\n");
+}
+
+/// Writes a type marker and a number. Nearly every reply needs this, so it avoids `std::fmt`.
+fn head(out: &mut BytesMut, mark: u8, number: i64) {
+    const DIGITS_MAX: usize = 20;
+    let (mut text, mut start, mut rest) = ([0; DIGITS_MAX], DIGITS_MAX, number.unsigned_abs());
+    loop {
+        start -= 1;
+        text[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            break;
+        }
+    }
+    out.put_u8(mark);
+    if number < 0 {
+        out.put_u8(b'-');
+    }
+    out.put_slice(&text[start..]);
+    out.put_slice(b"\r\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn written(reply: &Reply, protocol: Protocol) -> String {
+        let mut out = BytesMut::new();
+        reply.encode(protocol, &mut out);
+        out.escape_ascii().to_string()
+    }
+
+    #[test]
+    fn each_version_has_its_forms() {
+        let map = Reply::map([("proto", Reply::Integer(3)), ("modules", Reply::Array(vec![]))]);
+        let cases = [
+            (Reply::OK, r"+OK\r\n", r"+OK\r\n"),
+            (Reply::Error("ERR two\r\nlines".into()), r"-ERR two  lines\r\n", r"-ERR two  lines\r\n"),
+            (Reply::status("a\r\n+b\t"), r"+a  +b\t\r\n", r"+a  +b\t\r\n"),
+            (Reply::Double("1.5".into()), r"$3\r\n1.5\r\n", r",1.5\r\n"),
+            (Reply::BigNumber("1\n2".into()), r"$3\r\n1 2\r\n", r"(1 2\r\n"),
+            (Reply::Boolean(false), r":0\r\n", r"#f\r\n"),
+            (Reply::Set(vec![Reply::OK]), r"*1\r\n+OK\r\n", r"~1\r\n+OK\r\n"),
+            (Reply::Pairs(vec![(Reply::OK, Reply::OK)]), r"*2\r\n+OK\r\n+OK\r\n", r"%1\r\n+OK\r\n+OK\r\n"),
+            (Reply::Verbatim { format: *b"mkd", text: "a".into() }, r"$1\r\na\r\n", r"=5\r\nmkd:a\r\n"),
+            (Reply::Null, r"$-1\r\n", r"_\r\n"),
+            (Reply::NullArray, r"*-1\r\n", r"_\r\n"),
+            (Reply::text("a\n"), r"$2\r\na\n\r\n", r"$2\r\na\n\r\n"),
+            (Reply::Text("hi".into()), r"$2\r\nhi\r\n", r"=6\r\ntxt:hi\r\n"),
+            (
+                map,
+                r"*4\r\n$5\r\nproto\r\n:3\r\n$7\r\nmodules\r\n*0\r\n",
+                r"%2\r\n$5\r\nproto\r\n:3\r\n$7\r\nmodules\r\n*0\r\n",
+            ),
+        ];
+        for (reply, resp2, resp3) in cases {
+            assert_eq!(written(&reply, Protocol::Resp2), resp2);
+            assert_eq!(written(&reply, Protocol::Resp3), resp3);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn integers_match_the_standard_formatter(number: i64) {
+            prop_assert_eq!(written(&Reply::Integer(number), Protocol::Resp2), format!(r":{number}\r\n"));
+        }
+    }
+
+    #[test]
+    fn the_longest_number_fits() {
+        assert_eq!(written(&Reply::Integer(i64::MIN), Protocol::Resp2), format!(r":{}\r\n", i64::MIN));
+    }
+}
