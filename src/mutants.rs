@@ -84,6 +84,22 @@ pub enum Mutant {
     AwaitOnlyLiveNodes,
     /// A node says that it goes by a change of users without keeping that for its next start.
     ConfirmUsersUnsaved,
+    /// The node that receives a `SET` writes it, instead of the key's first live primary.
+    SetBypassesQueue,
+    /// A read returns a value that only a minority holds without writing it back.
+    SkipWriteBack,
+    /// A `SET` is written without a claim although another node may be running the key's queue.
+    StandInSkipsClaim,
+    /// A stopping node accepts forwarded requests until its links close.
+    StopWithoutHandover,
+    /// Replicas accept a proposal under a retained claim after they have granted a higher ballot.
+    ContinueFencedClaim,
+    /// A round that changes nothing answers from the cached value without asking the replicas.
+    AnswerFromCache,
+    /// A strict read returns a value that an incomplete write on an unreachable primary can still replace.
+    SkipStrictRewrite,
+    /// A restarted replica forgets the ballots that it has granted.
+    ForgetBallotCeiling,
 }
 
 #[cfg(feature = "mutants")]

@@ -77,7 +77,7 @@ impl Kept {
             return None;
         }
         let object = Object::decode(&object.0).ok()?;
-        let values: Vec<Value> = object.values(self.now_ms).into_iter().filter_map(Value::of).collect();
+        let values = Value::all(&object, self.now_ms);
         (!values.is_empty()).then_some(Entry { key: key.name, values, context: None })
     }
 }

@@ -2,7 +2,7 @@
 //! read.
 //!
 //! Whoever executes them reads the key, applies all edits that wait for it to what it [`Held`], one after the other, and writes the outcome
-//! once, with the context of that read. What this promises, and what not, is said where it is done: `node::coordinator::editing`.
+//! once, with the context of that read. What this promises, and what not, is said where it is done: `node::coordinator::ordering`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

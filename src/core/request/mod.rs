@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::bucket::{BlindWrite, QuorumSize};
 use super::id::NodeId;
 use super::key::Key;
-use super::version::{Payload, Sibling};
+use super::version::{Object, Payload, Sibling};
 
 pub use edit::{Change, Condition, Edit, Edited, Held, Interpret, Lifetime, Setting};
 pub use failure::Failure;
@@ -171,6 +171,12 @@ impl Value {
         let Payload::Value(bytes) = &sibling.payload else { return None };
         let (written_ms, expires_ms) = (sibling.written_ms(), sibling.expires_ms);
         Some(Value { bytes: bytes.clone(), metadata: sibling.metadata.clone(), written_ms, expires_ms })
+    }
+
+    /// The values that a reader of `object` gets at this time, newest first.
+    pub fn all(object: &Object, now_ms: u64) -> Vec<Value> {
+        let value = |sibling| Some(Value { written_ms: object.written_ms(sibling), ..Value::of(sibling)? });
+        object.values(now_ms).into_iter().filter_map(value).collect()
     }
 
     /// Bytes of it and of what is kept with it.

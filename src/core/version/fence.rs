@@ -1,60 +1,194 @@
-//! Who may edit a key.
+//! The acceptor state of per-key Paxos: which coordinator may write the result of a read-modify-write.
 //!
-//! Edits are applied to what was read, so two that have not seen each other must not both succeed; and the one that does must be what
-//! remains. Each round of edits therefore *claims* the key, at those whom it reads, with the [timestamp](super::Timestamp) that its write will have. A
-//! replica lets only the newest claim write: whoever claimed before and has not written has lost. As a majority lets the write of an
-//! acknowledged edit pass, and everybody who claims later reads a majority after that, whoever comes later has seen it; and whatever else
-//! was written at the same time is older, and gives way. (That is how acceptors treat ballots in Lamport's "Paxos Made Simple", 2001.)
+//! A coordinator first *claims* the key on a majority of primaries with a *ballot*, the timestamp that its write will
+//! carry. A replica that grants a claim promises to accept no proposal with a lower ballot. Since a merge keeps the
+//! command with the highest timestamp, the stored object is the acceptor's accepted value.
 //!
-//! Claims are kept in memory alone: a replica that may have forgotten one says so instead of letting a write pass that it does not know.
+//! A claim also locks the key until its proposal arrives. Safety does not need the lock. It lets two coordinators take
+//! turns during a change of primary, so that neither is left with a write whose outcome is unknown.
+//!
+//! After a successful proposal the coordinator may *retain* the claim and propose again under the same ballot.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
-use crate::core::id::StoreId;
+use crate::core::id::{Partition, StoreId};
+use crate::core::key::Key;
+use crate::mutant;
 
-/// Claims that are remembered at once. Most are of keys that were read and then not changed.
-const CLAIMS_MAX: usize = 100_000;
+/// Memory for the claims of one replica. Older claims are folded into [`Fence::floor`].
+const BYTES_MAX: usize = 16 << 20;
+/// Approximate size of a claim without its key.
+const CLAIM_BYTES: usize = 160;
+/// How long a lock lasts if its coordinator neither proposes nor releases it.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for coordinators of frames version 3 or older, which never release a lock.
+const LEGACY_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long others wait for the write of whoever has claimed a key. Two nodes may take edits of one key for a moment, when they disagree on
-/// who is up: they take turns then, instead of overtaking each other for ever.
-const TURN: Duration = Duration::from_millis(200);
+/// The claim under which a write is proposed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Ballot {
+    pub(crate) time: Timestamp,
+    /// Whether an earlier proposal has succeeded under this claim.
+    pub(crate) is_retained: bool,
+}
+
+pub(crate) struct ClaimRequest {
+    pub ballot: Timestamp,
+    pub by: StoreId,
+    /// The highest timestamp in the replica's object.
+    pub written: Timestamp,
+    /// False for a ballot far ahead of the clock. A key once written under a wrong clock needs such ballots, but they
+    /// must not raise those of other keys.
+    pub is_plausible: bool,
+}
+
+/// A replica's decision on a proposal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Decision {
+    Accept,
+    /// A higher ballot may have been granted, and its coordinator may have read the proposal from another replica.
+    Fenced,
+    /// No higher ballot was granted, but the replica holds a newer command.
+    Superseded,
+}
 
 /// One replica's claims, by stored key.
 #[derive(Debug)]
 pub struct Fence {
-    /// How long a write may be under way.
+    /// How long a claim is kept individually.
     memory: Duration,
     claims: HashMap<Bytes, Claim>,
-    /// When each came, the oldest first.
+    /// Time of grant, key and ballot, oldest first.
     order: VecDeque<(Duration, Bytes, Timestamp)>,
-    /// Until then writes may come whose claims were forgotten.
+    bytes: usize,
+    /// An upper bound on the ballots granted before the replica started.
+    inherited: Timestamp,
+    /// An upper bound on the ballots that are no longer in `claims`.
+    floor: Timestamp,
+    /// The highest ballot granted to each coordinator in each partition, and when. Retained claims are checked against
+    /// this, because they are older than `floor`.
+    highest: BTreeMap<Option<Partition>, BTreeMap<StoreId, (Timestamp, Duration)>>,
+    /// Until when [`Fence::admits`] must assume that a claim was forgotten.
     unsure_until: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Claim {
-    time: Timestamp,
-    /// The node whose round it is.
+    ballot: Timestamp,
     by: StoreId,
-    /// The call that made it, until that has read the key.
+    is_plausible: bool,
+    /// The request that made a legacy claim, until it has fetched the key.
     id: Option<u64>,
-    /// Until when others wait; zero if it has written.
-    until: Duration,
+    locked_until: Duration,
 }
 
 impl Fence {
-    /// Of a replica that has just begun, and does not know what it let claim before. No write is under way for longer than `memory`. Time
-    /// is counted from the replica's beginning.
+    /// No write may be in flight for longer than `memory`. Every `now` is measured from this call.
     pub fn new(memory: Duration) -> Fence {
-        Fence { memory, claims: HashMap::new(), order: VecDeque::new(), unsure_until: memory }
+        Fence::after_restart(memory, 0)
     }
 
-    /// A round of node `by`, in its call `id`, claims a key that was last written at `newest`. Refused if somebody has claimed or written it
-    /// with a newer timestamp, or if it is another's turn.
+    /// The fence of a replica that granted ballots up to `ceiling` before it restarted.
+    pub(crate) fn after_restart(memory: Duration, ceiling: Timestamp) -> Fence {
+        Fence {
+            memory,
+            claims: HashMap::new(),
+            order: VecDeque::new(),
+            bytes: 0,
+            inherited: ceiling,
+            floor: ceiling,
+            highest: BTreeMap::new(),
+            unsure_until: memory,
+        }
+    }
+
+    /// Grants a claim and locks the key, or returns the ballot that a retry must exceed.
+    pub(crate) fn grant(&mut self, key: &Bytes, request: ClaimRequest, now: Duration) -> Result<(), Timestamp> {
+        let ClaimRequest { ballot, by, written, is_plausible } = request;
+        self.forget(now);
+        let current = self.claims.get(key);
+        // A claim below a former rival's ballots could not be retained. An active rival's ballots keep rising.
+        let former = self.rivals(key, by).filter(|(_, granted)| *granted + LOCK_TIMEOUT <= now);
+        let floor = former.map(|(ballot, _)| ballot).fold(self.floor, Timestamp::max);
+        let highest = current.map_or(0, |claim| claim.ballot).max(floor).max(written);
+        if ballot <= highest || current.is_some_and(|claim| claim.by != by && claim.locked_until > now) {
+            return Err(highest);
+        }
+        self.claims.insert(key.clone(), Claim { ballot, by, is_plausible, id: None, locked_until: now + LOCK_TIMEOUT });
+        self.order.push_back((now, key.clone(), ballot));
+        self.bytes += CLAIM_BYTES + key.len();
+        if is_plausible {
+            let highest = self.highest.entry(partition_of(key)).or_default().entry(by).or_default();
+            *highest = (ballot, now).max(*highest);
+        }
+        Ok(())
+    }
+
+    /// Ends a claim's lock; its promise remains. Returns whether this is the key's latest claim.
+    pub(crate) fn unlock(&mut self, key: &[u8], ballot: Timestamp, by: StoreId) -> bool {
+        let claim = self.claims.get_mut(key).filter(|claim| (claim.ballot, claim.by) == (ballot, by));
+        claim.map(|claim| claim.locked_until = Duration::ZERO).is_some()
+    }
+
+    /// Decides on a proposal for a key whose newest command has the timestamp `newest`.
+    pub(crate) fn accept(&mut self, key: &Bytes, ballot: Ballot, by: StoreId, newest: Timestamp) -> Decision {
+        if mutant!(IgnoreClaims) || ballot.is_retained && mutant!(ContinueFencedClaim) {
+            return Decision::Accept;
+        }
+        let promised = if ballot.is_retained {
+            let rival = self.claims.get(key).filter(|claim| claim.by != by).map(|claim| claim.ballot);
+            self.rivals(key, by).map(|(ballot, _)| ballot).chain(rival).fold(self.inherited, Timestamp::max)
+        } else if self.unlock(key, ballot.time, by) {
+            // A newer command arrived after the claim. It is concurrent with this proposal and is ordered after it.
+            return Decision::Accept;
+        } else {
+            self.claimed(key).max(self.floor)
+        };
+        if promised >= ballot.time {
+            Decision::Fenced
+        } else if newest > ballot.time {
+            Decision::Superseded
+        } else {
+            Decision::Accept
+        }
+    }
+
+    /// The ballot of a key's latest claim; zero if there is none.
+    pub fn claimed(&self, key: &Bytes) -> Timestamp {
+        self.claims.get(key).map_or(0, |claim| claim.ballot)
+    }
+
+    /// The entries of `highest` for coordinators other than `by` in a key's partition.
+    fn rivals(&self, key: &Bytes, by: StoreId) -> impl Iterator<Item = (Timestamp, Duration)> {
+        let coordinators = self.highest.get(&partition_of(key)).into_iter().flatten();
+        coordinators.filter(move |(store, _)| **store != by).map(|(_, highest)| *highest)
+    }
+
+    fn forget(&mut self, now: Duration) {
+        while let Some((granted, key, ballot)) =
+            self.order.pop_front_if(|(granted, ..)| *granted + self.memory <= now || self.bytes > BYTES_MAX)
+        {
+            self.bytes -= CLAIM_BYTES + key.len();
+            let Some(claim) = self.claims.get(&key).filter(|claim| claim.ballot == ballot) else { continue };
+            if claim.is_plausible {
+                self.floor = self.floor.max(ballot);
+            }
+            if granted + self.memory > now {
+                self.unsure_until = now + self.memory;
+            }
+            self.claims.remove(&key);
+        }
+    }
+}
+
+/// Coordinators of frames version 3 or older claim and propose with ordinary store requests.
+impl Fence {
+    /// Whether request `id` of store `by` may claim a key that was last written at `newest`.
     pub fn claim(
         &mut self,
         key: &Bytes,
@@ -63,53 +197,34 @@ impl Fence {
         (by, id): (StoreId, u64),
         now: Duration,
     ) -> bool {
-        self.forget(now);
-        let is_before = |claim: &Claim| claim.time >= time || claim.by != by && claim.until > now;
-        if time <= newest || self.claims.get(key).is_some_and(is_before) {
-            return false;
+        let request = ClaimRequest { ballot: time, by, written: newest, is_plausible: false };
+        let is_granted = self.grant(key, request, now).is_ok();
+        if let Some(claim) = self.claims.get_mut(key).filter(|_| is_granted) {
+            (claim.id, claim.locked_until) = (Some(id), now + LEGACY_LOCK_TIMEOUT);
         }
-        self.claims.insert(key.clone(), Claim { time, by, id: Some(id), until: now + TURN });
-        self.order.push_back((now, key.clone(), time));
-        true
+        is_granted
     }
 
-    /// Whether the last claim of a key was made by this call, asked for the first time.
+    /// Whether request `id` made the key's latest claim. True at most once per claim.
     pub fn take_call(&mut self, key: &Bytes, id: u64) -> bool {
         let claim = self.claims.get_mut(key).filter(|claim| claim.id == Some(id));
         claim.is_some_and(|claim| claim.id.take().is_some())
     }
 
-    /// The newest claim of a key; zero if there is none.
-    pub fn claimed(&self, key: &Bytes) -> Timestamp {
-        self.claims.get(key).map_or(0, |claim| claim.time)
-    }
-
-    /// Whether the write of a round that has claimed the key with this timestamp may pass. It need not have claimed it here.
+    /// Whether a stored write with the ballot `time` counts towards its quorum of primaries. Unlocks its claim.
     pub fn admits(&mut self, key: &Bytes, time: Timestamp, now: Duration) -> bool {
         match self.claims.get_mut(key) {
-            Some(claim) if claim.time == time => {
-                claim.until = Duration::ZERO;
+            Some(claim) if claim.ballot == time => {
+                claim.locked_until = Duration::ZERO;
                 true
             }
-            claim => now >= self.unsure_until && claim.is_none_or(|claim| claim.time < time),
+            claim => now >= self.unsure_until && claim.is_none_or(|claim| claim.ballot < time),
         }
     }
+}
 
-    fn forget(&mut self, now: Duration) {
-        while let Some((at, key, time)) = self.order.front() {
-            let is_over = *at + self.memory <= now;
-            if !is_over && self.order.len() < CLAIMS_MAX {
-                return;
-            }
-            if self.claims.get(key).is_some_and(|claim| claim.time == *time) {
-                self.claims.remove(key);
-                if !is_over {
-                    self.unsure_until = now + self.memory;
-                }
-            }
-            self.order.pop_front();
-        }
-    }
+fn partition_of(stored: &Bytes) -> Option<Partition> {
+    Key::from_stored(stored).map(|(partition, _)| partition)
 }
 
 #[cfg(test)]
@@ -126,6 +241,63 @@ mod tests {
 
     fn key(name: &'static str) -> Bytes {
         Bytes::from_static(name.as_bytes())
+    }
+
+    fn request(ballot: Timestamp, by: StoreId) -> ClaimRequest {
+        ClaimRequest { ballot, by, written: 0, is_plausible: true }
+    }
+
+    fn fresh(time: Timestamp) -> Ballot {
+        Ballot { time, is_retained: false }
+    }
+
+    fn retained(time: Timestamp) -> Ballot {
+        Ballot { time, is_retained: true }
+    }
+
+    #[test]
+    fn a_lock_lasts_until_the_proposal_the_release_or_the_timeout() {
+        let (mut fence, key) = (Fence::new(MEMORY), key("k"));
+        assert_eq!(fence.grant(&key, request(5, A), at(0)), Ok(()));
+        assert_eq!(fence.grant(&key, request(6, B), at(0)), Err(5));
+        assert_eq!(fence.accept(&key, fresh(5), A, 0), Decision::Accept);
+        assert_eq!(fence.grant(&key, request(6, B), at(0)), Ok(()));
+        assert!(!fence.unlock(&key, 6, A) && fence.unlock(&key, 6, B));
+        assert_eq!(fence.grant(&key, request(7, A), at(0)), Ok(()));
+        assert_eq!(fence.grant(&key, request(8, B), LOCK_TIMEOUT), Ok(()));
+        assert_eq!(fence.accept(&key, fresh(7), A, 5), Decision::Fenced);
+    }
+
+    #[test]
+    fn a_retained_claim_ends_with_a_newer_command_or_a_rival_in_its_partition() {
+        let stored = |name, partition| Key::bare(name).stored(Partition(partition));
+        let (mut fence, key) = (Fence::new(MEMORY), stored("k", 1));
+        fence.grant(&key, request(5, A), at(0)).unwrap();
+        fence.grant(&stored("other", 1), request(6, A), at(20)).unwrap();
+        fence.grant(&stored("other", 2), request(7, B), at(40)).unwrap();
+        assert_eq!(fence.accept(&key, retained(5), A, 5), Decision::Accept);
+        assert_eq!(fence.accept(&key, retained(5), A, 8), Decision::Superseded);
+        fence.grant(&key, request(9, B), at(40)).unwrap();
+        fence.forget(at(60));
+        assert_eq!(fence.accept(&key, retained(5), A, 5), Decision::Fenced);
+    }
+
+    #[test]
+    fn promises_outlive_their_claims_and_a_restart() {
+        let (mut running, key) = (Fence::new(MEMORY), key("k"));
+        running.grant(&key, request(9, B), at(0)).unwrap();
+        for mut fence in [running, Fence::after_restart(MEMORY, 9)] {
+            assert_eq!(fence.grant(&key, request(8, A), at(20)), Err(9));
+            assert_eq!([fresh(8), retained(8)].map(|ballot| fence.accept(&key, ballot, A, 0)), [Decision::Fenced; 2]);
+            assert_eq!(fence.accept(&key, fresh(10), A, 0), Decision::Accept);
+        }
+    }
+
+    #[test]
+    fn a_ballot_from_a_wrong_clock_does_not_affect_other_keys() {
+        let mut fence = Fence::new(MEMORY);
+        fence.grant(&key("a"), ClaimRequest { is_plausible: false, ..request(1 << 60, A) }, at(0)).unwrap();
+        assert_eq!(fence.grant(&key("b"), request(5, A), at(20)), Ok(()));
     }
 
     #[test]

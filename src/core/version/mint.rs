@@ -133,6 +133,11 @@ impl Record {
         let actor = life.actor(self.mark, &object.context);
         let dot = Dot { actor, counter: object.context.vector.get(actor) + 1 };
         let time = match write.time {
+            Time::Claimed(time) if time == object.context.newest_command() => {
+                // The claim is retained, so its ballot is older than this write. See `Object::written_ms`.
+                object.context.time = object.context.time.max(clock::from_wall_us(write.now_ms * 1000));
+                time
+            }
             Time::Claimed(time) => time,
             Time::Now(now) if is_plain => clock::next_plain(now, object.context.time),
             Time::Now(now) => clock::next(now, object.context.time),

@@ -20,6 +20,7 @@
 mod actor;
 mod clock;
 mod context;
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node accepts proposals"))]
 pub mod fence;
 mod form;
 #[cfg(feature = "fuzzing")]

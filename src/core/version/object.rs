@@ -47,6 +47,11 @@ impl Sibling {
         self.payload == Payload::Tombstone || self.expires_ms.is_some_and(|at| at <= now_ms)
     }
 
+    /// Whether a plain write or an edit made it. Of such siblings a merge keeps only the newest.
+    pub(crate) fn is_command(&self) -> bool {
+        clock::is_command(self.time)
+    }
+
     /// When it was written, in milliseconds since 1970 by the hybrid clock.
     pub fn written_ms(&self) -> u64 {
         clock::wall_ms(self.time)
@@ -145,7 +150,7 @@ impl Object {
         let newest = self.newest_command().map(|s| (s.time, s.dot));
         let seen = self.context.newest_command();
         let is_newest = |s: &Sibling| s.time >= seen && Some((s.time, s.dot)) == newest;
-        self.siblings.retain(|s| !clock::is_command(s.time) || is_newest(s) || mutant!(KeepOldCommands));
+        self.siblings.retain(|s| !s.is_command() || is_newest(s) || mutant!(KeepOldCommands));
         if self.siblings.len() < 2 {
             return;
         }
@@ -175,7 +180,14 @@ impl Object {
 
     /// The newest plain write or edit that is live here.
     pub fn newest_command(&self) -> Option<&Sibling> {
-        self.siblings.iter().filter(|s| clock::is_command(s.time)).max_by_key(|s| (s.time, s.dot))
+        self.siblings.iter().filter(|s| s.is_command()).max_by_key(|s| (s.time, s.dot))
+    }
+
+    /// When `sibling` was written, in milliseconds since 1970. A write under a retained claim has the claim's
+    /// timestamp, and records its own time in the context.
+    pub(crate) fn written_ms(&self, sibling: &Sibling) -> u64 {
+        let is_only_edit = self.siblings.len() == 1 && clock::is_edit(sibling.time);
+        clock::wall_ms(if is_only_edit { self.context.time } else { sibling.time })
     }
 
     /// Whether a sibling with this dot is live.
@@ -231,7 +243,7 @@ impl Object {
 
     /// Whether what is live here is of this actor.
     fn needs(&self, actor: Actor) -> bool {
-        self.siblings.iter().any(|s| s.dot.actor == actor || actor == COMMANDS && clock::is_command(s.time))
+        self.siblings.iter().any(|s| s.dot.actor == actor || actor == COMMANDS && s.is_command())
     }
 
     /// Bytes of all values.

@@ -50,7 +50,7 @@ impl Asked {
         let next = cursor.advance(merged.end, partitions);
         let listed = |(name, object): (bytes::Bytes, Object)| {
             let key = Key::new(request.bucket.clone(), name.clone());
-            let values = || object.values(now_ms).into_iter().filter_map(Value::of).collect();
+            let values = || Value::all(&object, now_ms);
             Listed {
                 name,
                 values: if request.values { values() } else { vec![] },
