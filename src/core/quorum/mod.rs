@@ -13,10 +13,14 @@
 //! answers without a lease holds the data and counts in r or w like any other, but in no pr or pw.
 
 pub mod age;
+#[cfg(feature = "server")]
+pub(crate) mod claim;
 pub mod read;
 pub mod size;
 pub mod tally;
 pub mod write;
+#[cfg(feature = "server")]
+pub(crate) mod write_back;
 
 use super::id::StoreId;
 

@@ -222,6 +222,15 @@ impl ReadMachine {
         self.asked.iter().filter(|a| a.has_answered()).map(|a| a.store)
     }
 
+    /// The replicas that answered, each with its encoded object.
+    #[cfg(feature = "server")]
+    pub(crate) fn objects(&self) -> impl Iterator<Item = (StoreId, &Option<Bytes>)> + Clone {
+        self.asked.iter().filter_map(|asked| match &asked.state {
+            State::Answered { object, .. } => Some((asked.store, object)),
+            _ => None,
+        })
+    }
+
     fn ask_next(&mut self) -> Option<ReadAction> {
         let stand_ins = self.asked.iter().filter(|a| !a.primary && a.state != State::Failed).count();
         let (from, primary) = match self.next.pop_front() {
