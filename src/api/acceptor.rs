@@ -59,7 +59,7 @@ struct Guest {
 
 enum Kind {
     Client(NodeHandle),
-    Peer { node: NodeHandle, store: StoreId, arbiter: usize, _present: Present },
+    Peer { node: NodeHandle, store: StoreId, arbiter: usize, version: u16, _present: Present },
     Keeper(Keeper),
 }
 
@@ -179,7 +179,11 @@ impl Greeting {
                 }
                 let _present = reception.enter(*start, &self.from.to_string())?;
                 let welcome = accepted(version, &node);
-                (welcome, Kind::Peer { node, store: start.store, arbiter: *arbiter as usize, _present }, caller)
+                (
+                    welcome,
+                    Kind::Peer { node, store: start.store, arbiter: *arbiter as usize, version, _present },
+                    caller,
+                )
             }
         };
         Ok((welcome, Guest { kind, caller, permit: self.permits.admit() }))
@@ -236,9 +240,9 @@ async fn serve(
     let Guest { kind, caller, permit: _permit } = guest;
     match kind {
         Kind::Client(node) => native::serve(node, caller, arbiter, stream.attach()?, stop).await,
-        Kind::Peer { node, store, _present, .. } => {
+        Kind::Peer { node, store, version, _present, .. } => {
             drop(stop);
-            inbound::serve(node, arbiter, store, stream.attach()?).await
+            inbound::serve_peer(node, arbiter, store, version, stream.attach()?).await
         }
         Kind::Keeper(keeper) => {
             drop(stop);

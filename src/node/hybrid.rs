@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::core::version::{Timestamp, from_wall_us};
 
 /// How far ahead others may be.
-const AHEAD_MAX: Duration = Duration::from_secs(60);
+pub(super) const AHEAD_MAX: Duration = Duration::from_secs(60);
 
 /// Follows the clocks of others. Time is told by how long the machine has been on, which nobody sets.
 #[derive(Debug)]

@@ -9,27 +9,40 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, split};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::NodeHandle;
 use super::connection_pool::messages::Called;
-use super::coordinator::messages::{Answers, Call};
+use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
 use super::outbox::{Outbox, OutboxLimits, Weigh};
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
 use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::request::{Answer, Failure, Request};
+use crate::core::request::{Answer, Failure, Request, Value};
 use crate::core::transfer::Versions;
 use crate::core::version::Clock;
 use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
 use crate::wire::frame::{self, FrameReader};
+use crate::wire::handshake::{VERSION_OF_ORDERING, VERSIONS};
 use crate::wire::heartbeat;
 use crate::wire::message::{ToCoordinator, ToReplica};
 use crate::wire::net::Stream;
 
-/// Serves a peer's link until it breaks.
+#[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
+    serve_peer(node, arbiter, from, VERSIONS.0, stream).await
+}
+
+/// Serves the link of a peer that speaks this version of the frames, until it breaks.
+pub(crate) async fn serve_peer(
+    node: NodeHandle,
+    arbiter: usize,
+    from: StoreId,
+    version: u16,
+    stream: Stream,
+) -> io::Result<()> {
     let (read, mut write) = split(stream);
     let limits = &node.config.node.limits;
     let outbox = Arc::new(Outbox::new(OutboxLimits::UNBOUNDED));
@@ -37,11 +50,13 @@ pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stre
     // A live caller is heard once in each heartbeat; it has given this link up long before.
     let silence = node.config.node.timing.link_silence();
     node.pools.iter().for_each(|pool| pool.do_send(Called(from)));
-    let link = Inbound { node: node.clone(), from, arbiter, outbox: outbox.clone(), silence };
+    let link =
+        Inbound { node: node.clone(), from, arbiter, outbox: outbox.clone(), silence, drain_confirmed: Notify::new() };
     let result = tokio::select! {
         biased;
         result = link.receive(reader) => result,
         result = outbox.write_to(&mut write, limits.frame_bytes_max, silence) => result,
+        result = link.announce_drain(), if version >= VERSION_OF_ORDERING => result,
     };
     outbox.close();
     let peer = node.ring.load().ring.node_of(from);
@@ -55,9 +70,21 @@ struct Inbound {
     arbiter: usize,
     outbox: Arc<Outbox<ToCoordinator>>,
     silence: Duration,
+    drain_confirmed: Notify,
 }
 
 impl Inbound {
+    /// Tells the peer when this node has drained, and holds up the stop until the peer confirms. Never returns.
+    async fn announce_drain(&self) -> io::Result<()> {
+        let mut drained = self.node.drained.subscribe();
+        if drained.wait_for(|is_drained| *is_drained).await.is_ok() {
+            let _ = self.outbox.push(ToCoordinator::Drained);
+            self.drain_confirmed.notified().await;
+        }
+        drop(drained);
+        std::future::pending().await
+    }
+
     async fn receive<R: AsyncRead + Unpin>(&self, mut reader: FrameReader<R>) -> io::Result<()> {
         let sink: Arc<dyn ReplicaSink> = Arc::new(LinkSink { outbox: self.outbox.clone(), from: self.from });
         let answers: Arc<dyn Answers> = Arc::new(LinkAnswers(self.outbox.clone()));
@@ -71,7 +98,7 @@ impl Inbound {
             }
             let arrived = now();
             let mut batches: Vec<Vec<Envelope>> = self.node.replicas.iter().map(|_| vec![]).collect();
-            let mut forwards = vec![];
+            let (mut forwards, mut ordered) = (vec![], vec![]);
             for frame in frames.drain(..) {
                 for message in frame::decode::<Vec<ToReplica>>(&frame)? {
                     match message {
@@ -87,6 +114,12 @@ impl Inbound {
                             let source = self.node.scripts.serve(request);
                             let _ = self.outbox.push(ToCoordinator::Script { id, source });
                         }
+                        ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms } => {
+                            let deadline = arrived + Duration::from_millis(deadline_ms.into());
+                            let call = self.admit(id, epoch, request, arrived, deadline, &answers);
+                            ordered.extend(call.map(|call| OrderedCall { call, expires_ms }));
+                        }
+                        ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
                         question => {
                             let partition = self.partition_of(&question);
                             let batch = &mut batches[arbiter_of(partition, self.node.replicas.len())];
@@ -103,14 +136,20 @@ impl Inbound {
             if !forwards.is_empty() {
                 self.node.hand_over(self.arbiter, forwards);
             }
+            if !ordered.is_empty() {
+                self.node.submit_ordered(self.arbiter, ordered);
+            }
         }
     }
 
     fn partition_of(&self, question: &ToReplica) -> Partition {
         match question {
-            ToReplica::Store { key, .. } | ToReplica::Fetch { key, .. } | ToReplica::Examine { key, .. } => {
-                self.node.ring.load().ring.partition_of(key)
-            }
+            ToReplica::Store { key, .. }
+            | ToReplica::Fetch { key, .. }
+            | ToReplica::Examine { key, .. }
+            | ToReplica::Claim { key, .. }
+            | ToReplica::Propose { key, .. }
+            | ToReplica::Release { key, .. } => self.node.ring.load().ring.partition_of(key),
             ToReplica::Leaves { partition, .. }
             | ToReplica::Sums { partition, .. }
             | ToReplica::Clocks { partition, .. }
@@ -120,7 +159,11 @@ impl Inbound {
             | ToReplica::Reap { partition, .. }
             | ToReplica::Count { partition, .. } => *partition,
             ToReplica::Scan { scan, .. } => scan.partition,
-            ToReplica::Forward { .. } | ToReplica::Script { .. } | ToReplica::Ping(_) => Partition(0),
+            ToReplica::Forward { .. }
+            | ToReplica::ForwardOrdered { .. }
+            | ToReplica::DrainedAck
+            | ToReplica::Script { .. }
+            | ToReplica::Ping(_) => Partition(0),
         }
     }
 
@@ -186,6 +229,12 @@ impl Weigh for ToCoordinator {
                 ToCoordinator::Page { result: Ok(page), .. } => page.weight(),
                 ToCoordinator::Scanned { scanned, .. } => scanned.weight(),
                 ToCoordinator::Script { source: Some(source), .. } => source.len(),
+                ToCoordinator::Forwarded { result: Ok(Answer::Read { values, .. }), .. } => {
+                    values.iter().map(Value::weight).sum()
+                }
+                ToCoordinator::Forwarded { result: Ok(Answer::Edited(edited)), .. } => {
+                    edited.before.as_ref().map_or(0, Bytes::len)
+                }
                 _ => 0,
             }
     }

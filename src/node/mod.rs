@@ -58,7 +58,6 @@ pub mod transfer;
 pub mod view;
 pub mod work;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::Addr;
@@ -69,7 +68,7 @@ use self::anti_entropy::AntiEntropy;
 use self::archivist::Archivist;
 use self::connection_pool::ConnectionPool;
 use self::coordinator::Coordinator;
-use self::coordinator::messages::{Call, Calls, OrderedCall};
+use self::coordinator::messages::{Call, Calls, OrderedCall, OrderedCalls};
 use self::env::Env;
 use self::gateway::Gateway;
 use self::inspector::Inspector;
@@ -83,7 +82,7 @@ use self::stores::arbiter_of;
 use self::transfer::Mover;
 use self::view::SharedRing;
 use crate::config::Config;
-use crate::core::id::{ClusterId, Start};
+use crate::core::id::{ClusterId, Partition, Start};
 use crate::core::request::Operation;
 
 pub use start::{Node, StartError};
@@ -111,6 +110,8 @@ pub struct NodeHandle {
     archivist: Addr<Archivist>,
     /// For listings.
     lister: Addr<Lister>,
+    /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
+    drained: tokio::sync::watch::Sender<bool>,
     pub(crate) scripts: Arc<ScriptCache>,
     script_broadcaster: Addr<ScriptBroadcaster>,
     /// Moves partitions to where they belong.
@@ -134,42 +135,45 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Submits the requests of Redis commands. Deletes go through the key's edit queue.
-    pub(crate) fn submit_ordered(&self, arbiter: usize, calls: Vec<OrderedCall>) {
-        use crate::core::request::{Change, Condition, Edit};
-        let calls = calls.into_iter().map(|OrderedCall { mut call, expires_ms }| {
-            match &mut call.request.operation {
-                Operation::Put { ttl_ms, .. } => *ttl_ms = expires_ms.map(|at| at.saturating_sub(self.env.wall_ms())),
-                Operation::Delete { key, .. } => {
-                    let (condition, change) = (Condition::Always, Change::Delete);
-                    let edit = Edit { condition, change, fetch: false, on_siblings: Default::default() };
-                    call.request.operation = Operation::Edit { key: key.clone(), edit };
-                }
-                _ => {}
-            }
-            call
-        });
-        self.hand_over(arbiter, calls.collect());
+    /// Submits calls that arrived together on `arbiter`.
+    pub fn hand_over(&self, arbiter: usize, calls: Vec<Call>) {
+        let queue_of = |call: &Call| match &call.request.operation {
+            Operation::Edit { key, .. } => Some(self.ring.load().ring.partition_of(key)),
+            _ => None,
+        };
+        self.distribute(arbiter, calls, queue_of, |coordinator, calls| coordinator.do_send(Calls(calls)));
     }
 
-    /// Hands calls that came together to the Coordinator of their connection's arbiter. Edits go to the one of their partition's arbiter:
-    /// there all edits of a key queue.
-    pub fn hand_over(&self, arbiter: usize, calls: Vec<Call>) {
-        let is_edit = |call: &Call| matches!(call.request.operation, Operation::Edit { .. });
-        let (edits, others): (Vec<_>, Vec<_>) = match calls.iter().any(is_edit) {
-            true => calls.into_iter().partition(is_edit),
-            false => (vec![], calls),
+    /// Submits calls that are linearizable per key. Calls in flight at the same time may take effect in any order.
+    ///
+    /// A `Get` is answered with `Read`, and an `Edit` or a `Delete` without a context with `Edited`.
+    pub(crate) fn submit_ordered(&self, arbiter: usize, calls: Vec<OrderedCall>) {
+        let view = self.ring.load();
+        let queue_of = |OrderedCall { call: Call { request, .. }, .. }: &OrderedCall| {
+            let (key, options) = (request.operation.key(), &request.options);
+            let primaries = || options.pr.unwrap_or(view.buckets.get(&key.bucket).pr).of(view.ring.replication);
+            (request.operation.is_write() || options.strict || primaries() > 0).then(|| view.ring.partition_of(key))
         };
-        if !others.is_empty() {
-            self.coordinators[arbiter].do_send(Calls(others));
+        self.distribute(arbiter, calls, queue_of, |coordinator, calls| coordinator.do_send(OrderedCalls(calls)));
+    }
+
+    /// A key has one queue per node, on its partition's arbiter. Calls that cannot queue stay on `arbiter`.
+    fn distribute<C>(
+        &self,
+        arbiter: usize,
+        calls: Vec<C>,
+        queue_of: impl Fn(&C) -> Option<Partition>,
+        send: impl Fn(&Addr<Coordinator>, Vec<C>),
+    ) {
+        let target =
+            |call: &C| queue_of(call).map_or(arbiter, |partition| arbiter_of(partition, self.coordinators.len()));
+        if self.coordinators.len() == 1 || calls.iter().all(|call| target(call) == arbiter) {
+            return send(&self.coordinators[arbiter], calls);
         }
-        let mut by_arbiter = BTreeMap::<usize, Vec<Call>>::new();
-        for edit in edits {
-            let partition = self.ring.load().ring.partition_of(edit.request.operation.key());
-            by_arbiter.entry(arbiter_of(partition, self.coordinators.len())).or_default().push(edit);
-        }
-        for (arbiter, edits) in by_arbiter {
-            self.coordinators[arbiter].do_send(Calls(edits));
+        let mut batches: Vec<Vec<C>> = self.coordinators.iter().map(|_| vec![]).collect();
+        calls.into_iter().for_each(|call| batches[target(&call)].push(call));
+        for (coordinator, batch) in self.coordinators.iter().zip(batches).filter(|(_, batch)| !batch.is_empty()) {
+            send(coordinator, batch);
         }
     }
 }

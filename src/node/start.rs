@@ -35,6 +35,7 @@ use super::view::no_health;
 use crate::coordination::nookeeper::Nookeeper;
 use crate::core::hint::Budget;
 use crate::core::request::Interpret;
+use crate::mutant;
 use crate::storage::{Engine, StorageError};
 
 /// Why a node did not start.
@@ -319,6 +320,7 @@ impl Node {
             archivist,
             lister,
             scripts: Arc::default(),
+            drained: tokio::sync::watch::Sender::new(false),
             script_broadcaster,
             mover,
             reaper,
@@ -355,10 +357,16 @@ impl Node {
         // All at once: a stop takes no longer where there are more arbiters.
         let draining = self.handle.coordinators.iter().map(|coordinator| actix_rt::spawn(coordinator.send(Drain)));
         let deadline = now() + patience;
+        let mut is_drained = true;
         for drained in Vec::from_iter(draining) {
-            if tokio::time::timeout_at(deadline, drained).await.is_err() {
-                log::warn!("operations are still in flight after {} ms; they are given up", patience.as_millis());
-            }
+            is_drained &= tokio::time::timeout_at(deadline, drained).await.is_ok();
+        }
+        if !is_drained {
+            log::warn!("operations are still in flight after {} ms; they are given up", patience.as_millis());
+        } else if !mutant!(StopWithoutHandover) {
+            self.handle.drained.send_replace(true);
+            // A peer that does not confirm in time sees the link break instead.
+            let _ = tokio::time::timeout(self.handle.config.node.timing.silence(), self.handle.drained.closed()).await;
         }
         self.connection.end().await;
         self.handoff.do_send(Stop);
@@ -415,7 +423,7 @@ async fn pair(
         let own = ctx.address();
         let mut routes = Routes::from(others);
         routes.insert(Origin::Coordinator, own.clone().recipient());
-        let pool = ConnectionPool::new(pool, routes).start();
+        let pool = ConnectionPool::new(pool, routes).notifying(own.clone().recipient()).start();
         // The other end waits below.
         drop(tell.send(pool.clone()));
         Coordinator::new(coordinator, replicas, pool, own)

@@ -7,11 +7,15 @@ use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 
 /// Protocol versions that this program speaks, oldest and newest. A release speaks its own and those of the release before. The second has programs
 /// among the edits ([`crate::core::request::Change::Run`]), and counts; the third has users.
-/// Version 4 adds requests to the script cache.
+/// Version 4 adds ordered requests, claims and proposals, and requests to the script cache.
 pub const VERSIONS: (u16, u16) = (1, 4);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
 pub const VERSION_OF_USERS: u16 = 3;
+
+/// The first version that has ordered requests, claims and proposals.
+#[cfg(feature = "server")]
+pub(crate) const VERSION_OF_ORDERING: u16 = 4;
 
 /// First word of every connection, so that a stranger is told apart from an old version.
 pub const MAGIC: &str = "kv";

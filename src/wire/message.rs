@@ -17,6 +17,8 @@ use crate::core::quorum::age::Reading;
 use crate::core::reap;
 use crate::core::request::{Answer, Failure, Request};
 use crate::core::transfer::{Objects, Versions};
+use crate::core::version::Timestamp;
+use crate::core::version::fence::Ballot;
 
 /// From an application to a node.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -286,6 +288,59 @@ pub enum ToReplica {
         /// The cache operation.
         request: ScriptRequest,
     },
+    /// Like `Forward`, for a request that joins its key's queue on the receiver. Since version 4.
+    ForwardOrdered {
+        /// The request ID.
+        id: u64,
+        /// The epoch of the key's partition in the sender's ring.
+        epoch: Epoch,
+        /// Milliseconds until the deadline.
+        deadline_ms: u32,
+        /// The client's request.
+        request: Request,
+        /// When the value of a `Put` expires, in milliseconds since 1970.
+        expires_ms: Option<u64>,
+    },
+    /// The Paxos prepare request: promise to accept no lower ballot, and lock the key. Answered by
+    /// [`ToCoordinator::Fetched`] or [`ToCoordinator::ClaimRefused`]. Since version 4.
+    Claim {
+        /// The request ID.
+        id: u64,
+        /// The epoch of the key's partition in the sender's ring.
+        epoch: Epoch,
+        /// Milliseconds until the deadline.
+        deadline_ms: u32,
+        /// The key to claim.
+        key: Key,
+        /// The timestamp that the sender's write will carry.
+        ballot: Timestamp,
+    },
+    /// The Paxos accept request: like `Store`, but only if the ballot is still valid. Otherwise nothing is stored, and
+    /// the answer is [`ToCoordinator::Superseded`] or [`ReplicaError::Late`]. Since version 4.
+    Propose {
+        /// The request ID.
+        id: u64,
+        /// The epoch of the key's partition in the sender's ring.
+        epoch: Epoch,
+        /// Milliseconds until the deadline.
+        deadline_ms: u32,
+        /// The claimed key.
+        key: Key,
+        /// The whole object after the merge, encoded.
+        #[serde(with = "crate::core::blob")]
+        object: Bytes,
+        /// The claim that the object was written under.
+        ballot: Ballot,
+    },
+    /// Ends the lock of a claim that will not write. Not answered; if it is lost, the lock times out. Since version 4.
+    Release {
+        /// The claimed key.
+        key: Key,
+        /// The claim's ballot.
+        ballot: Timestamp,
+    },
+    /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link. Since version 4.
+    DrainedAck,
 }
 
 /// An operation on a peer's cache of Lua scripts.
@@ -301,7 +356,12 @@ impl ToReplica {
     /// The first version of the frames that knows it.
     pub fn version(&self) -> u16 {
         match self {
-            ToReplica::Script { .. } => 4,
+            ToReplica::Script { .. }
+            | ToReplica::ForwardOrdered { .. }
+            | ToReplica::Claim { .. }
+            | ToReplica::Propose { .. }
+            | ToReplica::Release { .. }
+            | ToReplica::DrainedAck => 4,
             ToReplica::Count { .. } => 2,
             ToReplica::Forward { request, .. } if request.operation.is_program() => 2,
             _ => 1,
@@ -314,17 +374,23 @@ impl ToReplica {
             ToReplica::Store { deadline_ms, .. }
             | ToReplica::Fetch { deadline_ms, .. }
             | ToReplica::Forward { deadline_ms, .. }
+            | ToReplica::ForwardOrdered { deadline_ms, .. }
+            | ToReplica::Claim { deadline_ms, .. }
+            | ToReplica::Propose { deadline_ms, .. }
             | ToReplica::Scan { deadline_ms, .. } => Some(*deadline_ms),
             _ => None,
         }
     }
 
-    /// The caller's number; zero for a ping, which has none.
+    /// The caller's number; zero for a message that has none.
     pub fn id(&self) -> u64 {
         match self {
             ToReplica::Store { id, .. }
             | ToReplica::Fetch { id, .. }
             | ToReplica::Forward { id, .. }
+            | ToReplica::ForwardOrdered { id, .. }
+            | ToReplica::Claim { id, .. }
+            | ToReplica::Propose { id, .. }
             | ToReplica::Examine { id, .. }
             | ToReplica::Leaves { id, .. }
             | ToReplica::Sums { id, .. }
@@ -336,19 +402,21 @@ impl ToReplica {
             | ToReplica::Count { id, .. }
             | ToReplica::Script { id, .. }
             | ToReplica::Scan { id, .. } => *id,
-            ToReplica::Ping(_) => 0,
+            ToReplica::Ping(_) | ToReplica::Release { .. } | ToReplica::DrainedAck => 0,
         }
     }
 }
 
 impl ToCoordinator {
-    /// The call's number; zero for a pong, which has none.
+    /// The call's number; zero for a message that has none.
     pub fn id(&self) -> u64 {
         match self {
             ToCoordinator::Stored { id, .. }
             | ToCoordinator::Fetched { id, .. }
             | ToCoordinator::Forwarded { id, .. }
             | ToCoordinator::Failed { id, .. }
+            | ToCoordinator::ClaimRefused { id, .. }
+            | ToCoordinator::Superseded { id }
             | ToCoordinator::Examined { id, .. }
             | ToCoordinator::Leaves { id, .. }
             | ToCoordinator::Sums { id, .. }
@@ -358,7 +426,7 @@ impl ToCoordinator {
             | ToCoordinator::Counted { id, .. }
             | ToCoordinator::Script { id, .. }
             | ToCoordinator::Scanned { id, .. } => *id,
-            ToCoordinator::Pong(_) => 0,
+            ToCoordinator::Pong(_) | ToCoordinator::Drained => 0,
         }
     }
 }
@@ -467,6 +535,22 @@ pub enum ToCoordinator {
         /// `None` after a miss or a flush.
         source: Option<Bytes>,
     },
+    /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot.
+    ClaimRefused {
+        /// The request ID.
+        id: u64,
+        /// The ballot that a retry must exceed.
+        ballot: Timestamp,
+    },
+    /// The replica durably holds a newer command than the [`ToReplica::Propose`], has never held the proposal, and has
+    /// granted no higher ballot.
+    Superseded {
+        /// The request ID.
+        id: u64,
+    },
+    /// The sender is stopping. It has answered every forwarded request that it executed and will execute no more, so
+    /// the rest may be sent elsewhere. Sent once, unasked. Since version 4.
+    Drained,
 }
 
 /// An encoded [`crate::core::version::Object`].

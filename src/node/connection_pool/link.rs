@@ -253,9 +253,14 @@ impl Weigh for ToReplica {
         const OVERHEAD: usize = 64;
         OVERHEAD
             + match self {
-                ToReplica::Store { key, object, .. } => key.name.len() + object.len(),
-                ToReplica::Fetch { key, .. } | ToReplica::Examine { key, .. } => key.name.len(),
-                ToReplica::Forward { request, .. } => request.weight(),
+                ToReplica::Store { key, object, .. } | ToReplica::Propose { key, object, .. } => {
+                    key.name.len() + object.len()
+                }
+                ToReplica::Fetch { key, .. }
+                | ToReplica::Examine { key, .. }
+                | ToReplica::Claim { key, .. }
+                | ToReplica::Release { key, .. } => key.name.len(),
+                ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => request.weight(),
                 ToReplica::Count { bucket, .. } => bucket.len(),
                 ToReplica::Scan { scan, .. } => scan.prefix.len() + scan.after.as_ref().map_or(0, Bytes::len),
                 ToReplica::Clocks { leaves, after, .. } => 4 * leaves.len() + after.as_ref().map_or(0, Bytes::len),
@@ -263,9 +268,11 @@ impl Weigh for ToReplica {
                 ToReplica::Pull { after, .. } => after.as_ref().map_or(0, Bytes::len),
                 ToReplica::Objects { keys, .. } => keys.iter().map(|key| size_of::<Bytes>() + key.len()).sum(),
                 ToReplica::Reap { question, .. } => reap_weight(question),
-                ToReplica::Leaves { .. } | ToReplica::Missed { .. } | ToReplica::Script { .. } | ToReplica::Ping(_) => {
-                    0
-                }
+                ToReplica::Leaves { .. }
+                | ToReplica::Missed { .. }
+                | ToReplica::Script { .. }
+                | ToReplica::Ping(_)
+                | ToReplica::DrainedAck => 0,
             }
     }
 
@@ -275,6 +282,9 @@ impl Weigh for ToReplica {
         if let ToReplica::Store { deadline_ms, .. }
         | ToReplica::Fetch { deadline_ms, .. }
         | ToReplica::Forward { deadline_ms, .. }
+        | ToReplica::ForwardOrdered { deadline_ms, .. }
+        | ToReplica::Claim { deadline_ms, .. }
+        | ToReplica::Propose { deadline_ms, .. }
         | ToReplica::Scan { deadline_ms, .. } = self
         {
             *deadline_ms = deadline_ms.saturating_sub(waited_ms);

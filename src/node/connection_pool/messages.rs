@@ -51,3 +51,11 @@ pub struct ReportPeers;
 
 /// So.
 pub struct PeersReported(pub Vec<PeerReport>);
+
+/// A link is up, with this version of the frames.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct PeerConnected {
+    pub store: StoreId,
+    pub version: u16,
+}

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use actix::prelude::*;
 use tokio::sync::Notify;
 
-use self::messages::{Called, LinkEvent, PeersReported, ReportPeers};
+use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeers};
 use super::env::{Env, Moment, Purpose, now};
 use super::outbox::{NotTaken, Outbox, OutboxLimits};
 use super::ring_manager::RingChanged;
@@ -76,12 +76,19 @@ pub struct ConnectionPool {
     routes: Arc<Routes>,
     peers: BTreeMap<StoreId, Peer>,
     started: Moment,
+    subscriber: Option<Recipient<PeerConnected>>,
 }
 
 impl ConnectionPool {
     /// A pool; its links start with it.
     pub fn new(parts: PoolParts, routes: Routes) -> ConnectionPool {
-        ConnectionPool { parts, routes: Arc::new(routes), peers: BTreeMap::new(), started: now() }
+        ConnectionPool { parts, routes: Arc::new(routes), peers: BTreeMap::new(), started: now(), subscriber: None }
+    }
+
+    /// Notifies `subscriber` of each link that comes up.
+    pub(crate) fn notifying(mut self, subscriber: Recipient<PeerConnected>) -> ConnectionPool {
+        self.subscriber = Some(subscriber);
+        self
     }
 
     /// Links to whoever is in the ring, and to nobody else.
@@ -222,6 +229,9 @@ impl Handler<LinkEvent> for ConnectionPool {
                 log::info!("link to {} is up", peer.address);
                 (peer.outbox, peer.is_silent, peer.trouble) = (Some(outbox.clone()), false, None);
                 (peer.is_met, peer.version) = (true, version);
+                if let Some(subscriber) = &self.subscriber {
+                    subscriber.do_send(PeerConnected { store, version });
+                }
                 self.publish_health();
                 // The link's task may be gone already; then the outbox goes with it.
                 drop(attach.send(outbox));

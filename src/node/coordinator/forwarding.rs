@@ -2,8 +2,9 @@
 
 use super::Coordinator;
 use super::failing::{failure, unavailable};
-use super::table::{Ask, Head, Operation, OperationKind};
-use crate::core::id::{Epoch, StoreId};
+use super::request::Ask;
+use super::table::{Head, Operation, OperationKind};
+use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::quorum::Shortfall;
 use crate::core::quorum::size::QuorumSizes;
 use crate::core::request::{Failure, Kind};
@@ -47,7 +48,7 @@ impl Coordinator {
     /// Who else could mint: live owners, the quickest first; if there is none and the write is sloppy, live fallbacks.
     fn other_coordinators(&self, route: &Route, sizes: QuorumSizes, owns: bool) -> Vec<StoreId> {
         let (own, live) = (self.parts.store, self.live());
-        let is_other = |store: &StoreId| *store != own && live(*store);
+        let is_other = |store: &StoreId| *store != own && live(*store) && !self.peers.is_drained(*store);
         let mut others: Vec<StoreId> = route.owners(sizes.n).iter().copied().filter(is_other).collect();
         others.sort_by_key(|&store| self.latencies.p50_us(store));
         // A fallback itself, this node may be the first of them: it only yields if it takes no writes, or none of this partition.
@@ -62,9 +63,8 @@ impl Coordinator {
 
     pub(super) fn forward(&mut self, head: Head, ask: Box<Ask>, mut others: Vec<StoreId>) -> u64 {
         self.parts.stats.count(Counter::Forwards);
-        let id = self.table.number();
         let to = others.remove(0);
-        self.table.insert(id, Operation { head, kind: OperationKind::Forward { to, others, ask } });
+        let id = self.table.add(head, OperationKind::Forward { to, others, ask });
         self.send_forward(id);
         id
     }
@@ -72,39 +72,57 @@ impl Coordinator {
     fn send_forward(&mut self, id: u64) {
         let Some(Operation { head, kind: OperationKind::Forward { to, ask, .. } }) = self.table.get(id) else { return };
         let (epoch, deadline_ms) = (head.route.since, millis_left(head.deadline));
-        let question = ToReplica::Forward { id, epoch, deadline_ms, request: ask.request.clone() };
+        let request = ask.request.clone();
+        let question = match ask.is_ordered && !self.peers.is_legacy(*to) {
+            true => ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms: ask.expires_ms },
+            false => ToReplica::Forward { id, epoch, deadline_ms, request },
+        };
         self.stores.ask(*to, head.route.partition, question);
     }
 
-    /// A forwarded write was refused, and surely nothing was done: somebody else may get it, this node at its turn.
-    pub(super) fn forward_elsewhere(&mut self, id: u64, refusal: Failure) {
-        let own = self.parts.store;
-        let Some(Operation { head, kind: OperationKind::Forward { to, others, ask } }) = self.table.get(id) else {
+    /// Tries the next candidate if request `id` was forwarded to `by`, which has not executed it and will not.
+    pub(super) fn forward_elsewhere(&mut self, id: u64, by: StoreId, refusal: Failure) {
+        let Some(Operation { kind: OperationKind::Forward { to, others, ask }, .. }) = self.table.get(id) else {
             return;
         };
-        match others.is_empty() {
-            true => self.finish(id, Err(refusal)),
-            false if others[0] == own => {
-                ask.forwarded = Some(head.route.since);
-                self.begin_anew(id);
-            }
-            false => {
-                *to = others.remove(0);
-                self.send_forward(id);
-            }
+        if *to != by {
+            return;
         }
+        // An overloaded primary still runs the key's queue, and a second queue would only compete with it.
+        if ask.may_queue() && !matches!(refusal, Failure::Overloaded { .. }) {
+            return self.decline(id, by, refusal);
+        }
+        others.retain(|store| !self.peers.is_drained(*store));
+        if others.is_empty() {
+            return self.finish(id, Err(refusal));
+        }
+        *to = others.remove(0);
+        self.send_forward(id);
     }
 
-    /// Ends operation `id` if it is a write that was forwarded to `to`: nobody can tell what came of it. Answers whether it was.
-    pub(super) fn give_up_forward(&mut self, id: u64, to: StoreId, why: &str) -> bool {
-        let kind = self.table.get(id).map(|operation| &operation.kind);
-        let is_there = matches!(kind, Some(OperationKind::Forward { to: coordinator, .. }) if *coordinator == to);
-        if is_there {
-            let node = self.parts.ring.load().ring.node_of(to);
-            let reason = format!("node {node}, which coordinates the write, {why}");
-            self.finish(id, Err(Failure::OutcomeUnknown(reason)));
+    /// A stopping peer has answered every request that it executed. The others go elsewhere.
+    pub(super) fn on_drained(&mut self, peer: StoreId) {
+        self.peers.on_drained(peer);
+        self.table.ids().into_iter().for_each(|id| self.forward_elsewhere(id, peer, Failure::ShuttingDown));
+        self.stores.ask(peer, Partition(0), ToReplica::DrainedAck);
+    }
+
+    /// Stops waiting for operation `id` if it was forwarded to `peer`, and returns whether it was. The outcome of a
+    /// write is then unknown; a read is sent to the next primary.
+    pub(super) fn give_up_forward(&mut self, id: u64, peer: StoreId, why: &str) -> bool {
+        let kind = match self.table.get(id).map(|operation| &operation.kind) {
+            Some(OperationKind::Forward { to, ask, .. }) if *to == peer => ask.kind(),
+            _ => return false,
+        };
+        let node = self.parts.ring.load().ring.node_of(peer);
+        match kind {
+            Kind::Read => self.decline(id, peer, unavailable(node, &ReplicaError::Unreachable)),
+            Kind::Write => {
+                let reason = format!("node {node}, which coordinates the write, {why}");
+                self.finish(id, Err(Failure::OutcomeUnknown(reason)));
+            }
         }
-        is_there
+        true
     }
 
     /// A message for operation `id` never left this node.
@@ -112,7 +130,7 @@ impl Coordinator {
         match self.table.get(id).map(|operation| &operation.kind) {
             Some(OperationKind::Forward { .. }) => {
                 let refusal = unavailable(self.parts.ring.load().ring.node_of(from), &error);
-                self.forward_elsewhere(id, refusal);
+                self.forward_elsewhere(id, from, refusal);
             }
             _ => self.on_failed(id, from, error),
         }
@@ -126,18 +144,19 @@ impl Coordinator {
             OperationKind::Forward { to, .. } => vec![*to],
             _ => vec![],
         };
+        let kind = kind.request_kind();
         let short = Shortfall {
             needed: 1,
             got: 0,
             primaries_needed: 0,
             primaries_got: 0,
             // Nobody but a coordinator can have done anything.
-            applied: !missing.is_empty(),
+            applied: kind == Kind::Write && !missing.is_empty(),
             missing,
             unleased: vec![],
             timed_out: true,
         };
         let waited = head.arrived.elapsed();
-        self.finish(id, Err(failure(&view, Kind::Write, short, waited)));
+        self.finish(id, Err(failure(&view, kind, short, waited)));
     }
 }

@@ -3,7 +3,9 @@
 use actix::prelude::*;
 
 use super::Coordinator;
-use super::messages::{Calls, CaughtUp, Drain, Flush, LookAgain, ReportLatencies, RoundCame};
+use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, ReportLatencies};
+use crate::mutant;
+use crate::node::connection_pool::messages::PeerConnected;
 use crate::node::ring_manager::RingChanged;
 use crate::node::stores::StoreEvent;
 
@@ -15,7 +17,25 @@ impl Handler<Calls> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, calls: Calls, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| calls.0.into_iter().for_each(|call| this.begin(call)));
+        self.turn(ctx, |this| calls.0.into_iter().for_each(|call| this.begin(call, false, None)));
+    }
+}
+
+impl Handler<OrderedCalls> for Coordinator {
+    type Result = ();
+
+    fn handle(&mut self, calls: OrderedCalls, ctx: &mut Context<Self>) {
+        self.turn(ctx, |this| {
+            calls.0.into_iter().for_each(|OrderedCall { call, expires_ms }| this.begin(call, true, expires_ms));
+        });
+    }
+}
+
+impl Handler<PeerConnected> for Coordinator {
+    type Result = ();
+
+    fn handle(&mut self, peer: PeerConnected, _: &mut Context<Self>) {
+        self.peers.on_connected(peer.store, peer.version);
     }
 }
 
@@ -45,30 +65,6 @@ impl Handler<RingChanged> for Coordinator {
     }
 }
 
-impl Handler<RoundCame> for Coordinator {
-    type Result = ();
-
-    fn handle(&mut self, came: RoundCame, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| this.on_round(came.key, came.result));
-    }
-}
-
-impl Handler<CaughtUp> for Coordinator {
-    type Result = ();
-
-    fn handle(&mut self, caught_up: CaughtUp, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| this.caught_up(caught_up.number, caught_up.result));
-    }
-}
-
-impl Handler<LookAgain> for Coordinator {
-    type Result = ();
-
-    fn handle(&mut self, again: LookAgain, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| this.look_again(again.key));
-    }
-}
-
 impl Handler<Flush> for Coordinator {
     type Result = ();
 
@@ -90,7 +86,7 @@ impl Handler<Drain> for Coordinator {
 
     fn handle(&mut self, _: Drain, ctx: &mut Context<Self>) -> Self::Result {
         let (done, drained) = tokio::sync::oneshot::channel();
-        self.drained = Some(done);
+        (self.drained, self.is_stopping) = (Some(done), !mutant!(StopWithoutHandover));
         self.turn(ctx, |_| {});
         // A second call to drain replaces the first; the first then counts as done.
         Box::pin(async move { drained.await.unwrap_or(()) })

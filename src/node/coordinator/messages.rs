@@ -5,7 +5,6 @@ use std::sync::Arc;
 use actix::prelude::*;
 
 use crate::core::id::{Epoch, StoreId};
-use crate::core::key::Key;
 use crate::core::request::{Answer, Failure, Request};
 use crate::node::admission::Permit;
 use crate::node::env::Moment;
@@ -33,6 +32,10 @@ pub struct Call {
     pub forwarded: Option<Epoch>,
 }
 
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct OrderedCalls(pub Vec<OrderedCall>);
+
 /// A call that takes part in its key's total order.
 pub(crate) struct OrderedCall {
     pub call: Call,
@@ -44,34 +47,6 @@ pub(crate) struct OrderedCall {
 pub trait Answers: Send + Sync {
     /// What came of call `id`, by the ring of `epoch`.
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>);
-}
-
-/// What came of the read, or the write, for all edits of a key that wait.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(super) struct RoundCame {
-    /// Whose.
-    pub key: Key,
-    /// What.
-    pub result: Result<Answer, Failure>,
-}
-
-/// What overtook a write was read.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(super) struct CaughtUp {
-    /// The write's.
-    pub number: u64,
-    /// What came of it.
-    pub result: Result<Answer, Failure>,
-}
-
-/// A round of edits was refused its key a moment ago: try again.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(super) struct LookAgain {
-    /// Whose.
-    pub key: Key,
 }
 
 /// From itself, behind whatever is in the mailbox: send what was gathered.

@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 use super::Coordinator;
 use super::failing::failure;
-use super::table::{Ask, Head, Operation, OperationKind};
+use super::request::Ask;
+use super::table::{Head, Operation, OperationKind};
 use crate::core::id::Epoch;
 use crate::core::request::Kind;
 use crate::core::ring::Route;
@@ -75,8 +76,11 @@ impl Coordinator {
     pub(super) fn plan_anew(&mut self, id: u64, route: Arc<Route>) {
         let live = self.live();
         let Some(id) = self.table.renumber(id) else { return };
-        let Some(Operation { head, kind: OperationKind::Write { machine, .. } }) = self.table.get(id) else { return };
-        head.route = route.clone();
+        let Some(Operation { head, kind: OperationKind::Write { machine, superseded, .. } }) = self.table.get(id)
+        else {
+            return;
+        };
+        (head.route, *superseded) = (route.clone(), 0);
         let actions = machine.rebase(route, &live);
         self.act_write(id, actions);
     }
@@ -91,7 +95,8 @@ impl Coordinator {
             OperationKind::Write { machine, .. } => !machine.is_minted(),
             OperationKind::Forward { .. } => true,
             OperationKind::Read(machine) if machine.is_answered() => return false,
-            OperationKind::Read(_) | OperationKind::Waiting { .. } | OperationKind::Edit { .. } => false,
+            OperationKind::Claim(_) | OperationKind::Backoff | OperationKind::WriteBack { .. } => return false,
+            OperationKind::Read(_) | OperationKind::Waiting { .. } | OperationKind::Queued { .. } => false,
         };
         if own > known {
             if is_unminted {
@@ -118,18 +123,15 @@ impl Coordinator {
     /// Begins when the partition is of this age.
     pub(super) fn wait(&mut self, head: Head, ask: Box<Ask>, until: Epoch) -> u64 {
         self.parts.stats.count(Counter::RingAwaited);
-        let id = self.table.number();
-        self.table.insert(id, Operation { head, kind: OperationKind::Waiting { until, ask } });
-        id
+        self.table.add(head, OperationKind::Waiting { until, ask })
     }
 
     /// Starts a write that has no dot from its beginning.
     pub(super) fn begin_anew(&mut self, id: u64) {
-        let Some(Operation { mut head, kind }) = self.table.remove(id) else { return };
-        // Unanswered as it is, somebody asked for it.
-        if let (Some(asker), Some(ask)) = (head.asker.take(), kind.into_ask()) {
+        if let Some(mut pending) = self.table.withdraw(id) {
             self.parts.stats.count(Counter::Rebased);
-            self.launch(asker, head.arrived, head.deadline, ask);
+            pending.ask.declined.clear();
+            self.launch(pending);
         }
     }
 

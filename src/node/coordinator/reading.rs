@@ -9,9 +9,9 @@ use crate::core::id::StoreId;
 use crate::core::quorum::age::Reading;
 use crate::core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
 use crate::core::quorum::size::{QuorumSizes, read_sizes};
+use crate::core::quorum::write_back::WriteBack;
 use crate::core::request::{Answer, Failure, Kind, Options, Value};
 use crate::core::ring::{Motion, Route};
-use crate::core::version::{self, mint::Time};
 use crate::mutant;
 use crate::node::env::{Moment, now};
 use crate::node::lease::Term;
@@ -86,7 +86,13 @@ impl Coordinator {
                             Err(failure(&self.parts.ring.load(), Kind::Read, short, waited))
                         }
                     };
-                    self.answer(id, result);
+                    match result {
+                        Ok(answer) if let Some(plan) = self.plan_write_back(id) => {
+                            let Some(read) = self.table.remove(id) else { return };
+                            return self.write_back(read.head, plan, answer, None);
+                        }
+                        result => self.answer(id, result),
+                    }
                 }
                 ReadAction::Repair { to } => self.repair(id, to),
             }
@@ -98,6 +104,16 @@ impl Coordinator {
         }
     }
 
+    /// The write-back that an ordered read of a majority needs before it answers, if any.
+    fn plan_write_back(&mut self, id: u64) -> Option<WriteBack> {
+        let Operation { head, kind: OperationKind::Read(machine) } = self.table.get(id)? else { return None };
+        let QuorumSizes { n, needed, .. } = machine.sizes();
+        if !head.is_ordered || needed <= n / 2 || mutant!(SkipWriteBack) {
+            return None;
+        }
+        WriteBack::plan(&head.route, n, machine.merged()?, machine.objects())
+    }
+
     fn fetch(&mut self, id: u64, from: StoreId) {
         let Some(Operation { head, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
         let (sizes, route, deadline_ms) = (machine.sizes(), &head.route, millis_left(head.deadline));
@@ -107,12 +123,6 @@ impl Coordinator {
             false => Reading::StandIn,
         };
         let (partition, epoch) = (route.partition, route.since);
-        // Whoever refuses the claim has failed before it answers what follows.
-        if let Some(Time::Claimed(time)) = head.time {
-            let (key, object) = (head.key.clone(), version::Object::claim(time).encode());
-            let claim = ToReplica::Store { id, epoch, deadline_ms, key, object, hint: None };
-            self.stores.ask(from, partition, claim);
-        }
         let key = head.key.clone();
         self.stores.ask(from, partition, ToReplica::Fetch { id, epoch, deadline_ms, key, reading });
     }
@@ -125,7 +135,13 @@ impl Coordinator {
         leased: bool,
     ) {
         let Some(took) = self.heard(id, from) else { return };
-        let Some(Operation { kind: OperationKind::Read(machine), .. }) = self.table.get(id) else { return };
+        let Some(Operation { kind: OperationKind::Read(machine), .. }) = self.table.get(id) else {
+            return self.update_claim(id, |claim| {
+                if !result.is_ok_and(|object| claim.on_granted(from, object.map(|object| object.0), leased).is_ok()) {
+                    claim.on_failed(from);
+                }
+            });
+        };
         let actions = match result {
             Ok(object) => match machine.on_fetched(from, object.map(|object| object.0), leased) {
                 Ok(actions) => Ok(actions),
@@ -150,8 +166,7 @@ impl Coordinator {
             return Err(Failure::ShuttingDown);
         };
         let replicas = machine.answerers().map(|store| view.ring.node_of(store)).collect();
-        let siblings = machine.merged().map(|object| object.values(now_ms)).unwrap_or_default();
-        let values: Vec<Value> = siblings.into_iter().filter_map(Value::of).collect();
+        let values = machine.merged().map(|object| Value::all(object, now_ms)).unwrap_or_default();
         let context = machine.merged().map(|object| object.context.encode(&head.key));
         let bytes = values.iter().map(|value| value.bytes.len() as u64).sum();
         self.parts.admission.on_read(bytes);

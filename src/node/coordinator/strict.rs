@@ -31,9 +31,7 @@ impl Coordinator {
         let is_strict = match self.table.get(id).map(|operation| &operation.kind) {
             Some(OperationKind::Read(machine)) => machine.sizes().is_strict(),
             Some(OperationKind::Write { machine, .. }) => machine.is_strict(),
-            Some(OperationKind::Forward { .. } | OperationKind::Waiting { .. } | OperationKind::Edit { .. }) | None => {
-                false
-            }
+            _ => false,
         };
         if !is_strict {
             return Ok(());

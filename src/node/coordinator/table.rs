@@ -4,16 +4,18 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::request::{Ask, Asker, PendingRequest, Requirements};
 use crate::core::id::{Epoch, StoreId};
 use crate::core::key::Key;
+use crate::core::quorum::claim::ClaimMachine;
 use crate::core::quorum::read::ReadMachine;
 use crate::core::quorum::write::WriteMachine;
-use crate::core::request::{Answer, Failure, Request};
+use crate::core::quorum::write_back::WriteBack;
+use crate::core::request::{Answer, Failure, Kind};
 use crate::core::ring::Route;
-use crate::core::version::mint::Time;
-use crate::node::admission::{Permit, Room};
-use crate::node::coordinator::messages::Answers;
-use crate::node::env::Moment;
+use crate::core::version::fence::Ballot;
+use crate::node::admission::Room;
+use crate::node::env::{Moment, now};
 
 /// Why an operation is looked at without a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -35,7 +37,7 @@ pub struct Head {
     /// Who asked; taken when answered.
     pub asker: Option<Asker>,
     /// The memory that it takes, once it is answered and goes on all the same.
-    pub room: Option<Room>,
+    pub room: Option<Lingering>,
     /// When it came.
     pub arrived: Moment,
     /// When time is up.
@@ -45,25 +47,18 @@ pub struct Head {
     /// Replicas that took long to answer, and how long.
     pub late: Vec<(StoreId, Duration)>,
     /// As in [`Ask`].
-    pub time: Option<Time>,
+    pub is_ordered: bool,
 }
 
-/// Who waits for an answer.
-pub struct Asker {
-    /// Its number there.
-    pub id: u64,
-    /// Where the answer goes.
-    pub caller: Arc<dyn Answers>,
-    /// Of which only the memory is left when it is answered; `None` if somebody else holds one for it.
-    pub permit: Option<Permit>,
+/// The memory of an operation that has been answered and still waits for replicas.
+pub struct Lingering {
+    bytes: u64,
+    _reservation: Option<Room>,
 }
 
-impl Asker {
-    /// Answers, and gives the permit back. The memory is for whoever goes on with the operation.
-    pub fn answer(self, epoch: Epoch, result: Result<Answer, Failure>) -> Option<Room> {
-        let Asker { id, caller, permit } = self;
-        caller.answer(id, epoch, result);
-        permit.map(Permit::answered)
+impl Head {
+    pub fn new(key: Key, route: Arc<Route>, arrived: Moment, deadline: Moment) -> Head {
+        Head { key, route, asker: None, room: None, arrived, deadline, sent: now(), late: vec![], is_ordered: false }
     }
 }
 
@@ -97,6 +92,10 @@ pub enum OperationKind {
         met: Option<StoreId>,
         /// When it is sent again, or was, because its links broke.
         again: Option<Moment>,
+        /// Set if the write is a round's proposal.
+        ballot: Option<Ballot>,
+        /// Replicas that have reported the proposal as superseded.
+        superseded: u8,
     },
     /// A write that another node coordinates.
     Forward {
@@ -107,15 +106,19 @@ pub enum OperationKind {
         /// What to send.
         ask: Box<Ask>,
     },
-    /// An edit that waits for its turn, or for the write that makes it so.
-    Edit {
-        /// What to do.
+    /// A request in its key's queue, or in a round.
+    Queued {
         ask: Box<Ask>,
-        /// How many owners are to hold it.
-        w: u8,
-        /// Whether that write has been ordered.
+        needs: Requirements,
+        /// Whether a write that contains its effect has been started.
         is_written: bool,
     },
+    /// A round's claim.
+    Claim(ClaimMachine),
+    /// The pause before a round is retried. It ends at the deadline.
+    Backoff,
+    /// A result that is held back until a majority stores the version behind it.
+    WriteBack { machine: WriteBack, answer: Answer, failure: Option<Failure> },
     /// A write that has not begun, because this node's ring is older than that of somebody who was asked, or asks.
     Waiting {
         /// The age of its partition that is waited for.
@@ -130,6 +133,8 @@ impl OperationKind {
     pub fn write(machine: WriteMachine, ask: Option<Box<Ask>>, alone: bool) -> OperationKind {
         OperationKind::Write {
             machine,
+            ballot: ask.as_ref().and_then(|ask| ask.ballot),
+            superseded: 0,
             ask,
             minted: None,
             object: bytes::Bytes::new(),
@@ -140,26 +145,23 @@ impl OperationKind {
         }
     }
 
+    /// Whether the operation's request is a read or a write.
+    pub fn request_kind(&self) -> Kind {
+        match self {
+            Self::Forward { ask, .. } | Self::Waiting { ask, .. } | Self::Queued { ask, .. } => ask.kind(),
+            Self::Read(_) | Self::WriteBack { .. } => Kind::Read,
+            Self::Write { .. } | Self::Claim(_) | Self::Backoff => Kind::Write,
+        }
+    }
+
     /// The request of a write that was not minted here.
     pub fn into_ask(self) -> Option<Box<Ask>> {
         match self {
-            OperationKind::Write { ask, .. } => ask,
-            OperationKind::Forward { ask, .. }
-            | OperationKind::Waiting { ask, .. }
-            | OperationKind::Edit { ask, .. } => Some(ask),
-            OperationKind::Read(_) => None,
+            Self::Write { ask, .. } => ask,
+            Self::Forward { ask, .. } | Self::Waiting { ask, .. } | Self::Queued { ask, .. } => Some(ask),
+            Self::Read(_) | Self::Claim(_) | Self::Backoff | Self::WriteBack { .. } => None,
         }
     }
-}
-
-/// A request as it came.
-pub struct Ask {
-    /// What to do.
-    pub request: Request,
-    /// If another node forwarded it: the age of its partition there.
-    pub forwarded: Option<Epoch>,
-    /// When it is written, if not simply now. A round of edits has it already when it reads: that claims the key.
-    pub time: Option<Time>,
 }
 
 /// All operations in flight, by number, and their alarms, by time.
@@ -187,6 +189,27 @@ impl Table {
         self.last
     }
 
+    /// Inserts an operation under a new number.
+    pub fn add(&mut self, head: Head, kind: OperationKind) -> u64 {
+        let id = self.number();
+        self.insert(id, Operation { head, kind });
+        id
+    }
+
+    /// Removes an operation that has had no effect, so that its request can start again.
+    pub fn withdraw(&mut self, id: u64) -> Option<PendingRequest> {
+        let Operation { head: Head { asker, arrived, deadline, .. }, kind } = self.remove(id)?;
+        Some(PendingRequest { asker: asker?, ask: kind.into_ask()?, arrived, deadline })
+    }
+
+    /// The request of a queued operation, unless it has timed out.
+    pub fn queued(&self, id: u64) -> Option<&Ask> {
+        match &self.operations.get(id.checked_sub(self.first)? as usize)?.as_ref()?.kind {
+            OperationKind::Queued { ask, .. } => Some(ask),
+            _ => None,
+        }
+    }
+
     /// Adds an operation; its deadline rings.
     pub fn insert(&mut self, id: u64, operation: Operation) {
         let deadline = operation.head.deadline;
@@ -196,7 +219,7 @@ impl Table {
         }
         if let Some(room) = &operation.head.room {
             self.lingering += 1;
-            self.lingering_bytes += room.bytes();
+            self.lingering_bytes += room.bytes;
         }
         if self.operations.is_empty() {
             self.first = id;
@@ -211,10 +234,14 @@ impl Table {
     }
 
     /// An operation is answered, and may go on.
-    pub fn linger(&mut self, id: u64, room: Room) {
-        let bytes = room.bytes();
+    pub fn linger(&mut self, id: u64, reservation: Option<Room>) {
         let Some(operation) = self.get(id) else { return };
-        operation.head.room = Some(room);
+        let bytes = match (&reservation, &operation.kind) {
+            (Some(room), _) => room.bytes(),
+            (None, OperationKind::Write { object, .. }) => object.len() as u64,
+            (None, _) => 0,
+        };
+        operation.head.room = Some(Lingering { bytes, _reservation: reservation });
         self.lingering += 1;
         self.lingering_bytes += bytes;
     }
@@ -240,7 +267,7 @@ impl Table {
         let operation = self.operations.get_mut(place)?.take()?;
         if let Some(room) = &operation.head.room {
             self.lingering -= 1;
-            self.lingering_bytes -= room.bytes();
+            self.lingering_bytes -= room.bytes;
         }
         while self.operations.pop_front_if(|operation| operation.is_none()).is_some() {
             self.first += 1;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Coordinator;
-use super::table::{Operation, OperationKind};
+use super::table::Operation;
 use crate::core::id::{NodeId, StoreId};
 use crate::core::request::{Answer, Failure, Kind};
 use crate::node::env::{Moment, now};
@@ -71,7 +71,7 @@ impl Coordinator {
         let slow = Duration::from_millis(self.parts.config.node.timing.slow_request_ms);
         let Some(Operation { head, kind }) = self.table.get(id) else { return };
         let (took, queued) = (head.arrived.elapsed(), head.sent.saturating_duration_since(head.arrived));
-        let kind = if matches!(kind, OperationKind::Read(_)) { Kind::Read } else { Kind::Write };
+        let kind = kind.request_kind();
         let stats = &self.parts.stats;
         stats.measure(if kind == Kind::Read { Latency::Read } else { Latency::Write }, took);
         stats.measure(Latency::Queue, queued);

@@ -8,7 +8,8 @@ use super::Coordinator;
 use super::failing::{failure, unavailable};
 use super::forwarding::Coordinates;
 use super::merging::Beginning;
-use super::table::{Ask, Head, Operation, OperationKind};
+use super::request::Ask;
+use super::table::{Head, Operation, OperationKind};
 use crate::core::bucket::{BlindWrite, Bucket};
 use crate::core::id::StoreId;
 use crate::core::quorum::size::write_sizes;
@@ -33,13 +34,12 @@ impl Coordinator {
             }
             _ => Beginning::Mint(Box::new(self.write_of(&ask, bucket)?)),
         };
+        // A claim is valid only among the primaries that granted it.
+        if matches!(ask.time, Some(Time::Claimed(_))) && ask.forwarded != Some(head.route.since) {
+            return Err(Failure::Moved { epoch: head.route.since });
+        }
         match self.who_coordinates(&head.route, sizes, ask.forwarded)? {
             Coordinates::Here => {}
-            // Only who has claimed the key may write what comes of its edits.
-            Coordinates::Another(_) if matches!(ask.time, Some(Time::Claimed(_))) => {
-                let node = view.ring.node_of(self.parts.store);
-                return Err(Failure::Unavailable { node, reason: "it takes no writes".into() });
-            }
             // Whoever coordinates it looks at a lease of its own.
             Coordinates::Another(others) => return Ok(self.forward(head, ask, others)),
             Coordinates::ByRing(until) => return Ok(self.wait(head, ask, until)),
@@ -90,7 +90,7 @@ impl Coordinator {
         match &request.operation {
             request::Operation::Put { value, metadata, context, ttl_ms, blind, .. } => {
                 self.parts.config.node.limits.object.check_value(value, metadata.as_deref())?;
-                let expires_ms = ttl_ms.map(|ttl| now_ms.saturating_add(ttl));
+                let expires_ms = ask.expires_ms.or(ttl_ms.map(|ttl| now_ms.saturating_add(ttl)));
                 let blind = blind.unwrap_or(bucket.blind_write);
                 Ok(write(Payload::Value(value.clone()), metadata.clone(), decode(context)?, blind, expires_ms))
             }
@@ -140,13 +140,9 @@ impl Coordinator {
         if let Err(error) = result {
             return self.on_failed(id, by, error);
         }
-        // A claim was let pass: what is read counts.
-        if matches!(self.table.get(id), Some(Operation { kind: OperationKind::Read(_), .. })) {
-            return;
-        }
         self.heard(id, by);
         let Some(Operation { kind: OperationKind::Write { machine, met, .. }, .. }) = self.table.get(id) else {
-            return;
+            return self.on_written_back(id, by, Ok(()));
         };
         *met = met.or(met_here.then_some(by));
         let actions = machine.on_stored(by, leased);
@@ -157,15 +153,35 @@ impl Coordinator {
     pub(super) fn on_not_stored(&mut self, id: u64, by: StoreId, error: &ReplicaError) {
         let live = self.live();
         let own = self.parts.store;
-        let Some(Operation { kind: OperationKind::Write { machine, .. }, .. }) = self.table.get(id) else { return };
+        let Some(Operation { kind: OperationKind::Write { machine, ask, .. }, .. }) = self.table.get(id) else {
+            return;
+        };
         if by == own && !machine.is_minted() {
-            return self.not_minted(id, error);
+            let is_claimed = ask.as_ref().is_some_and(|ask| matches!(ask.time, Some(Time::Claimed(_))));
+            return if is_claimed && *error == ReplicaError::Late {
+                self.on_conflict(id)
+            } else {
+                self.not_minted(id, error)
+            };
         }
         let mut actions = machine.on_failed(by, &live);
         if *error == ReplicaError::Unreachable {
             self.hope(id, &mut actions);
         }
         self.act_write(id, actions);
+    }
+
+    /// Once a majority reports a proposal as superseded, no claim has read it and none will, so its round can retry.
+    pub(super) fn on_superseded(&mut self, id: u64, by: StoreId) {
+        let Some(Operation { head, kind: OperationKind::Write { machine, superseded, .. } }) = self.table.get(id)
+        else {
+            return;
+        };
+        *superseded += 1;
+        if *superseded > machine.sizes().n / 2 && head.route.others.is_empty() && head.asker.is_some() {
+            return self.on_conflict(id);
+        }
+        self.on_not_stored(id, by, &ReplicaError::Late);
     }
 
     /// This replica could not mint; there is no dot, so whoever asked may safely ask another node.
@@ -176,8 +192,10 @@ impl Coordinator {
 
     pub(super) fn act_write(&mut self, id: u64, actions: Vec<WriteAction>) {
         for action in actions {
-            let Some(Operation { head, kind: OperationKind::Write { machine, minted, object, alone, met, .. } }) =
-                self.table.get(id)
+            let Some(Operation {
+                head,
+                kind: OperationKind::Write { machine, minted, object, alone, met, ballot, .. },
+            }) = self.table.get(id)
             else {
                 return;
             };
@@ -186,7 +204,10 @@ impl Coordinator {
                 WriteAction::Send { to, hint } => {
                     let (key, epoch, object) = (head.key.clone(), head.route.since, object.clone());
                     let deadline_ms = millis_left(head.deadline);
-                    let question = ToReplica::Store { id, epoch, deadline_ms, key, object, hint };
+                    let question = match ballot.filter(|_| !self.peers.is_legacy(to)) {
+                        Some(ballot) => ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot },
+                        None => ToReplica::Store { id, epoch, deadline_ms, key, object, hint },
+                    };
                     self.stores.ask(to, head.route.partition, question);
                 }
                 WriteAction::Answer(Ok(())) if *alone && met.is_some() && !mutant!(IgnoreOtherWrites) => {

@@ -22,6 +22,7 @@
 //!
 //! Its memory of a key may break (a failed write, a restart): then a new [`Life`] begins and no earlier mark is continued.
 
+mod claims;
 mod damage;
 mod exchange;
 mod exchange_drop;
@@ -54,6 +55,7 @@ use actix::prelude::*;
 use rand::Rng;
 use rand::rngs::StdRng;
 
+use self::claims::BallotCeiling;
 use self::damage::Damage;
 use self::messages::{Envelope, Flushed, OwnAnswer, OwnQuestion, Question, ReplicaBatch, ReplicaSink, Unwritten};
 use self::needs_sync::NeedsSync;
@@ -155,6 +157,15 @@ enum Said {
     Once(Ticket, ToCoordinator),
 }
 
+impl Said {
+    fn after(ticket: Option<Ticket>, answer: ToCoordinator) -> Said {
+        match ticket {
+            Some(ticket) => Said::Once(ticket, answer),
+            None => Said::Now(answer),
+        }
+    }
+}
+
 /// The actor.
 pub struct Replica {
     parts: ReplicaParts,
@@ -163,6 +174,7 @@ pub struct Replica {
     life: Life,
     began: Moment,
     fence: Fence,
+    ceiling: BallotCeiling,
     keys: Keys,
     /// Changes of hints on their way to the disk.
     hints_in_flight: Keys,
@@ -198,14 +210,15 @@ impl Replica {
         let past = Past::begin(life.incarnation());
         let trees = kept(&parts, arbiter);
         let farewell = farewell::farewell(&*parts.engine);
-        let request_timeout = parts.request_timeout;
+        let fence = Fence::after_restart(2 * parts.request_timeout, BallotCeiling::load(&parts));
         Replica {
             parts,
             arbiter,
             rng,
             life,
             began: now(),
-            fence: Fence::new(2 * request_timeout),
+            fence,
+            ceiling: BallotCeiling::default(),
             keys,
             hints_in_flight: Keys::new(0),
             stored: vec![],
@@ -289,6 +302,11 @@ impl Replica {
                 self.store(turn, id, (partition, key), object, hint, expires)
             }
             ToReplica::Fetch { id, key, .. } => self.fetch(turn, id, (partition, &key), expires),
+            ToReplica::Claim { id, key, ballot, .. } => self.claim(turn, id, (partition, &key), ballot, expires),
+            ToReplica::Propose { id, key, object, ballot, .. } => {
+                self.propose(turn, id, (partition, key), (object, ballot), expires)
+            }
+            ToReplica::Release { key, ballot } => self.release_claim(turn, partition, &key, ballot),
             ToReplica::Examine { id, key } => self.examine(id, partition, &key),
             ToReplica::Count { id, bucket, .. } => self.living(id, partition, &bucket, ctx),
             ToReplica::Scan { id, scan, .. } => self.scan(turn, id, &scan, expires),
@@ -301,9 +319,11 @@ impl Replica {
             ToReplica::Pull { id, after, bytes_max, .. } => self.pull(id, partition, after, bytes_max as usize),
             ToReplica::Objects { id, keys, .. } => self.objects(id, partition, keys),
             ToReplica::Reap { id, epoch, question, .. } => self.reap(turn, id, epoch, partition, question),
-            ToReplica::Forward { .. } | ToReplica::Script { .. } | ToReplica::Ping(_) => {
-                Err(ReplicaError::Malformed("a question that is not for a replica".into()))
-            }
+            ToReplica::Forward { .. }
+            | ToReplica::ForwardOrdered { .. }
+            | ToReplica::DrainedAck
+            | ToReplica::Script { .. }
+            | ToReplica::Ping(_) => Err(ReplicaError::Malformed("a question that is not for a replica".into())),
         }
     }
 
@@ -354,6 +374,7 @@ impl Replica {
 
     fn flushed(&mut self, flushed: Flushed) {
         self.settling.flushed(flushed.ticket);
+        self.ceiling.on_flushed(flushed.ticket, flushed.result.is_ok());
         if let Err(Unwritten { reason, engine_shows_it }) = &flushed.result {
             // A dot may have left that nobody here remembers: no actor may be continued.
             self.life = Life::begin(incarnation(&self.parts, &mut self.rng));

@@ -11,7 +11,7 @@ use actix::prelude::*;
 use super::Replica;
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
 use crate::core::id::{Epoch, Partition};
-use crate::core::quorum::age::{Asked, Judgement, Known, Role};
+use crate::core::quorum::age::{Asked, Judgement, Known, Reading, Role};
 use crate::core::ring::Ring;
 use crate::node::env::{Moment, now};
 use crate::node::ring_manager::RingChanged;
@@ -31,16 +31,19 @@ pub(super) struct Parking {
 fn aged(question: &Question) -> Option<(Epoch, Asked)> {
     match question {
         Question::Own(OwnQuestion::Mint { epoch, .. }) => Some((*epoch, Asked::Mint)),
-        Question::Any(ToReplica::Store { epoch, hint: None, .. }) => Some((*epoch, Asked::Store)),
+        Question::Any(ToReplica::Store { epoch, hint: None, .. } | ToReplica::Propose { epoch, .. }) => {
+            Some((*epoch, Asked::Store))
+        }
         Question::Any(ToReplica::Store { epoch, hint: Some(_), .. }) => Some((*epoch, Asked::Hint)),
         Question::Any(ToReplica::Fetch { epoch, reading, .. }) => Some((*epoch, Asked::Fetch(*reading))),
+        Question::Any(ToReplica::Claim { epoch, .. }) => Some((*epoch, Asked::Fetch(Reading::Strict))),
         _ => None,
     }
 }
 
 fn weight(question: &Question) -> usize {
     match question {
-        Question::Any(ToReplica::Store { object, .. }) => object.len(),
+        Question::Any(ToReplica::Store { object, .. } | ToReplica::Propose { object, .. }) => object.len(),
         _ => 0,
     }
 }

@@ -11,6 +11,7 @@ use crate::core::key::Key;
 use crate::core::version::mint::{Doubt, Time, Write};
 use crate::core::version::{self, Malformed, Merged, Object, Payload, Record, Timestamp};
 use crate::mutant;
+use crate::node::disk::Ticket;
 use crate::node::env::Moment;
 use crate::node::stats::Counter;
 use crate::storage::{Space, StorageError};
@@ -39,8 +40,11 @@ impl Replica {
         let record = self.newest(place)?;
         let met = write.context.as_ref().is_some_and(|seen| record.object.has_more_than(seen));
         match &mut write.time {
-            Time::Claimed(time) if !self.passes(place, *time, &record.object) => return Err(ReplicaError::Late),
-            Time::Claimed(_) => {}
+            Time::Claimed(ballot) => {
+                if !write.context.as_ref().is_some_and(|seen| self.may_mint(place, *ballot, seen, &record.object)) {
+                    return Err(ReplicaError::Late);
+                }
+            }
             // A round that has claimed the key did not see this write.
             Time::Now(time) => *time = (*time).max(self.fence.claimed(self.keys.stored(place))),
         }
@@ -81,24 +85,36 @@ impl Replica {
         hint: Option<StoreId>,
         expires: Moment,
     ) -> Outcome {
-        self.check_time(turn, expires)?;
-        self.check_gate()?;
-        self.check_stays()?;
-        self.check_delay(turn, expires)?;
+        self.check_writable(turn, expires)?;
         self.count(Counter::ReplicaStores);
         let theirs = Object::decode(&object).map_err(malformed)?;
         if let Some(time) = theirs.claimed() {
-            return self.claim(turn, id, (partition, &key), time);
+            return self.legacy_claim(turn, id, (partition, &key), time);
         }
         self.check_room(|| theirs.is_deleted(turn.wall_ms))?;
         let lacks_hint = self.check_hint(turn, hint, partition, &key)?;
-        let (place, mut record, is_damaged) = self.place_for_merge(partition, &key)?;
+        let (place, record, is_damaged) = self.place_for_merge(partition, &key)?;
         let (met, passes) = self.meets(place, &record.object, &theirs);
         let stored = self.stored_answer(id, partition, met, passes);
-        let (merged, doubt) = record.merge(theirs, self.conflict(&key), &self.life);
-        self.alarm(&key, doubt);
-        if merged == Merged::Unchanged && !lacks_hint && !is_damaged {
-            return Ok(self.keys.ticket(place).map_or(Said::Now(stored.clone()), |ticket| Said::Once(ticket, stored)));
+        let hint = hint.map(|target| (target, lacks_hint));
+        let ticket = self.merge(turn, (partition, &key), (place, record, is_damaged), (theirs, &object), hint)?;
+        Ok(Said::after(ticket, stored))
+    }
+
+    /// Merges a received object into the key's record. `hint` is the primary that this copy is kept for, and whether
+    /// that hint is new. Returns the write that makes the result durable, if it is not yet.
+    pub(super) fn merge(
+        &mut self,
+        turn: &mut Turn,
+        (partition, key): (Partition, &Key),
+        (place, mut record, is_damaged): (Place, Record, bool),
+        (theirs, object): (Object, &Bytes),
+        hint: Option<(StoreId, bool)>,
+    ) -> Result<Option<Ticket>, ReplicaError> {
+        let (merged, doubt) = record.merge(theirs, self.conflict(key), &self.life);
+        self.alarm(key, doubt);
+        if merged == Merged::Unchanged && !hint.is_some_and(|(_, is_new)| is_new) && !is_damaged {
+            return Ok(self.keys.ticket(place));
         }
         if merged != Merged::Unchanged {
             record.renew(turn.wall_ms);
@@ -107,9 +123,9 @@ impl Replica {
             self.mended(place);
         }
         let is_as_sent = merged == Merged::Replaced && object.len() == record.object.encoded_bytes();
-        let encoded = if is_as_sent { record.encode_around(&object) } else { record.encode().0 };
-        self.write(turn, partition, place, Kept::new(&record, encoded), hint)?;
-        Ok(Said::Once(turn.ticket, stored))
+        let encoded = if is_as_sent { record.encode_around(object) } else { record.encode().0 };
+        self.write(turn, partition, place, Kept::new(&record, encoded), hint.map(|(target, _)| target))?;
+        Ok(Some(turn.ticket))
     }
 
     pub(super) fn fetch(
@@ -139,21 +155,10 @@ impl Replica {
         Ok(Said::Now(ToCoordinator::Examined { id, result: Ok(Examined { object, hints }) }))
     }
 
-    /// Lets a round of edits claim a key, unless it would be overtaken at once.
-    fn claim(&mut self, turn: &Turn, id: u64, (partition, key): (Partition, &Key), time: Timestamp) -> Outcome {
-        let place = self.place(partition, key)?;
-        let newest = self.newest(place)?.object.context.time;
-        let is_let = self.fence.claim(self.keys.stored(place), time, newest, (turn.asker, id), self.began.elapsed());
-        if !is_let && !mutant!(IgnoreClaims) {
-            return Err(ReplicaError::Late);
-        }
-        Ok(Said::Now(self.stored_answer(id, partition, false, true)))
-    }
-
     /// Whether the edits of a round may count here: nobody has claimed the key after it, or written a newer command.
     fn passes(&mut self, place: Place, time: Timestamp, held: &Object) -> bool {
         let is_newest = held.context.newest_command() <= time;
-        is_newest && self.fence.admits(self.keys.stored(place), time, self.began.elapsed()) || mutant!(IgnoreClaims)
+        self.fence.admits(self.keys.stored(place), time, self.began.elapsed()) && is_newest
     }
 
     /// Whether a write that comes meets another one that it has not seen, and whether it may count here. A plain write gives way only to
@@ -172,7 +177,7 @@ impl Replica {
     }
 
     /// For when it is durable.
-    fn stored_answer(&self, id: u64, partition: Partition, met: bool, passes: bool) -> ToCoordinator {
+    pub(super) fn stored_answer(&self, id: u64, partition: Partition, met: bool, passes: bool) -> ToCoordinator {
         let leased = passes && !self.parts.needs_sync.contains(partition);
         ToCoordinator::Stored { id, leased, met, result: Ok(()) }
     }
@@ -237,6 +242,13 @@ impl Replica {
         self.parts.ring.load().buckets.get(&key.bucket).conflict
     }
 
+    pub(super) fn check_writable(&self, turn: &Turn, expires: Moment) -> Check {
+        self.check_time(turn, expires)?;
+        self.check_gate()?;
+        self.check_stays()?;
+        self.check_delay(turn, expires)
+    }
+
     pub(super) fn check_gate(&self) -> Check {
         if self.parts.disk.waiting_bytes() as u64 >= self.parts.limits.disk_queue_bytes_max {
             return Err(ReplicaError::Overloaded("limits.disk_queue_bytes_max".into()));
@@ -245,7 +257,7 @@ impl Replica {
     }
 
     /// Refuses what a disk that is nearly full has no room for. What makes room is always taken.
-    fn check_room(&self, makes_room: impl FnOnce() -> bool) -> Check {
+    pub(super) fn check_room(&self, makes_room: impl FnOnce() -> bool) -> Check {
         match self.parts.gate.closed() {
             Some(reason) if !makes_room() => Err(ReplicaError::ReadOnly(reason)),
             _ => Ok(()),

@@ -1,0 +1,33 @@
+//! One order per key, for Redis commands and for the conditional writes (*edits*) of the other APIs.
+//!
+//! `routing` sends a key's writes to its first live primary. There they wait in a `queue` and run in batches, one
+//! `round` at a time. A round is an instance of Paxos on the key's value:
+//!
+//! 1. `claim` the key on a majority of primaries, which also reads it;
+//! 2. apply the batch to that value;
+//! 3. propose the result under the claim's ballot, and answer once a majority has stored it.
+//!
+//! Two nodes may both act as the first live primary. Ballots keep that safe, and the lock that comes with a claim makes
+//! them take turns ([`crate::core::version::fence`]). While its links are stable (`peers`), the first primary has no
+//! rival and skips step 1 in two cases: a batch of `SET`s is a plain write, and a read-modify-write continues from the
+//! claim and value in its `cache`.
+//!
+//! A read does not queue. It reads a majority and does a `write_back` if the replicas disagree. That is linearizable as
+//! long as every proposal succeeds. A *strict* read must also rule out a failed proposal that survives on an
+//! unreachable primary, so it runs as part of a round.
+//!
+//! Without a majority of primaries, `SET` and `DEL` use the sloppy quorum (`fallback`) and everything else is refused.
+
+mod cache;
+mod claim;
+mod fallback;
+mod peers;
+mod queue;
+mod round;
+mod routing;
+mod write_back;
+
+pub(super) use cache::VersionCache;
+pub(super) use peers::Peers;
+pub(super) use queue::{ExecutionBudget, Queues};
+pub(super) use routing::Path;

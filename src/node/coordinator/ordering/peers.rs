@@ -1,0 +1,68 @@
+//! What the ordering protocol needs to know about links, beyond which are up.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::core::id::StoreId;
+use crate::node::env::{Moment, now};
+use crate::wire::handshake::VERSION_OF_ORDERING;
+
+/// Time for other nodes to notice that this one is back and to finish the rounds that they ran in its place.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
+/// Time for a node's first links to come up. Until then a missing link does not mean that the peer is down.
+const STARTUP_TIME: Duration = Duration::from_millis(500);
+
+pub struct Peers {
+    started: Moment,
+    disturbed: Moment,
+    /// Peers whose frames version predates the ordering protocol.
+    legacy: BTreeSet<StoreId>,
+    /// Peers that are stopping. They still serve as replicas but coordinate nothing.
+    drained: BTreeSet<StoreId>,
+}
+
+impl Peers {
+    pub fn new() -> Peers {
+        Peers { started: now(), disturbed: now(), legacy: BTreeSet::new(), drained: BTreeSet::new() }
+    }
+
+    pub fn on_connected(&mut self, store: StoreId, version: u16) {
+        self.on_lost(store);
+        if version < VERSION_OF_ORDERING {
+            self.legacy.insert(store);
+        }
+    }
+
+    pub fn on_lost(&mut self, store: StoreId) {
+        self.legacy.remove(&store);
+        self.drained.remove(&store);
+        self.disturb();
+    }
+
+    pub fn on_drained(&mut self, store: StoreId) {
+        self.drained.insert(store);
+        self.disturb();
+    }
+
+    /// Records that another node may be running rounds in this node's place.
+    pub fn disturb(&mut self) {
+        self.disturbed = now();
+    }
+
+    /// Whether the links had settled at `moment` and nothing has changed since.
+    pub fn is_stable_since(&self, moment: Moment) -> bool {
+        moment >= self.disturbed + SETTLING_TIME
+    }
+
+    pub fn is_starting(&self) -> bool {
+        self.started.elapsed() < STARTUP_TIME
+    }
+
+    pub fn is_legacy(&self, store: StoreId) -> bool {
+        self.legacy.contains(&store)
+    }
+
+    pub fn is_drained(&self, store: StoreId) -> bool {
+        self.drained.contains(&store)
+    }
+}
