@@ -56,8 +56,8 @@ impl Redis {
     }
 
     /// Sends commands at once, and answers all their answers; `None` if the connection ended before.
-    pub async fn ask_all(&mut self, commands: &[&str]) -> Option<Vec<Reply>> {
-        let sent: Vec<u8> = commands.iter().flat_map(|command| encode(command)).collect();
+    pub async fn ask_all(&mut self, commands: &[impl AsRef<str>]) -> Option<Vec<Reply>> {
+        let sent: Vec<u8> = commands.iter().flat_map(|command| encode(command.as_ref())).collect();
         self.0.get_mut().write_all(&sent).await.ok()?;
         let mut replies = vec![];
         for _ in commands {
@@ -86,7 +86,7 @@ impl Redis {
             "$" | "*" if number() < 0 => Reply::Null,
             "$" | "=" => {
                 let mut bytes = vec![0; number() as usize + 2];
-                self.0.read_exact(&mut bytes).await.unwrap();
+                self.0.read_exact(&mut bytes).await.ok()?;
                 bytes.truncate(bytes.len() - 2);
                 Reply::Bulk(bytes)
             }

@@ -6,3 +6,5 @@
 
 pub mod node;
 pub mod search;
+#[cfg(test)]
+mod tests;

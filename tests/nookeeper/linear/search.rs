@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stateright::semantics::SequentialSpec;
 
-use crate::history::Place;
+/// The position of an event in a history.
+pub type Place = usize;
 
 /// More possibilities than this at once are not looked through.
 pub const POSSIBILITIES_MAX: usize = 20_000;
@@ -146,6 +147,3 @@ impl<S: SequentialSpec + Clone + Ord> Search<'_, S> {
         fits.then_some(after)
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,11 +1,13 @@
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use kv::coordination::tree::SessionId;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
+use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use super::*;
+use super::search::*;
 use crate::linear::node::{Held, Node, Op, Ret};
 
 type NodeStep = Step<Op, Ret>;

@@ -1,0 +1,325 @@
+//! A sequential model of one Redis key, and a seeded generator of operations on it.
+//!
+//! The model shares no code with the server; `tests/redis` validates it against `redis-server`. It has no clock: every
+//! generated expiry is either in the past or weeks away.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+use crate::redis::Reply;
+
+/// Relative TTLs are small multiples of this, so a `TTL` reply identifies the write despite elapsed time and clock skew.
+const TTL_STEP_S: i64 = 1_000_000;
+/// Absolute expiries start at this Unix time, which is later than every relative one.
+const DISTANT_TIME_S: i64 = 3_000_000_000;
+
+const READ_SCRIPT: &str = "return redis.call('get', KEYS[1])";
+const SWAP_SCRIPT: &str = "local old = redis.call('get', KEYS[1]) redis.call('set', KEYS[1], ARGV[1]) return old";
+const ADD_TWO_SCRIPT: &str = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[1])";
+const UNLOCK_SCRIPT: &str =
+    "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
+
+/// Command templates without their key. [`expand`] fills in the placeholders.
+const BASIC: &str = "GET, SET $value, DEL, EXPIRE $s, GETDEL, INCR, SETNX $value";
+const REDIS_7: &str = "GET, MGET, EXISTS, TOUCH, TYPE, STRLEN, GETRANGE 1 3, SUBSTR 0 1, GETBIT 7, BITCOUNT, \
+    TTL, PTTL, EXPIRETIME, PEXPIRETIME, MSET $value, MSETNX $value, UNLINK, SET $digit, SET $value NX, SET $value XX, \
+    SET $value GET, SET $value KEEPTTL, SET $value EX $s, SET $value PXAT $at_ms, SET $value NX PX $ms, \
+    SET $value XX GET EXAT $at_s, SETEX $s $value, PSETEX $ms $value, GETSET $value, GETEX, GETEX PERSIST, GETEX EX $s, \
+    APPEND $digit, SETRANGE 1 $digit, SETBIT 7 0, SETBIT 7 1, DECR, INCRBY $digit, DECRBY $digit, INCRBYFLOAT $digit, \
+    EXPIRE -1, EXPIRE $s NX, PEXPIRE $ms XX, EXPIREAT $at_s GT, PEXPIREAT $at_ms LT, PERSIST, \
+    EVAL_RO $read, EVAL $swap $value, EVAL $add_two, EVAL $unlock $digit";
+const REDIS_8: &str = "SET $value IFEQ $digit, SET $digit IFNE $digit, DELEX, DELEX IFEQ $digit, DELEX IFNE $digit";
+
+/// The set of commands that [`Operation::random`] draws from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mix {
+    /// `GET`, `SET`, `DEL`, `EXPIRE`, `GETDEL`, `INCR` and `SETNX`.
+    Basic,
+    /// The single-key commands that Redis 7 also has, with transactions and scripts.
+    Redis7,
+    /// Also `DELEX` and the `IFEQ` and `IFNE` conditions.
+    All,
+}
+
+/// One atomic operation: a command, or a transaction if there are several. The commands omit their key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Operation(Vec<Vec<String>>);
+
+impl Operation {
+    /// A single command without its key, such as `SET 1 NX`.
+    pub fn parse(command: &str) -> Operation {
+        Operation(vec![command.split(' ').map(String::from).collect()])
+    }
+
+    pub fn random(rng: &mut impl Rng, mix: Mix) -> Operation {
+        let length = if mix != Mix::Basic && rng.random_ratio(1, 8) { rng.random_range(2..=4) } else { 1 };
+        let command = |_| {
+            let templates = match (mix, rng.random_range(0..16)) {
+                (Mix::Basic, _) | (_, 0..4) => BASIC,
+                (Mix::All, 4) => REDIS_8,
+                _ => REDIS_7,
+            };
+            let template = *Vec::from_iter(templates.split(", ")).choose(rng).unwrap();
+            template.split(' ').map(|word| expand(word, rng)).collect()
+        };
+        Operation((0..length).map(command).collect())
+    }
+
+    /// The lines to send with `Redis::ask_all`. The reply to the last line is the result of the operation.
+    pub fn commands(&self, key: &str) -> Vec<String> {
+        let lines = self.0.iter().map(|words| match words[0].as_str() {
+            name @ ("EVAL" | "EVAL_RO") => format!("{name} \"{}\" 1 {key} {}", words[1], words[2..].join(" ")),
+            name => format!("{name} {key} {}", words[1..].join(" ")),
+        });
+        let lines = lines.map(|line| line.trim_end().to_string());
+        match self.0.len() {
+            1 => lines.collect(),
+            _ => ["MULTI".into()].into_iter().chain(lines).chain(["EXEC".into()]).collect(),
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(&self.commands("key").join("; "))
+    }
+}
+
+fn expand(word: &str, rng: &mut impl Rng) -> String {
+    let digit: i64 = rng.random_range(1..=3);
+    match word {
+        "$value" => rng.random_range(1000..100_000).to_string(),
+        "$digit" => digit.to_string(),
+        "$s" => (digit * TTL_STEP_S).to_string(),
+        "$ms" => (digit * TTL_STEP_S * 1000).to_string(),
+        "$at_s" => (DISTANT_TIME_S + digit).to_string(),
+        "$at_ms" => ((DISTANT_TIME_S + digit) * 1000).to_string(),
+        "$read" => READ_SCRIPT.into(),
+        "$swap" => SWAP_SCRIPT.into(),
+        "$add_two" => ADD_TWO_SCRIPT.into(),
+        "$unlock" => UNLOCK_SCRIPT.into(),
+        _ => word.into(),
+    }
+}
+
+/// The replies that the model allows for an operation.
+#[derive(Debug)]
+pub enum Expected {
+    Exactly(Reply),
+    Between(RangeInclusive<i64>),
+    ErrorContaining(&'static str),
+    Array(Vec<Expected>),
+}
+
+impl Expected {
+    pub fn matches(&self, reply: &Reply) -> bool {
+        match (self, reply) {
+            (Expected::Exactly(expected), reply) => expected == reply,
+            (Expected::Between(range), Reply::Integer(number)) => range.contains(number),
+            (Expected::ErrorContaining(text), Reply::Error(message)) => message.contains(text),
+            (Expected::Array(all), Reply::Array(replies)) => {
+                all.len() == replies.len() && all.iter().zip(replies).all(|(expected, reply)| expected.matches(reply))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// When a key expires, ordered from earliest to latest.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Expiry {
+    AfterSeconds(i64),
+    AtSecond(i64),
+    #[default]
+    Never,
+}
+
+impl Expiry {
+    fn parse(unit: &str, amount: &str) -> Option<Expiry> {
+        match unit {
+            "EX" | "EXPIRE" => Some(Expiry::AfterSeconds(number(amount))),
+            "PX" | "PEXPIRE" => Some(Expiry::AfterSeconds(number(amount) / 1000)),
+            "EXAT" | "EXPIREAT" => Some(Expiry::AtSecond(number(amount))),
+            "PXAT" | "PEXPIREAT" => Some(Expiry::AtSecond(number(amount) / 1000)),
+            _ => None,
+        }
+    }
+}
+
+/// The state of one key. The default is a key that does not exist.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Model {
+    value: Option<Vec<u8>>,
+    expiry: Expiry,
+}
+
+impl Model {
+    pub fn apply(&mut self, operation: &Operation) -> Expected {
+        let mut run = |words: &Vec<String>| self.run(&Vec::from_iter(words.iter().map(String::as_str)));
+        match &operation.0[..] {
+            [command] => run(command),
+            commands => Expected::Array(commands.iter().map(run).collect()),
+        }
+    }
+
+    fn run(&mut self, command: &[&str]) -> Expected {
+        let exists = self.value.is_some();
+        let bytes = self.value.as_deref().unwrap_or_default();
+        match *command {
+            ["GET" | "GETEX"] | ["EVAL_RO", READ_SCRIPT] => bulk(self.value.clone()),
+            ["MGET"] => Expected::Array(vec![bulk(self.value.clone())]),
+            ["EXISTS" | "TOUCH"] => integer(exists),
+            ["TYPE"] => status(if exists { "string" } else { "none" }),
+            ["STRLEN"] => integer(bytes.len() as i64),
+            ["GETRANGE" | "SUBSTR", start, end] => {
+                bulk(Some(bytes.iter().take(number(end) as usize + 1).skip(number(start) as usize).copied().collect()))
+            }
+            ["GETBIT", "7"] => integer(bytes.first().map_or(0, |byte| byte & 1)),
+            ["BITCOUNT"] => integer(bytes.iter().map(|byte| byte.count_ones()).sum::<u32>()),
+            [name @ ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME")] => self.read_expiry(name),
+
+            ["SET" | "MSET", value, ref options @ ..] => self.set(value, options),
+            ["SETEX", seconds, value] => self.set(value, &["EX", seconds]),
+            ["PSETEX", ms, value] => self.set(value, &["PX", ms]),
+            ["GETSET", value] | ["EVAL", SWAP_SCRIPT, value] => self.set(value, &["GET"]),
+            ["SETNX" | "MSETNX", value] => {
+                self.set(value, &["NX"]);
+                integer(!exists)
+            }
+            ["APPEND", suffix] => self.overwrite(bytes.len(), suffix.as_bytes()),
+            ["SETRANGE", offset, part] => self.overwrite(number(offset) as usize, part.as_bytes()),
+            ["SETBIT", "7", bit] => {
+                let old = bytes.first().copied().unwrap_or(0);
+                self.overwrite(0, &[(old & !1) | number(bit) as u8]);
+                integer(old & 1)
+            }
+
+            ["DEL" | "UNLINK" | "DELEX"] | ["EXPIRE", "-1"] => self.delete_if(true),
+            ["DELEX", "IFEQ", value] | ["EVAL", UNLOCK_SCRIPT, value] => self.delete_if(self.holds(value)),
+            ["DELEX", "IFNE", value] => self.delete_if(!self.holds(value)),
+            ["GETDEL"] => bulk(std::mem::take(self).value),
+
+            ["INCR"] => self.add(1),
+            ["DECR"] => self.add(-1),
+            ["EVAL", ADD_TWO_SCRIPT] => self.add(2),
+            ["INCRBY", amount] => self.add(number(amount)),
+            ["DECRBY", amount] => self.add(-number(amount)),
+            // Generated values have no fraction. Unlike integers, floats may have leading zeros.
+            ["INCRBYFLOAT", amount] => {
+                let Some(old) = self.as_number() else { return Expected::ErrorContaining("not a valid float") };
+                self.value = Some((old + number(amount)).to_string().into());
+                bulk(self.value.clone())
+            }
+
+            [name @ ("EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT"), amount, ref condition @ ..] => {
+                self.expire(Expiry::parse(name, amount).unwrap(), condition)
+            }
+            ["PERSIST"] => self.expire(Expiry::Never, &["XX"]),
+            ["GETEX", "PERSIST"] => {
+                self.expiry = Expiry::Never;
+                bulk(self.value.clone())
+            }
+            ["GETEX", unit, amount] => {
+                self.expire(Expiry::parse(unit, amount).unwrap(), &[]);
+                bulk(self.value.clone())
+            }
+            _ => panic!("the model does not implement {command:?}"),
+        }
+    }
+
+    fn holds(&self, value: &str) -> bool {
+        self.value.as_deref() == Some(value.as_bytes())
+    }
+
+    fn as_number(&self) -> Option<i64> {
+        self.value.as_ref().map_or(Some(0), |bytes| str::from_utf8(bytes).ok()?.parse().ok())
+    }
+
+    fn set(&mut self, value: &str, options: &[&str]) -> Expected {
+        let old = self.value.clone();
+        let applies = match *options {
+            ["NX", ..] => old.is_none(),
+            ["XX", ..] => old.is_some(),
+            ["IFEQ", other, ..] => self.holds(other),
+            ["IFNE", other, ..] => !self.holds(other),
+            _ => true,
+        };
+        if applies {
+            self.value = Some(value.into());
+            self.expiry = match *options {
+                [.., "KEEPTTL"] => self.expiry,
+                [.., unit, amount] => Expiry::parse(unit, amount).unwrap_or_default(),
+                _ => Expiry::Never,
+            };
+        }
+        match (options.contains(&"GET"), applies) {
+            (true, _) => bulk(old),
+            (false, true) => status("OK"),
+            (false, false) => bulk(None),
+        }
+    }
+
+    fn overwrite(&mut self, offset: usize, part: &[u8]) -> Expected {
+        let value = self.value.get_or_insert_default();
+        value.resize(value.len().max(offset + part.len()), 0);
+        value[offset..offset + part.len()].copy_from_slice(part);
+        integer(value.len() as i64)
+    }
+
+    fn delete_if(&mut self, condition: bool) -> Expected {
+        integer(condition && std::mem::take(self).value.is_some())
+    }
+
+    fn add(&mut self, amount: i64) -> Expected {
+        let canonical = self.as_number().filter(|old| self.value.is_none() || self.holds(&old.to_string()));
+        let Some(old) = canonical else { return Expected::ErrorContaining("not an integer") };
+        self.value = Some((old + amount).to_string().into());
+        integer(old + amount)
+    }
+
+    fn expire(&mut self, expiry: Expiry, condition: &[&str]) -> Expected {
+        let applies = match condition {
+            _ if self.value.is_none() => false,
+            ["NX"] => self.expiry == Expiry::Never,
+            ["XX"] => self.expiry != Expiry::Never,
+            ["GT"] => expiry > self.expiry,
+            ["LT"] => expiry < self.expiry,
+            _ => true,
+        };
+        if applies {
+            self.expiry = expiry;
+        }
+        integer(applies)
+    }
+
+    fn read_expiry(&self, command: &str) -> Expected {
+        let unit = if command.starts_with('P') { 1000 } else { 1 };
+        let between = |low: i64, high: i64| Expected::Between(low * unit..=high * unit);
+        match (self.expiry, command.ends_with("TTL")) {
+            (Expiry::Never, _) => integer(if self.value.is_some() { -1 } else { -2 }),
+            (Expiry::AfterSeconds(ttl), true) => between(ttl - TTL_STEP_S / 3, ttl + TTL_STEP_S / 3),
+            (Expiry::AfterSeconds(_), false) => between(1, DISTANT_TIME_S),
+            (Expiry::AtSecond(time), true) => between(10 * TTL_STEP_S, time),
+            (Expiry::AtSecond(time), false) => integer(time * unit),
+        }
+    }
+}
+
+fn number(text: &str) -> i64 {
+    text.parse().unwrap()
+}
+
+fn integer(number: impl Into<i64>) -> Expected {
+    Expected::Exactly(Reply::Integer(number.into()))
+}
+
+fn bulk(value: Option<Vec<u8>>) -> Expected {
+    Expected::Exactly(value.map_or(Reply::Null, Reply::Bulk))
+}
+
+fn status(text: &str) -> Expected {
+    Expected::Exactly(Reply::Status(text.into()))
+}
