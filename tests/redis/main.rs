@@ -1,0 +1,45 @@
+//! Tests of the Redis API against real `kv-server` processes.
+//!
+//! - [`histories`] checks concurrent commands for linearizability.
+//! - [`differential`] compares replies with those of `redis-server`.
+//! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `KV_BIN` | directory of the `kv-server` to test instead of this build's |
+//! | `KV_RELEASED_BIN` | directory of the released `kv-server`; enables the mixed-cluster test |
+//! | `KV_HISTORIES` | short histories per linearizability workload |
+//! | `KV_COMMANDS` | commands per differential test |
+//! | `KV_SEED` | seed of all generators |
+//! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
+//!
+//! Pass `--nocapture` to see the counts.
+#![cfg(feature = "server")]
+
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/http.rs"]
+mod http;
+#[path = "../support/linearizability.rs"]
+mod linearizability;
+#[path = "../support/numbers.rs"]
+mod numbers;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/process.rs"]
+mod process;
+#[path = "../support/resp.rs"]
+mod redis;
+#[path = "../support/redis_model.rs"]
+mod redis_model;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/story.rs"]
+mod story;
+#[path = "../support/wait.rs"]
+mod wait;
+
+mod checker;
+mod histories;
+mod servers;
+
+fn seed() -> u64 {
+    numbers::number("KV_SEED").unwrap_or(1)
+}

@@ -1,0 +1,130 @@
+//! The servers that the tests start: KV nodes with Redis and HTTP listeners, and the reference `redis-server`.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::process::{Child, Command, Stdio};
+
+use kv::testing::free_addresses;
+use tempfile::TempDir;
+
+use crate::http::Http;
+use crate::process::{Cluster, Setup};
+use crate::redis::Redis;
+use crate::wait::until_ok;
+
+/// The tests allow no errors, so a busy test machine must not look like a failed node.
+const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 20000\n";
+
+pub struct Nodes {
+    pub cluster: Cluster,
+    /// Redis addresses, in the order of the node ids.
+    pub addresses: Vec<String>,
+    http_addresses: Vec<String>,
+}
+
+impl Nodes {
+    pub async fn start(count: u32) -> Nodes {
+        Nodes::start_with(count, "").await
+    }
+
+    /// Adds the TOML `tables` to the configuration of each node.
+    pub async fn start_with(count: u32, tables: &str) -> Nodes {
+        let mut nodes = Nodes::prepare(count, tables);
+        nodes.run_all().await;
+        nodes
+    }
+
+    /// Writes the configuration files and starts nothing.
+    pub fn prepare(count: u32, tables: &str) -> Nodes {
+        let cluster = Cluster::prepare(Setup {
+            nodes: count,
+            own: format!("{TIMING}{tables}\n"),
+            sync: "never",
+            coordination: "session_timeout_ms = 10000\n".into(),
+            partitions: 16,
+            ..Setup::default()
+        });
+        // The native ports are not bound yet, so they count as free.
+        let mut free = free_addresses(3 * count as usize).unwrap();
+        free.retain(|address| !cluster.addresses.values().any(|native| native == address));
+        let mut nodes = Nodes { cluster, addresses: vec![], http_addresses: vec![] };
+        for id in 1..=count {
+            let (resp, http) = (free.pop().unwrap(), free.pop().unwrap());
+            let mut config = OpenOptions::new().append(true).open(nodes.cluster.config(id)).unwrap();
+            writeln!(config, "[resp]\nlisten = \"{resp}\"\n[http]\nlisten = \"{http}\"").unwrap();
+            nodes.addresses.push(resp);
+            nodes.http_addresses.push(http);
+        }
+        nodes
+    }
+
+    /// Starts the nodes that are not running and waits until all are ready.
+    pub async fn run_all(&mut self) {
+        self.cluster.run_all().await;
+        for address in self.addresses.iter().chain(&self.http_addresses) {
+            until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
+        }
+    }
+
+    pub fn address(&self, id: u32) -> &str {
+        &self.addresses[id as usize - 1]
+    }
+
+    pub async fn connect(&self, id: u32) -> Redis {
+        Redis::connect(self.address(id)).await
+    }
+
+    pub fn http(&self, id: u32) -> Http {
+        Http(self.http_addresses[id as usize - 1].clone())
+    }
+
+    /// The largest resident set that the node has had.
+    pub fn peak_memory_mib(&self, id: u32) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.cluster.pid(id))).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the node is running");
+        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
+    }
+}
+
+/// An empty `redis-server` on a loopback port, killed on drop.
+pub struct RedisServer {
+    pub address: String,
+    process: Child,
+    _directory: TempDir,
+}
+
+impl RedisServer {
+    /// Returns `None`, and reports the test as skipped, if Redis is not installed.
+    pub async fn start() -> Option<RedisServer> {
+        let (address, directory) = (free_addresses(1).unwrap().remove(0), TempDir::new().unwrap());
+        let (host, port) = address.rsplit_once(':').unwrap();
+        let mut command = Command::new("redis-server");
+        command.args(["--bind", host, "--port", port, "--save", ""]).current_dir(&directory).stdout(Stdio::null());
+        // KV's default `limits.value_bytes_max`.
+        command.args(["--proto-max-bulk-len", "1048576"]);
+        let process = match command.spawn() {
+            Ok(process) => process,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && std::env::var_os("KV_REQUIRE_REDIS").is_none() => {
+                report_skipped("redis-server is not installed");
+                return None;
+            }
+            Err(error) => panic!("cannot start redis-server: {error}"),
+        };
+        let server = RedisServer { address, process, _directory: directory };
+        until_ok("redis-server listens", async || Redis::dial(&server.address).await).await;
+        Some(server)
+    }
+}
+
+impl Drop for RedisServer {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Bypasses the test harness, which hides the output of passing tests.
+pub fn report_skipped(reason: &str) {
+    let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or_default());
+    io::stderr().write_all(line.as_bytes()).unwrap();
+}
