@@ -1,0 +1,77 @@
+//! Decides whether KV's reply agrees with that of Redis, and lists the differences that `docs/redis.md` allows.
+
+use super::connection::Value;
+
+/// The longest time that may pass between a command on one server and the same command on the other.
+const TOLERANCE_S: i64 = 120;
+/// The grammar's absolute expiries start at this Unix time. They do not depend on a clock.
+const ABSOLUTE_S: i64 = 4_000_000_000;
+/// A larger number is the TTL or expiry of the grammar's most distant time.
+const ABSOLUTE_END_S: i64 = ABSOLUTE_S + 10;
+
+/// How two successful replies are compared. Errors are always compared by their text.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Comparison {
+    Exact,
+    /// Exact, except for [`Allowance::FloatPrecision`].
+    Float,
+    /// A TTL or expiry, which may depend on the clock.
+    Time {
+        per_second: i64,
+    },
+    Unordered,
+    /// The content is random, or describes the server.
+    SameType,
+    /// A size. Redis may include expired keys that it has not removed yet.
+    Estimate,
+}
+
+impl Comparison {
+    pub fn agrees(self, redis: &Value, kv: &Value) -> bool {
+        match (self, redis, kv) {
+            _ if redis == kv => true,
+            (Comparison::Time { per_second }, Value::Line(':', a), Value::Line(':', b)) => {
+                let (a, b) = (a.parse::<i64>().unwrap(), b.parse::<i64>().unwrap());
+                let depends_on_clock = a > 0 && b > 0 && !(ABSOLUTE_S..ABSOLUTE_END_S).contains(&(a / per_second));
+                depends_on_clock && (a - b).abs() <= TOLERANCE_S * per_second
+            }
+            (Comparison::Estimate, Value::Line(':', _), Value::Line(':' | '$' | '_', _)) => true,
+            (Comparison::Unordered, Value::Aggregate(a, left), Value::Aggregate(b, right)) => {
+                a == b && left.len() == right.len() && left.iter().all(|item| right.contains(item))
+            }
+            (Comparison::SameType, Value::Line(':', _), Value::Line(':', _)) => true,
+            (Comparison::SameType, Value::Blob(a, _), Value::Blob(b, _))
+            | (Comparison::SameType, Value::Aggregate(a, _), Value::Aggregate(b, _)) => a == b,
+            _ => false,
+        }
+    }
+}
+
+/// A documented difference.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Allowance {
+    /// KV appends advice to the error text of Redis.
+    ErrorAdvice,
+    /// An error names KV's configuration key for a limit.
+    LimitName,
+    /// `INCRBYFLOAT` computes with 64 bits; Redis uses `long double`.
+    FloatPrecision,
+}
+
+impl Allowance {
+    pub fn find(comparison: Comparison, redis: &Value, kv: &Value) -> Option<Allowance> {
+        match (redis, kv) {
+            (Value::Line('-', redis), Value::Line('-', kv)) if kv.starts_with(redis) => Some(Allowance::ErrorAdvice),
+            (Value::Line('-', redis), Value::Line('-', kv)) => {
+                (redis.replace("proto-max-bulk-len", "limits.value_bytes_max") == *kv).then_some(Allowance::LimitName)
+            }
+            (Value::Blob('$', redis), Value::Blob('$', kv)) if comparison == Comparison::Float => {
+                let parse = |bytes| str::from_utf8(bytes).ok()?.parse::<f64>().ok();
+                let (a, b) = (parse(redis)?, parse(kv)?);
+                let is_long = redis.len().max(kv.len()) > f64::DIGITS as usize;
+                (is_long && (a - b).abs() <= a.abs().max(1.0) * 1e-12).then_some(Allowance::FloatPrecision)
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Builds random episodes from the [`grammar`](super::grammar).
+
+use std::fmt;
+
+use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{Rng, SeedableRng};
+use sha1::{Digest, Sha1};
+
+use super::CONNECTIONS;
+use super::comparison::Comparison;
+use super::grammar::{COMMANDS, Class, FORWARDING_SCRIPTS, RULES, SCRIPTS};
+
+const KEYS: [&str; 4] = ["k0", "k1", "k2", "k:ü"];
+const SCENARIOS_PER_EPISODE: usize = 30;
+
+#[derive(Clone)]
+pub struct Command {
+    pub words: Vec<Vec<u8>>,
+    pub comparison: Comparison,
+    /// The name under which differences are grouped.
+    pub label: String,
+    /// For `EXEC`, the commands whose replies it returns.
+    pub queued: Vec<Command>,
+}
+
+impl Command {
+    pub fn new(words: &[&str]) -> Command {
+        let (label, words) = (words[0].into(), words.iter().map(|word| word.as_bytes().into()).collect());
+        Command { words, comparison: Comparison::Exact, label, queued: vec![] }
+    }
+
+    pub fn compared(self, comparison: Comparison) -> Command {
+        Command { comparison, ..self }
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let quote = |word: &Vec<u8>| match !word.is_empty() && word.iter().all(u8::is_ascii_graphic) {
+            true => word.escape_ascii().to_string(),
+            false => format!("\"{}\"", word.escape_ascii()).replace("\\'", "'"),
+        };
+        f.write_str(&Vec::from_iter(self.words.iter().map(quote)).join(" "))
+    }
+}
+
+/// Commands that are sent together on one connection.
+pub struct Pipeline {
+    pub connection: usize,
+    pub commands: Vec<Command>,
+}
+
+/// Resets everything that an episode can change.
+pub fn cleanup() -> Vec<Pipeline> {
+    let reset = |connection| Pipeline { connection, commands: vec![Command::new(&["RESET"])] };
+    let delete = [&["DEL"], &KEYS[..]].concat();
+    let commands = [&["SCRIPT", "FLUSH"], &["SELECT", "1"], &delete[..], &["SELECT", "0"], &delete[..]];
+    let commands = commands.map(|words| Command::new(words).compared(Comparison::SameType)).into();
+    (0..CONNECTIONS).map(reset).chain([Pipeline { connection: 0, commands }]).collect()
+}
+
+/// Reads the value and expiry of every key.
+fn dump(connection: usize) -> Pipeline {
+    let mut commands = vec![];
+    for database in ["0", "1"] {
+        commands.extend([Command::new(&["SELECT", database]), Command::new(&[&["MGET"], &KEYS[..]].concat())]);
+        let expiry = |key| Command::new(&["PEXPIRETIME", key]).compared(Comparison::Time { per_second: 1000 });
+        commands.extend(KEYS.map(expiry));
+    }
+    Pipeline { connection, commands }
+}
+
+pub struct Generator {
+    rng: SmallRng,
+    /// The only key that commands may use, inside a script or a single-key transaction.
+    pinned_key: Option<&'static str>,
+    ttls_generated: u64,
+}
+
+impl Generator {
+    pub fn new(seed: u64) -> Generator {
+        Generator { rng: SmallRng::seed_from_u64(seed), pinned_key: None, ttls_generated: 0 }
+    }
+
+    /// Pipelines to send one after another, starting from empty databases.
+    pub fn episode(&mut self) -> Vec<Pipeline> {
+        let mut episode = vec![];
+        for connection in 0..CONNECTIONS {
+            let hello = Command::new(&["HELLO", self.pick(&["2", "3"])]).compared(Comparison::SameType);
+            episode.push(Pipeline { connection, commands: vec![hello] });
+        }
+        for _ in 0..SCENARIOS_PER_EPISODE {
+            let connection = self.rng.random_range(0..CONNECTIONS);
+            let commands = match self.rng.random_range(0..40) {
+                0 => vec![self.of_class(Class::Scan)],
+                1..4 => self.watched_transaction(connection, &mut episode),
+                4..8 => self.transaction(),
+                8..24 => vec![self.command()],
+                _ => self.repeat(2, 16, Generator::pipeline_entry).concat(),
+            };
+            episode.push(Pipeline { connection, commands });
+        }
+        episode.push(dump(self.rng.random_range(0..CONNECTIONS)));
+        episode
+    }
+
+    fn pipeline_entry(&mut self) -> Vec<Command> {
+        match self.rng.random_range(0..20) {
+            0 => self.transaction(),
+            1 => vec![self.of_class(Class::Session)],
+            _ => vec![self.command()],
+        }
+    }
+
+    fn transaction(&mut self) -> Vec<Command> {
+        let queued = self.repeat(0, 6, Generator::command);
+        let mut commands = [&[Command::new(&["MULTI"])], &queued[..]].concat();
+        let exec = Command { queued, ..Command::new(&["EXEC"]) };
+        commands.extend(match self.rng.random_range(0..30) {
+            0..3 => vec![Command::new(&["DISCARD"])],
+            3 => vec![Command::new(&["RESET"])],
+            4 => vec![Command::new(&["MULTI"]), exec],
+            5 => vec![Command::new(&["WATCH", self.key()]), exec],
+            _ => vec![exec],
+        });
+        commands
+    }
+
+    /// Appends `WATCH` and possibly conflicting commands to the episode, and returns the rest of the transaction.
+    fn watched_transaction(&mut self, connection: usize, episode: &mut Vec<Pipeline>) -> Vec<Command> {
+        self.pinned_key = Some(self.key());
+        let mut commands = self.repeat(0, 1, Generator::command);
+        commands.push(Command::new(&["WATCH", self.key()]));
+        let (other, between) = (self.rng.random_range(0..CONNECTIONS), self.repeat(0, 2, Generator::command));
+        if other == connection {
+            commands.extend(between);
+        } else {
+            episode.push(Pipeline { connection, commands: std::mem::take(&mut commands) });
+            episode.push(Pipeline { connection: other, commands: between });
+        }
+        if self.rng.random_ratio(1, 8) {
+            commands.push(Command::new(&["UNWATCH"]));
+        }
+        commands.extend(self.transaction());
+        self.pinned_key = None;
+        commands
+    }
+
+    fn command(&mut self) -> Command {
+        match self.rng.random_range(0..100) {
+            0 if self.pinned_key.is_none() => self.of_class(Class::Keyspace),
+            1..20 if self.pinned_key.is_none() => self.of_class(Class::General),
+            20..30 => self.scripted(),
+            30..40 => self.named(|name, _| name == "SET"),
+            _ => self.of_class(Class::Key),
+        }
+    }
+
+    fn scripted(&mut self) -> Command {
+        let key = self.key();
+        let outer = self.pinned_key.replace(key);
+        let inner = self.of_class(Class::Key);
+        self.pinned_key = outer;
+        let name = self.pick(&["EVAL", "EVAL", "EVAL", "EVAL_RO"]);
+        let mut command = Command::new(&[name, self.pick(FORWARDING_SCRIPTS), "1", key]).compared(inner.comparison);
+        command.words.extend(inner.words);
+        command
+    }
+
+    fn of_class(&mut self, wanted: Class) -> Command {
+        self.named(|_, class| class == wanted)
+    }
+
+    fn named(&mut self, filter: impl Fn(&str, Class) -> bool) -> Command {
+        let candidates = Vec::from_iter(COMMANDS.iter().filter(|(name, class, ..)| filter(name, *class)));
+        let &(name, _, comparison, template) = self.pick(&candidates);
+        let mut command = Command::new(&[name]).compared(comparison);
+        self.expand(template, &mut command.words);
+        // A key name serves as the invalid word, so that a command that accepts it stays within the known keys. No
+        // mutation shifts arguments, which could turn a small number into a TTL.
+        let (position, invalid) = (self.rng.random_range(0..command.words.len()), self.key().into());
+        match self.rng.random_range(0..50) {
+            0 => command.words.truncate(position + 1),
+            1 => command.words.push(invalid),
+            2 if position > 0 => command.words[position] = invalid,
+            3..10 => command.words[0].make_ascii_lowercase(),
+            _ => {}
+        }
+        command
+    }
+
+    fn expand(&mut self, template: &str, words: &mut Vec<Vec<u8>>) {
+        for word in template.split('|').choose(&mut self.rng).unwrap().split_ascii_whitespace() {
+            match RULES.iter().find(|(name, _)| *name == word) {
+                Some((_, rule)) => self.expand(rule, words),
+                None => words.push(self.terminal(word)),
+            }
+        }
+    }
+
+    fn terminal(&mut self, word: &str) -> Vec<u8> {
+        match word {
+            "$key" => self.key().into(),
+            "$empty" => vec![],
+            "$padded" => self.pick(&[" 1", "1 "]).into(),
+            "$binary" => self.repeat(1, 12, |generator| generator.pick(b"\0\r\n\xff\x80 a1")),
+            "$ttl_seconds" => self.ttl_seconds().to_string().into(),
+            "$ttl_ms" => (self.ttl_seconds() * 1000).to_string().into(),
+            "$script" => self.pick(SCRIPTS).into(),
+            "$digest" => {
+                Sha1::digest(self.pick(SCRIPTS)).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
+            }
+            _ if word.starts_with('$') => panic!("the grammar has no rule {word}"),
+            _ => word.into(),
+        }
+    }
+
+    /// The TTLs of an episode differ by at least 1,000 seconds, so `GT` and `LT` do not depend on timing.
+    fn ttl_seconds(&mut self) -> u64 {
+        self.ttls_generated += 1;
+        (self.ttls_generated * 6007 % 10_007 + 1) * 1000
+    }
+
+    fn key(&mut self) -> &'static str {
+        self.pinned_key.unwrap_or_else(|| self.pick(&KEYS))
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.rng).unwrap()
+    }
+
+    fn repeat<T>(&mut self, min: usize, max: usize, mut make: impl FnMut(&mut Generator) -> T) -> Vec<T> {
+        (0..self.rng.random_range(min..=max)).map(|_| make(self)).collect()
+    }
+}

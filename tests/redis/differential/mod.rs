@@ -1,0 +1,182 @@
+//! Sends the same commands to a cluster and to `redis-server`, and compares the replies.
+//!
+//! Traffic comes in episodes that start from empty databases. An episode ends at the first difference after which the
+//! two servers may hold different data, so one run reports every distinct difference without its consequences.
+
+mod comparison;
+mod connection;
+mod generator;
+mod grammar;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use self::comparison::{Allowance, Comparison};
+use self::connection::{Connection, Value};
+use self::generator::{Command, Generator, Pipeline};
+use crate::numbers::number;
+use crate::redis::Reply;
+use crate::servers::{Nodes, RedisServer, report_skipped};
+
+const CONNECTIONS: usize = 3;
+/// Earlier commands printed with a difference.
+const CONTEXT_COMMANDS: usize = 14;
+
+#[tokio::test]
+async fn every_command_is_generated_or_exempt() {
+    let nodes = Nodes::start(1).await;
+    let reply = nodes.connect(1).await.ask_all(&["COMMAND LIST"]).await.unwrap().remove(0);
+    let Reply::Array(names) = reply else { panic!("{reply}") };
+    let mut served = BTreeSet::from_iter(names.iter().map(|name| name.to_string().trim_matches('"').to_uppercase()));
+    served.insert("UNKNOWN".into());
+    let generated = grammar::COMMANDS.iter().map(|command| command.0).chain(grammar::TRANSACTIONAL);
+    let listed = generated.chain(grammar::EXEMPT.iter().map(|exempt| exempt.0)).map(String::from).collect();
+    let mismatched = Vec::from_iter(served.symmetric_difference(&listed));
+    assert!(mismatched.is_empty(), "the command table and differential/grammar.rs disagree on {mismatched:?}");
+}
+
+#[tokio::test]
+async fn random_commands_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start(3).await;
+    Runner::new(&redis, &nodes.addresses).run_random();
+}
+
+#[tokio::test]
+async fn a_cluster_with_a_released_node_matches_redis() {
+    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else {
+        return report_skipped("KV_RELEASED_BIN is not set");
+    };
+    let Some(redis) = RedisServer::start().await else { return };
+    let mut nodes = Nodes::prepare(3, "");
+    let log = File::create(nodes.cluster.log_path(3)).unwrap();
+    let mut server = std::process::Command::new(Path::new(&released).join("kv-server"));
+    server.env_clear().arg("--config").arg(nodes.cluster.config(3)).stdout(log.try_clone().unwrap()).stderr(log);
+    nodes.cluster.running.insert(3, server.spawn().unwrap());
+    nodes.run_all().await;
+    // The released node is a primary of every key. It gets no clients, because its own replies differ from Redis.
+    Runner::new(&redis, &nodes.addresses[..2]).run_random();
+}
+
+#[tokio::test]
+async fn scripts_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start(3).await;
+    let mut runner = Runner::new(&redis, &nodes.addresses);
+    let corpus = fs::read_to_string("tests/redis/scripts.txt").unwrap();
+    for (index, line) in corpus.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with("# ")) {
+        for protocol in ["2", "3"] {
+            let hello = Command::new(&["HELLO", protocol]).compared(Comparison::SameType);
+            let key = format!("key:{index}:{protocol}");
+            let mut eval = Command::new(&["EVAL", &line.replace("\\n", "\n"), "1", &key, "10", "b"]);
+            eval.label = format!("scripts.txt:{}", index + 1);
+            runner.run(&[Pipeline { connection: index % CONNECTIONS, commands: vec![hello, eval] }]);
+        }
+    }
+    runner.finish();
+}
+
+struct Runner {
+    /// Each connection to Redis, with its counterpart to a node.
+    connections: Vec<(Connection, Connection)>,
+    compared: u64,
+    allowed: BTreeMap<Allowance, usize>,
+    /// The count and the shortest example of each kind of difference.
+    differences: BTreeMap<String, (usize, String)>,
+}
+
+impl Runner {
+    fn new(redis: &RedisServer, nodes: &[String]) -> Runner {
+        let pair = |node: &String| (Connection::open(&redis.address), Connection::open(node));
+        let connections = nodes.iter().cycle().take(CONNECTIONS).map(pair).collect();
+        Runner { connections, compared: 0, allowed: BTreeMap::new(), differences: BTreeMap::new() }
+    }
+
+    fn run_random(mut self) {
+        let mut generator = Generator::new(crate::seed());
+        let goal = number("KV_COMMANDS").unwrap_or(5000);
+        while self.compared < goal {
+            self.run(&generator.episode());
+            let compared = self.compared;
+            self.run(&generator::cleanup());
+            self.compared = compared;
+        }
+        self.finish();
+    }
+
+    fn run(&mut self, episode: &[Pipeline]) {
+        let mut transcript = vec![];
+        for Pipeline { connection, commands } in episode {
+            let (redis, kv) = &mut self.connections[*connection];
+            for ((command, redis), kv) in commands.iter().zip(exchange(redis, commands)).zip(exchange(kv, commands)) {
+                self.compared += 1;
+                if self.compare(command, &redis, &kv, &transcript).is_break() {
+                    return;
+                }
+                transcript.push((*connection, command, redis));
+            }
+        }
+    }
+
+    /// Breaks if the servers may now be in different states.
+    fn compare(&mut self, command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> ControlFlow<()> {
+        if command.comparison.agrees(redis, kv) {
+            return ControlFlow::Continue(());
+        }
+        if let (Value::Aggregate('*', redis), Value::Aggregate('*', kv)) = (redis, kv)
+            && [redis.len(), kv.len()] == [command.queued.len(); 2]
+        {
+            let mut replies = command.queued.iter().zip(redis).zip(kv);
+            return replies.try_for_each(|((command, redis), kv)| self.compare(command, redis, kv, earlier));
+        }
+        let both_failed = redis.error().is_some() && kv.error().is_some();
+        match Allowance::find(command.comparison, redis, kv) {
+            Some(allowance) => *self.allowed.entry(allowance).or_default() += 1,
+            None => self.record(command, redis, kv, if both_failed { &[] } else { earlier }),
+        }
+        if both_failed { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    fn record(&mut self, command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) {
+        let mut example = format!("{command}\n  redis: {:.400}\n  kv:    {:.400}", redis.to_string(), kv.to_string());
+        for (connection, command, reply) in &earlier[earlier.len().saturating_sub(CONTEXT_COMMANDS)..] {
+            example += &format!("\n    earlier on {connection}: {command} -> {:.60}", reply.to_string());
+        }
+        let signature = format!("{} {} {}", command.label, kind(redis), kind(kv));
+        let (count, shortest) = self.differences.entry(signature).or_default();
+        *count += 1;
+        if shortest.is_empty() || example.len() < shortest.len() {
+            *shortest = example;
+        }
+    }
+
+    fn finish(self) {
+        for (count, example) in self.differences.values() {
+            println!("{count} x {example}");
+        }
+        let distinct = self.differences.len();
+        println!("{} commands, {distinct} distinct differences, allowed: {:?}", self.compared, self.allowed);
+        assert!(self.compared > 0 && distinct == 0, "KV differs from Redis with KV_SEED={}", crate::seed());
+    }
+}
+
+/// A connection, a command, and the reply of Redis.
+type Exchange<'a> = (usize, &'a Command, Value);
+
+fn exchange(connection: &mut Connection, commands: &[Command]) -> Vec<Value> {
+    let replies = match commands {
+        [command] if command.label == "SCAN" => connection.scan(&command.words).map(|keys| vec![keys]),
+        _ => connection.pipeline(&Vec::from_iter(commands.iter().map(|command| &command.words[..]))),
+    };
+    replies.unwrap_or_else(|error| panic!("{error}: {:#?}", Vec::from_iter(commands.iter().map(Command::to_string))))
+}
+
+/// The type of a reply, or the first words of an error.
+fn kind(reply: &Value) -> String {
+    match reply {
+        Value::Line('-', message) => message.split(' ').take_while(|word| !word.contains('\'')).take(6).collect(),
+        Value::Line(marker, _) | Value::Blob(marker, _) | Value::Aggregate(marker, _) => marker.to_string(),
+    }
+}
