@@ -36,8 +36,14 @@ mod story;
 #[path = "../support/wait.rs"]
 mod wait;
 
+mod assertions;
 mod checker;
+mod differential;
 mod histories;
+mod limits;
+mod ordering;
+mod replication;
+mod scripting;
 mod servers;
 
 fn seed() -> u64 {

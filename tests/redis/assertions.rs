@@ -1,0 +1,25 @@
+//! Requests with a deadline, for tests that state the expected replies.
+
+use crate::redis::{Redis, Reply};
+use crate::wait::{SOON, within};
+
+impl Redis {
+    /// Sends the commands as one pipeline. Panics if the node hangs or closes the connection.
+    pub async fn pipeline(&mut self, commands: &[impl AsRef<str>]) -> Vec<Reply> {
+        let what = format!("replies to {:.200}", commands[0].as_ref());
+        within(SOON, &what, self.ask_all(commands)).await.unwrap_or_else(|| panic!("disconnected before the {what}"))
+    }
+
+    /// Pipelines commands that are separated by `; `, and returns the last reply without its quotes.
+    pub async fn last_reply(&mut self, commands: &str) -> String {
+        self.pipeline(&Vec::from_iter(commands.split("; "))).await.pop().unwrap().to_string().replace('"', "")
+    }
+
+    /// Asserts the result of [`Redis::last_reply`]. An expected error matches as a prefix.
+    pub async fn expect(&mut self, commands: &str, expected: &str) {
+        let reply = self.last_reply(commands).await;
+        let is_error = expected.starts_with('-') && expected.parse::<i64>().is_err();
+        let matches = if is_error { reply.starts_with(expected) } else { reply == expected };
+        assert!(matches, "{commands:.300}\n expected: {expected:.300}\n received: {reply:.300}");
+    }
+}

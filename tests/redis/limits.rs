@@ -1,0 +1,132 @@
+//! Backpressure, bounded memory, and commands with many arguments.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+
+use crate::redis::{Reply, encode};
+use crate::servers::Nodes;
+use crate::wait::{SOON, patient, until, within};
+
+const SMALL_BYTE_LIMITS: &str = "[limits]
+value_bytes_max = 262144
+object_bytes_max = 1048576
+link_queue_bytes_max = 2097152
+message_bytes_max = 8388608
+calls_bytes_max = 16777216";
+
+#[tokio::test]
+async fn busy_connections_are_slowed_down_instead_of_refused() {
+    let limits = "[limits]\ncalls_in_flight_max = 64\nconnection_calls_max = 32\nturn_delay_ms_max = 1";
+    let nodes = Nodes::start_with(3, limits).await;
+    let templates = ["SET # 1", "INCR #", "GET #", "MSET #a 1 #b 2", "DEL #a #b", "INCR shared"];
+    let mut clients = JoinSet::new();
+    for client in 0..12 {
+        let mut redis = nodes.connect(if client < 9 { 1 } else { 2 }).await;
+        let command = |index| templates[client % templates.len()].replace('#', &format!("key:{client}:{index}"));
+        let commands = Vec::from_iter((0..200).map(command));
+        clients.spawn(async move { redis.pipeline(&commands).await });
+    }
+    let mut errors = clients.join_all().await.concat();
+    errors.retain(|reply| matches!(reply, Reply::Error(_)));
+    assert!(errors.is_empty(), "{} commands failed, the first with {}", errors.len(), errors[0]);
+    nodes.connect(3).await.expect("GET shared", "400").await;
+}
+
+#[tokio::test]
+async fn large_replies_take_bounded_memory() {
+    let nodes = Nodes::start_with(1, SMALL_BYTE_LIMITS).await;
+    let mut other = nodes.connect(1).await;
+    other.expect("SETRANGE big 262143 x", "262144").await;
+    let before = nodes.peak_memory_mib(1);
+    // Each case asks for 250 MiB.
+    let repeated = |command: &str| encode(command).repeat(1000);
+    for (case, request) in [
+        ("GET", repeated("GET big")),
+        ("GETEX", repeated("GETEX big PERSIST")),
+        ("KV.GET", repeated("KV.GET big")),
+        ("EVAL", repeated("EVAL \"return redis.call('get', KEYS[1])\" 1 big")),
+        ("MGET", encode(&format!("MGET{}", " big".repeat(1000)))),
+        ("EXEC", [encode("MULTI"), repeated("GETRANGE big 1 -1"), encode("EXEC")].concat()),
+    ] {
+        let mut unread = nodes.connect(1).await;
+        unread.send(&request).await;
+        // Another client is served meanwhile. Its round trips also measure how long memory has been stable.
+        let (mut peak, mut stable_rounds) = (0, 0);
+        until("memory stops growing", async || {
+            other.expect("STRLEN big", "262144").await;
+            let previous = std::mem::replace(&mut peak, nodes.peak_memory_mib(1));
+            stable_rounds = if peak == previous { stable_rounds + 1 } else { 0 };
+            (stable_rounds == 15).then_some(())
+        })
+        .await;
+        assert!(peak - before < 128, "unread replies to {case} took {} MiB", peak - before);
+    }
+}
+
+/// Some clients send a whole pipeline before they read the first reply.
+#[tokio::test]
+async fn a_pipeline_beyond_the_limits_does_not_hang() {
+    let nodes = Nodes::start_with(1, SMALL_BYTE_LIMITS).await;
+    let (key, value) = ("k".repeat(4000), "v".repeat(16_000));
+    nodes.connect(1).await.expect(&format!("SET {key} {value}"), "OK").await;
+    // 32 MB of requests exceed the limits and the socket buffers.
+    let send = async |command: String| {
+        let (mut redis, commands) = (nodes.connect(1).await, vec![&command; 32_000_000 / command.len()]);
+        match within(SOON, "replies or a disconnect", redis.ask_all(&commands)).await {
+            Some(replies) => {
+                let expected = Reply::Bulk(value.clone().into());
+                assert!(replies.iter().all(|reply| *reply == expected || matches!(reply, Reply::Error(_))));
+            }
+            None => until("the log names the limit", async || nodes.cluster.log(1).find("_bytes_max").map(drop)).await,
+        }
+    };
+    tokio::join!(send(format!("GET \"{key}\"")), send(format!("ECHO \"{value}\"")));
+    nodes.connect(1).await.expect(&format!("STRLEN {key}"), "16000").await;
+}
+
+#[tokio::test]
+async fn commands_are_not_quadratic_in_their_arguments() {
+    const KEYS: usize = 10_000;
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
+    let keys = Vec::from_iter((0..KEYS).map(|index| format!("key:{index:08}")));
+    redis.expect(&format!("MSET {} 1", keys.join(" 1 ")), "OK").await;
+    for name in ["EXISTS", "TOUCH", "WATCH"] {
+        let mut measure = async |keys_per_command: usize| {
+            let start = Instant::now();
+            for keys in keys.chunks(keys_per_command) {
+                let expected = if name == "WATCH" { "OK".into() } else { keys.len().to_string() };
+                redis.expect(&format!("UNWATCH; {name} {}", keys.join(" ")), &expected).await;
+            }
+            start.elapsed()
+        };
+        let (split, whole) = (measure(KEYS / 50).await, measure(KEYS).await);
+        assert!(whole < 3 * split + patient(Duration::from_millis(200)), "{name}: {whole:?}, but {split:?} in parts");
+    }
+    redis.expect("SETRANGE a 500000 x; SETRANGE b 500000 y; LCS a b", "-ERR").await;
+}
+
+/// JavaScript clients keep the cursor in a double.
+#[tokio::test]
+async fn scan_cursors_fit_in_53_bits_and_work_on_every_node() {
+    let nodes = Nodes::start(3).await;
+    let mut connections = [nodes.connect(1).await, nodes.connect(2).await, nodes.connect(3).await];
+    let keys = Vec::from_iter((0..300).map(|index| format!("user:session:{index}")));
+    connections[0].expect(&format!("KV.QUORUM W 3; MSET {} v", keys.join(" v ")), "OK").await;
+    for options in ["", "COUNT 3", "MATCH user:* COUNT 100"] {
+        let (mut cursor, mut found) = (0_u64, BTreeSet::new());
+        for page in 0.. {
+            let reply = connections[page % 3].last_reply(&format!("SCAN {cursor} {options}")).await;
+            let mut words = reply.split(['[', ']', ',', ' ']).filter(|word| !word.is_empty());
+            cursor = words.next().unwrap().parse().unwrap_or_else(|_| panic!("{reply}"));
+            assert!(cursor < 1 << 53 && page < 1000, "page {page} has cursor {cursor}");
+            found.extend(words.map(String::from));
+            if cursor == 0 {
+                break;
+            }
+        }
+        assert_eq!(found, keys.iter().cloned().collect(), "SCAN {options}");
+    }
+}

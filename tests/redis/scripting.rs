@@ -1,0 +1,100 @@
+//! Scripts cannot harm a node or each other, and run through any node.
+
+use std::collections::BTreeSet;
+
+use crate::servers::Nodes;
+
+fn eval(script: &str) -> String {
+    format!("EVAL \"{script}\" 1 key")
+}
+
+#[tokio::test]
+async fn runaway_scripts_fail_and_are_rolled_back() {
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("SET key old", "OK").await;
+    let before = nodes.peak_memory_mib(1);
+    for script in [
+        "return string.match(('a'):rep(1e6), '(.-)=(.*)')",
+        "return (('a'):rep(60)):gsub(('a*'):rep(30) .. 'b', '')",
+        "while true do pcall(function() while true do end end) end",
+        "xpcall(error, function() while true do end end) while true do end",
+        "local function f() return 1 + f() end return f()",
+        "local function f() return (('a'):gsub('a', f)) end return f()",
+        "local s = 'x' while true do s = s .. s end",
+        "local s, t = ('x'):rep(2^20), {} for i = 1, 1000 do t[i] = s end return t",
+        "local t = {1} for i = 1, 40 do t = {t, t} end return t",
+        "local t = {('x'):rep(1e4)} for i = 1, 40 do t = {t, t} end return cjson.encode(t)",
+        "return cjson.decode(('['):rep(1e5))",
+    ] {
+        redis.expect(&eval(&format!("redis.call('set', KEYS[1], 'new') {script}")), "-").await;
+        redis.expect("GET key", "old").await;
+    }
+    // These may succeed or fail, but must not overflow the stack.
+    for script in
+        ["return string.find(('a'):rep(5e5), ('a?'):rep(5e5))", "local t = {} t[1] = t return #cmsgpack.pack(t)"]
+    {
+        redis.expect(&format!("{}; PING", eval(script)), "PONG").await;
+    }
+    let grown = nodes.peak_memory_mib(1) - before;
+    assert!(grown < 512, "the scripts took {grown} MiB");
+    assert_eq!(nodes.http(1).get("/health/live").await.status, 200);
+}
+
+#[tokio::test]
+async fn scripts_leave_nothing_behind() {
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
+    for (write, read) in [
+        ("table.insert(table, 'leak')", "return table[1]"),
+        ("rawset(_G, 'leak', 1)", "return rawget(_G, 'leak')"),
+        ("getmetatable('').__index.leak = 1", "return ('').leak"),
+        ("setmetatable(math, {__index = function() return 1 end})", "return math.leak"),
+        ("redis.call = nil", "return type(redis.call)"),
+        ("redis.setresp(3)", "return type(redis.call('get', KEYS[1]))"),
+        ("cjson.encode_number_precision(2)", "return cjson.encode(1.2345)"),
+    ] {
+        let before = redis.last_reply(&eval(read)).await;
+        redis.last_reply(&eval(write)).await;
+        redis.expect(&eval(read), &before).await;
+    }
+
+    let numbers = redis.pipeline(&vec![eval("return math.random(1e9)"); 10]).await;
+    assert!(BTreeSet::from_iter(numbers.iter().map(ToString::to_string)).len() > 8, "{numbers:?}");
+
+    // A line break in a reply must not produce a second reply.
+    for script in ["return redis.status_reply(s)", "return {err = s}", "return {{ok = s}}", "error(s)", "redis.call(s)"]
+    {
+        redis.expect(&format!("{}; ECHO next", eval(&format!(r"local s = 'one\r\n+two' {script}"))), "next").await;
+    }
+}
+
+#[tokio::test]
+async fn cached_scripts_do_not_retain_their_arguments() {
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
+    let (before, argument) = (nodes.peak_memory_mib(1), "x".repeat(512 << 10));
+    for number in (0..400).map(|number| number.to_string()) {
+        assert_eq!(redis.ask(&format!("EVAL \"return {number}\" 0 \"{argument}\"")).await, number);
+    }
+    let grown = nodes.peak_memory_mib(1) - before;
+    assert!(grown < 100, "200 MiB of arguments took {grown} MiB");
+}
+
+#[tokio::test]
+async fn a_loaded_script_runs_through_every_node() {
+    let mut nodes = Nodes::start(3).await;
+    let digest = nodes.connect(1).await.last_reply("SCRIPT LOAD \"return redis.call('incr', KEYS[1])\"").await;
+    let run = format!("EVALSHA {digest} 1 key");
+    nodes.connect(2).await.expect(&run, "1").await;
+    nodes.connect(3).await.expect(&format!("MULTI; {run}; INCR key; EXEC"), "[2, 3]").await;
+
+    nodes.cluster.stop(3).await;
+    nodes.run_all().await;
+    nodes.connect(3).await.expect(&format!("SCRIPT EXISTS {digest}"), "[1]").await;
+
+    nodes.connect(2).await.expect("SCRIPT FLUSH", "OK").await;
+    for id in 1..=3 {
+        nodes.connect(id).await.expect(&run, "-NOSCRIPT").await;
+    }
+}
