@@ -116,7 +116,7 @@ pub struct SimNode {
     /// Whether its drive holds an earlier state of itself, and nobody has told it so yet. It would be believed if it were started more often
     /// than it was since that state, without a word with the others: nobody stops it before.
     pub is_rolled_back: bool,
-    /// When it is started again: it has left the ring, and ended by itself.
+    /// When it is started again after it has left the ring or stopped gracefully.
     returns: Option<Duration>,
     /// What its drive held once, and which store that was.
     copy: Option<(StoreId, Copy)>,
@@ -191,8 +191,8 @@ impl SimCluster {
         for node in 0..self.nodes.len() {
             let SimNode { machine, running, is_rolled_back, returns, .. } = &mut self.nodes[node];
             *is_rolled_back &= machine.store().is_some_and(|store| self.rolled_back.contains(&store));
-            if machine.take_away() {
-                (*running, *returns) = (false, Some(sim.elapsed() + AWAY));
+            if let Some(downtime) = machine.take_away().then_some(AWAY).or_else(|| machine.finish_shutdown(sim)) {
+                (*running, *returns) = (false, Some(sim.elapsed() + downtime));
                 self.sessions.stopped(&machine.name);
             }
             if returns.take_if(|returns| *returns <= sim.elapsed()).is_some() {

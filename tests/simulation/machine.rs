@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv::api::server::Server;
@@ -17,6 +18,7 @@ use kv::storage::home::Home;
 use kv::storage::{Ranges, Space};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::sync::oneshot;
 
 use crate::history::What;
 use crate::home::Drive;
@@ -46,6 +48,10 @@ struct Life {
     nookeeper: Option<Nookeeper>,
     /// It has stopped because it cannot go on as it is.
     ending: Option<(Ending, SharedHome)>,
+    /// Stops the serving node gracefully. The message is the downtime before the next start.
+    restart: Option<oneshot::Sender<Duration>>,
+    /// The downtime and the data directory, once a graceful stop has completed.
+    shutdown: Option<(Duration, SharedHome)>,
     /// It has left the ring.
     is_away: bool,
     /// It should not have ended.
@@ -105,6 +111,31 @@ impl Machine {
     pub fn stopped(&self) {
         let mut life = lock(&self.life);
         (life.nookeeper, life.ending) = (None, None);
+        (life.restart, life.shutdown) = (None, None);
+    }
+
+    pub fn is_serving(&self) -> bool {
+        lock(&self.life).restart.as_ref().is_some_and(|restart| !restart.is_closed())
+    }
+
+    /// Stops a serving node as SIGTERM does. The cluster starts it again `downtime` after it has stopped.
+    pub fn request_restart(&self, downtime: Duration) {
+        if let Some(restart) = lock(&self.life).restart.take() {
+            let _ = restart.send(downtime);
+        }
+    }
+
+    /// Ends the process and closes its data directory if a graceful stop has completed. Returns the downtime.
+    pub fn finish_shutdown(&self, sim: &mut turmoil::Sim) -> Option<Duration> {
+        let (downtime, home) = lock(&self.life).shutdown.take()?;
+        sim.crash(self.name.as_str());
+        match Arc::into_inner(home).and_then(|home| home.into_inner().ok()).map(|home| home.close()) {
+            Some(Ok(())) => {}
+            Some(Err(_)) => self.drive.crash(),
+            None => self.complain("the data directory is still in use after a graceful stop".into()),
+        }
+        self.recorder.record(What::Struck(format!("{} has stopped gracefully", self.name)));
+        Some(downtime)
     }
 
     /// Why the process that has stopped by itself did so, and its home.
@@ -186,14 +217,7 @@ impl Machine {
         let (skew_ms, sync_us_max, observer) = (self.skew_ms.clone(), self.sync_us_max.clone(), self.recorder.clone());
         let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer });
         match Server::start(self.config.clone(), home.clone(), None, env).await {
-            Ok(server) => {
-                lock(&self.life).nookeeper = server.node.nookeeper().cloned();
-                let ending = server.ended().await;
-                log::info!("{} ends: {ending}", self.name);
-                lock(&self.life).nookeeper = None;
-                server.stop().await;
-                lock(&self.life).ending = Some((ending, home));
-            }
+            Ok(server) => self.serve(server, home).await,
             // The others may tell it at the door, before it serves.
             Err(error) => match error.ending() {
                 Ok(ending) => lock(&self.life).ending = Some((ending, home)),
@@ -201,6 +225,26 @@ impl Machine {
             },
         }
         std::future::pending().await
+    }
+
+    async fn serve(&self, server: Server, home: SharedHome) {
+        let (restart, requested) = oneshot::channel();
+        lock(&self.life).restart = Some(restart);
+        lock(&self.life).nookeeper = server.node.nookeeper().cloned();
+        tokio::select! {
+            biased;
+            ending = server.ended() => {
+                log::info!("{} ends: {ending}", self.name);
+                lock(&self.life).nookeeper = None;
+                server.stop().await;
+                lock(&self.life).ending = Some((ending, home));
+            }
+            Ok(downtime) = requested => {
+                lock(&self.life).nookeeper = None;
+                server.stop().await;
+                lock(&self.life).shutdown = Some((downtime, home));
+            }
+        }
     }
 
     fn draw(&self) -> StoreId {

@@ -97,6 +97,8 @@ impl Plan {
             rest: None,
             faults,
             forget,
+            bursts: None,
+            jitter: false,
         };
         let habits = Habits {
             duration: Duration::from_secs(20),

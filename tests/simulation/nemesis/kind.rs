@@ -39,6 +39,10 @@ pub enum Kind {
     Unled,
     /// One node and the others do not hear each other. Clients reach them all.
     Lonely,
+    /// A machine loses power and starts again at once, while requests that it has seen are still running.
+    Reboot,
+    /// The node with this index stops gracefully and starts again. Skipped unless all nodes are serving.
+    GracefulRestart(usize),
 }
 
 impl Kind {

@@ -2,6 +2,7 @@
 //!
 //! Each strike has a number and randomness of its own: one that is left out ([`Part`]) changes no other.
 
+mod jitter;
 mod kind;
 mod strike;
 
@@ -16,6 +17,7 @@ use crate::history::{Fault, What};
 use crate::operator::Desk;
 use crate::shrink::Part;
 
+use jitter::Jitter;
 pub use kind::Kind;
 
 /// The shortest pause between two faults.
@@ -44,6 +46,17 @@ pub struct Temper {
     pub faults: Vec<Kind>,
     /// Whether one store forgets, once: so much can be asked of no write quorum of two, but no more.
     pub forget: Option<Fault>,
+    pub bursts: Option<Bursts>,
+    /// Whether the latency between nodes keeps changing. Not for plans with faults that set a link's latency.
+    pub jitter: bool,
+}
+
+/// Groups faults into bursts, each preceded by a period without faults. Failed disks are repaired before that period.
+#[derive(Clone, Copy, Debug)]
+pub struct Bursts {
+    /// Faults per burst.
+    pub size: u64,
+    pub calm: Duration,
 }
 
 /// A fault that will end.
@@ -58,6 +71,8 @@ enum Ending {
     Quicken(String, String),
     Majority(Box<Ending>),
     HealthyDisk(usize),
+    /// Restarts the node, because a replica whose disk has failed accepts no writes until then.
+    RepairDisk(usize),
 }
 
 /// Makes things go wrong, from a seed.
@@ -74,6 +89,7 @@ pub struct Nemesis {
     endings: Vec<(Duration, Ending)>,
     forgotten: bool,
     remembered: Option<usize>,
+    jitter: Option<Jitter>,
 }
 
 impl Nemesis {
@@ -81,17 +97,26 @@ impl Nemesis {
         let seed = seed ^ 0x6e65_6d65_7369_7300;
         let (rng, next) = (StdRng::seed_from_u64(seed), Duration::MAX);
         let (strikes, endings) = (0, vec![]);
-        Nemesis { temper, part, seed, rng, strikes, clients, next, endings, forgotten: false, remembered: None }
+        let jitter = temper.jitter.then(|| Jitter::new(seed));
+        Nemesis { temper, part, seed, rng, strikes, clients, next, endings, forgotten: false, remembered: None, jitter }
     }
 
-    /// Strikes from a second after `now` on.
+    /// Schedules the first fault a second, or one calm period, after `now`.
     pub fn begin(&mut self, now: Duration) {
-        self.next = now + Duration::from_secs(1);
+        self.next = now + self.temper.bursts.map_or(Duration::from_secs(1), |bursts| bursts.calm);
+    }
+
+    /// The simulated time at which the next fault is due.
+    pub fn next_fault(&self) -> Duration {
+        self.next
     }
 
     /// Does what is due.
     pub fn tick(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster) {
         let now = sim.elapsed();
+        if let Some(jitter) = &mut self.jitter {
+            jitter.tick(sim, cluster);
+        }
         let (due, later) = self.endings.drain(..).partition(|(at, _)| *at <= now);
         self.endings = later;
         for (_, ending) in due {
@@ -102,6 +127,9 @@ impl Nemesis {
                 self.endings.push((now + lasts, next));
             }
         }
+        if let Some(bursts) = self.completed_burst().filter(|_| !self.endings.is_empty()) {
+            self.next = now + bursts.calm;
+        }
         if now < self.next {
             return;
         }
@@ -110,11 +138,19 @@ impl Nemesis {
         let pause = self.between(PAUSE_MIN, self.temper.pause_max);
         let ends = now + self.lasting();
         self.next = self.temper.rest.map_or(now + pause, |rest| ends + rest);
+        if let Some(bursts) = self.completed_burst() {
+            self.next = now + bursts.calm;
+        }
         let name = format!("strike{}", self.strikes);
         let Some(&kind) = self.temper.faults.choose(&mut self.rng).filter(|_| self.part.has(&name)) else { return };
         let ending = self.strike(sim, cluster, kind);
         cluster.recorder.record(What::Struck(format!("{name}: {kind:?} {}", describe(&ending))));
         self.endings.extend(ending.map(|ending| (ends, ending)));
+    }
+
+    /// The burst settings, if the latest fault was the last of its burst.
+    fn completed_burst(&self) -> Option<Bursts> {
+        self.temper.bursts.filter(|bursts| self.strikes.is_multiple_of(bursts.size))
     }
 
     /// Does what the operator wishes: kills a node that stays dead, or starts one that was.
@@ -178,8 +214,16 @@ impl Nemesis {
             Ending::Repair(cut) => cut.iter().for_each(|(a, b)| sim.repair(a.as_str(), b.as_str())),
             Ending::Release(held) => held.iter().for_each(|(a, b)| sim.release(a.as_str(), b.as_str())),
             Ending::HealthyDisk(node) => cluster.nodes[node].machine.slow_disk(1),
+            Ending::RepairDisk(node) => self.reboot(sim, cluster, node, Fault::Crash),
         }
         None
+    }
+
+    fn reboot(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, node: usize, fault: Fault) {
+        if cluster.may_stop().contains(&node) {
+            cluster.stop(sim, node, fault, &mut self.rng);
+            cluster.restart(sim, node);
+        }
     }
 
     /// How long a fault lasts.

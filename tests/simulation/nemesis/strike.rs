@@ -21,6 +21,17 @@ impl Nemesis {
                 self.remember(cluster, node);
                 Some(Ending::Restart(vec![node]))
             }
+            Kind::Reboot => {
+                let node = self.running(cluster)?;
+                self.reboot(sim, cluster, node, Fault::PowerLoss);
+                None
+            }
+            Kind::GracefulRestart(node) => {
+                if cluster.nodes.iter().all(|node| node.machine.is_serving()) {
+                    cluster.nodes[node].machine.request_restart(self.lasting());
+                }
+                None
+            }
             Kind::PowerLossOfMany => {
                 let mut nodes = cluster.may_stop();
                 nodes.shuffle(&mut self.rng);
@@ -144,7 +155,7 @@ impl Nemesis {
                 if let Some(store) = cluster.nodes[node].machine.store() {
                     cluster.recorder.fault(store, Fault::DiskFailure);
                 }
-                None
+                self.temper.bursts.map(|_| Ending::RepairDisk(node))
             }
         }
     }
