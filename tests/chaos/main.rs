@@ -20,12 +20,21 @@ mod figures;
 mod history;
 #[path = "../simulation/invariants/mod.rs"]
 mod invariants;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/linearizability.rs"]
+mod linearizability;
 mod nemesis;
 mod network;
 mod peace;
 #[path = "../support/process.rs"]
 mod process;
 mod recorder;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/resp.rs"]
+mod redis;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/redis_model.rs"]
+mod redis_model;
 mod run;
 mod schedule;
 mod workload;

@@ -38,7 +38,8 @@ pub async fn judge(
     repair: bool,
 ) -> Result<(), String> {
     let ring = wait_until_whole(&client, &nodes).await?;
-    let keys = recorder.written_keys();
+    let written = recorder.written_keys();
+    let keys = &written | &recorder.redis_keys();
     let mut held = heal(&client, &ring, &keys, !repair).await?;
     if reaps {
         wait_until_reaped(&client, &nodes(), &recorder).await?;
@@ -62,7 +63,7 @@ pub async fn judge(
     for (key, located) in keys.iter().zip(held) {
         tell(&ring, &recorder, key, located)?;
     }
-    for key in &keys {
+    for key in &written {
         let everybody = everybody(&ring);
         let operation = recorder.invoke(id, key, everybody, Call::Get);
         let read = read(&client, key, everybody).await.map_err(|error| format!("final read of {key}: {error}"))?;

@@ -52,6 +52,7 @@ struct Life {
     restart: Option<oneshot::Sender<Duration>>,
     /// The downtime and the data directory, once a graceful stop has completed.
     shutdown: Option<(Duration, SharedHome)>,
+    is_restarting: bool,
     /// It has left the ring.
     is_away: bool,
     /// It should not have ended.
@@ -114,14 +115,16 @@ impl Machine {
         (life.restart, life.shutdown) = (None, None);
     }
 
-    pub fn is_serving(&self) -> bool {
-        lock(&self.life).restart.as_ref().is_some_and(|restart| !restart.is_closed())
+    /// True from the request for a graceful restart until the node serves again.
+    pub fn is_restarting(&self) -> bool {
+        lock(&self.life).is_restarting
     }
 
     /// Stops a serving node as SIGTERM does. The cluster starts it again `downtime` after it has stopped.
     pub fn request_restart(&self, downtime: Duration) {
-        if let Some(restart) = lock(&self.life).restart.take() {
-            let _ = restart.send(downtime);
+        let mut life = lock(&self.life);
+        if let Some(restart) = life.restart.take() {
+            life.is_restarting = restart.send(downtime).is_ok();
         }
     }
 
@@ -230,6 +233,7 @@ impl Machine {
     async fn serve(&self, server: Server, home: SharedHome) {
         let (restart, requested) = oneshot::channel();
         lock(&self.life).restart = Some(restart);
+        lock(&self.life).is_restarting = false;
         lock(&self.life).nookeeper = server.node.nookeeper().cloned();
         tokio::select! {
             biased;

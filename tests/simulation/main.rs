@@ -13,6 +13,9 @@ mod cluster;
 mod copies;
 mod home;
 mod judge;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/linearizability.rs"]
+mod linearizability;
 #[path = "../nookeeper/lock.rs"]
 mod lock;
 mod machine;
@@ -26,6 +29,10 @@ mod recorder;
 #[allow(dead_code, reason = "stories use more of it")]
 #[path = "../support/resp.rs"]
 mod redis;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/redis_model.rs"]
+mod redis_model;
+mod redis_workload;
 mod restorer;
 mod run;
 mod seeds;

@@ -10,6 +10,7 @@ use kv::core::version::{Dot, Object, Payload};
 use kv::node::env::Observer;
 
 use crate::history::{Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
+use crate::redis_workload::KEY_PREFIX;
 
 impl State {
     fn tell(&mut self, store: StoreId, key: &Key, dot: Dot) {
@@ -141,6 +142,16 @@ impl Recorder {
         keys.collect()
     }
 
+    /// All keys that the Redis workload has used.
+    pub fn redis_keys(&self) -> BTreeSet<Key> {
+        let state = self.state();
+        let keys = state.history.events().iter().filter_map(|event| match &event.what {
+            What::RedisInvoked { key, .. } => Some(key.clone()),
+            _ => None,
+        });
+        keys.collect()
+    }
+
     /// The history so far.
     pub fn history(&self) -> History {
         self.state().history.clone()
@@ -189,9 +200,9 @@ impl Observer for Recorder {
     }
 }
 
-/// Whether clients count with this key or lock it: stores need not tell what they write of it.
+/// Whether the key's values carry no [`WriteId`], so that its dots cannot be traced to writes.
 fn is_edited(key: &Key) -> bool {
-    key.name.starts_with(b"counter") || key.name.starts_with(b"lock")
+    ["counter", "lock", KEY_PREFIX].iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))
 }
 
 /// The virtual time; of what happens to hosts and not in one, that of the last event.

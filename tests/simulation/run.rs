@@ -23,6 +23,7 @@ use crate::machine::Machine;
 use crate::nemesis::{Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
 use crate::operator::{Deed, Desk, Operator, OperatorHabits};
 use crate::recorder::Recorder;
+use crate::redis_workload::{self, Workload};
 use crate::restorer::restore_again_and_again;
 use crate::shrink::Part;
 use crate::simulated_net;
@@ -69,6 +70,8 @@ pub struct Plan {
     pub restore_after: Option<Duration>,
     /// Whether all links are encrypted, and users come and go.
     pub is_locked: bool,
+    /// Replaces the usual clients with the Redis workload.
+    pub redis: Option<redis_workload::Settings>,
 }
 
 impl Plan {
@@ -130,6 +133,7 @@ impl Plan {
             repair_ms: Some(rng.random_range(1000..10_000)),
             restore_after: None,
             is_locked: false,
+            redis: None,
         }
     }
 
@@ -276,6 +280,7 @@ struct Stage {
     verdict: RefCell<Option<Result<(), String>>>,
     /// Where the operator leaves word.
     desk: Rc<Desk>,
+    redis: Option<Rc<Workload>>,
 }
 
 impl Stage {
@@ -304,7 +309,9 @@ pub fn run(plan: Plan) -> Report {
         grace_ms: plan.grace_ms,
         repair_ms: plan.repair_ms,
         tls: papers.as_deref().map(Papers::for_nodes),
-        resp: plan.is_locked || plan.habits.characters.iter().any(|character| character.is_of_redis()),
+        resp: plan.is_locked
+            || plan.redis.is_some()
+            || plan.habits.characters.iter().any(|character| character.is_of_redis()),
     };
     let recorder = Recorder::new(LWW, 2 * plan.skew_max_ms as u64 * 1000, plan.grace_ms.unwrap_or_default() * 1000);
     let mut sim = simulated_net::builder()
@@ -327,6 +334,7 @@ pub fn run(plan: Plan) -> Report {
         formed: RefCell::default(),
         verdict: RefCell::default(),
         desk: Rc::default(),
+        redis: Workload::new(&plan, recorder.clone()),
     });
     let mut clients = vec![];
     for id in 0..CLIENTS {
@@ -336,8 +344,12 @@ pub fn run(plan: Plan) -> Report {
         clients.push(name.clone());
         sim.client(name, async move {
             stage.reached(Phase::Working).await?;
-            let client = connect(servers, seed ^ id as u64).await;
-            Worker::new(ClientId(id), client, recorder, seed, habits, part).run().await;
+            if let Some(redis) = stage.redis.clone() {
+                redis.run_host(id).await;
+            } else {
+                let client = connect(servers, seed ^ id as u64).await;
+                Worker::new(ClientId(id), client, recorder, seed, habits, part).run().await;
+            }
             *stage.done.borrow_mut() += 1;
             Ok(())
         });
@@ -356,11 +368,15 @@ pub fn run(plan: Plan) -> Report {
 
     let copied = plan.copy.then(|| Recorder::new(LWW, 0, 0));
     let (seed, temper, part) = (plan.seed, plan.temper.clone(), plan.part.clone());
-    let mut nemesis = Nemesis::new(seed, temper, part, clients.clone());
+    // Most Redis clients keep their network, so that they observe both sides of a partition.
+    let exposed = if plan.redis.is_some() { &clients[..1] } else { &clients[..] };
+    let mut nemesis = Nemesis::new(seed, temper, part, exposed.to_vec());
+    let success_percent_min = plan.redis.as_ref().map_or(0, |redis| redis.success_percent_min);
     let trouble = play(&mut sim, &mut cluster, &stage, plan, &clients, &mut nemesis, copied.clone());
     let copy = copied.map(|copied| (copied.history(), cluster.copy().and_then(Machine::trouble)));
     drop((sim, cluster));
-    let history = recorder.history();
+    let mut history = recorder.history();
+    history.redis_success_percent_min = success_percent_min;
     // A history without an end is judged by its trouble alone.
     let violations = if trouble.is_none() { invariants::check(&history) } else { vec![] };
     Report { history, violations, strikes: nemesis.strikes, trouble, copy }
@@ -403,10 +419,19 @@ fn play(
             others.for_each(|(_, other)| sim.partition(client.as_str(), other.machine.name.as_str()));
         }
     }
+    if plan.redis.is_some() {
+        // A stale reply shows only if clients are faster than replication.
+        for (client, node) in clients.iter().flat_map(|client| cluster.nodes.iter().map(move |node| (client, node))) {
+            sim.set_link_latency(client.as_str(), node.machine.name.as_str(), LATENCY_MIN);
+        }
+    }
     nemesis.begin(sim.elapsed());
     let death = if plan.operator.returns { Fault::Crash } else { Fault::Gone };
     while *stage.done.borrow() < CLIENTS {
         nemesis.tick(sim, cluster);
+        if let Some(redis) = &stage.redis {
+            redis.next_fault.set(nemesis.next_fault());
+        }
         nemesis.obey(sim, cluster, &stage.desk, death);
         if let Some(trouble) = step(sim, cluster) {
             return Some(trouble);
@@ -469,8 +494,14 @@ fn judging(
         while !stage.desk.closed.get() && Instant::now() < until {
             sleep(Duration::from_millis(100)).await;
         }
-        let verdict =
+        let mut verdict =
             judge(client, || all(&stage.desk.dead.borrow()), recorder, ClientId(CLIENTS), reaps, repairs).await;
+        if let Some(redis) = stage.redis.as_ref().filter(|_| verdict.is_ok()) {
+            let live = all(&stage.desk.dead.borrow());
+            for node in live {
+                verdict = verdict.and(redis.read_all(node.0).await);
+            }
+        }
         *stage.verdict.borrow_mut() = Some(verdict);
         Ok(())
     }

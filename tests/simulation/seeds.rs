@@ -2,6 +2,7 @@
 //!
 //! `KV_SIM_SEEDS` says how many, and `KV_SIM_SEED` from which on, or which one alone; `KV_SIM_TRACE=1` prints their histories. Of the first
 //! one that fails the least is sought that still does ([`crate::shrink`]), and `KV_SIM_ONLY` runs that alone.
+//! `KV_SIM_SHRINK=0` skips that search.
 
 use std::time::Duration;
 
@@ -31,6 +32,9 @@ const FEW_RESTORING: u64 = 1;
 
 /// Handshakes take long without optimisation.
 const FEW_LOCKED: u64 = 1;
+
+/// A run has thousands of operations.
+const FEW_REDIS: u64 = 1;
 
 fn replay(seed: u64, test: &str) -> String {
     format!(
@@ -65,6 +69,18 @@ fn seeds_pass_while_clients_count() {
 #[test]
 fn seeds_pass_while_clients_send_programs() {
     pass(Plan::programs, FEW_COUNTING, "seeds_pass_while_clients_send_programs");
+}
+
+/// Strict Redis commands are linearizable under every fault.
+#[test]
+fn seeds_pass_with_redis_strict() {
+    pass(Plan::redis_strict, FEW_REDIS, "seeds_pass_with_redis_strict");
+}
+
+/// With default quorums, Redis commands are linearizable and never fail while nodes restart gracefully.
+#[test]
+fn seeds_pass_with_redis_healthy() {
+    pass(Plan::redis_healthy, FEW_REDIS, "seeds_pass_with_redis_healthy");
 }
 
 /// Of plain writes the last one is read, whoever took them.
@@ -116,7 +132,8 @@ fn pass(plan: fn(u64) -> Plan, few: u64, test: &str) {
         }
         if !report.passes() {
             println!("seed {seed} FAILS\n{}\nagain: {}", report.failure(), replay(seed, test));
-            let smallest = if failed.is_empty() { smallest(plan, &report) } else { None };
+            let shrinks = failed.is_empty() && number("KV_SIM_SHRINK") != Some(0);
+            let smallest = if shrinks { smallest(plan, &report) } else { None };
             if let Some((part, report)) = smallest {
                 println!("this is enough:\n{}\nagain: KV_SIM_ONLY=\"{part}\" {}", report.failure(), replay(seed, test));
             }

@@ -19,6 +19,8 @@ use kv::core::key::Key;
 use kv::core::ring::Ring;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::{linearizability, redis_model};
+
 /// Virtual microseconds since the simulation began.
 pub type Micros = u64;
 
@@ -173,6 +175,19 @@ pub enum What {
         operation: OperationId,
         outcome: Outcome,
     },
+    /// A client sends a Redis operation to a node, possibly as part of a pipeline.
+    RedisInvoked {
+        client: ClientId,
+        node: u32,
+        key: Key,
+        operation: redis_model::Operation,
+    },
+    /// The client's oldest pending Redis operation on this key ends.
+    RedisCompleted {
+        client: ClientId,
+        key: Key,
+        outcome: linearizability::Outcome,
+    },
     /// A store made a dot for a write. `dot` in any form in which equal dots are equal.
     Minted {
         store: StoreId,
@@ -290,6 +305,8 @@ pub struct History {
     pub grace: Micros,
     /// Whether only clients tell what happened, and no store what it minted and made durable, as with real processes.
     pub is_untraced: bool,
+    /// The share of Redis operations that must succeed.
+    pub redis_success_percent_min: usize,
 }
 
 impl History {

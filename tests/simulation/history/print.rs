@@ -6,6 +6,7 @@ use kv::core::id::Partition;
 use kv::core::ring::{Motion, Ring, Slice};
 
 use super::{Call, Covering, Event, History, OperationId, Outcome, Quorums, What, WriteId};
+use crate::linearizability::Outcome::{Answered, Refused, Unknown};
 
 /// The same seed must print the same history.
 impl fmt::Display for History {
@@ -27,6 +28,13 @@ impl fmt::Display for What {
                 write!(f, "client {} asks {operation}: {call} of {key}, {quorums}", client.0)
             }
             What::Answered { operation, outcome } => write!(f, "{operation} is answered: {outcome}"),
+            What::RedisInvoked { client, node, key, operation } => {
+                write!(f, "client {} sends to node {node} for {key}: {operation}", client.0)
+            }
+            What::RedisCompleted { client, key, outcome } => match outcome {
+                Answered(reply) => write!(f, "client {} receives for {key}: {reply}", client.0),
+                Refused(error) | Unknown(error) => write!(f, "client {} fails for {key}: {error}", client.0),
+            },
             What::Minted { store, key, dot, write } => write!(f, "{store:?} mints {dot} for {write} of {key}"),
             What::Durable { store, key, dot } => write!(f, "{store:?} durably covers {dot} of {key}"),
             What::Started { store } => write!(f, "{store:?} starts"),

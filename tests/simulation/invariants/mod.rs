@@ -17,6 +17,8 @@
 //! | [`quorum_honesty`] | P5 | an answer that says W came after W stores had the write durable, pw of them owners; what failed is nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
 //! | [`counted_once`] | P6 | no two who count with a key are told the same sum, sums rise, none is higher than so many can have counted, and all can count in the end | IgnoreOtherWrites, IgnoreClaims, KeepWhatFailed, EditAgain |
 //! | [`locked_once`] | P6 | no two have a lock at the same time | JudgeByTheRead |
+//! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | |
+//! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | |
 //! | [`newest_survives`] | P1, P8 | in a `lww` bucket, and of plain writes, one value is left, and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |
 //! | [`forgetful_stores`] | P1, P6 | a store that was rolled back is recognised, vouches for nothing, and is replaced | |
@@ -46,6 +48,7 @@ mod dot_uniqueness;
 mod false_supersession;
 mod forgetful_stores;
 mod left_empty;
+mod linearizable;
 mod locked_once;
 mod lost_writes;
 #[cfg(test)]
@@ -54,6 +57,7 @@ mod newest_survives;
 mod phantoms;
 mod quorum_honesty;
 mod reaped;
+mod redis_availability;
 mod resurrection;
 mod ring_shape;
 mod shut_out;
@@ -71,7 +75,7 @@ use timeline::Timeline;
 type Check = fn(&Timeline) -> Vec<Finding>;
 
 /// Every invariant, by name.
-const INVARIANTS: [(&str, Check); 18] = [
+const INVARIANTS: [(&str, Check); 20] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -84,6 +88,8 @@ const INVARIANTS: [(&str, Check); 18] = [
     ("quorum honesty", quorum_honesty::check),
     ("counted once", counted_once::check),
     ("locked once", locked_once::check),
+    ("linearizable", linearizable::check),
+    ("redis availability", redis_availability::check),
     ("newest survives", newest_survives::check),
     ("stale leases", stale_leases::check),
     ("forgetful stores", forgetful_stores::check),

@@ -9,6 +9,8 @@ use kv::core::ring::{Member, Ring, Slice};
 
 use super::{INVARIANTS, timeline::Timeline};
 use crate::history::{Call, ClientId, Covering, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
+use crate::redis::Reply;
+use crate::{linearizability, redis_model};
 
 /// n=3 and majorities of owners.
 pub const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
@@ -134,6 +136,22 @@ impl Sketch {
     pub fn get(&mut self, values: &[u64]) -> OperationId {
         let get = self.begin_get();
         self.read(get, values)
+    }
+
+    /// Sends a Redis command, given without its key.
+    pub fn begin_redis(&mut self, command: &str) {
+        let operation = redis_model::Operation::parse(command);
+        self.record(What::RedisInvoked { client: ClientId(self.client), node: 1, key: self.key.clone(), operation });
+    }
+
+    pub fn end_redis(&mut self, reply: Reply) {
+        let outcome = linearizability::Outcome::of(Some(reply));
+        self.record(What::RedisCompleted { client: ClientId(self.client), key: self.key.clone(), outcome });
+    }
+
+    pub fn redis(&mut self, command: &str, reply: Reply) {
+        self.begin_redis(command);
+        self.end_redis(reply);
     }
 
     pub fn settle(&mut self) {

@@ -135,6 +135,8 @@ impl<'h> Timeline<'h> {
                 What::Faulted { store, fault } => timeline.faults.push((place, *store, *fault)),
                 What::Published { store, ring } => timeline.published.push((place, *store, ring)),
                 What::Started { .. }
+                | What::RedisInvoked { .. }
+                | What::RedisCompleted { .. }
                 | What::Operated(_)
                 | What::Struck(_)
                 | What::Reaped { .. }

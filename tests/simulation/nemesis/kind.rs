@@ -41,7 +41,7 @@ pub enum Kind {
     Lonely,
     /// A machine loses power and starts again at once, while requests that it has seen are still running.
     Reboot,
-    /// The node with this index stops gracefully and starts again. Skipped unless all nodes are serving.
+    /// The node with this index stops gracefully and starts again. With bursts of one, restarts do not overlap.
     GracefulRestart(usize),
 }
 

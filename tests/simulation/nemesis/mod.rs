@@ -127,7 +127,9 @@ impl Nemesis {
                 self.endings.push((now + lasts, next));
             }
         }
-        if let Some(bursts) = self.completed_burst().filter(|_| !self.endings.is_empty()) {
+        if let Some(bursts) = self.completed_burst()
+            && (!self.endings.is_empty() || cluster.nodes.iter().any(|node| node.machine.is_restarting()))
+        {
             self.next = now + bursts.calm;
         }
         if now < self.next {

@@ -27,9 +27,7 @@ impl Nemesis {
                 None
             }
             Kind::GracefulRestart(node) => {
-                if cluster.nodes.iter().all(|node| node.machine.is_serving()) {
-                    cluster.nodes[node].machine.request_restart(self.lasting());
-                }
+                cluster.nodes[node].machine.request_restart(self.lasting());
                 None
             }
             Kind::PowerLossOfMany => {
@@ -189,7 +187,7 @@ impl Nemesis {
     }
 
     fn owners(&mut self, cluster: &SimCluster) -> Vec<String> {
-        let keys: Vec<_> = cluster.recorder.written_keys().into_iter().collect();
+        let keys: Vec<_> = cluster.recorder.written_keys().into_iter().chain(cluster.recorder.redis_keys()).collect();
         let Some(key) = keys.choose(&mut self.rng) else { return vec![] };
         let ring = cluster.recorder.ring();
         let owners: Vec<StoreId> = ring.owners(ring.partition_of(key)).map(|member| member.store).collect();
