@@ -70,7 +70,16 @@ pub fn interpret(program: &Bytes, held: &mut Held, setting: &Setting) -> Result<
 /// Runs a script on what its key holds, if it has one.
 pub fn run(script: &Script, mut held: Option<&mut Held>, setting: &Setting) -> Reply {
     let before = held.as_deref().cloned();
-    let ran = lua::run(script, &mut |words| commands::call(words, script, held.as_deref_mut(), setting));
+    let invocation = lua::Invocation {
+        source: &script.source,
+        keys: script.key.as_slice(),
+        arguments: &script.arguments,
+        protocol: Default::default(),
+        seed: setting.now_ms,
+    };
+    let ran = lua::execute(invocation, &mut lua::Budget::default(), &mut |words| {
+        commands::call(words, script, held.as_deref_mut(), setting).unwrap_or_else(|error| error)
+    });
     ran.unwrap_or_else(|error| {
         if let (Some(held), Some(before)) = (held, before)
             && !mutant!(KeepWhatFailed)

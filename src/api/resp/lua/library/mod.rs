@@ -1,0 +1,44 @@
+//! The functions that scripts can call.
+//!
+//! Lua's own functions are kept if their time is linear in one argument, or if they allocate or call back as they
+//! work, which the meter sees. The rest are wrapped (`guards`) or replaced (`base`, `strings`, `random`). The other
+//! modules are the libraries that Redis adds. Every loop here charges the meter, and every buffer has a size check.
+//! `sandbox.lua` lists the globals that scripts see.
+
+mod base;
+mod bit;
+mod guards;
+mod json;
+mod msgpack;
+mod pattern;
+mod random;
+mod redis;
+mod strings;
+mod structs;
+
+pub(super) use self::guards::READONLY;
+use super::vm::{GLOBALS, Lua, Value};
+
+pub(super) fn install(lua: &Lua) {
+    guards::install(lua);
+    extend(lua, "_G", base::install);
+    extend(lua, "bit", bit::install);
+    extend(lua, "cjson", json::install);
+    extend(lua, "cmsgpack", msgpack::install);
+    extend(lua, "math", random::install);
+    extend(lua, "redis", redis::install);
+    extend(lua, "string", strings::install);
+    extend(lua, "struct", structs::install);
+}
+
+/// Calls `fill` with a global table on top of the stack. Creates the table if necessary.
+fn extend(lua: &Lua, name: &str, fill: fn(&Lua)) {
+    lua.push_copy(GLOBALS);
+    if lua.push_field(GLOBALS, name) == Value::Nil {
+        lua.pop(1);
+        lua.push_table();
+    }
+    fill(lua);
+    lua.set_field(name);
+    lua.pop(1);
+}

@@ -1,0 +1,55 @@
+//! The sandbox for Redis scripts.
+//!
+//! [`execute`] parses the `shebang`, compiles the source or finds it compiled, and runs it in this thread's
+//! `interpreter`. Scripts run on an event loop, so all their work is charged to a `budget`: VM instructions,
+//! allocations, `library` functions, commands and the conversion of the result (`convert`). A script cannot catch an
+//! exceeded limit. Globals and libraries are read-only (`sandbox.lua`), and all other state is reset for each run.
+//! `vm` wraps Lua's C API and contains all unsafe code.
+//!
+//! The VM is Lua 5.1, as in Redis. Luau has interruptible patterns and read-only tables built in, but it formats
+//! numbers, orders table keys and words errors differently, which would change the results of existing scripts. It
+//! also needs a C++ compiler and a longer build.
+//!
+//! This module knows no commands: the caller enforces key and read-only rules, and rolls back a failed script.
+
+mod budget;
+mod convert;
+mod interpreter;
+mod library;
+mod number;
+mod run_state;
+mod shebang;
+#[cfg(test)]
+mod tests;
+mod vm;
+
+use bytes::Bytes;
+
+pub(crate) use self::budget::Budget;
+pub(crate) use self::interpreter::Invocation;
+pub(crate) use self::shebang::Flags;
+use crate::api::resp::protocol::Reply;
+
+/// Checks the size and the shebang line of a script, but not its syntax.
+pub(crate) fn flags(source: &[u8]) -> Result<Flags, Reply> {
+    shebang::split(source).map(|(flags, _)| flags)
+}
+
+/// Compiles a script without running it.
+pub(crate) fn check(source: &[u8]) -> Result<Flags, Reply> {
+    let (flags, body) = shebang::split(source)?;
+    interpreter::check(body).map(|()| flags)
+}
+
+/// Runs a script. `call` executes its commands.
+///
+/// # Errors
+/// The script failed, and the caller must roll back its writes. An error reply that the script returns is `Ok`.
+pub(crate) fn execute(
+    invocation: Invocation,
+    budget: &mut Budget,
+    call: &mut dyn FnMut(&[Bytes]) -> Reply,
+) -> Result<Reply, Reply> {
+    let (_, body) = shebang::split(invocation.source)?;
+    interpreter::execute(body, &invocation, budget, call)
+}

@@ -1,0 +1,63 @@
+//! Number conversions with the results that C gives Redis.
+
+/// Formats like `%.{digits}g`, for 1 to 17 digits.
+pub(super) fn format(number: f64, digits: i32) -> String {
+    if !number.is_finite() {
+        let sign = if number.is_sign_negative() { "-" } else { "" };
+        return format!("{sign}{}", if number.is_nan() { "nan" } else { "inf" });
+    }
+    let integer = number as i64;
+    if (integer as f64).to_bits() == number.to_bits() && integer.unsigned_abs() < 10u64.pow(digits as u32) {
+        return integer.to_string();
+    }
+    let scientific = format!("{number:.*e}", digits as usize - 1);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    let exponent: i32 = exponent.parse().unwrap_or_default();
+    if (-4..digits).contains(&exponent) {
+        trim_fraction(&format!("{number:.*}", (digits - 1 - exponent) as usize)).into()
+    } else {
+        format!("{}e{exponent:+03}", trim_fraction(mantissa))
+    }
+}
+
+fn trim_fraction(text: &str) -> &str {
+    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
+}
+
+/// Truncates like a cast on x86-64, where NaN and numbers out of range become `i64::MIN`.
+pub(super) fn truncate(number: f64) -> i64 {
+    if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
+}
+
+/// Parses the longest prefix of `text` that is a number, and returns its length too. Accepts what `strtod` accepts,
+/// except hexadecimal fractions.
+pub(super) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
+    let skip_sign = |at: usize| at + usize::from(matches!(text.get(at), Some(b'+' | b'-')));
+    let skip_digits = |at: usize| at + text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let start = skip_sign(0);
+    let has =
+        |word: &str| text[start..].get(..word.len()).is_some_and(|head| head.eq_ignore_ascii_case(word.as_bytes()));
+    if has("0x") && text.get(start + 2).is_some_and(u8::is_ascii_hexdigit) {
+        let digits = text[start + 2..].iter().map_while(|byte| char::from(*byte).to_digit(16));
+        let (value, end) = digits.fold((0.0, start + 2), |(sum, end), digit| (sum * 16.0 + f64::from(digit), end + 1));
+        return Some((if text[0] == b'-' { -value } else { value }, end));
+    }
+    let mut end = skip_digits(start);
+    if text.get(end) == Some(&b'.') {
+        end = skip_digits(end + 1);
+    }
+    if end == start {
+        end += ["infinity", "inf", "nan"].into_iter().find(|word| has(word))?.len();
+    } else if matches!(text.get(end), Some(b'e' | b'E')) && text.get(skip_sign(end + 1)).is_some_and(u8::is_ascii_digit)
+    {
+        end = skip_digits(skip_sign(end + 1));
+    }
+    Some((str::from_utf8(&text[..end]).ok()?.parse().ok()?, end))
+}
+
+/// Reads an integer of one to eight bytes, most significant first.
+pub(super) fn from_big_endian(bytes: &[u8], is_signed: bool) -> f64 {
+    let bits = bytes.iter().fold(0, |bits, byte| (bits << 8) | u64::from(*byte));
+    let unused = 64 - 8 * bytes.len();
+    if is_signed { ((bits << unused) as i64 >> unused) as f64 } else { bits as f64 }
+}

@@ -1,0 +1,189 @@
+//! A metered Lua 5.1 state, on Lua's C API.
+//!
+//! mlua's high-level API is not enough here: it has no allocator callback, and the errors of its callbacks reach
+//! scripts as userdata rather than as strings with a line number.
+//!
+//! Lua raises errors with `longjmp`, which must not skip a Rust destructor. Three rules ensure that:
+//!
+//! 1. A Rust function returns its error. The trampoline in `calls` raises it after the function has returned.
+//! 2. Rust code calls Lua code only in protected mode.
+//! 3. While Rust code runs, the allocator (`heap`) records an exceeded limit but does not fail. The next charge fails.
+
+mod arguments;
+mod calls;
+mod heap;
+mod rehash;
+mod stack;
+
+use std::cell::{Cell, RefCell};
+use std::ffi::{c_int, c_void};
+use std::ptr::{NonNull, null_mut};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mlua::ffi;
+
+pub(super) use self::calls::{Function, Guard, upvalue};
+use self::heap::Heap;
+pub(super) use self::stack::{GLOBALS, REGISTRY, Value};
+use super::budget::{Budget, Limit, Meter};
+use super::run_state::RunState;
+use crate::api::resp::protocol::Reply;
+
+pub(super) type Result<T = ()> = std::result::Result<T, Error>;
+
+/// Executes a command for a script.
+pub(super) type Commands<'a> = dyn FnMut(&[Bytes]) -> Reply + 'a;
+
+#[derive(Debug)]
+pub(super) enum Error {
+    /// Raised with the position of the calling Lua code.
+    Message(String),
+    /// Raised as "bad argument #n to 'function' (...)".
+    Argument(i32, String),
+    /// The error value is on top of the stack.
+    Raised,
+    /// The meter has stopped the run.
+    Stopped,
+}
+
+impl From<Limit> for Error {
+    fn from(_: Limit) -> Error {
+        Error::Stopped
+    }
+}
+
+impl From<&str> for Error {
+    fn from(message: &str) -> Error {
+        Error::Message(message.into())
+    }
+}
+
+/// What callbacks reach through the allocator's user data.
+#[derive(Default)]
+struct Shared {
+    main_thread: Cell<*mut ffi::lua_State>,
+    meter: Meter,
+    heap: Heap,
+    /// Whether Lua may raise an error now, because no Rust function lies above the innermost protected call.
+    may_raise: Cell<bool>,
+    run: RefCell<RunState>,
+    commands: Cell<Option<NonNull<Commands<'static>>>>,
+}
+
+/// Owns a Lua state.
+pub(super) struct Vm(Rc<Shared>);
+
+/// The stack of the running function, in the main thread or in a coroutine.
+pub(super) struct Lua<'vm> {
+    state: *mut ffi::lua_State,
+    shared: &'vm Shared,
+}
+
+impl Vm {
+    /// A state with Lua's unmodified base, table, string and math libraries.
+    pub fn new() -> Vm {
+        let shared = Rc::new(Shared::default());
+        shared.meter.start(&Budget::default());
+        // SAFETY: `shared` outlives the state. Only a failed allocation could make these calls fail (rule 3).
+        unsafe {
+            let state = ffi::lua_newstate(heap::allocate, Rc::as_ptr(&shared).cast_mut().cast());
+            for open in [ffi::luaopen_base, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math] {
+                ffi::lua_pushcfunction(state, open);
+                ffi::lua_call(state, 0, 0);
+            }
+            shared.main_thread.set(state);
+        }
+        Vm(shared)
+    }
+
+    pub fn lua(&self) -> Lua<'_> {
+        Lua { state: self.0.main_thread.get(), shared: &self.0 }
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.0.heap.bytes.get()
+    }
+
+    /// The size of the largest allocation since the last call.
+    pub fn take_largest_allocation(&self) -> usize {
+        self.0.heap.largest.take()
+    }
+
+    pub fn collect_garbage(&self) {
+        // SAFETY: scripts cannot create userdata, so no finalizer runs.
+        unsafe { ffi::lua_gc(self.0.main_thread.get(), ffi::LUA_GCCOLLECT, 0) };
+    }
+}
+
+impl Drop for Vm {
+    fn drop(&mut self) {
+        // SAFETY: every `Lua` borrows from `self`, so none is left.
+        unsafe { ffi::lua_close(self.0.main_thread.take()) }
+    }
+}
+
+impl Lua<'_> {
+    /// # Safety
+    /// `state` must be a thread of a [`Vm`] that outlives the result.
+    unsafe fn from_state(state: *mut ffi::lua_State) -> Self {
+        let mut shared: *mut c_void = null_mut();
+        // SAFETY: `Vm::new` sets the user data to its `Shared`.
+        unsafe {
+            ffi::lua_getallocf(state, &raw mut shared);
+            Lua { state, shared: &*shared.cast() }
+        }
+    }
+
+    pub fn meter(&self) -> &Meter {
+        &self.shared.meter
+    }
+
+    pub fn charge(&self, steps: usize) -> Result {
+        Ok(self.shared.meter.charge(steps)?)
+    }
+
+    pub fn run_state(&self) -> &RefCell<RunState> {
+        &self.shared.run
+    }
+
+    /// Makes this thread report to the meter at the meter's current interval, and at every call. Calls count because
+    /// loops in C, such as `table.sort`, execute no instructions.
+    pub fn install_hook(&self) {
+        let interval = self.meter().check_interval() as c_int;
+        // SAFETY: Lua allows this call at any time.
+        unsafe { ffi::lua_sethook(self.state, Some(hook), ffi::LUA_MASKCOUNT | ffi::LUA_MASKCALL, interval) };
+    }
+
+    /// Makes `commands` available to [`Lua::command`] while `body` runs.
+    pub fn with_commands<T>(&self, commands: &mut Commands, body: impl FnOnce() -> T) -> T {
+        // SAFETY: only the lifetime changes, and the pointer is removed before the borrow ends.
+        let erased = unsafe { std::mem::transmute::<NonNull<Commands>, NonNull<Commands<'static>>>(commands.into()) };
+        self.shared.commands.set(Some(erased));
+        let result = body();
+        self.shared.commands.set(None);
+        result
+    }
+
+    pub fn command(&self, arguments: &[Bytes]) -> Result<Reply> {
+        let mut commands = self.shared.commands.take().ok_or("commands are not available here")?;
+        // SAFETY: `with_commands` still holds the borrow, and `take` makes this the only use of it.
+        let reply = unsafe { commands.as_mut() }(arguments);
+        self.shared.commands.set(Some(commands));
+        Ok(reply)
+    }
+}
+
+unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, event: *mut ffi::lua_Debug) {
+    // SAFETY: Lua passes valid pointers. Hooks run only inside a protected call, and this frame has nothing to drop.
+    unsafe {
+        let lua = Lua::from_state(state);
+        let steps = if (*event).event == ffi::LUA_HOOKCOUNT { ffi::lua_gethookcount(state) as usize } else { 1 };
+        if lua.meter().charge(steps).is_err() {
+            // The interval is now 1: a script that catches this error gets it again at its next instruction.
+            lua.install_hook();
+            ffi::lua_pushnil(state);
+            ffi::lua_error(state);
+        }
+    }
+}
