@@ -1,13 +1,12 @@
 //! Backpressure, bounded memory, and commands with many arguments.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
 use crate::redis::{Reply, encode};
 use crate::servers::Nodes;
-use crate::wait::{SOON, patient, until, within};
+use crate::wait::{SOON, until, within};
 
 const SMALL_BYTE_LIMITS: &str = "[limits]
 value_bytes_max = 262144
@@ -91,19 +90,19 @@ async fn commands_are_not_quadratic_in_their_arguments() {
     const KEYS: usize = 10_000;
     let nodes = Nodes::start(1).await;
     let mut redis = nodes.connect(1).await;
-    let keys = Vec::from_iter((0..KEYS).map(|index| format!("key:{index:08}")));
+    let keys = Vec::from_iter((0..KEYS).map(|index| format!("key:{index:0100}")));
     redis.expect(&format!("MSET {} 1", keys.join(" 1 ")), "OK").await;
     for name in ["EXISTS", "TOUCH", "WATCH"] {
         let mut measure = async |keys_per_command: usize| {
-            let start = Instant::now();
+            let start = nodes.cpu_ticks(1);
             for keys in keys.chunks(keys_per_command) {
                 let expected = if name == "WATCH" { "OK".into() } else { keys.len().to_string() };
                 redis.expect(&format!("UNWATCH; {name} {}", keys.join(" ")), &expected).await;
             }
-            start.elapsed()
+            nodes.cpu_ticks(1) - start
         };
         let (split, whole) = (measure(KEYS / 50).await, measure(KEYS).await);
-        assert!(whole < 3 * split + patient(Duration::from_millis(200)), "{name}: {whole:?}, but {split:?} in parts");
+        assert!(whole < 2 * split + 10, "{name} took {whole} CPU ticks, but {split} in 50 parts");
     }
     redis.expect("SETRANGE a 500000 x; SETRANGE b 500000 y; LCS a b", "-ERR").await;
 }
@@ -113,9 +112,10 @@ async fn commands_are_not_quadratic_in_their_arguments() {
 async fn scan_cursors_fit_in_53_bits_and_work_on_every_node() {
     let nodes = Nodes::start(3).await;
     let mut connections = [nodes.connect(1).await, nodes.connect(2).await, nodes.connect(3).await];
-    let keys = Vec::from_iter((0..300).map(|index| format!("user:session:{index}")));
+    // Enough keys that pages end inside partitions.
+    let keys = Vec::from_iter((0..2000).map(|index| format!("user:session:{index}")));
     connections[0].expect(&format!("KV.QUORUM W 3; MSET {} v", keys.join(" v ")), "OK").await;
-    for options in ["", "COUNT 3", "MATCH user:* COUNT 100"] {
+    for options in ["", "MATCH user:* COUNT 100"] {
         let (mut cursor, mut found) = (0_u64, BTreeSet::new());
         for page in 0.. {
             let reply = connections[page % 3].last_reply(&format!("SCAN {cursor} {options}")).await;

@@ -14,7 +14,6 @@
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
 //!
 //! Pass `--nocapture` to see the counts.
-#![cfg(feature = "server")]
 
 #[allow(dead_code, reason = "shared with other test targets")]
 #[path = "../support/http.rs"]

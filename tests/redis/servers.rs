@@ -78,6 +78,12 @@ impl Nodes {
         Http(self.http_addresses[id as usize - 1].clone())
     }
 
+    /// User and system time of the node. Unlike elapsed time, it hardly depends on other load.
+    pub fn cpu_ticks(&self, id: u32) -> u64 {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.cluster.pid(id))).unwrap();
+        stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+    }
+
     /// The largest resident set that the node has had.
     pub fn peak_memory_mib(&self, id: u32) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.cluster.pid(id))).unwrap();
