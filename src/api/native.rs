@@ -19,7 +19,7 @@ use tokio::time::timeout_at;
 
 use crate::core::access::Need;
 use crate::core::id::Epoch;
-use crate::core::request::{Answer, Failure};
+use crate::core::request::{Answer, Failure, Operation, Request};
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
 use crate::node::coordinator::messages::{Answers, Call};
@@ -51,8 +51,9 @@ pub async fn serve(
         in_flight: AtomicU32::new(0),
         answered: Notify::new(),
     });
+    let reads = Arc::new(ReadAnswers { session: answers.clone(), in_flight: AtomicU32::new(0) });
     let gateway = GatewayConnection::new(node.gateway.clone());
-    let session = Rc::new(Session { node, caller, arbiter, answers: answers.clone(), idle, gateway });
+    let session = Rc::new(Session { node, caller, arbiter, answers: answers.clone(), reads, idle, gateway });
     let reader = FrameReader::new(read, limits.frames());
     let served = tokio::select! {
         biased;
@@ -101,11 +102,25 @@ impl Answers for SessionAnswers {
     }
 }
 
+/// Counts a connection's reads, whose answers are of unknown size until they arrive.
+struct ReadAnswers {
+    session: Arc<SessionAnswers>,
+    in_flight: AtomicU32,
+}
+
+impl Answers for ReadAnswers {
+    fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>) {
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.session.answer(id, epoch, result);
+    }
+}
+
 struct Session {
     node: NodeHandle,
     caller: Caller,
     arbiter: usize,
     answers: Arc<SessionAnswers>,
+    reads: Arc<ReadAnswers>,
     idle: Duration,
     gateway: GatewayConnection,
 }
@@ -144,6 +159,9 @@ impl Session {
             let mut calls = vec![];
             for frame in frames.drain(..) {
                 for message in frame::decode::<Vec<ToNode>>(&frame)? {
+                    if matches!(&message, ToNode::Call { request, .. } if may_return_value(request)) {
+                        self.make_room_for_read(&mut calls).await;
+                    }
                     self.sort(message, &mut calls);
                 }
             }
@@ -154,6 +172,18 @@ impl Session {
             {
                 last_calls_until = Some(self.say_goodbye(&denied.told()));
             }
+        }
+    }
+
+    /// Waits until the answers of all reads in flight would fit the connection's limit, even if each has a value of the
+    /// maximum size. One small frame can ask for gigabytes.
+    async fn make_room_for_read(&self, calls: &mut Vec<Call>) {
+        let limits = &self.node.config.node.limits;
+        let reads_max = (limits.message_bytes_max / limits.object.value_bytes_max.max(1)).max(1);
+        while self.reads.in_flight.load(Ordering::Relaxed) >= reads_max {
+            self.node.hand_over(self.arbiter, std::mem::take(calls));
+            self.answers.answered.notified().await;
+            self.answers.outbox.below(limits.link_queue_bytes_max as usize).await;
         }
     }
 
@@ -169,9 +199,15 @@ impl Session {
         match message {
             ToNode::Call { id, request, .. } => {
                 self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
-                match self.node.admit(&self.caller, id, request, self.answers.clone()) {
+                let answers: Arc<dyn Answers> = if may_return_value(&request) {
+                    self.reads.in_flight.fetch_add(1, Ordering::Relaxed);
+                    self.reads.clone()
+                } else {
+                    self.answers.clone()
+                };
+                match self.node.admit(&self.caller, id, request, answers.clone()) {
                     Ok(call) => calls.push(call),
-                    Err(failure) => self.answers.answer(id, self.node.ring.load().ring.epoch, Err(failure)),
+                    Err(failure) => answers.answer(id, self.node.ring.load().ring.epoch, Err(failure)),
                 }
             }
             ToNode::Inspect { id, what } => self.answer_later(async move |Session { node, caller, .. }| {
@@ -208,6 +244,10 @@ impl Session {
     }
 }
 
+fn may_return_value(Request { operation, .. }: &Request) -> bool {
+    !operation.is_write() || operation.is_program() || matches!(operation, Operation::Edit { edit, .. } if edit.fetch)
+}
+
 impl Weigh for ToClient {
     fn weight(&self) -> usize {
         const OVERHEAD: usize = 64;
@@ -215,6 +255,9 @@ impl Weigh for ToClient {
             + match self {
                 ToClient::Answer { result: Ok(Answer::Read { values, .. }), .. } => {
                     values.iter().map(|value| value.weight() + OVERHEAD).sum()
+                }
+                ToClient::Answer { result: Ok(Answer::Edited(edited)), .. } => {
+                    edited.before.as_ref().map_or(0, |value| value.len())
                 }
                 ToClient::Tree { result: Ok(answer), .. } => answer.weight(),
                 ToClient::Listed { result: Ok(page), .. } => page.weight(),
