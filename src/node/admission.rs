@@ -68,11 +68,16 @@ impl Admission {
 
     /// A permit for a request, or the answer that there is none.
     pub fn admit_call(self: &Arc<Self>, request: &Request) -> Result<Permit, Failure> {
-        let brings = if request.operation.is_write() { 0 } else { self.read_bytes.load(Ordering::Relaxed) };
-        let room = self.room(OVERHEAD_BYTES + request.weight() as u64 + brings);
+        let room = self.room(self.expected_bytes(request));
         let room = room.ok_or_else(|| overloaded("limits.calls_bytes_max"))?;
         let _place = self.place().ok_or_else(|| overloaded("limits.calls_in_flight_max"))?;
         Ok(Permit { _place, room })
+    }
+
+    /// The memory that a request is charged for, including the likely size of its answer.
+    pub(crate) fn expected_bytes(&self, request: &Request) -> u64 {
+        let answer = if request.operation.is_write() { 0 } else { self.read_bytes.load(Ordering::Relaxed) };
+        OVERHEAD_BYTES + request.weight() as u64 + answer
     }
 
     /// A read has brought so much.

@@ -81,7 +81,7 @@ async fn commands_answer_as_a_redis_does() {
         ("TTL foo", "about 70"),
         ("EXPIRE none 1 NX", "0"),
         ("EXPIRE foo 1 NX XX", "-ERR NX and XX, GT or LT options at the same time are not compatible"),
-        ("EXPIRE foo 1 soon", "-ERR Unsupported option SOON"),
+        ("EXPIRE foo 1 soon", "-ERR Unsupported option soon"),
         ("SETEX foo 50 v", "OK"),
         ("TTL foo", "about 50"),
         ("PEXPIRE foo -1", "1"),
@@ -143,7 +143,7 @@ async fn commands_answer_as_a_redis_does() {
         ("SELECT 0", "OK"),
         ("KEYS ?", "[\"c\", \"b\", \"d\", \"n\"]"),
         ("DEL b c d", "3"),
-        ("NONSENSE", "-ERR unknown command 'NONSENSE'"),
+        ("NONSENSE", "-ERR unknown command 'NONSENSE', with args beginning with: "),
         ("ZADD a 1 b", "-ERR unknown command 'ZADD': there are no sorted sets yet"),
         ("CONFIG GET databases", "[\"databases\", \"16\"]"),
         ("CLIENT SETNAME me", "OK"),
@@ -465,12 +465,9 @@ async fn scripts_change_one_key_wherever_they_are_sent() {
         ("GET n", "\"5\""),
         (
             "EVAL \"return redis.call('get', 'n')\" 0",
-            "-ERR a script touches only the key that it names first (numkeys 1): keys live on different nodes",
+            "-ERR a script may access only KEYS[1], because keys live on different nodes",
         ),
-        (
-            "EVAL \"return 1\" 2 a b",
-            "-ERR a script may name one key (numkeys 1): keys live on different nodes, and each is changed by itself",
-        ),
+        ("EVAL \"return 1\" 2 a b", "-ERR a script may have at most one key, because keys live on different nodes"),
         ("EVAL \"return {ARGV[1], 2}\" 0 a", "[\"a\", 2]"),
         ("EVAL_RO \"return redis.call('get', KEYS[1])\" 1 n", "\"5\""),
         (

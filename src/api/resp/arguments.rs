@@ -1,69 +1,94 @@
-//! The words of a command, taken one after the other.
+//! A cursor over the arguments of a command.
 
-use std::slice::Iter;
-use std::str::FromStr;
+use std::ops::Deref;
 
 use bytes::Bytes;
 
-use super::refusal::Refusal;
+use super::error::{CommandError, CommandResult};
 
-/// What follows a command's name.
+/// Longer than any command name or option.
+const KEYWORD_BYTES_MAX: usize = 24;
+
 #[derive(Debug)]
 pub struct Arguments<'a> {
     command: &'static str,
-    rest: Iter<'a, Bytes>,
+    rest: &'a [Bytes],
 }
 
 impl<'a> Arguments<'a> {
-    /// Of a command of that name.
     pub fn new(command: &'static str, rest: &'a [Bytes]) -> Arguments<'a> {
-        Arguments { command, rest: rest.iter() }
+        Arguments { command, rest }
     }
 
-    /// The command's name, in lower case.
+    /// The command's name in lower case.
     pub fn command(&self) -> &'static str {
         self.command
     }
 
-    /// How many are left.
-    pub fn len(&self) -> usize {
-        self.rest.len()
+    /// The arguments that have not been consumed.
+    pub fn rest(&self) -> &'a [Bytes] {
+        self.rest
     }
 
-    /// Whether none is left.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
+    pub fn optional(&mut self) -> Option<&'a Bytes> {
+        self.rest.split_off_first()
     }
 
-    /// The next one, as it is.
-    pub fn bytes(&mut self) -> Result<Bytes, Refusal> {
-        self.rest.next().cloned().ok_or(Refusal::Syntax)
+    pub fn bytes(&mut self) -> CommandResult<&'a Bytes> {
+        self.optional().ok_or(CommandError::Syntax)
     }
 
-    /// The next one is an option or a subcommand: in upper case, since case does not matter. `None` if none is left.
-    pub fn option(&mut self) -> Option<String> {
-        self.rest.next().map(|word| String::from_utf8_lossy(word).to_uppercase())
+    pub fn keyword(&mut self) -> Option<Keyword> {
+        self.optional().map(|argument| Keyword::new(argument))
     }
 
-    /// The next one as text.
-    pub fn text(&mut self) -> Result<String, Refusal> {
-        Ok(String::from_utf8_lossy(&self.bytes()?).into_owned())
+    pub fn integer(&mut self) -> CommandResult<i64> {
+        parse_integer(self.bytes()?)
     }
 
-    /// The next one is a number.
-    pub fn number<N: FromStr>(&mut self) -> Result<N, Refusal> {
-        let number = self.bytes()?;
-        let text = str::from_utf8(&number).ok().filter(|text| !text.starts_with('+'));
-        text.and_then(|text| text.parse().ok()).ok_or(Refusal::NotAnInteger)
+    /// Fails if arguments remain.
+    pub fn end(&self) -> CommandResult<()> {
+        if self.rest.is_empty() { Ok(()) } else { Err(CommandError::Syntax) }
     }
+}
 
-    /// Nothing may be left.
-    pub fn end(&self) -> Result<(), Refusal> {
-        if self.is_empty() { Ok(()) } else { Err(Refusal::Syntax) }
-    }
+/// An argument in upper case, without an allocation. It is empty if the argument cannot be a keyword.
+pub struct Keyword {
+    bytes: [u8; KEYWORD_BYTES_MAX],
+    length: usize,
+}
 
-    /// All that are left.
-    pub fn all(&mut self) -> impl Iterator<Item = Bytes> + '_ {
-        self.rest.by_ref().cloned()
+impl Keyword {
+    pub fn new(argument: &[u8]) -> Keyword {
+        let length = if argument.len() <= KEYWORD_BYTES_MAX { argument.len() } else { 0 };
+        let mut bytes = [0; KEYWORD_BYTES_MAX];
+        bytes[..length].copy_from_slice(&argument[..length]);
+        bytes.make_ascii_uppercase();
+        Keyword { bytes, length }
     }
+}
+
+impl Deref for Keyword {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        str::from_utf8(&self.bytes[..self.length]).unwrap_or_default()
+    }
+}
+
+/// Accepts only the canonical form, as Redis does: not `+1`, `01` or `-0`.
+pub fn parse_integer(text: &[u8]) -> CommandResult<i64> {
+    const BYTES_MAX: usize = "-9223372036854775808".len();
+    let is_canonical = text.len() <= BYTES_MAX && matches!(text, b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    is_canonical.then(|| str::from_utf8(text).ok()?.parse().ok()).flatten().ok_or(CommandError::NotAnInteger)
+}
+
+/// Roughly the memory that these arguments occupy.
+pub fn weight(arguments: &[Bytes]) -> usize {
+    arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum()
+}
+
+#[cfg(test)]
+pub fn split(line: &str) -> Vec<Bytes> {
+    line.split_whitespace().map(|word| Bytes::from(word.to_string())).collect()
 }

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::arguments::Arguments;
-use super::glob;
+use super::commands::glob::Pattern;
 use super::protocol::{Parser, ParserLimits, ProtocolError};
 use super::protocol::{Protocol, Reply};
 
@@ -46,25 +46,25 @@ fn split(stream: &[u8], step: usize) -> (Vec<Vec<Bytes>>, Option<ProtocolError>)
     (commands, None)
 }
 
-/// A word that passes for a number is one.
+/// Only canonical integers are accepted.
 fn numbers(command: &[Bytes]) {
     let mut arguments = Arguments::new("", command);
     for word in command {
-        if let Ok(number) = arguments.number::<i64>() {
-            let digits = word.iter().skip_while(|byte| b"-0".contains(byte)).count();
-            assert_eq!(digits, number.unsigned_abs().to_string().trim_start_matches('0').len());
+        if let Ok(number) = arguments.integer() {
+            assert_eq!(number.to_string().as_bytes(), word);
         }
     }
-    assert!(arguments.is_empty() && arguments.end().is_ok());
+    assert!(arguments.end().is_ok());
 }
 
-/// What is like a pattern begins as it does, and every text is like itself.
+/// A match starts with the pattern's prefix, and every text matches its escaped form.
 fn pattern(pattern: &[u8], text: &[u8]) {
-    if glob::matches(pattern, text) {
-        assert!(text.starts_with(glob::prefix(pattern)));
+    let pattern = Pattern::new(pattern);
+    if pattern.matches(text) {
+        assert!(text.starts_with(pattern.prefix()));
     }
     let literally: Vec<u8> = text.iter().flat_map(|byte| [b'\\', *byte]).collect();
-    assert!(glob::matches(&literally, text) && glob::matches(b"*", text));
+    assert!(Pattern::new(&literally).matches(text) && Pattern::new(b"*").matches(text));
 }
 
 /// Commands as programs and as people write them.

@@ -1,34 +1,51 @@
-//! Redis's protocol, for `redis-cli` and every Redis client.
+//! The Redis protocol front end. `docs/redis.md` describes what it promises to clients.
 //!
-//! A thin skin over the same [`Request`](crate::core::request::Request) as native frames: the same quorums, limits and errors. [`listener`]
-//! accepts; a `connection` is one task on one arbiter: its `parser` cuts what was read into `commands`, each of which turns into requests,
-//! `pipeline` lets them overlap and keeps the answers in their order, `reply` writes them. Database 0 is the bucket `default`. Until the node
-//! serves, and on a locked one until the client has logged in, the `lobby` answers.
+//! Each module imports only modules below it in this table, which `tests/architecture.rs` enforces.
 //!
-//! A command about one key is a `deed`: alone it is a request; between `MULTI` and `EXEC`, or from a script (`lua`), it is part of a
-//! `program`, which is run where the key is edited. What each command promises stands in `docs/redis.md`.
+//! | module | job |
+//! |---|---|
+//! | [`listener`] | accepts connections |
+//! | `connection` | socket I/O, per-key ordering of pipelined commands, backpressure |
+//! | `execution` | authorizes commands and turns them into requests; transactions; the program interpreter |
+//! | `table` | every command's name, arity, keys, access class and handler |
+//! | `commands` | handlers that need the session or several requests |
+//! | `session` | a connection's user, database and protocol |
+//! | `store` | asynchronous requests to the cluster, with admission control |
+//! | `semantics` | single-key commands as pure functions over a typed value |
+//! | `lua` | the script sandbox |
+//! | `arguments`, `error` | argument parsing and error replies |
+//! | `protocol` | the wire format |
 //!
-//! Commands of one connection happen in their order, pipelined or not.
+//! # The path of a command
+//!
+//! Most commands become *steps*: calls of a `semantics` function, or of a script, on one key. `GET` is one step, and
+//! `MSET` is one per key. A connection queues steps by key and keeps one request in flight for each key, which carries
+//! the steps that were waiting. Steps that only read share one `Get` and run on this node. Steps that overwrite the key
+//! without reading it also run here, and their result is one `Put`. Other steps travel as a *program* to the key's
+//! primary, which runs them atomically with [`interpret`]. `EXEC` groups its steps by key and takes the same routes.
+//!
+//! # Adding a command
+//!
+//! 1. Write a function of its arguments and the key's `Entry` in `semantics`. It then works alone, pipelined, in
+//!    `MULTI` and from Lua. A new data type is a new variant of `semantics::Value`. A command that is not confined to
+//!    one key goes in `commands` instead.
+//! 2. Add a row to `table/definitions.rs`.
+//! 3. Run the tests. They fail until the command is in `docs/redis.md`, in the permission table of
+//!    `tests/cluster/granted` and in the differential test in `tests/redis`.
 
 mod arguments;
 mod commands;
 mod connection;
-mod deed;
+mod error;
+mod execution;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
-mod glob;
-mod lcs;
 pub mod listener;
-mod lobby;
 mod lua;
-mod order;
-mod pipeline;
-mod positions;
-mod program;
 mod protocol;
-mod refusal;
-mod scripts;
+mod semantics;
 mod session;
-mod step;
+mod store;
+mod table;
 
-pub use program::interpret;
+pub use execution::interpret;

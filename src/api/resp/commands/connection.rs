@@ -1,169 +1,143 @@
-//! The connection itself: `PING ECHO HELLO AUTH ACL SELECT CLIENT RESET QUIT`.
+//! Commands about the connection itself.
 
 use bytes::Bytes;
 
-use super::{Command, Kind, Run};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::deed::Clock;
+use crate::api::resp::arguments::{Arguments, Keyword, parse_integer};
+use crate::api::resp::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::api::resp::protocol::{Protocol, Reply};
-use crate::api::resp::refusal::Refusal;
-use crate::api::resp::session::{Session, bucket_of};
-use crate::api::resp::step::Begun;
+use crate::api::resp::session::Session;
 use crate::core::access::{Denied, Need};
 use crate::wire::access::Login;
 
-/// Who is meant where no user is named.
-const UNNAMED: &str = "default";
+const DEFAULT_USER: &str = "default";
 
-pub const COMMANDS: &[Command] = &[
-    Command::new("ping", -1, Kind::Admin, "[message]", Run::Free(ping)),
-    Command::new("echo", 2, Kind::Admin, "message", Run::Free(echo)),
-    Command::own("hello", -1, Kind::Open, "[2 | 3 [AUTH user password] [SETNAME name]]", hello),
-    Command::own("auth", -2, Kind::Open, "[user] password", auth)
-        .note("a user and its secret; without a name `default`"),
-    Command::own("acl", -2, Kind::Admin, "WHOAMI", acl).note("users are changed by `kv-cli user`"),
-    Command::own("select", 2, Kind::Admin, "database", select)
-        .note("each database is a bucket: 0 is `default`, 1 is `db1`"),
-    Command::own(
-        "client",
-        -2,
-        Kind::Admin,
-        "ID | GETNAME | SETNAME name | SETINFO attribute value | INFO | LIST | NO-EVICT mode | NO-TOUCH mode",
-        client,
-    )
-    .note("`LIST` shows this connection"),
-    Command::own("reset", 1, Kind::Open, "", reset),
-    Command::own("quit", -1, Kind::Open, "", quit),
-];
-
-fn ping(arguments: &mut Arguments, _: Clock) -> Result<Reply, Refusal> {
-    let reply = if arguments.is_empty() { Reply::status("PONG") } else { Reply::Bulk(arguments.bytes()?) };
-    arguments.end()?;
-    Ok(reply)
+pub fn ping(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
+    match arguments.rest() {
+        [] => Ok(Reply::status("PONG")),
+        [message] => Ok(Reply::Bulk(message.clone())),
+        _ => Err(CommandError::Arity(arguments.command())),
+    }
 }
 
-fn echo(arguments: &mut Arguments, _: Clock) -> Result<Reply, Refusal> {
-    Ok(Reply::Bulk(arguments.bytes()?))
+pub fn echo(arguments: &mut Arguments, _now_ms: u64) -> CommandResult {
+    Ok(Reply::Bulk(arguments.bytes()?.clone()))
 }
 
-fn hello(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    let protocol = match arguments.option().as_deref() {
+pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    let protocol = match arguments.optional().map(|version| parse_integer(version)) {
         None => session.protocol,
-        Some("2") => Protocol::Resp2,
-        Some("3") => Protocol::Resp3,
-        Some(_) => return Err(Refusal::Protocol),
+        Some(Ok(2)) => Protocol::Resp2,
+        Some(Ok(3)) => Protocol::Resp3,
+        Some(Ok(_)) => return Err(CommandError::Coded("NOPROTO unsupported protocol version".into())),
+        Some(Err(_)) => return Err(CommandError::other("Protocol version is not an integer or out of range")),
     };
-    let mut name = None;
-    while let Some(option) = arguments.option() {
-        match option.as_str() {
-            "AUTH" => log_in(Some(arguments.bytes()?), &arguments.bytes()?, session)?,
-            "SETNAME" => name = Some(name_of(arguments)?),
-            _ => return Err(Refusal::Syntax),
+    let (mut credentials, mut name) = (None, session.name.clone());
+    while let Some(option) = arguments.optional() {
+        match (&*Keyword::new(option), arguments.rest().len()) {
+            ("AUTH", 2..) => credentials = Some((arguments.bytes()?, arguments.bytes()?)),
+            ("SETNAME", 1..) => name = parse_name(arguments)?,
+            _ => {
+                let option = quote(option, QUOTE_BYTES_MAX);
+                return Err(CommandError::other(format!("Syntax error in HELLO option '{option}'")));
+            }
         }
     }
-    if !session.is_trusted() || !session.caller.is_stranger() {
-        session.enter()?;
-        session.caller.may(Need::Login)?;
+    if let Some((user, password)) = credentials {
+        log_in(Some(user), password, session)?;
     }
-    session.protocol = protocol;
-    session.name = name.unwrap_or(std::mem::take(&mut session.name));
-    let id = i64::try_from(session.id).unwrap_or(i64::MAX);
-    let told = vec![
+    // A client that may stay anonymous is not logged in yet, because `AUTH` may follow.
+    if !session.is_trusted() || !session.caller().is_stranger() {
+        session.ensure_logged_in()?;
+        session.caller().may(Need::Login)?;
+    }
+    (session.protocol, session.name) = (protocol, name);
+    Ok(Reply::map([
         ("server", Reply::text("kv")),
         ("version", Reply::text(env!("CARGO_PKG_VERSION"))),
         ("proto", Reply::Integer(protocol as i64)),
-        ("id", Reply::Integer(id)),
+        ("id", client_id(arguments, session)?),
         ("mode", Reply::text("standalone")),
         ("role", Reply::text("master")),
         ("modules", Reply::Array(vec![])),
-    ];
-    Ok(Reply::map(told).into())
+    ]))
 }
 
-fn auth(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    let user = if arguments.len() > 1 { Some(arguments.bytes()?) } else { None };
-    let password = arguments.bytes()?;
-    arguments.end()?;
-    log_in(user, &password, session)?;
-    Ok(Reply::OK.into())
+pub fn auth(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    match arguments.rest() {
+        [password] => log_in(None, password, session)?,
+        [user, password] => log_in(Some(user), password, session)?,
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(Reply::OK)
 }
 
-fn log_in(user: Option<Bytes>, password: &[u8], session: &mut Session) -> Result<(), Refusal> {
-    let (login, config) =
-        (Login::of(user.as_deref().unwrap_or(UNNAMED.as_bytes()), password), &session.node.config.node);
-    // Looks at every byte, so that the time that it takes tells nothing.
-    let is_right = |right: &str| {
-        let differs = right.bytes().zip(password).fold(0, |differs, (one, other)| differs | (one ^ other));
-        differs == 0 && right.len() == password.len()
+fn log_in(user: Option<&[u8]>, password: &[u8], session: &mut Session) -> CommandResult<()> {
+    let login = Login::of(user.unwrap_or(DEFAULT_USER.as_bytes()), password);
+    let config = &session.node().config.node;
+    // Compares every byte, so that timing does not reveal how much of the password is right.
+    let matches = |expected: &str| {
+        let difference = expected.bytes().zip(password).fold(0, |difference, (a, b)| difference | (a ^ b));
+        difference == 0 && expected.len() == password.len()
     };
     match &config.resp.password {
-        _ if config.is_locked() || login.user != UNNAMED => Ok(session.log_in(Some(&login))?),
-        Some(right) if is_right(right) => Ok(session.log_in(None)?),
-        _ if session.node.guard.knows(UNNAMED) => Ok(session.log_in(Some(&login))?),
-        Some(_) => Err(session.caller.refuse(Some(UNNAMED), Denied::WrongSecret).into()),
+        _ if config.is_locked() || login.user != DEFAULT_USER => Ok(session.log_in(Some(&login))?),
+        Some(expected) if matches(expected) => Ok(session.log_in(None)?),
+        _ if session.node().guard.knows(DEFAULT_USER) => Ok(session.log_in(Some(&login))?),
+        Some(_) => Err(session.caller().refuse(Some(DEFAULT_USER), Denied::WrongSecret).into()),
         None if user.is_some() => Ok(()),
-        // A client that is configured with a password believes to be protected by it.
-        None => Err(Refusal::Other(
+        None => Err(CommandError::other(
             "AUTH <password> called without any password configured for the default user. Are you sure your \
-             configuration is correct?"
-                .into(),
+             configuration is correct?",
         )),
     }
 }
 
-fn acl(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    if arguments.option().as_deref() != Some("WHOAMI") {
-        return Err(Refusal::Other("only ACL WHOAMI is there: users are shown and changed by `kv-cli user`".into()));
+pub fn whoami(_: &mut Arguments, session: &mut Session) -> CommandResult {
+    Ok(Reply::text(session.caller().name().unwrap_or(DEFAULT_USER)))
+}
+
+pub fn select(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    session.select(parse_database(arguments, session)?);
+    Ok(Reply::OK)
+}
+
+pub(super) fn parse_database(arguments: &mut Arguments, session: &Session) -> CommandResult<u32> {
+    let index = i32::try_from(arguments.integer()?).map_err(|_| {
+        CommandError::other(format!("value is out of range, value must between {} and {}", i32::MIN, i32::MAX))
+    })?;
+    let count = session.node().config.node.resp.databases;
+    let index = u32::try_from(index).ok().filter(|index| *index < count);
+    index.ok_or_else(|| CommandError::other(format!("DB index is out of range: there are {count} (resp.databases)")))
+}
+
+pub fn client_id(_: &mut Arguments, session: &mut Session) -> CommandResult {
+    Ok(Reply::Integer(i64::try_from(session.id).unwrap_or(i64::MAX)))
+}
+
+pub fn client_getname(_: &mut Arguments, session: &mut Session) -> CommandResult {
+    Ok(Reply::maybe(Some(session.name.clone()).filter(|name| !name.is_empty())))
+}
+
+pub fn client_setname(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    session.name = parse_name(arguments)?;
+    Ok(Reply::OK)
+}
+
+pub fn client_info(_: &mut Arguments, session: &mut Session) -> CommandResult {
+    let (address, name) = (session.caller().from(), String::from_utf8_lossy(&session.name));
+    let (id, database, protocol) = (session.id, session.database, session.protocol as u8);
+    Ok(Reply::Text(format!("id={id} addr={address} name={name} db={database} resp={protocol}\n")))
+}
+
+/// `CLIENT NO-EVICT` and `NO-TOUCH`, which have no effect because KV evicts nothing.
+pub fn client_switch(arguments: &mut Arguments, _: &mut Session) -> CommandResult {
+    match arguments.keyword().as_deref() {
+        Some("ON" | "OFF") => Ok(Reply::OK),
+        _ => Err(CommandError::Syntax),
     }
-    Ok(Reply::text(session.caller.name().unwrap_or(UNNAMED).to_string()).into())
 }
 
-fn select(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    session.database = database(arguments, session)?;
-    session.bucket = bucket_of(session.database);
-    Ok(Reply::OK.into())
-}
-
-/// The number of a database that there is.
-pub fn database(arguments: &mut Arguments, session: &Session) -> Result<u32, Refusal> {
-    let (number, count): (i64, _) = (arguments.number()?, session.node.config.node.resp.databases);
-    let number = u32::try_from(number).ok().filter(|number| *number < count);
-    number.ok_or_else(|| Refusal::Other(format!("DB index is out of range: there are {count} (resp.databases)")))
-}
-
-fn client(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    let subcommand = arguments.option().unwrap_or_default();
-    let reply = match subcommand.as_str() {
-        "ID" => Reply::Integer(i64::try_from(session.id).unwrap_or(i64::MAX)),
-        "GETNAME" => Reply::maybe(Some(session.name.clone()).filter(|name| !name.is_empty())),
-        "SETNAME" => {
-            session.name = name_of(arguments)?;
-            Reply::OK
-        }
-        "INFO" | "LIST" => {
-            let Session { id, database, protocol, .. } = session;
-            let (from, name) = (session.caller.from(), String::from_utf8_lossy(&session.name));
-            Reply::Text(format!("id={id} addr={from} name={name} db={database} resp={}\n", *protocol as u8))
-        }
-        // What libraries say of themselves is not kept, and nothing here is evicted.
-        "SETINFO" | "NO-EVICT" | "NO-TOUCH" => Reply::OK,
-        _ => return Err(Refusal::UnknownSubcommand { command: "client", subcommand }),
-    };
-    Ok(reply.into())
-}
-
-fn name_of(arguments: &mut Arguments) -> Result<Bytes, Refusal> {
-    let wrong = "Client names cannot contain spaces, newlines or special characters.";
-    let name = arguments.bytes()?;
-    if name.iter().all(u8::is_ascii_graphic) { Ok(name) } else { Err(Refusal::Other(wrong.into())) }
-}
-
-fn reset(_: &mut Arguments, session: &mut Session) -> Begun {
-    session.reset();
-    Ok(Reply::status("RESET").into())
-}
-
-fn quit(_: &mut Arguments, session: &mut Session) -> Begun {
-    session.is_leaving = true;
-    Ok(Reply::OK.into())
+fn parse_name(arguments: &mut Arguments) -> CommandResult<Bytes> {
+    let name = Some(arguments.bytes()?.clone()).filter(|name| name.iter().all(u8::is_ascii_graphic));
+    name.ok_or(CommandError::other("Client names cannot contain spaces, newlines or special characters."))
 }

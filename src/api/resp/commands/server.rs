@@ -1,128 +1,35 @@
-//! What clients ask of a server: `COMMAND CONFIG GET INFO TIME MEMORY USAGE PUBLISH`.
+//! Commands about the node.
 
 use std::sync::Arc;
 
-use super::values::{found, read};
-use super::{Command, FAMILIES, Kind, Run, all, find};
+use super::glob::{self, Pattern};
 use crate::api::http::metrics::resident_bytes;
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::deed::Clock;
-use crate::api::resp::glob;
+use crate::api::resp::arguments::{Arguments, weight};
+use crate::api::resp::error::CommandResult;
 use crate::api::resp::protocol::Reply;
-use crate::api::resp::refusal::Refusal;
 use crate::api::resp::session::Session;
-use crate::api::resp::step::{Begun, Step};
 use crate::config::SyncPolicy;
 use crate::core::access::{Need, Right};
 use crate::core::request;
 use crate::node::stats::{Counter, Outcome};
 
-/// The Redis whose commands these are: clients choose by it what to send.
+/// Clients choose their commands by this version.
 const REDIS_VERSION: &str = "7.0.0";
-/// Sections of `INFO` by which clients tell what they have connected to, and whether it is ready: they need no grant.
-const PUBLIC: [&str; 3] = ["Server", "Persistence", "Replication"];
+/// Clients read these sections of `INFO` when they connect, so they need no permission.
+const PUBLIC_SECTIONS: [&str; 3] = ["Server", "Persistence", "Replication"];
 
-pub const COMMANDS: &[Command] = &[
-    Command::own("command", -1, Kind::Admin, "[COUNT | LIST | INFO [name ...] | DOCS [name ...]]", command),
-    Command::own("config", -2, Kind::Admin, "GET pattern [pattern ...]", config)
-        .note("settings are changed in the node's file"),
-    Command::own("info", -1, Kind::Admin, "[section ...]", info).note("of this node"),
-    Command::own("memory", -2, Kind::Read, "USAGE key [SAMPLES count]", memory)
-        .keys([2, 2, 1])
-        .note("bytes of key and values"),
-    Command::new("time", 1, Kind::Admin, "", Run::Free(time)),
-    Command::new("publish", 3, Kind::Admin, "channel message", Run::Free(publish))
-        .note("there are no subscriptions: reaches nobody, and answers 0"),
-];
-
-fn time(_: &mut Arguments, clock: Clock) -> Result<Reply, Refusal> {
-    let now_ms = clock();
+pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
     let parts = [now_ms / 1000, now_ms % 1000 * 1000];
     Ok(Reply::Array(parts.map(|part| Reply::text(part.to_string())).into()))
 }
 
-/// Libraries publish beside what they write, whether anybody listens or not.
-fn publish(_: &mut Arguments, _: Clock) -> Result<Reply, Refusal> {
+/// There are no subscribers, but some libraries publish alongside their writes.
+pub fn publish(_: &mut Arguments, _now_ms: u64) -> CommandResult {
     Ok(Reply::Integer(0))
 }
 
-fn memory(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    let subcommand = arguments.option().unwrap_or_default();
-    if subcommand != "USAGE" {
-        return Err(Refusal::UnknownSubcommand { command: "memory", subcommand });
-    }
-    let key = session.key(arguments.bytes()?);
-    let length = key.name.len();
-    Ok(Step::ask(read(key, session), move |came, _| {
-        let values = found(came)?.values;
-        let bytes: usize = values.iter().map(request::Value::weight).sum();
-        Ok(if values.is_empty() { Reply::Null } else { Reply::count(length + bytes) }.into())
-    }))
-}
-
-fn command(arguments: &mut Arguments, _: &mut Session) -> Begun {
-    let subcommand = arguments.option().unwrap_or_default();
-    let reply = match subcommand.as_str() {
-        "COUNT" => Reply::count(all().count()),
-        "LIST" => Reply::Array(all().map(|command| Reply::text(command.name)).collect()),
-        "INFO" if !arguments.is_empty() => {
-            Reply::Array(arguments.all().map(|name| find(&name).map_or(Reply::Null, Command::describe)).collect())
-        }
-        "" | "INFO" => Reply::Array(all().map(Command::describe).collect()),
-        "DOCS" => {
-            let names: Vec<_> = arguments.all().collect();
-            let is_asked = |command: &&Command| {
-                names.is_empty() || names.iter().any(|name| command.name.as_bytes().eq_ignore_ascii_case(name))
-            };
-            let docs =
-                FAMILIES.iter().flat_map(|(family, commands)| commands.iter().map(move |command| (*family, command)));
-            let asked = docs.filter(|(_, command)| is_asked(command));
-            Reply::map(asked.map(|(family, command)| (command.name, command.document(family))))
-        }
-        _ => return Err(Refusal::UnknownSubcommand { command: "command", subcommand }),
-    };
-    Ok(reply.into())
-}
-
-impl Command {
-    /// Name, words, flags, and which words are keys.
-    fn describe(&self) -> Reply {
-        let flags: &[&str] = match self.kind {
-            Kind::Open => &["fast", "no_auth"],
-            Kind::Admin => &["fast"],
-            Kind::Read => &["readonly"],
-            Kind::Write | Kind::Edit => &["write", "denyoom"],
-        };
-        let flags = flags.iter().map(|flag| Reply::status(flag)).collect();
-        let head = [Reply::text(self.name), Reply::Integer(self.words), Reply::Array(flags)];
-        Reply::Array(head.into_iter().chain(self.keys.map(Reply::Integer)).collect())
-    }
-
-    /// What redis-cli shows of it (`HELP`, and while one types).
-    fn document(&self, family: &'static str) -> Reply {
-        let summary = if self.note.is_empty() { "As in Redis." } else { self.note };
-        let usage = [("name", self.usage), ("type", "string"), ("display_text", self.usage)];
-        let usage = Reply::map(usage.map(|(name, text)| (name, Reply::text(text))));
-        let arguments = if self.usage.is_empty() { vec![] } else { vec![usage] };
-        Reply::map([
-            ("summary", Reply::text(summary)),
-            ("since", Reply::text("1.0.0")),
-            ("group", Reply::text(family)),
-            ("arguments", Reply::Array(arguments)),
-        ])
-    }
-}
-
-/// What clients look at.
-fn config(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    let subcommand = arguments.option().unwrap_or_default();
-    if subcommand != "GET" {
-        let reason =
-            format!("CONFIG {subcommand} is not there: settings are in the node's configuration, limits and [resp]");
-        return Err(Refusal::Other(reason));
-    }
-    session.caller.may(Need::All(Right::Watch))?;
-    let node = &session.node.config.node;
+pub fn config_get(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    let node = &session.node().config.node;
     let is_durable = node.storage.sync == SyncPolicy::Always;
     let settings = [
         ("appendfsync", if is_durable { "always".into() } else { "everysec".into() }),
@@ -135,23 +42,39 @@ fn config(arguments: &mut Arguments, session: &mut Session) -> Begun {
         ("save", String::new()),
         ("timeout", "0".into()),
     ];
-    let patterns: Vec<_> = arguments.all().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let is_asked = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
-    let asked = settings.into_iter().filter(|(name, _)| is_asked(name));
-    Ok(Reply::map(asked.map(|(name, value)| (name, Reply::text(value)))).into())
+    glob::check_length(weight(arguments.rest()))?;
+    let patterns: Vec<_> = arguments.rest().iter().map(|pattern| Pattern::new(&pattern.to_ascii_lowercase())).collect();
+    let is_requested = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
+    let requested = settings.into_iter().filter(|(name, _)| is_requested(name));
+    Ok(Reply::map(requested.map(|(name, value)| (name, Reply::text(value)))))
 }
 
-fn info(arguments: &mut Arguments, session: &mut Session) -> Begun {
-    let node = &session.node;
-    // The listener has one too.
-    let clients = Arc::strong_count(&session.shared) - 1;
+pub fn info(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    let is_named = |name: &str| arguments.rest().iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()));
+    let wants_all = arguments.rest().is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+    let mut shown = vec![];
+    for (name, lines) in info_sections(session) {
+        let need = if PUBLIC_SECTIONS.contains(&name) { Need::Login } else { Need::All(Right::Watch) };
+        let is_shown = if wants_all { session.caller().could(need) } else { is_named(name) };
+        if is_shown {
+            session.caller().may(need)?;
+            shown.push(format!("# {name}\r\n{lines}"));
+        }
+    }
+    Ok(Reply::Text(shown.join("\r\n")))
+}
+
+fn info_sections(session: &Session) -> [(&'static str, String); 7] {
+    let node = session.node();
+    // The listener holds one reference.
+    let clients = Arc::strong_count(&session.client.channel.shared) - 1;
     let memory = resident_bytes().unwrap_or_default();
     let kinds = [request::Kind::Read, request::Kind::Write];
     let requests: u64 =
         kinds.iter().flat_map(|kind| Outcome::ALL.iter().map(|outcome| node.stats.requests(*kind, *outcome))).sum();
     let view = node.ring.load();
     let port = node.config.node.resp.listen.as_deref().and_then(|listen| listen.rsplit(':').next()).unwrap_or_default();
-    let sections = [
+    [
         (
             "Server",
             format!(
@@ -186,15 +109,5 @@ fn info(arguments: &mut Arguments, session: &mut Session) -> Begun {
                 view.ring.replication,
             ),
         ),
-    ];
-    let asked: Vec<String> = std::iter::from_fn(|| arguments.option()).collect();
-    let is_all =
-        asked.is_empty() || asked.iter().any(|section| ["ALL", "DEFAULT", "EVERYTHING"].contains(&&section[..]));
-    let is_asked = |name: &str| is_all || asked.iter().any(|section| section.eq_ignore_ascii_case(name));
-    if !is_all && sections.iter().any(|(name, _)| is_asked(name) && !PUBLIC.contains(name)) {
-        session.caller.may(Need::All(Right::Watch))?;
-    }
-    let watches = session.caller.could(Need::All(Right::Watch));
-    let shown = sections.into_iter().filter(|(name, _)| is_asked(name) && (watches || PUBLIC.contains(name)));
-    Ok(Reply::Text(shown.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect::<Vec<_>>().join("\r\n")).into())
+    ]
 }

@@ -1,4 +1,4 @@
-//! Commands as people type them: words between spaces, in quotes if they hold any. For telnet and netcat.
+//! Inline commands, as typed into telnet or netcat: words separated by spaces, with optional quotes.
 
 use bytes::Bytes;
 

@@ -1,8 +1,10 @@
 //! The RESP2 and RESP3 wire formats: bytes to commands, and replies to bytes. This module knows no command.
 
 mod inline;
+mod output;
 mod parser;
 mod reply;
 
+pub use output::Output;
 pub use parser::{Parser, ParserLimits, ProtocolError};
 pub use reply::{Protocol, Reply};

@@ -1,45 +1,41 @@
 //! From bytes to commands.
 //!
-//! A command is an array of bulk strings, `*2\r\n$3\r\nGET\r\n$3\r\nfoo\r\n`, or a line as people type it ([`super::inline`]). Arguments are slices of
-//! what was read. Whatever comes, lengths are checked before anything is allocated for them, and each byte is looked at
-//! once: a command that arrives in many pieces is not begun again with each.
+//! A command is an array of bulk strings, `*2\r\n$3\r\nGET\r\n$3\r\nfoo\r\n`, or an inline command. Lengths are checked
+//! before anything is allocated, and an array that arrives in pieces is not parsed again with each piece.
+//!
+//! Arguments are copied. A key or value may end up in a cache, where a slice would keep the whole read buffer alive.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::inline;
+use crate::core::blob;
 
-/// Bytes of a command that is typed.
 const INLINE_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a line that says a length.
+/// The longest line that states a length.
 const LENGTH_BYTES_MAX: usize = 32;
-/// What an argument costs beside its bytes.
+/// The memory of an argument besides its content.
 const ARGUMENT_OVERHEAD: usize = size_of::<Bytes>();
 
 /// How large a command may get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ParserLimits {
-    /// Arguments, its name included.
+    /// Including the command name.
     pub arguments_max: usize,
-    /// Bytes of all of them, and what they cost beside.
+    /// For all arguments, including their overhead.
     pub bytes_max: usize,
 }
 
-/// Not Redis's protocol. The connection cannot be used after it.
+/// Malformed or oversized input. The connection must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
-    /// A count of arguments that is no number, or over the limit.
     #[error("invalid multibulk length")]
     Count,
-    /// A length that is no number, or with which the command would be over the limit.
     #[error("invalid bulk length")]
     Length,
-    /// Something else than an argument within a command.
     #[error("expected '$', got '{}'", .0.escape_ascii())]
     NoBulk(u8),
-    /// A line without an end.
     #[error("too big inline request")]
     Inline,
-    /// A line with an open quote.
     #[error("unbalanced quotes in request")]
     Quotes,
 }
@@ -71,7 +67,7 @@ impl Parser {
                 None => return Ok(None),
                 Some(b'*') => {
                     let Some(count) = length(input).ok_or(ProtocolError::Count)? else { return Ok(None) };
-                    // An array of none, or of less, is no command, and no error.
+                    // Redis ignores empty and null arrays.
                     self.partial.missing = usize::try_from(count).unwrap_or(0);
                     if self.partial.missing > limits.arguments_max {
                         return Err(ProtocolError::Count);
@@ -119,23 +115,24 @@ impl Partial {
         if input.len() < length + END {
             return Ok(false);
         }
-        self.arguments.push(input.split_to(length).freeze());
-        input.advance(END);
+        self.arguments.push(blob::compact(length, |argument| argument.copy_from_slice(&input[..length])));
+        input.advance(length + END);
         (self.length, self.missing) = (None, self.missing - 1);
         Ok(true)
     }
 }
 
-/// Takes a line that says a length, such as `$3\r\n`. `None`: it says none. `Some(None)`: it is not whole yet.
+/// Takes a length line, such as `$3\r\n`. Returns `None` if it is invalid and `Some(None)` if it is incomplete.
 fn length(input: &mut BytesMut) -> Option<Option<i64>> {
     let Some(end) = input.iter().take(LENGTH_BYTES_MAX).position(|byte| *byte == b'\n') else {
         return (input.len() < LENGTH_BYTES_MAX).then_some(None);
     };
-    let line = input.split_to(end + 1);
-    str::from_utf8(line[1..end].trim_ascii_end()).ok()?.parse().ok().map(Some)
+    let length = str::from_utf8(input[1..end].trim_ascii_end()).ok()?.parse().ok()?;
+    input.advance(end + 1);
+    Some(Some(length))
 }
 
-/// Takes a line that was typed, if it is whole.
+/// Takes an inline command, if it is complete.
 fn line(input: &mut BytesMut) -> Result<Option<BytesMut>, ProtocolError> {
     match input.iter().take(INLINE_BYTES_MAX).position(|byte| *byte == b'\n') {
         Some(end) => Ok(Some(input.split_to(end + 1))),

@@ -69,6 +69,45 @@ impl Reply {
         bytes.map_or(Reply::Null, Reply::Bulk)
     }
 
+    /// Roughly the memory that the reply occupies.
+    pub fn weight(&self) -> usize {
+        let content = match self {
+            Reply::Integer(_) | Reply::Boolean(_) | Reply::Null | Reply::NullArray => 0,
+            Reply::Status(text) | Reply::Error(text) => text.len(),
+            Reply::Text(text) => text.len(),
+            Reply::Bulk(text) | Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => {
+                text.len()
+            }
+            Reply::Array(replies) | Reply::Set(replies) => replies.iter().map(Reply::weight).sum(),
+            Reply::Map(entries) => entries.iter().map(|(name, value)| name.len() + value.weight()).sum(),
+            Reply::Pairs(entries) => entries.iter().map(|(key, value)| key.weight() + value.weight()).sum(),
+        };
+        size_of::<Reply>() + content
+    }
+
+    /// Copies a small bulk string that will be kept, because it may be a slice of a much larger network buffer.
+    pub fn detach(self) -> Reply {
+        const SMALL_BYTES: usize = 16 << 10;
+        match self {
+            Reply::Bulk(bytes) if bytes.len() < SMALL_BYTES => Reply::Bulk(Bytes::copy_from_slice(&bytes)),
+            reply => reply,
+        }
+    }
+
+    /// Replaces the variants that nodes before frame version 4 cannot decode.
+    pub fn into_resp2(self) -> Reply {
+        match self {
+            Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => Reply::Bulk(text),
+            Reply::Boolean(value) => Reply::Integer(value.into()),
+            Reply::Array(items) | Reply::Set(items) => Reply::Array(items.into_iter().map(Reply::into_resp2).collect()),
+            Reply::Pairs(entries) => Reply::Array(entries.into_iter().flat_map(<[_; 2]>::from).collect()).into_resp2(),
+            Reply::Map(entries) => {
+                Reply::Map(entries.into_iter().map(|(name, value)| (name, value.into_resp2())).collect())
+            }
+            reply => reply,
+        }
+    }
+
     /// Appends the reply to `out`.
     pub fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
         let is_resp3 = protocol == Protocol::Resp3;
@@ -144,7 +183,7 @@ fn bulk(out: &mut BytesMut, bytes: &[u8]) {
 }
 
 /// Writes a type marker and a number. Nearly every reply needs this, so it avoids `std::fmt`.
-fn head(out: &mut BytesMut, mark: u8, number: i64) {
+pub(super) fn head(out: &mut BytesMut, mark: u8, number: i64) {
     const DIGITS_MAX: usize = 20;
     let (mut text, mut start, mut rest) = ([0; DIGITS_MAX], DIGITS_MAX, number.unsigned_abs());
     loop {

@@ -1,0 +1,155 @@
+//! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]`, and `\` to escape.
+
+use bytes::Bytes;
+
+use crate::api::resp::error::{CommandError, CommandResult};
+
+const PATTERN_BYTES_MAX: usize = 64 << 10;
+
+/// A compiled pattern. The cost of a match depends only on the text: it is at worst quadratic in its length.
+pub struct Pattern {
+    tokens: Vec<Token>,
+    prefix: Bytes,
+}
+
+#[derive(PartialEq)]
+enum Token {
+    Star,
+    Any,
+    Byte(u8),
+    Class(Box<[bool; 256]>),
+}
+
+pub fn check_length(bytes: usize) -> CommandResult<()> {
+    if bytes > PATTERN_BYTES_MAX {
+        return Err(CommandError::other(format!("patterns are limited to {PATTERN_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
+impl Pattern {
+    pub fn new(mut source: &[u8]) -> Pattern {
+        let mut tokens = vec![];
+        loop {
+            let token;
+            (token, source) = match source {
+                [] => break,
+                [b'*', rest @ ..] => (Token::Star, rest),
+                [b'?', rest @ ..] => (Token::Any, rest),
+                [b'[', b'^', rest @ ..] => parse_class(rest, true),
+                [b'[', rest @ ..] => parse_class(rest, false),
+                [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (Token::Byte(*byte), rest),
+            };
+            if token != Token::Star || tokens.last() != Some(&Token::Star) {
+                tokens.push(token);
+            }
+        }
+        let prefix = tokens.iter().map_while(|token| if let Token::Byte(byte) = token { Some(*byte) } else { None });
+        Pattern { prefix: prefix.collect(), tokens }
+    }
+
+    /// Every match starts with these bytes.
+    pub fn prefix(&self) -> &Bytes {
+        &self.prefix
+    }
+
+    /// An estimate of the comparisons that matching `text` takes at worst.
+    pub fn cost(&self, text: &[u8]) -> usize {
+        text.len() * self.tokens.len().min(text.len())
+    }
+
+    pub fn matches(&self, mut text: &[u8]) -> bool {
+        let mut tokens = &self.tokens[..];
+        // Only the last star ever needs to consume more.
+        let mut backtrack: Option<(&[Token], &[u8])> = None;
+        loop {
+            match (tokens, text, backtrack) {
+                ([], [], _) | ([Token::Star], ..) => return true,
+                ([Token::Star, rest @ ..], ..) => (tokens, backtrack) = (rest, Some((rest, text))),
+                ([token, rest @ ..], [byte, tail @ ..], _) if token.accepts(*byte) => (tokens, text) = (rest, tail),
+                (.., Some((rest, [_, tail @ ..]))) => (tokens, text, backtrack) = (rest, tail, Some((rest, tail))),
+                _ => return false,
+            }
+        }
+    }
+}
+
+impl Token {
+    fn accepts(&self, byte: u8) -> bool {
+        match self {
+            Token::Star | Token::Any => true,
+            Token::Byte(expected) => *expected == byte,
+            Token::Class(members) => members[usize::from(byte)],
+        }
+    }
+}
+
+/// Returns the class and the rest of the pattern. An unclosed class ends with the pattern.
+fn parse_class(mut source: &[u8], is_negated: bool) -> (Token, &[u8]) {
+    let mut members = Box::new([is_negated; 256]);
+    loop {
+        let (first, last, rest) = match source {
+            [b']', rest @ ..] | rest @ [] => return (Token::Class(members), rest),
+            [b'\\', byte, rest @ ..] => (byte, byte, rest),
+            [first, b'-', last, rest @ ..] => (first.min(last), first.max(last), rest),
+            [byte, rest @ ..] => (byte, byte, rest),
+        };
+        members[usize::from(*first)..=usize::from(*last)].fill(!is_negated);
+        source = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn matches(pattern: &[u8], text: &[u8]) -> bool {
+        Pattern::new(pattern).matches(text)
+    }
+
+    fn prefix(pattern: &[u8]) -> Vec<u8> {
+        Pattern::new(pattern).prefix().to_vec()
+    }
+
+    #[test]
+    fn patterns_mean_what_they_do_in_redis() {
+        let cases = [
+            ("*", "", true),
+            ("h?llo", "hello", true),
+            ("h?llo", "hllo", false),
+            ("h*llo", "heeeello", true),
+            ("h*l*o", "hello world", false),
+            ("*a*b", "xaxbxaxb", true),
+            ("h[ae]llo", "hallo", true),
+            ("h[^e]llo", "hello", false),
+            ("h[a-c]llo", "hbllo", true),
+            ("h[c-a]llo", "hbllo", true),
+            (r"h\*llo", "h*llo", true),
+            (r"h\*llo", "hello", false),
+            (r"[\]]", "]", true),
+            ("[abc", "c", true),
+            ("", "a", false),
+        ];
+        for (pattern, text, expected) in cases {
+            assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), expected, "{pattern} {text}");
+        }
+        assert_eq!(prefix(b"user:*:name"), b"user:");
+        assert_eq!(prefix(b"user"), b"user");
+    }
+
+    #[test]
+    fn many_stars_take_no_time() {
+        let pattern = "a*".repeat(1000) + "b";
+        assert!(!matches(pattern.as_bytes(), &[b'a'; 4000]));
+    }
+
+    proptest! {
+        #[test]
+        fn what_matches_begins_with_the_prefix(pattern in r"[ab*?\[\]\\^-]{0,8}", text in "[ab]{0,8}") {
+            if matches(pattern.as_bytes(), text.as_bytes()) {
+                prop_assert!(text.as_bytes().starts_with(&prefix(pattern.as_bytes())));
+            }
+        }
+    }
+}

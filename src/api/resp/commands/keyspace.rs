@@ -1,0 +1,235 @@
+//! Commands over all keys of a database.
+//!
+//! A scan returns each key that exists throughout it exactly once, even while nodes fail or partitions move. A cursor is
+//! valid on every node and never expires. If its last key was deleted and purged, the keys of one partition may repeat.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+use super::glob::{self, Pattern};
+use super::task::{Scope, Task};
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::session::Session;
+use crate::api::resp::store::{Client, ScanCursor, bucket_of};
+use crate::core::access::{Need, Right};
+use crate::core::id::Partition;
+use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
+use crate::core::request::Failure;
+use crate::node::env::Purpose;
+
+/// Used even for a smaller `COUNT`, so that most partitions take one page.
+const PAGE_KEYS_MIN: u32 = 100;
+/// Makes one `SCAN` of a sparse database return promptly.
+const SCAN_PAGES_MAX: usize = 64;
+/// About a millisecond of pattern matching.
+const MATCH_COST_PER_TURN: usize = 1 << 20;
+const FLUSH_PAGE_KEYS: u32 = 256;
+const FLUSH_ATTEMPTS: u32 = 50;
+const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub fn scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let number = str::from_utf8(arguments.bytes()?).ok().and_then(|text| text.parse().ok());
+    let start = ScanCursor::from_number(number.ok_or(CommandError::other("invalid cursor"))?);
+    let (mut pattern, mut count, mut wants_strings) = (Bytes::from_static(b"*"), 10, true);
+    while let Some(option) = arguments.keyword() {
+        match &*option {
+            "MATCH" => pattern = arguments.bytes()?.clone(),
+            "COUNT" => count = arguments.integer()?.clamp(0, u32::MAX.into()) as u32,
+            "TYPE" => wants_strings = arguments.bytes()?.eq_ignore_ascii_case(b"string"),
+            _ => return Err(CommandError::Syntax),
+        }
+        if count == 0 {
+            return Err(CommandError::Syntax);
+        }
+    }
+    if u32::from(start.partition.0) >= session.node().ring.load().ring.partitions() {
+        return Err(CommandError::other("invalid cursor: this cluster did not issue it; start again with SCAN 0"));
+    }
+    let client = session.client.clone();
+    authorize_listing(&client, &pattern)?;
+    Ok(Task::new(Scope::AllKeys, async move {
+        let mut matches = Matches::new(&pattern);
+        let (prefix, page_keys) = (matches.pattern.prefix().clone(), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX));
+        let (mut next, mut visited) = (Some(resume(&client, start, &prefix).await?), 0);
+        for _ in 0..SCAN_PAGES_MAX {
+            let Some(cursor) = next.take_if(|_| visited < count as usize) else { break };
+            let names;
+            (names, next) = client.list(&cursor, &prefix, page_keys, false).await?;
+            visited += names.len();
+            if wants_strings {
+                matches.extend(&client, names).await?;
+            }
+        }
+        let next = next.map_or(0, |next| client.channel.shared.cursors.insert(&next).to_number());
+        Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(matches.names)]))
+    }))
+}
+
+/// Finds the key at which a scan stopped. The search starts at this node's latest cursor in the partition, which is close
+/// if the client rotates over the nodes. If the key is gone, the scan repeats the partition rather than skip keys.
+async fn resume(client: &Client, wanted: ScanCursor, prefix: &Bytes) -> Result<Cursor, Failure> {
+    let (cache, partition) = (&client.channel.shared.cursors, wanted.partition);
+    if let Some(cursor) = cache.get(wanted) {
+        return Ok(cursor);
+    }
+    let start = Cursor { partition, after: None };
+    for mut next in [cache.latest_in(partition), Some(start.clone())] {
+        while let Some(cursor) = next.filter(|next| next.partition == partition) {
+            let names;
+            (names, next) = client.list(&cursor, prefix, PAGE_KEYS_MAX, true).await?;
+            if let Some(name) = names.into_iter().find(|name| wanted.is_after(name)) {
+                let found = Cursor { partition, after: Some(name) };
+                cache.insert(&found);
+                return Ok(found);
+            }
+        }
+    }
+    Ok(start)
+}
+
+pub fn keys(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let (client, pattern) = (session.client.clone(), arguments.bytes()?.clone());
+    authorize_listing(&client, &pattern)?;
+    Ok(Task::new(Scope::AllKeys, async move {
+        let (mut matches, mut next) = (Matches::new(&pattern), Some(Cursor::START));
+        while let Some(cursor) = next {
+            let names;
+            (names, next) = client.list(&cursor, matches.pattern.prefix(), PAGE_KEYS_MAX, false).await?;
+            matches.extend(&client, names).await?;
+        }
+        Ok(Reply::Array(matches.names))
+    }))
+}
+
+fn authorize_listing(client: &Client, pattern: &[u8]) -> CommandResult<()> {
+    glob::check_length(pattern.len())?;
+    Ok(client.caller.may(Need::Listing(&client.bucket, Pattern::new(pattern).prefix()))?)
+}
+
+/// Collects the names that match a pattern, within the reply limit.
+struct Matches {
+    pattern: Pattern,
+    names: Vec<Reply>,
+    bytes: usize,
+}
+
+impl Matches {
+    fn new(pattern: &[u8]) -> Matches {
+        Matches { pattern: Pattern::new(pattern), names: vec![], bytes: 0 }
+    }
+
+    async fn extend(&mut self, client: &Client, page: Vec<Bytes>) -> CommandResult<()> {
+        let mut cost = 0;
+        for name in page {
+            cost += self.pattern.cost(&name);
+            if cost > MATCH_COST_PER_TURN {
+                cost = 0;
+                client.channel.cpu_turn().await;
+            }
+            if self.pattern.matches(&name) {
+                let name = Reply::Bulk(name).detach();
+                self.bytes += name.weight();
+                self.names.push(name);
+            }
+        }
+        if self.bytes > client.reply_bytes_max() { Err(CommandError::ReplyTooLarge) } else { Ok(()) }
+    }
+}
+
+pub fn randomkey(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let (client, id) = (session.client.clone(), session.id);
+    authorize_listing(&client, b"*")?;
+    Ok(Task::new(Scope::AllKeys, async move {
+        let mut rng = client.node().env.rng((client.now_ms() << 16) ^ id, Purpose::Pick);
+        let partition = Partition(rng.random_range(0..client.node().ring.load().ring.partitions()) as u16);
+        // The second pass wraps around.
+        for mut next in [Some(Cursor { partition, after: None }), Some(Cursor::START)] {
+            while let Some(cursor) = next {
+                let names;
+                (names, next) = client.list(&cursor, &Bytes::new(), PAGE_KEYS_MIN, false).await?;
+                if let Some(name) = names.choose(&mut rng) {
+                    return Ok(Reply::Bulk(name.clone()));
+                }
+            }
+        }
+        Ok(Reply::Null)
+    }))
+}
+
+pub fn dbsize(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    authorize_listing(&client, b"*")?;
+    Ok(Task::new(Scope::AllKeys, async move {
+        let counted = client.node().count(&client.caller, client.bucket.clone(), client.deadline()).await?;
+        let mut count = counted.keys as usize;
+        // Partitions without a count have to be listed.
+        for partition in counted.unknown {
+            let mut next = Some(Cursor { partition, after: None });
+            while let Some(cursor) = next.filter(|next| next.partition == partition) {
+                let names;
+                (names, next) = client.list(&cursor, &Bytes::new(), PAGE_KEYS_MAX, false).await?;
+                count += names.len();
+            }
+        }
+        Ok(Reply::count(count))
+    }))
+}
+
+pub fn flushdb(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    flush(arguments, session, session.database..session.database + 1)
+}
+
+pub fn flushall(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    flush(arguments, session, 0..session.node().config.node.resp.databases)
+}
+
+fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Range<u32>) -> CommandResult<Task> {
+    if !matches!(arguments.keyword().as_deref(), None | Some("ASYNC" | "SYNC")) {
+        return Err(CommandError::Syntax);
+    }
+    arguments.end()?;
+    let mut client = Client::clone(&session.client);
+    for bucket in databases.clone().map(bucket_of) {
+        client.caller.may(Need::Bucket(Right::Write, &bucket))?;
+        client.caller.may(Need::Bucket(Right::Read, &bucket))?;
+    }
+    let audit_record = format!("{} in database {}", arguments.command(), session.database);
+    Ok(Task::new(Scope::AllKeys, async move {
+        client.caller.began(&audit_record);
+        for database in databases {
+            client.bucket = bucket_of(database);
+            let incomplete = |failure| CommandError::Coded(format!("TRYAGAIN some keys are left: {failure}").into());
+            delete_all(&client).await.map_err(incomplete)?;
+        }
+        Ok(Reply::OK)
+    }))
+}
+
+/// Deletes each key at most once, so a write that follows the key's deletion survives.
+async fn delete_all(client: &Client) -> Result<(), Failure> {
+    let (mut next, prefix) = (Some(Cursor::START), Bytes::new());
+    while let Some(cursor) = next {
+        let names;
+        (names, next) = retry(|| client.list(&cursor, &prefix, FLUSH_PAGE_KEYS, false)).await?;
+        let keys: Vec<_> = names.iter().map(|name| client.key(Bytes::copy_from_slice(name))).collect();
+        let results = join_all(keys.iter().map(|key| retry(|| client.delete(key)))).await;
+        results.into_iter().try_for_each(|result| result.map(drop))?;
+    }
+    Ok(())
+}
+
+async fn retry<T, F: Future<Output = Result<T, Failure>>>(attempt: impl Fn() -> F) -> Result<T, Failure> {
+    for _ in 1..FLUSH_ATTEMPTS {
+        match attempt().await {
+            Err(failure) if failure.retryable() => tokio::time::sleep(FLUSH_RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    attempt().await
+}

@@ -1,0 +1,140 @@
+//! `LCS`: the longest common subsequence of two strings.
+
+use futures_util::future::try_join;
+
+use super::task::{Scope, Task};
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::session::Session;
+
+/// The limit on the product of the two lengths. Each cell takes one bit.
+const CELLS_MAX: usize = 16 << 20;
+/// About a millisecond of work.
+const CELLS_PER_TURN: usize = 256 << 10;
+
+pub fn lcs(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    let keys = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
+    let format = Format::parse(arguments)?;
+    Ok(Task::new(Scope::Keys(keys.to_vec()), async move {
+        let read = async |key| -> CommandResult<_> {
+            let snapshot = client.get(key).await?;
+            Ok(snapshot.single(client.on_siblings())?.map(|value| value.bytes.clone()).unwrap_or_default())
+        };
+        let (a, b) = try_join(read(&keys[0]), read(&keys[1])).await?;
+        if (a.len() + 1).saturating_mul(b.len() + 1) > CELLS_MAX {
+            let message = format!("the values are too long for LCS: the product of their lengths exceeds {CELLS_MAX}");
+            return Err(CommandError::other(message));
+        }
+        Ok(format.reply(&a, &find_matches(&a, &b, async || client.channel.cpu_turn().await).await))
+    }))
+}
+
+/// A run of bytes that is contiguous in both strings.
+struct Match {
+    starts: [usize; 2],
+    length: usize,
+}
+
+/// The runs of the subsequence that Redis would choose, last first.
+async fn find_matches(a: &[u8], b: &[u8], pause: impl AsyncFn()) -> Vec<Match> {
+    // One row of the usual table of lengths, and for every cell whether the best path drops a byte of `a`.
+    let mut row = vec![0_u32; b.len() + 1];
+    let mut drops_a = vec![0_u8; (a.len() * b.len()).div_ceil(8)];
+    for (i, byte_a) in a.iter().enumerate() {
+        let mut diagonal = 0;
+        for (j, byte_b) in b.iter().enumerate() {
+            let (cell, left, above) = (i * b.len() + j, row[j], row[j + 1]);
+            if cell.is_multiple_of(CELLS_PER_TURN) {
+                pause().await;
+            }
+            drops_a[cell / 8] |= u8::from(above > left) << (cell % 8);
+            row[j + 1] = if byte_a == byte_b { diagonal + 1 } else { above.max(left) };
+            diagonal = above;
+        }
+    }
+    let (mut i, mut j, mut matches) = (a.len(), b.len(), Vec::<Match>::new());
+    while i > 0 && j > 0 {
+        let cell = (i - 1) * b.len() + j - 1;
+        if a[i - 1] == b[j - 1] {
+            let length = 1 + matches.pop_if(|next| next.starts == [i, j]).map_or(0, |next| next.length);
+            (i, j) = (i - 1, j - 1);
+            matches.push(Match { starts: [i, j], length });
+        } else if drops_a[cell / 8] & (1 << (cell % 8)) != 0 {
+            i -= 1;
+        } else {
+            j -= 1;
+        }
+    }
+    matches
+}
+
+#[derive(Default)]
+struct Format {
+    length_only: bool,
+    indexes: bool,
+    match_length_min: usize,
+    with_match_length: bool,
+}
+
+impl Format {
+    fn parse(arguments: &mut Arguments) -> CommandResult<Format> {
+        let mut format = Format::default();
+        while let Some(option) = arguments.keyword() {
+            match &*option {
+                "LEN" => format.length_only = true,
+                "IDX" => format.indexes = true,
+                "WITHMATCHLEN" => format.with_match_length = true,
+                "MINMATCHLEN" => format.match_length_min = arguments.integer()?.max(0) as usize,
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        if format.length_only && format.indexes {
+            return Err(CommandError::other("If you want both the length and indexes, please just use IDX."));
+        }
+        Ok(format)
+    }
+
+    fn reply(&self, a: &[u8], matches: &[Match]) -> Reply {
+        let length = Reply::count(matches.iter().map(|run| run.length).sum());
+        if self.length_only {
+            return length;
+        }
+        if !self.indexes {
+            return Reply::Bulk(
+                matches.iter().rev().flat_map(|run| &a[run.starts[0]..][..run.length]).copied().collect(),
+            );
+        }
+        let shown = matches.iter().filter(|run| run.length >= self.match_length_min).map(|run| {
+            let ranges = run.starts.map(|start| Reply::Array([start, start + run.length - 1].map(Reply::count).into()));
+            Reply::Array(ranges.into_iter().chain(self.with_match_length.then(|| Reply::count(run.length))).collect())
+        });
+        Reply::map([("matches", Reply::Array(shown.collect())), ("len", length)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::api::resp::arguments::split;
+
+    fn answer(options: &str) -> String {
+        let format = Format::parse(&mut Arguments::new("lcs", &split(options))).unwrap();
+        let matches = find_matches(b"ohmytext", b"mynewtext", async || ()).now_or_never().unwrap();
+        let mut written = bytes::BytesMut::new();
+        format.reply(b"ohmytext", &matches).encode(Default::default(), &mut written);
+        String::from_utf8(written.to_vec()).unwrap().replace("\r\n", " ")
+    }
+
+    #[test]
+    fn what_two_values_have_in_common() {
+        assert_eq!(answer(""), "$6 mytext ");
+        assert_eq!(answer("LEN"), ":6 ");
+        let matches = "*2 *2 :4 :7 *2 :5 :8 *2 *2 :2 :3 *2 :0 :1 ";
+        assert_eq!(answer("IDX"), format!("*4 $7 matches *2 {matches}$3 len :6 "));
+        assert_eq!(answer("IDX MINMATCHLEN 4 WITHMATCHLEN"), "*4 $7 matches *1 *3 *2 :4 :7 *2 :5 :8 :4 $3 len :6 ");
+    }
+}

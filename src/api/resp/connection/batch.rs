@@ -1,0 +1,93 @@
+//! Combines the commands that wait for a key into one request. Batching is invisible to the client.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::replies::Ticket;
+use crate::api::resp::commands::Task;
+use crate::api::resp::execution::{self, Step};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::store::program::Mode;
+use crate::api::resp::store::{Client, unexpected_answer};
+use crate::core::key::Key;
+use crate::core::request::Failure;
+
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+pub enum Work {
+    Step(Step),
+    Task(Task),
+}
+
+/// A command, or the part of one that concerns one key.
+pub struct Job {
+    pub ticket: Ticket,
+    pub key: Key,
+    client: Arc<Client>,
+    work: Work,
+    /// A batch that contained this job was refused.
+    runs_alone: bool,
+}
+
+impl Job {
+    pub fn new(ticket: Ticket, client: Arc<Client>, key: Key, work: Work) -> Job {
+        Job { ticket, key, client, work, runs_alone: false }
+    }
+
+    /// The memory to set aside until the job is done. The size of a value is unknown until it arrives, so this assumes
+    /// the maximum.
+    pub fn reservation(&self) -> usize {
+        let value_bytes = self.client.limits().object.value_bytes_max as usize;
+        let values = |step: &Step| if step.is_script() { Step::SCRIPT_COST } else { step.may_fetch_value().into() };
+        self.key.name.len() + self.step().map_or(value_bytes, |step| step.weight() + values(step) * value_bytes)
+    }
+
+    fn step(&self) -> Option<&Step> {
+        if let Work::Step(step) = &self.work { Some(step) } else { None }
+    }
+
+    fn can_share_request(&self, other: &Job) -> bool {
+        let (Some(step), Some(other_step)) = (self.step(), other.step()) else { return false };
+        let has_read_quorum = self.client.options.r.is_some() || self.client.options.pr.is_some();
+        Arc::ptr_eq(&self.client, &other.client)
+            && self.key == other.key
+            // A read that travels with a write would ignore its explicit quorum.
+            && (!has_read_quorum || step.is_read_only() == other_step.is_read_only())
+    }
+}
+
+/// How many jobs from the front of a non-empty queue form the next batch.
+pub fn length(queue: &VecDeque<Job>) -> usize {
+    let (first, mut bytes) = (&queue[0], 0);
+    let followers = queue.iter().skip(1).take_while(|job| {
+        bytes += job.step().map_or(0, Step::weight);
+        !first.runs_alone && bytes <= BATCH_BYTES_MAX && first.can_share_request(job)
+    });
+    1 + followers.count()
+}
+
+/// Returns the replies of a prefix of `jobs`. The other jobs had no effect and must run again.
+pub async fn run(jobs: &mut [Job]) -> Vec<Reply> {
+    if let [Job { work: Work::Task(task), .. }] = jobs {
+        return vec![task.reply.as_mut().await];
+    }
+    let failure =
+        match execution::run(&jobs[0].client, &jobs[0].key, jobs.iter().filter_map(Job::step), Mode::Prefix).await {
+            Ok(replies) if !replies.is_empty() => return replies,
+            result => result.err().unwrap_or_else(unexpected_answer),
+        };
+    if may_succeed_alone(jobs, &failure) {
+        jobs.iter_mut().for_each(|job| job.runs_alone = true);
+        return vec![];
+    }
+    vec![failure.into(); jobs.len()]
+}
+
+/// A batch may need more than its commands do: `GET` and `SET` work without a majority, but their program does not.
+fn may_succeed_alone(jobs: &[Job], failure: &Failure) -> bool {
+    // Similar commands would each wait for the same timeout, one after another.
+    let was_slow = matches!(failure, Failure::Timeout { .. } | Failure::Overloaded { .. });
+    let access = |job: &Job| job.step().map(Step::access);
+    let is_mixed = jobs.iter().any(|job| access(job) != access(&jobs[0]));
+    jobs.len() > 1 && !failure.outcome_unknown() && (is_mixed || !was_slow)
+}

@@ -1,0 +1,256 @@
+//! A connection's main loop.
+//!
+//! The loop takes one command at a time and starts it. Whenever the loop has to wait, it keeps the commands in flight
+//! and the socket moving. So the requests of one read reach the coordinator as one batch, and their replies leave in one
+//! write.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use tokio::sync::watch;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use super::batch::{Job, Work};
+use super::pipeline::Pipeline;
+use super::replies::Ticket;
+use super::socket::{Input, Socket};
+use crate::api::resp::arguments::weight;
+use crate::api::resp::commands::{Scope, Task};
+use crate::api::resp::execution::{Dispatch, Dispatcher, Pacer, Plan, Split, Step};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::store::Channel;
+use crate::api::stranger;
+use crate::node::stats::Counter;
+use crate::wire::net::Stream;
+use crate::wire::stranger::Protocol;
+
+const LOG_TARGET: &str = "kv::api::resp::connection";
+/// A multi-key command queues this many keys without waiting, so that a repeated key normally shares one request.
+const KEYS_PER_BURST: usize = 16;
+
+pub struct Connection {
+    dispatcher: Dispatcher,
+    background: Background,
+    pacer: Pacer,
+}
+
+impl Connection {
+    pub fn new(dispatcher: Dispatcher, stream: Stream, input: Input, mut stop: watch::Receiver<bool>) -> Connection {
+        let client = &dispatcher.session.client;
+        let background = Background {
+            pipeline: Pipeline::new(client.limits()),
+            socket: Socket::new(stream, input),
+            channel: client.channel.clone(),
+            stop: async move { _ = stop.changed().await }.boxed_local(),
+            is_finishing: false,
+        };
+        Connection { dispatcher, background, pacer: Pacer::default() }
+    }
+
+    /// Serves the client until it leaves or the node stops.
+    ///
+    /// # Errors
+    /// If the connection breaks or exceeds a limit.
+    pub async fn serve(mut self) -> io::Result<()> {
+        self.detect_protocol().await;
+        while let Some(words) = self.next_command().await {
+            self.pacer.spend(weight(&words));
+            let plan = match self.dispatcher.dispatch(words) {
+                Dispatch::Planned(plan) => plan,
+                Dispatch::Exclusive(call) => {
+                    self.background.until(Pipeline::is_idle).await;
+                    self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await
+                }
+            };
+            match plan {
+                Plan::Reply(reply) => self.reply(reply),
+                Plan::Step(name, step) => self.start(name, Work::Step(step)),
+                Plan::Split(split) => self.start_split(split).await,
+                Plan::Task(task) => self.start_task(task).await,
+            }
+        }
+        self.background.finish().await
+    }
+
+    /// Tells a client that speaks another of the node's protocols which port to use.
+    async fn detect_protocol(&mut self) {
+        if self.background.socket.input.buffer.is_empty() {
+            self.read().await;
+        }
+        if let Some(other) =
+            Protocol::of(&self.background.socket.input.buffer).filter(|found| *found != Protocol::Redis)
+        {
+            let advice = stranger::answer(&self.dispatcher.session.node().config.node, Protocol::Redis, other);
+            self.background.pipeline.replies.output.push_raw(&advice);
+            self.close_for(format_args!("it speaks {other}"));
+        }
+    }
+
+    async fn next_command(&mut self) -> Option<Vec<Bytes>> {
+        while !self.dispatcher.is_closing {
+            self.pause(Pipeline::has_room_for_command).await;
+            let session = &self.dispatcher.session;
+            match self.background.socket.input.next(session.is_trusted(), session.client.limits()) {
+                Ok(Some(words)) => return Some(words),
+                Ok(None) if self.background.socket.is_input_closed => break,
+                Ok(None) => self.read().await,
+                Err(error) => {
+                    self.reply(Reply::Error(format!("ERR Protocol error: {error}").into()));
+                    self.close_for(error);
+                }
+            }
+        }
+        None
+    }
+
+    /// Connection pools stay idle indefinitely, so only unauthenticated clients time out.
+    async fn read(&mut self) {
+        let session = &self.dispatcher.session;
+        let idle = Duration::from_millis(session.client.limits().idle_timeout_ms);
+        if session.is_trusted() {
+            self.background.read().await;
+        } else if timeout(idle, self.background.read()).await.is_err() {
+            self.background.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
+        }
+    }
+
+    /// Gives other connections their turn if it is due, and waits for room in the pipeline.
+    async fn pause(&mut self, has_room: impl Fn(&Pipeline) -> bool) {
+        if self.pacer.should_yield() {
+            self.background.alongside(yield_now()).await;
+        }
+        self.background.until(has_room).await;
+    }
+
+    fn reply(&mut self, reply: Reply) {
+        self.pacer.spend(reply.weight());
+        self.background.pipeline.replies.push(reply, self.dispatcher.session.protocol);
+    }
+
+    fn start(&mut self, name: Bytes, work: Work) {
+        let ticket = self.background.pipeline.replies.reserve(self.dispatcher.session.protocol);
+        self.push_job(ticket, name, work);
+    }
+
+    async fn start_split(&mut self, split: Split) {
+        let protocol = self.dispatcher.session.protocol;
+        let ticket = self.background.pipeline.replies.reserve_joined(protocol, split.join, split.len());
+        for (part, (name, call)) in split.enumerate() {
+            self.pacer.spend(0);
+            if part > 0 && part.is_multiple_of(KEYS_PER_BURST) {
+                self.pause(Pipeline::has_room_for_job).await;
+            }
+            let (step, replies) = (Step::Command(call), &mut self.background.pipeline.replies);
+            if step.is_read_only() && replies.has_failed(ticket) {
+                replies.complete(ticket.part(part), Reply::Null);
+            } else {
+                self.push_job(ticket.part(part), name, Work::Step(step));
+            }
+        }
+    }
+
+    /// A task on one key joins that key's queue. A task on several keys runs alone.
+    async fn start_task(&mut self, task: Task) {
+        if let Scope::Keys(keys) = &task.scope
+            && let [key] = &keys[..]
+        {
+            return self.start(key.name.clone(), Work::Task(task));
+        }
+        if !task.scope.is_empty() {
+            self.background.until(Pipeline::is_idle).await;
+        }
+        let reply = self.background.alongside(task.reply).await;
+        self.reply(reply);
+    }
+
+    fn push_job(&mut self, ticket: Ticket, name: Bytes, work: Work) {
+        let client = &self.dispatcher.session.client;
+        self.background.pipeline.push(Job::new(ticket, client.clone(), client.key(name), work));
+    }
+
+    fn close_for(&mut self, reason: impl std::fmt::Display) {
+        let session = &self.dispatcher.session;
+        session.node().stats.count(Counter::ConnectionErrors);
+        log::info!(target: LOG_TARGET, "Redis client {} closed: {reason}", session.caller().from());
+        self.dispatcher.is_closing = true;
+    }
+}
+
+/// Everything that has to make progress while the main loop waits.
+struct Background {
+    pipeline: Pipeline,
+    socket: Socket,
+    channel: Arc<Channel>,
+    stop: LocalBoxFuture<'static, ()>,
+    /// The main loop has ended.
+    is_finishing: bool,
+}
+
+impl Background {
+    /// Returns whether all available replies have been sent.
+    fn poll(&mut self, cx: &mut Context) -> bool {
+        self.socket.is_input_closed = self.socket.is_input_closed || self.stop.poll_unpin(cx).is_ready();
+        self.pipeline.poll(cx);
+        self.channel.flush();
+        let message_bytes_max = self.channel.node.config.node.limits.message_bytes_max as usize;
+        // Only replies that exceed their reservations get this far: those of scripts, and siblings.
+        if self.pipeline.replies.bytes() > 2 * message_bytes_max {
+            self.socket.fail(io::Error::other("its unread replies exceed twice limits.message_bytes_max"));
+        }
+        let is_sent = self.socket.poll_write(cx, &mut self.pipeline.replies.output).is_ready();
+        if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
+            self.socket.read_ahead(cx, message_bytes_max / 2);
+        }
+        is_sent
+    }
+
+    async fn until(&mut self, condition: impl Fn(&Pipeline) -> bool) {
+        poll_fn(|cx| {
+            if !condition(&self.pipeline) {
+                self.poll(cx);
+            }
+            ready_if(condition(&self.pipeline))
+        })
+        .await;
+    }
+
+    async fn alongside<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        poll_fn(|cx| {
+            let result = future.as_mut().poll(cx);
+            if result.is_pending() {
+                self.poll(cx);
+            }
+            result
+        })
+        .await
+    }
+
+    /// Waits for more input, or for its end.
+    async fn read(&mut self) {
+        let buffered = self.socket.input.buffer.len();
+        poll_fn(|cx| {
+            self.poll(cx);
+            ready_if(self.socket.input.buffer.len() > buffered || self.socket.poll_read(cx).is_ready())
+        })
+        .await;
+    }
+
+    async fn finish(mut self) -> io::Result<()> {
+        self.is_finishing = true;
+        poll_fn(|cx| ready_if(self.poll(cx) && self.pipeline.is_idle())).await;
+        self.socket.close().await
+    }
+}
+
+fn ready_if(condition: bool) -> Poll<()> {
+    if condition { Poll::Ready(()) } else { Poll::Pending }
+}

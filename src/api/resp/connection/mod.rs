@@ -1,0 +1,18 @@
+//! One client connection, served by one task.
+//!
+//! After the `handshake`, the `driver` parses commands from the `socket` and hands them to the `pipeline`. There they
+//! wait in per-key `queues` and run as a `batch`. `replies` puts the results back in command order.
+//!
+//! When the node stops, the connection answers the commands that it has read and then closes.
+
+mod batch;
+mod driver;
+mod handshake;
+mod pipeline;
+mod queues;
+mod replies;
+mod socket;
+
+pub use driver::Connection;
+pub use handshake::{until_logged_in, until_served};
+pub use socket::Input;

@@ -1,0 +1,90 @@
+//! The commands of a connection that have started and are not answered yet, and the limits on them.
+
+use std::task::{Context, Poll};
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::batch::{self, Job};
+use super::queues::{KeyQueues, QueueId};
+use super::replies::Replies;
+use crate::api::resp::protocol::Reply;
+use crate::config::NodeLimits;
+
+struct FinishedBatch {
+    queue: QueueId,
+    jobs: Vec<Job>,
+    replies: Vec<Reply>,
+}
+
+pub struct Pipeline {
+    pub replies: Replies,
+    queues: KeyQueues<Job>,
+    running: FuturesUnordered<LocalBoxFuture<'static, FinishedBatch>>,
+    jobs: usize,
+    jobs_max: usize,
+    reserved_bytes: usize,
+    reserved_bytes_max: usize,
+    /// No command starts while this many bytes of replies are unread.
+    backlog_bytes_max: usize,
+}
+
+impl Pipeline {
+    pub fn new(limits: &NodeLimits) -> Pipeline {
+        let message_bytes_max = limits.message_bytes_max as usize;
+        Pipeline {
+            replies: Replies::new(message_bytes_max),
+            queues: KeyQueues::default(),
+            running: FuturesUnordered::new(),
+            jobs: 0,
+            jobs_max: limits.connection_calls_max as usize,
+            reserved_bytes: 0,
+            reserved_bytes_max: message_bytes_max / 2,
+            backlog_bytes_max: (limits.link_queue_bytes_max as usize).min(message_bytes_max / 4),
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.jobs == 0
+    }
+
+    pub fn is_backlogged(&self) -> bool {
+        self.replies.bytes() >= self.backlog_bytes_max
+    }
+
+    /// Ignores the backlog, which may consist of earlier parts of the same reply.
+    pub fn has_room_for_job(&self) -> bool {
+        self.jobs < self.jobs_max && self.reserved_bytes < self.reserved_bytes_max
+    }
+
+    pub fn has_room_for_command(&self) -> bool {
+        self.has_room_for_job() && self.replies.outstanding() < self.jobs_max && !self.is_backlogged()
+    }
+
+    /// The job starts with the next [`Pipeline::poll`], so that commands that arrived together share a batch.
+    pub fn push(&mut self, job: Job) {
+        self.jobs += 1;
+        self.reserved_bytes += job.reservation();
+        self.queues.push(xxh3_64(&job.key.name), job);
+    }
+
+    /// Starts the batches that are ready and collects those that have finished.
+    pub fn poll(&mut self, cx: &mut Context) {
+        loop {
+            while let Some((queue, mut jobs)) = self.queues.start_batch(batch::length) {
+                let batch = async move { FinishedBatch { queue, replies: batch::run(&mut jobs).await, jobs } };
+                self.running.push(batch.boxed_local());
+            }
+            let Poll::Ready(Some(finished)) = self.running.poll_next_unpin(cx) else { return };
+            let mut jobs = finished.jobs.into_iter();
+            for (reply, job) in finished.replies.into_iter().zip(&mut jobs) {
+                self.jobs -= 1;
+                self.reserved_bytes -= job.reservation();
+                self.replies.complete(job.ticket, reply);
+            }
+            self.queues.finish_batch(finished.queue, jobs);
+        }
+    }
+}

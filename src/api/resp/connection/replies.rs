@@ -1,0 +1,150 @@
+//! Restores command order among replies, and counts their bytes until they are written.
+
+use std::collections::VecDeque;
+
+use crate::api::resp::error::CommandError;
+use crate::api::resp::execution::Joiner;
+use crate::api::resp::protocol::{Output, Protocol, Reply};
+use crate::api::resp::table::Join;
+
+/// Identifies a command, and one of its keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Ticket {
+    command: u64,
+    part: usize,
+}
+
+impl Ticket {
+    pub fn part(self, part: usize) -> Ticket {
+        Ticket { part, ..self }
+    }
+}
+
+enum Slot {
+    Pending(Protocol),
+    Joining {
+        protocol: Protocol,
+        joiner: Joiner,
+        missing: usize,
+        bytes: usize,
+    },
+    /// Waits for an earlier command.
+    Done(Output),
+}
+
+pub struct Replies {
+    /// Ready for the socket.
+    pub output: Output,
+    slots: VecDeque<Slot>,
+    first_command: u64,
+    slot_bytes: usize,
+    reply_bytes_max: usize,
+}
+
+impl Replies {
+    pub fn new(reply_bytes_max: usize) -> Replies {
+        Replies { output: Output::default(), slots: VecDeque::new(), first_command: 0, slot_bytes: 0, reply_bytes_max }
+    }
+
+    /// The number of commands whose replies are not in `output` yet.
+    pub fn outstanding(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.output.len() + self.slot_bytes
+    }
+
+    pub fn push(&mut self, reply: Reply, protocol: Protocol) {
+        let ticket = self.reserve(protocol);
+        self.complete(ticket, reply);
+    }
+
+    pub fn reserve(&mut self, protocol: Protocol) -> Ticket {
+        self.add_slot(Slot::Pending(protocol))
+    }
+
+    /// Each of the `parts` must be completed once.
+    pub fn reserve_joined(&mut self, protocol: Protocol, join: Join, parts: usize) -> Ticket {
+        self.add_slot(Slot::Joining { protocol, joiner: Joiner::new(join, parts), missing: parts, bytes: 0 })
+    }
+
+    /// Whether another part of an incomplete command has failed.
+    pub fn has_failed(&self, ticket: Ticket) -> bool {
+        matches!(&self.slots[self.index(ticket)], Slot::Joining { joiner, .. } if joiner.has_failed())
+    }
+
+    pub fn complete(&mut self, ticket: Ticket, reply: Reply) {
+        let index = self.index(ticket);
+        let (reply, protocol) = match &mut self.slots[index] {
+            Slot::Pending(protocol) => (reply, *protocol),
+            Slot::Joining { protocol, joiner, missing, bytes } => {
+                if let (Reply::Bulk(value), false) = (&reply, joiner.has_failed()) {
+                    *bytes += value.len();
+                    self.slot_bytes += value.len();
+                }
+                let is_too_large = *bytes > self.reply_bytes_max && !joiner.has_failed();
+                joiner.add(ticket.part, if is_too_large { CommandError::ReplyTooLarge.into() } else { reply });
+                *missing -= 1;
+                if *missing > 0 {
+                    return;
+                }
+                self.slot_bytes -= *bytes;
+                (std::mem::replace(joiner, Joiner::new(Join::Any, 0)).finish(), *protocol)
+            }
+            Slot::Done(_) => unreachable!("each ticket is completed once"),
+        };
+        let mut held_back = Output::default();
+        let target = if index == 0 { &mut self.output } else { &mut held_back };
+        target.push(reply, protocol);
+        self.slot_bytes += held_back.len();
+        self.slots[index] = Slot::Done(held_back);
+        while let Some(Slot::Done(encoded)) = self.slots.pop_front_if(|slot| matches!(slot, Slot::Done(_))) {
+            self.slot_bytes -= encoded.len();
+            self.output.append(encoded);
+            self.first_command += 1;
+        }
+    }
+
+    fn add_slot(&mut self, slot: Slot) -> Ticket {
+        let command = self.first_command + self.slots.len() as u64;
+        self.slots.push_back(slot);
+        Ticket { command, part: 0 }
+    }
+
+    fn index(&self, ticket: Ticket) -> usize {
+        (ticket.command - self.first_command) as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn replies_leave_in_command_order(order in Just(vec![0, 1, 2, 3]).prop_shuffle()) {
+            let mut replies = Replies::new(100);
+            let first = replies.reserve(Protocol::Resp2);
+            let joined = replies.reserve_joined(Protocol::Resp2, Join::Array, 2);
+            replies.push(Reply::Null, Protocol::Resp3);
+            let tickets = [first, joined.part(0), joined.part(1), replies.reserve(Protocol::Resp2)];
+            for index in order {
+                let before = replies.bytes();
+                replies.complete(tickets[index], Reply::text(index.to_string()));
+                prop_assert!(replies.bytes() > before, "a waiting reply is not counted");
+            }
+            prop_assert_eq!(replies.output.front(), b"$1\r\n0\r\n*2\r\n$1\r\n1\r\n$1\r\n2\r\n_\r\n$1\r\n3\r\n");
+            prop_assert_eq!((replies.outstanding(), replies.slot_bytes), (0, 0));
+        }
+    }
+
+    #[test]
+    fn an_oversized_array_becomes_an_error() {
+        let mut replies = Replies::new(5);
+        let ticket = replies.reserve_joined(Protocol::Resp2, Join::Array, 3);
+        (0..3).for_each(|part| replies.complete(ticket.part(part), Reply::text("abc")));
+        assert!(replies.output.front().starts_with(b"-ERR the reply would exceed") && replies.slot_bytes == 0);
+    }
+}

@@ -1,0 +1,126 @@
+//! Buffered, non-blocking I/O with a client.
+//!
+//! An I/O error is recorded rather than returned: commands that have started still finish, and their replies are dropped.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::time::{Sleep, sleep};
+
+use crate::api::resp::protocol::{Output, Parser, ParserLimits, ProtocolError};
+use crate::config::NodeLimits;
+use crate::wire::net::{self, Stream};
+
+const IDLE_BUFFER_BYTES: usize = 4 << 10;
+const BUSY_BUFFER_BYTES: usize = 64 << 10;
+const ARGUMENTS_MAX: usize = 1 << 20;
+const UNAUTHENTICATED: ParserLimits = ParserLimits { arguments_max: 10, bytes_max: 16 << 10 };
+/// How long both buffers may be full before the client is considered deadlocked.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Received bytes that have not become commands yet.
+#[derive(Default)]
+pub struct Input {
+    pub(super) buffer: BytesMut,
+    parser: Parser,
+}
+
+impl Input {
+    pub(super) fn next(&mut self, is_trusted: bool, limits: &NodeLimits) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+        let trusted = ParserLimits { arguments_max: ARGUMENTS_MAX, bytes_max: limits.message_bytes_max as usize };
+        self.parser.next(&mut self.buffer, if is_trusted { trusted } else { UNAUTHENTICATED })
+    }
+}
+
+pub struct Socket {
+    stream: Stream,
+    pub input: Input,
+    /// Nothing more will be read.
+    pub is_input_closed: bool,
+    error: Option<io::Error>,
+    needs_flush: bool,
+    stall: Option<Pin<Box<Sleep>>>,
+}
+
+impl Socket {
+    pub fn new(stream: Stream, input: Input) -> Socket {
+        Socket { stream, input, is_input_closed: false, error: None, needs_flush: false, stall: None }
+    }
+
+    pub fn fail(&mut self, error: io::Error) {
+        self.error.get_or_insert(error);
+        (self.input, self.is_input_closed) = (Input::default(), true);
+    }
+
+    /// Ready when bytes have arrived or the input is closed.
+    pub fn poll_read(&mut self, cx: &mut Context) -> Poll<()> {
+        if self.is_input_closed {
+            return Poll::Ready(());
+        }
+        let buffer = &mut self.input.buffer;
+        // Release the allocation of a large command or backlog.
+        if buffer.is_empty() && buffer.try_reclaim(4 * BUSY_BUFFER_BYTES) {
+            *buffer = BytesMut::new();
+        }
+        if buffer.capacity() - buffer.len() < IDLE_BUFFER_BYTES {
+            buffer.reserve(if buffer.is_empty() { IDLE_BUFFER_BYTES } else { BUSY_BUFFER_BYTES });
+        }
+        let result = ready!(pin!(self.stream.read_buf(buffer)).poll(cx));
+        match result {
+            Ok(count) => self.is_input_closed = count == 0,
+            Err(error) => self.fail(error),
+        }
+        Poll::Ready(())
+    }
+
+    /// Keeps reading while the client does not. Many clients send a whole pipeline before they read any reply, so both
+    /// sides would otherwise wait forever. A client that fills this buffer too is disconnected.
+    pub fn read_ahead(&mut self, cx: &mut Context, bytes_max: usize) {
+        while self.input.buffer.len() < bytes_max {
+            if self.is_input_closed || self.poll_read(cx).is_pending() {
+                return;
+            }
+        }
+        if self.stall.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT))).as_mut().poll(cx).is_ready() {
+            self.fail(io::Error::other("it sends commands without reading the replies (limits.message_bytes_max)"));
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    /// Ready when all of `output` has been sent, or dropped after an error.
+    pub fn poll_write(&mut self, cx: &mut Context, output: &mut Output) -> Poll<()> {
+        if self.error.is_none() {
+            let Err(error) = ready!(self.try_write(cx, output)) else { return Poll::Ready(()) };
+            self.fail(error);
+        }
+        *output = Output::default();
+        Poll::Ready(())
+    }
+
+    fn try_write(&mut self, cx: &mut Context, output: &mut Output) -> Poll<io::Result<()>> {
+        while !output.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, output.front()))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => output.advance(count),
+            }
+            (self.needs_flush, self.stall) = (true, None);
+        }
+        if self.needs_flush {
+            ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+            self.needs_flush = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the first error that the connection had.
+    pub async fn close(mut self) -> io::Result<()> {
+        if self.error.is_none() {
+            net::hang_up(&mut self.stream).await;
+        }
+        self.error.map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,125 @@
+//! Error replies, in the words that Redis clients expect.
+//!
+//! The first word is the error code. KV adds two to those of Redis: `UNKNOWN` when a write may or may not have taken
+//! effect, and `SIBLINGS` when a key has several values.
+
+use std::borrow::Cow;
+
+use super::protocol::Reply;
+use crate::core::access::Denied;
+use crate::core::request::Failure;
+
+/// An error message quotes at most this much client input.
+pub const QUOTE_BYTES_MAX: usize = 128;
+
+pub type CommandResult<T = Reply> = Result<T, CommandError>;
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CommandError {
+    #[error("ERR wrong number of arguments for '{0}' command")]
+    Arity(&'static str),
+    #[error("ERR syntax error")]
+    Syntax,
+    #[error("ERR value is not an integer or out of range")]
+    NotAnInteger,
+    #[error("ERR invalid expire time in '{0}' command")]
+    ExpireTime(&'static str),
+    #[error("ERR the reply would exceed limits.message_bytes_max; request less data at a time")]
+    ReplyTooLarge,
+    /// The command needs a value that has not been fetched. The executor handles this; clients never see it.
+    #[error("ERR the value is not loaded")]
+    NotLoaded,
+    #[error("{}", describe_denial(.0))]
+    Denied(#[from] Denied),
+    #[error("{}", describe_failure(.0))]
+    Store(#[from] Failure),
+    #[error("ERR {0}")]
+    Other(Cow<'static, str>),
+    /// A message that starts with its own error code.
+    #[error("{0}")]
+    Coded(Cow<'static, str>),
+}
+
+impl CommandError {
+    pub fn other(message: impl Into<Cow<'static, str>>) -> CommandError {
+        CommandError::Other(message.into())
+    }
+}
+
+/// The start of `input`, for an error message. As in Redis, it ends at the first NUL.
+pub fn quote(input: &[u8], bytes_max: usize) -> Cow<'_, str> {
+    let length = input.iter().take(bytes_max).take_while(|byte| **byte != 0).count();
+    String::from_utf8_lossy(&input[..length])
+}
+
+fn describe_denial(denied: &Denied) -> String {
+    match denied {
+        Denied::Nameless => "NOAUTH Authentication required.".into(),
+        Denied::WrongSecret => "WRONGPASS invalid username-password pair or user is disabled.".into(),
+        Denied::Revoked => format!("WRONGPASS {denied}"),
+        Denied::NotGranted { .. } => format!("NOPERM {denied}"),
+        Denied::Plain | Denied::NoUser(_) | Denied::NoNode => format!("NOAUTH {denied}"),
+    }
+}
+
+fn describe_failure(failure: &Failure) -> String {
+    let code = match failure {
+        Failure::Siblings { count } => {
+            return format!(
+                "SIBLINGS the key has {count} values from concurrent writes; KV.GET shows them and KV.RESOLVE replaces \
+                 them with one"
+            );
+        }
+        failure if failure.is_denied() => "NOPERM",
+        failure if failure.outcome_unknown() => "UNKNOWN",
+        Failure::QuorumNotMet { .. }
+        | Failure::Timeout { .. }
+        | Failure::RingMayBeStale { .. }
+        | Failure::Unavailable { .. }
+        | Failure::NotCovered { .. } => "NOREPLICAS",
+        failure if failure.retryable() => "TRYAGAIN",
+        _ => "ERR",
+    };
+    format!("{code} {failure}")
+}
+
+impl From<CommandError> for Reply {
+    fn from(error: CommandError) -> Reply {
+        Reply::Error(error.to_string().into())
+    }
+}
+
+impl From<Failure> for Reply {
+    fn from(failure: Failure) -> Reply {
+        CommandError::Store(failure).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::request::Kind;
+
+    #[test]
+    fn the_error_code_says_whether_to_retry() {
+        let late = |applied| Failure::Timeout {
+            kind: Kind::Write,
+            needed: 2,
+            got: 1,
+            waiting_for: vec![],
+            after_ms: 5,
+            applied,
+        };
+        let overloaded = Failure::Overloaded { limit: "limits.x".into(), retry_after_ms: 50 };
+        for (failure, word) in [
+            (late(true), "UNKNOWN write timed out"),
+            (late(false), "NOREPLICAS write timed out"),
+            (Failure::OutcomeUnknown("broken".into()), "UNKNOWN the outcome is unknown: broken"),
+            (overloaded, "TRYAGAIN overloaded: limits.x reached"),
+            (Failure::Invalid("r=0".into()), "ERR r=0"),
+        ] {
+            let message = describe_failure(&failure);
+            assert!(message.starts_with(word), "{message}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The entry point for a connection's commands. It owns the session and the transaction state.
+
+use bytes::Bytes;
+
+use super::plan::{Plan, authorize, plan};
+use super::schedule::aborted;
+use super::scripts::{StagedScripts, needs_peers, prefetch};
+use super::transaction::Transaction;
+use super::watch::WatchedKeys;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::session::Session;
+use crate::api::resp::table::{self, Call, Control, Handler};
+use crate::core::access::Need;
+
+pub enum Dispatch {
+    Planned(Plan),
+    /// Pass the call to [`Dispatcher::run_exclusive`] once all earlier commands have finished.
+    Exclusive(Call),
+}
+
+pub struct Dispatcher {
+    pub session: Session,
+    /// The connection closes after the replies so far.
+    pub is_closing: bool,
+    transaction: Option<Transaction>,
+    watched: WatchedKeys,
+}
+
+/// Whether a command name is part of an HTTP request. A web page could otherwise send commands in a request body.
+pub fn is_http(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+}
+
+impl Dispatcher {
+    pub fn new(session: Session) -> Dispatcher {
+        Dispatcher { session, is_closing: false, transaction: None, watched: WatchedKeys::default() }
+    }
+
+    pub fn dispatch(&mut self, words: Vec<Bytes>) -> Dispatch {
+        self.is_closing |= words.first().is_some_and(|name| is_http(name));
+        let accepted = table::resolve(words).and_then(|call| self.accept(call));
+        accepted.unwrap_or_else(|error| Dispatch::Planned(self.reject(error).into()))
+    }
+
+    pub async fn run_exclusive(&mut self, call: Call) -> Plan {
+        let result = match call.command.handler {
+            Handler::Control(Control::Exec) => self.exec().await.map(Plan::Reply),
+            Handler::Control(Control::Watch) => {
+                self.watched.watch(&self.session.client, call.arguments().rest()).await.map(Plan::Reply)
+            }
+            _ => {
+                let mut scripts = StagedScripts::default();
+                prefetch(&call, self.session.node()).await;
+                let plan = plan(call, &mut self.session, &mut scripts);
+                scripts.commit(self.session.node()).await;
+                plan
+            }
+        };
+        result.unwrap_or_else(Plan::from)
+    }
+
+    /// An error means that the command was rejected before it ran.
+    fn accept(&mut self, call: Call) -> CommandResult<Dispatch> {
+        let control = if let Handler::Control(control) = call.command.handler { Some(control) } else { None };
+        if let (Some(transaction), None | Some(Control::Unwatch)) = (&mut self.transaction, control) {
+            return Ok(Dispatch::Planned(Plan::Reply(transaction.queue(call)?)));
+        }
+        authorize(&call, &mut self.session)?;
+        if let Some(control) = control {
+            return Ok(self.control(control, call));
+        }
+        if needs_peers(&call, self.session.node()) {
+            return Ok(Dispatch::Exclusive(call));
+        }
+        let mut scripts = StagedScripts::default();
+        let plan = plan(call, &mut self.session, &mut scripts).unwrap_or_else(Plan::from);
+        scripts.commit_locally(self.session.node());
+        Ok(Dispatch::Planned(plan))
+    }
+
+    fn reject(&mut self, error: CommandError) -> CommandError {
+        if error == CommandError::Arity("exec") {
+            self.discard();
+            return aborted(&error);
+        }
+        if let Some(transaction) = &mut self.transaction {
+            transaction.poison();
+        }
+        // A removed user gets one error and is then disconnected.
+        let caller = self.session.caller();
+        self.is_closing |=
+            matches!(error, CommandError::Denied(_)) && !caller.is_stranger() && !caller.could(Need::Login);
+        error
+    }
+
+    fn control(&mut self, control: Control, call: Call) -> Dispatch {
+        let reply = |reply| Dispatch::Planned(Plan::Reply(reply));
+        let error = |message| reply(CommandError::other(message).into());
+        match (control, self.transaction.is_some()) {
+            (Control::Exec, _) | (Control::Watch, false) => return Dispatch::Exclusive(call),
+            (Control::Watch, true) => return error("WATCH inside MULTI is not allowed"),
+            (Control::Multi, true) => return error("MULTI calls can not be nested"),
+            (Control::Discard, false) => return error("DISCARD without MULTI"),
+            (Control::Multi, false) => self.transaction = Some(Transaction::new(&self.session)),
+            (Control::Discard | Control::Unwatch, _) => self.discard(),
+            (Control::Quit, _) => self.is_closing = true,
+            (Control::Reset, _) => {
+                self.discard();
+                self.session.reset();
+                return reply(Reply::status("RESET"));
+            }
+        }
+        reply(Reply::OK)
+    }
+
+    async fn exec(&mut self) -> CommandResult {
+        let transaction = self.transaction.take().ok_or(CommandError::other("EXEC without MULTI"))?;
+        transaction.execute(&mut self.session, std::mem::take(&mut self.watched)).await
+    }
+
+    fn discard(&mut self) {
+        (self.transaction, self.watched) = (None, WatchedKeys::default());
+    }
+}

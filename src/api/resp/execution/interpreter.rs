@@ -1,0 +1,195 @@
+//! Evaluates steps on an entry. Evaluation never yields, so its work and its replies are bounded.
+
+use bytes::Bytes;
+
+use super::join::Joiner;
+use super::step::{Decomposed, Step, decompose};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::lua::{self, Budget, Invocation};
+use crate::api::resp::protocol::{Protocol, Reply};
+use crate::api::resp::semantics::Entry;
+use crate::api::resp::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
+use crate::api::resp::table::{self, Access, Handler};
+use crate::core::request::{Condition, Edit, Failure, Held, Setting};
+use crate::mutant;
+
+/// Bytes that an atomic program may scan or copy: some tens of milliseconds.
+const WORK_BYTES_MAX: usize = 256 << 20;
+/// A pipeline stops after this much work, or this many reply bytes from a primary, and continues in a new request.
+const PREFIX_BYTES_MAX: usize = 4 << 20;
+
+/// Runs a program on a key's primary and returns its encoded replies.
+///
+/// # Errors
+/// If the program is malformed or exceeds a limit. The key is then unchanged.
+pub fn interpret(program: &Bytes, held: &mut Held, setting: &Setting) -> Result<Bytes, Failure> {
+    let program = Program::decode(program)?;
+    let is_legacy_script = matches!(program, Program::Script(_));
+    let (key, mode, steps) = match program {
+        Program::Steps { key, mode, steps } => (key, mode, steps),
+        Program::Commands(list) => (Bytes::new(), Mode::Atomic, list.into_iter().map(WireStep::Command).collect()),
+        Program::Script(script) => {
+            let call = ScriptCall { script, protocol: Protocol::Resp2, seed: setting.now_ms };
+            (call.script.key.clone().unwrap_or_default(), Mode::Atomic, vec![WireStep::Script(call)])
+        }
+    };
+    let steps = steps.into_iter().map(Step::from_wire).collect::<Result<Vec<_>, _>>()?;
+    // The replies cross a peer link in one message.
+    let reply_bytes_max = match mode {
+        Mode::Atomic => 2 * setting.limits.object_bytes_max as usize,
+        Mode::Prefix => PREFIX_BYTES_MAX,
+    };
+    let mut entry = Entry::from_held(&key, held, *setting);
+    let mut replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
+    if is_legacy_script {
+        replies = replies.into_iter().map(Reply::into_resp2).collect();
+    }
+    let replies = encode_replies(&replies)?;
+    if let Some(change) = entry.into_change() {
+        let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: setting.on_siblings };
+        held.apply(&edit, setting.limits, setting.now_ms)?;
+    }
+    Ok(replies)
+}
+
+/// As in Redis, a step that replies an error does not stop the others. After a failure the caller discards `entry`.
+pub fn evaluate<'a>(
+    steps: impl Iterator<Item = &'a Step>,
+    entry: &mut Entry,
+    mode: Mode,
+    reply_bytes_max: usize,
+) -> Result<Vec<Reply>, Failure> {
+    let work_bytes_max = if mode == Mode::Atomic { WORK_BYTES_MAX } else { PREFIX_BYTES_MAX };
+    let (mut replies, mut reply_bytes, mut budget) = (vec![], 0, None);
+    for step in steps {
+        let within_limits = check_limit("bytes of replies", reply_bytes, reply_bytes_max).and(check_limit(
+            "bytes scanned or copied",
+            entry.work_bytes(),
+            work_bytes_max,
+        ));
+        match within_limits {
+            Err(_) if mode == Mode::Prefix => break,
+            result => result?,
+        }
+        let is_budget_shared = budget.is_some();
+        let reply = match step {
+            Step::Command(call) => call.apply(entry).unwrap_or_else(Reply::from),
+            Step::Script(call) => match run_script(call, entry, budget.get_or_insert_default()) {
+                // Earlier scripts may have used up the budget. The next request gives this one its own.
+                Err(_) if mode == Mode::Prefix && is_budget_shared => break,
+                Ok(reply) | Err(reply) => reply,
+            },
+        };
+        reply_bytes += reply.weight();
+        replies.push(reply);
+    }
+    Ok(replies)
+}
+
+pub fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), Failure> {
+    if used <= limit {
+        return Ok(());
+    }
+    Err(Failure::Invalid(format!(
+        "the transaction exceeds {limit} {what} for one key, which was not changed; split it"
+    )))
+}
+
+/// A script that fails leaves `entry` as it was.
+pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> Result<Reply, Reply> {
+    let Script { source, key, arguments, .. } = &call.script;
+    let invocation = Invocation { source, keys: key.as_slice(), arguments, protocol: call.protocol, seed: call.seed };
+    let mut draft = entry.clone();
+    let mut redis_call =
+        |words: &[Bytes]| call_from_script(words, &call.script, &mut draft).unwrap_or_else(Reply::from);
+    let result = lua::execute(invocation, budget, &mut redis_call);
+    if result.is_ok() || mutant!(KeepWhatFailed) {
+        *entry = draft;
+    }
+    result
+}
+
+fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry) -> CommandResult {
+    let call = table::resolve(words.to_vec()).map_err(|error| match error {
+        CommandError::Arity(_) => CommandError::other("Wrong number of args calling Redis command from script"),
+        _ => CommandError::other("Unknown Redis command called from script"),
+    })?;
+    let not_allowed = CommandError::other("This Redis command is not allowed from script");
+    match call.command.handler {
+        Handler::Stateless(function) => return function(&mut call.arguments(), entry.now_ms()),
+        Handler::Key(_) | Handler::PerKey(..) | Handler::Task(_) => {}
+        _ => return Err(not_allowed),
+    }
+    if script.is_read_only && call.command.access != Access::Read {
+        return Err(CommandError::other("Write commands are not allowed from read-only scripts."));
+    }
+    if call.keys().any(|key| script.key.as_ref() != Some(key)) {
+        return Err(CommandError::other("a script may access only KEYS[1], because keys live on different nodes"));
+    }
+    match decompose(call)? {
+        Decomposed::One(_, call) => call.apply(entry),
+        Decomposed::Many(split) => {
+            let mut joiner = Joiner::new(split.join, split.len());
+            for (part, (_, call)) in split.enumerate() {
+                joiner.add(part, call.apply(entry)?);
+            }
+            Ok(joiner.finish())
+        }
+        Decomposed::Other(_) => Err(not_allowed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::resp::arguments::split;
+    use crate::api::resp::store::program::{decode_replies, is_unsupported};
+    use crate::core::bucket::OnSiblings;
+    use crate::core::key::Key;
+    use crate::core::limits::Limits;
+
+    /// The replies, and whether an initially absent key was written.
+    fn run_encoded(program: &[u8]) -> (Result<Vec<Reply>, Failure>, bool) {
+        let mut held = Held::new(Key::bare("k"), vec![], None);
+        let setting = Setting { limits: &Limits::default(), now_ms: 1000, on_siblings: OnSiblings::Error };
+        let replies = interpret(&Bytes::copy_from_slice(program), &mut held, &setting);
+        (replies.and_then(|replies| decode_replies(&replies)), held.is_changed())
+    }
+
+    fn run(mode: Mode, lines: &str) -> (Result<Vec<Reply>, Failure>, bool) {
+        let steps = lines.split(';').map(|line| WireStep::Command(split(line))).collect();
+        run_encoded(&rmp_serde::to_vec(&Program::Steps { key: "k".into(), mode, steps }).unwrap())
+    }
+
+    #[test]
+    fn programs_of_older_releases_run_and_get_resp2_replies() {
+        assert_eq!(run_encoded(b"\x81\xa8Commands\x91\x91\xc4\x04incr"), (Ok(vec![Reply::Integer(1)]), true));
+        let script = b"\x81\xa6Script\x94\xc4\x13return {double=1.5}\xc4\x01k\x90\xc2";
+        assert_eq!(run_encoded(script), (Ok(vec![Reply::text("1.5")]), false));
+    }
+
+    #[test]
+    fn a_program_of_a_newer_release_is_refused_whole() {
+        assert!(matches!(run(Mode::Atomic, "incr; future"), (Err(failure), false) if is_unsupported(&failure)));
+    }
+
+    #[test]
+    fn creating_and_deleting_a_key_is_a_write() {
+        assert!(run(Mode::Atomic, "set v; delex").1 && !run(Mode::Atomic, "delex").1);
+    }
+
+    #[test]
+    fn updates_of_a_large_value_do_not_copy_it() {
+        let lines = "setrange 900000 x".to_string() + &";append y;setrange 5 z".repeat(1000);
+        assert_eq!(run(Mode::Prefix, &lines).0.unwrap().last(), Some(&Reply::Integer(901_001)));
+    }
+
+    #[test]
+    fn a_limit_fails_a_transaction_and_shortens_a_pipeline() {
+        for repeated in [";get", ";delex;setrange 1000000 x"] {
+            let lines = "setrange 1000000 x".to_string() + &repeated.repeat(300);
+            assert!(matches!(run(Mode::Atomic, &lines), (Err(Failure::Invalid(_)), false)));
+            assert!(matches!(run(Mode::Prefix, &lines), (Ok(replies), true) if (1..20).contains(&replies.len())));
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! From a parsed command to its reply.
+//!
+//! The `dispatcher` authorizes a command and either queues it in a `transaction` or turns it into a `plan`. Most plans
+//! consist of `step`s. The `runner` picks the cheapest request that carries a key's steps, and the `interpreter`
+//! evaluates them, on this node or on the key's primary.
+
+mod dispatcher;
+mod interpreter;
+mod join;
+mod pacer;
+mod plan;
+mod runner;
+mod schedule;
+mod scripts;
+mod step;
+mod transaction;
+mod watch;
+
+pub use dispatcher::{Dispatch, Dispatcher, is_http};
+pub use interpreter::interpret;
+pub use join::Joiner;
+pub use pacer::Pacer;
+pub use plan::Plan;
+pub use runner::run;
+pub use step::{Split, Step};

@@ -1,0 +1,102 @@
+//! Authorizes a call and decides how it runs. Neither has an effect on the store.
+
+use bytes::Bytes;
+use rand::Rng;
+
+use super::interpreter::run_script;
+use super::scripts::StagedScripts;
+use super::step::{Decomposed, Split, Step, decompose};
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::commands::{Scope, Task};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::lua::Budget;
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::Entry;
+use crate::api::resp::session::Session;
+use crate::api::resp::store::program::{Script, ScriptCall};
+use crate::api::resp::table::{Access, Call, Handler, Scripting, introspect};
+use crate::core::access::{Denied, Need, Right};
+
+pub enum Plan {
+    Reply(Reply),
+    /// One step on the named key.
+    Step(Bytes, Step),
+    /// One step on each of several keys.
+    Split(Split),
+    Task(Task),
+}
+
+impl From<CommandError> for Plan {
+    fn from(error: CommandError) -> Plan {
+        Plan::Reply(error.into())
+    }
+}
+
+/// Checks all of a call's keys up front, so that it is denied as a whole. The node checks each request again.
+pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
+    if call.command.access == Access::Open {
+        return Ok(());
+    }
+    session.ensure_logged_in()?;
+    let (caller, bucket) = (session.caller(), &session.client.bucket);
+    let rights: &[Right] = match call.command.access {
+        Access::Cluster(right) => return caller.may(Need::All(right)),
+        // The keys of `COPY` need different permissions, perhaps in different databases. Its handler checks them.
+        _ if call.keys().next().is_none() || call.command.name == "copy" => return caller.may(Need::Login),
+        Access::Read => &[Right::Read],
+        Access::Write if !has_reading_option(call, session) => &[Right::Write],
+        _ => &[Right::Write, Right::Read],
+    };
+    call.keys().try_for_each(|name| rights.iter().try_for_each(|right| caller.may(Need::Key(*right, bucket, name))))
+}
+
+/// Whether an option, such as `NX` in `SET`, makes a write depend on the stored value.
+fn has_reading_option(call: &Call, session: &Session) -> bool {
+    let has_options = call.words.len() as u64 > call.command.arity.unsigned_abs();
+    let (Handler::Key(function), [_, key, rest @ ..], true) = (call.command.handler, &call.words[..], has_options)
+    else {
+        return false;
+    };
+    let mut entry = Entry::hidden(key, session.client.setting(0));
+    function(&mut Arguments::new(call.command.name, rest), &mut entry) == Err(CommandError::NotLoaded)
+}
+
+pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> CommandResult<Plan> {
+    let call = match decompose(call)? {
+        Decomposed::One(key, call) => return Ok(Plan::Step(key, Step::Command(call))),
+        Decomposed::Many(split) => return Ok(Plan::Split(split)),
+        Decomposed::Other(call) => call,
+    };
+    let arguments = &mut call.arguments();
+    Ok(Plan::Reply(match call.command.handler {
+        Handler::Stateless(function) => function(arguments, session.client.now_ms())?,
+        Handler::Session(function) => function(arguments, session)?,
+        Handler::Task(function) => return function(arguments, session).map(Plan::Task),
+        Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha)) => {
+            return Ok(plan_script(scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())?, session));
+        }
+        Handler::Scripting(Scripting::Load) => Reply::text(scripts.load(arguments.bytes()?, session.node())?),
+        Handler::Scripting(Scripting::Exists) => scripts.exists(arguments.rest(), session.node()),
+        Handler::Scripting(Scripting::Flush) => scripts.flush(arguments)?,
+        Handler::Scripting(Scripting::Kill) => Reply::Error("NOTBUSY No scripts in execution right now.".into()),
+        Handler::Introspection(subcommand) => introspect(Some(subcommand), arguments.rest())?,
+        // `COMMAND` is the only container that is valid without a subcommand.
+        Handler::Container(_) => introspect(None, &[])?,
+        // Only a queued `UNWATCH` gets here, and `EXEC` clears the watched keys anyway.
+        Handler::Control(_) => Reply::OK,
+        Handler::Key(_) | Handler::PerKey(..) => unreachable!("key commands always decompose"),
+    }))
+}
+
+fn plan_script(script: Script, session: &mut Session) -> Plan {
+    let call = ScriptCall { script, protocol: session.protocol, seed: session.rng.random() };
+    if let Some(key) = call.script.key.clone() {
+        return Plan::Step(key, Step::Script(Box::new(call)));
+    }
+    let client = session.client.clone();
+    Plan::Task(Task::new(Scope::Keys(vec![]), async move {
+        client.channel.cpu_turn().await;
+        let mut entry = Entry::unloaded(b"", client.setting(0));
+        Ok(run_script(&call, &mut entry, &mut Budget::default()).unwrap_or_else(|error| error))
+    }))
+}

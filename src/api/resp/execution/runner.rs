@@ -1,0 +1,170 @@
+//! Runs the steps of one key atomically, with the cheapest request that can carry them.
+//!
+//! | steps | request |
+//! |---|---|
+//! | only read | a `Get`; the steps then run here |
+//! | overwrite the key before they read it | the steps run here; then a `Put` of the result |
+//! | a single `DEL` or `INCR` | the store's own operation |
+//! | anything else | a program |
+
+use bytes::Bytes;
+
+use super::interpreter::evaluate;
+use super::step::Step;
+use crate::api::resp::error::CommandError;
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::{Entry, Primitive};
+use crate::api::resp::store::program::{Mode, Program, decode_replies, is_unsupported, malformed};
+use crate::api::resp::store::{Backoff, Client, Snapshot, unexpected_answer};
+use crate::core::access::{Need, Right};
+use crate::core::key::Key;
+use crate::core::request::{Change, Condition, Failure};
+use crate::node::admission::overloaded;
+
+/// Local evaluation that may touch more bytes than this has to share the event loop explicitly.
+const LIGHT_WORK_BYTES: usize = 256 << 10;
+
+/// The commands that every node with frame version 2 accepts in [`Program::Commands`], sorted. Never extend this list.
+#[rustfmt::skip]
+const LEGACY_COMMANDS: &[&str] = &[
+    "append", "bitcount", "decr", "decrby", "delex", "expire", "expireat", "expiretime", "get", "getbit", "getdel",
+    "getex", "getrange", "getset", "incr", "incrby", "incrbyfloat", "persist", "pexpire", "pexpireat", "pexpiretime",
+    "psetex", "pttl", "set", "setbit", "setex", "setnx", "setrange", "strlen", "substr", "ttl", "type",
+];
+
+/// Returns a reply for each step that ran.
+pub async fn run(
+    client: &Client,
+    key: &Key,
+    steps: impl Iterator<Item = &Step> + Clone,
+    mode: Mode,
+) -> Result<Vec<Reply>, Failure> {
+    if steps.clone().all(Step::is_read_only) {
+        let Snapshot { values, .. } = client.get(key).await?;
+        let work_bytes = values.first().map_or(0, |value| value.bytes.len()) * steps.clone().count();
+        if work_bytes > LIGHT_WORK_BYTES || steps.clone().any(Step::is_script) {
+            client.channel.cpu_turn().await;
+        }
+        let setting = client.setting(values.len());
+        return evaluate(steps, &mut Entry::from_values(&key.name, values, setting), mode, client.reply_bytes_max());
+    }
+    match choose_write(client, key, steps.clone()) {
+        Write::Nothing(replies) => Ok(replies),
+        Write::Put { value, expires_ms, replies } => client.put(key, &value, None, expires_ms).await.map(|()| replies),
+        Write::Delete(replies) => client.delete(key).await.map(|_| replies),
+        Write::Primitive(Primitive::Delete) => Ok(vec![Reply::Integer(client.delete(key).await?.into())]),
+        Write::Primitive(Primitive::Add(number)) => {
+            Ok(vec![Reply::Integer(client.edit(key, &Condition::Always, &Change::Add { number }).await?.number)])
+        }
+        Write::Program => {
+            let steps: Vec<_> = steps.collect();
+            // Boxed to keep the future of the common requests small.
+            Box::pin(run_program(client, key, &steps, mode, &Condition::Always)).await?.ok_or_else(unexpected_answer)
+        }
+    }
+}
+
+/// The variants with replies are valid whatever the key holds.
+enum Write {
+    Nothing(Vec<Reply>),
+    Put { value: Bytes, expires_ms: Option<u64>, replies: Vec<Reply> },
+    Delete(Vec<Reply>),
+    Primitive(Primitive),
+    Program,
+}
+
+/// Tries the steps on an entry that is not loaded, to find out whether they depend on the stored value.
+fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a Step> + Clone) -> Write {
+    let (count, may_read) = (steps.clone().count(), client.caller.could(Need::key(Right::Read, key)));
+    let setting = client.setting(0);
+    let mut entry = if may_read { Entry::unloaded(&key.name, setting) } else { Entry::hidden(&key.name, setting) };
+    let mut replies = vec![];
+    for step in steps {
+        let Step::Command(call) = step else { return Write::Program };
+        match call.apply(&mut entry) {
+            Err(CommandError::NotLoaded) => {
+                return entry.requested_primitive().filter(|_| count == 1).map_or(Write::Program, Write::Primitive);
+            }
+            _ if entry.work_bytes() > LIGHT_WORK_BYTES => return Write::Program,
+            result => replies.push(result.unwrap_or_else(Reply::from)),
+        }
+    }
+    match entry.peek() {
+        _ if !entry.is_modified() => Write::Nothing(replies),
+        Ok(Some(record)) => Write::Put { value: record.value.encode(), expires_ms: record.expires_ms, replies },
+        // Deleting an absent key writes nothing, so `WATCH` would miss that the steps created it in between.
+        _ if count > 1 && may_read => Write::Program,
+        _ => Write::Delete(replies),
+    }
+}
+
+/// Runs the steps on the key's primary. Returns `None` if `condition` does not hold.
+pub async fn run_program(
+    client: &Client,
+    key: &Key,
+    steps: &[&Step],
+    mode: Mode,
+    condition: &Condition,
+) -> Result<Option<Vec<Reply>>, Failure> {
+    let is_batch = mode == Mode::Prefix && steps.len() > 1;
+    // The legacy formats lack `Mode::Prefix` and a script's protocol and seed. Otherwise they are as good, and older
+    // primaries accept them at the first attempt.
+    let mut formats = [current_format, legacy_format];
+    if !is_batch && !steps.iter().any(|step| step.is_script()) {
+        formats.reverse();
+    }
+    for program in formats.iter().filter_map(|format| format(key, steps, mode)) {
+        match client.edit(key, condition, &program.to_change()?).await {
+            Err(failure) if is_unsupported(&failure) => {}
+            result => return result?.before.map(|replies| decode_replies(&replies)).transpose(),
+        }
+    }
+    if is_batch {
+        // The pipeline resubmits the steps one by one, which does not suffer from contention.
+        return Err(malformed("the primary cannot run batches"));
+    }
+    compare_and_swap(client, key, steps, condition).await
+}
+
+fn current_format(key: &Key, steps: &[&Step], mode: Mode) -> Option<Program> {
+    Some(Program::Steps { key: key.name.clone(), mode, steps: steps.iter().map(|step| step.to_wire()).collect() })
+}
+
+fn legacy_format(_: &Key, steps: &[&Step], _: Mode) -> Option<Program> {
+    if let [Step::Script(call)] = steps {
+        return Some(Program::Script(call.script.clone()));
+    }
+    let commands = steps.iter().map(|step| match step {
+        Step::Command(call) if LEGACY_COMMANDS.binary_search(&call.command.name).is_ok() => Some(call.to_wire()),
+        _ => None,
+    });
+    commands.collect::<Option<_>>().map(Program::Commands)
+}
+
+/// For a primary that cannot run the program: reads the key, runs the steps here, and writes unless the key has changed.
+async fn compare_and_swap(
+    client: &Client,
+    key: &Key,
+    steps: &[&Step],
+    condition: &Condition,
+) -> Result<Option<Vec<Reply>>, Failure> {
+    let (mut reader, mut backoff) = (client.with_majority_reads(), Backoff::default());
+    (reader.options.strict, reader.options.sloppy) = (true, None);
+    loop {
+        let Snapshot { values, context } = reader.get(key).await?;
+        if matches!(condition, Condition::Unchanged { since } if *since != context) {
+            return Ok(None);
+        }
+        client.channel.cpu_turn().await;
+        let setting = client.setting(values.len());
+        let mut entry = Entry::from_values(&key.name, values, setting);
+        let replies = evaluate(steps.iter().copied(), &mut entry, Mode::Atomic, client.reply_bytes_max())?;
+        let Some(change) = entry.into_change() else { return Ok(Some(replies)) };
+        if client.edit(key, &Condition::Unchanged { since: context }, &change).await?.done {
+            return Ok(Some(replies));
+        }
+        if !backoff.wait().await {
+            return Err(overloaded("the retry limit for a contended key during an upgrade"));
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The order in which the commands of a transaction run.
+//!
+//! All steps on one key form a *group*, which is one atomic request. Groups run concurrently. A task such as `RENAME` or
+//! `KEYS` must see the earlier steps on its keys, so it closes their groups; later steps on those keys form new ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+
+use super::interpreter::check_limit;
+use super::join::Joiner;
+use super::pacer::Pacer;
+use super::plan::Plan;
+use super::runner::{run, run_program};
+use super::step::Step;
+use super::watch::WatchedKeys;
+use crate::api::resp::commands::{Scope, Task};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::store::Client;
+use crate::api::resp::store::program::Mode;
+use crate::api::resp::table::Join;
+use crate::core::access::Right;
+use crate::core::key::Key;
+use crate::core::request::Failure;
+
+/// A group is encoded, decoded and evaluated without yielding.
+const GROUP_STEPS_MAX: usize = 100_000;
+
+pub fn aborted(cause: &CommandError) -> CommandError {
+    let cause = cause.to_string();
+    CommandError::Coded(
+        format!("EXECABORT Transaction discarded because of: {}", cause.trim_start_matches("ERR ")).into(),
+    )
+}
+
+/// Where a reply belongs: the index of its command, and of its key within that command.
+type Position = (usize, usize);
+
+struct Group {
+    client: Arc<Client>,
+    steps: Vec<(Position, Step)>,
+    bytes: usize,
+}
+
+impl Group {
+    fn steps(&self) -> impl Iterator<Item = &Step> + Clone {
+        self.steps.iter().map(|(_, step)| step)
+    }
+}
+
+/// A task and the groups that must finish before it.
+struct Stage {
+    groups: BTreeMap<Key, Group>,
+    command: usize,
+    task: Task,
+}
+
+pub struct Schedule {
+    client: Arc<Client>,
+    stages: Vec<Stage>,
+    /// Whether any stage touches a key. Keyless scripts do not.
+    has_keyed_tasks: bool,
+    open: BTreeMap<Key, Group>,
+    replies: Vec<Joiner>,
+    reply_bytes: usize,
+    pacer: Pacer,
+}
+
+impl Schedule {
+    pub fn new(client: Arc<Client>) -> Schedule {
+        let (stages, open, replies, pacer) = Default::default();
+        Schedule { client, stages, has_keyed_tasks: false, open, replies, reply_bytes: 0, pacer }
+    }
+
+    pub async fn add(&mut self, plan: Plan, client: &Arc<Client>) -> CommandResult<()> {
+        let command = self.replies.len();
+        let (join, parts) = if let Plan::Split(split) = &plan { (split.join, split.len()) } else { (Join::Any, 1) };
+        self.replies.push(Joiner::new(join, parts));
+        match plan {
+            Plan::Reply(reply) if !self.fits(&reply) => return Err(CommandError::ReplyTooLarge),
+            Plan::Reply(reply) => self.record((command, 0), reply).await,
+            Plan::Step(name, step) => self.add_step(client, name, (command, 0), step)?,
+            Plan::Split(split) => {
+                for (part, (name, call)) in split.enumerate() {
+                    self.add_step(client, name, (command, part), Step::Command(call))?;
+                    self.pacer.pace(0).await;
+                }
+            }
+            Plan::Task(task) => {
+                let groups = match &task.scope {
+                    Scope::Keys(keys) => keys.iter().filter_map(|key| self.open.remove_entry(key)).collect(),
+                    Scope::AllKeys => std::mem::take(&mut self.open),
+                };
+                self.has_keyed_tasks |= !task.scope.is_empty();
+                self.stages.push(Stage { groups, command, task });
+            }
+        }
+        Ok(())
+    }
+
+    fn add_step(&mut self, client: &Arc<Client>, name: Bytes, position: Position, step: Step) -> CommandResult<()> {
+        let key = client.key(name);
+        let new_group = || Group { client: client.clone(), steps: Vec::with_capacity(1), bytes: 0 };
+        let group = self.open.entry(key.clone()).or_insert_with(new_group);
+        // One request has one user and one set of quorums: those of its last step.
+        if group.client.caller.name() != client.caller.name() {
+            client.require(&[Right::Read, Right::Write], &key)?;
+        }
+        group.client = client.clone();
+        group.bytes += step.weight();
+        group.steps.push((position, step));
+        check_limit("commands", group.steps.len(), GROUP_STEPS_MAX)?;
+        Ok(check_limit("bytes of arguments", group.bytes, client.limits().link_queue_bytes_max as usize)?)
+    }
+
+    /// Returns `None`, having done nothing, if a watched key has changed.
+    pub async fn run(mut self, watched: &WatchedKeys) -> CommandResult<Option<Vec<Reply>>> {
+        if watched.is_invalidated(self.client.now_ms()) || !watched.is_empty() && !self.run_watched(watched).await? {
+            return Ok(None);
+        }
+        // If the transaction is a single program, its failure is the failure of `EXEC`.
+        let is_single = self.open.len() == 1 && !self.has_keyed_tasks;
+        if let Some(only) = self.open.first_entry().filter(|group| is_single && group.get().steps.len() > 1) {
+            let (key, group) = only.remove_entry();
+            let replies = run(&group.client, &key, group.steps(), Mode::Atomic).await?;
+            self.record_group(group, Ok(replies)).await;
+        }
+        for Stage { groups, command, task } in std::mem::take(&mut self.stages) {
+            self.run_groups(groups).await;
+            self.record((command, 0), task.reply.await).await;
+        }
+        let groups = std::mem::take(&mut self.open);
+        self.run_groups(groups).await;
+        Ok(Some(self.replies.into_iter().map(Joiner::finish).collect()))
+    }
+
+    /// Runs the only group, if there is one, on the condition that the watched key is unchanged.
+    async fn run_watched(&mut self, watched: &WatchedKeys) -> CommandResult<bool> {
+        let unsupported = || {
+            aborted(&CommandError::other(
+                "WATCH cannot guard other keys, which live on different nodes; watch the one that is changed, and use \
+                 no other key in the transaction",
+            ))
+        };
+        if self.has_keyed_tasks || self.open.len() > 1 {
+            return Err(unsupported());
+        }
+        let Some((key, group)) = self.open.pop_first() else { return Ok(watched.are_unchanged(&self.client).await?) };
+        let (condition, steps) = (watched.sole_condition(&key).ok_or_else(unsupported)?, Vec::from_iter(group.steps()));
+        let Some(replies) = run_program(&group.client, &key, &steps, Mode::Atomic, condition).await? else {
+            return Ok(false);
+        };
+        self.record_group(group, Ok(replies)).await;
+        Ok(true)
+    }
+
+    async fn run_groups(&mut self, groups: BTreeMap<Key, Group>) {
+        let has_scripts = groups.values().flat_map(Group::steps).any(Step::is_script);
+        let concurrency = self.client.concurrency().div_ceil(if has_scripts { Step::SCRIPT_COST } else { 1 });
+        let requests = stream::iter(groups)
+            .map(|(key, group)| async move { (run(&group.client, &key, group.steps(), Mode::Atomic).await, group) });
+        let mut results = requests.buffer_unordered(concurrency);
+        while let Some((result, group)) = results.next().await {
+            self.record_group(group, result).await;
+        }
+    }
+
+    async fn record_group(&mut self, group: Group, result: Result<Vec<Reply>, Failure>) {
+        let replies = result.unwrap_or_else(|failure| vec![failure.into(); group.steps.len()]);
+        for ((position, _), reply) in group.steps.into_iter().zip(replies) {
+            self.record(position, reply).await;
+        }
+    }
+
+    async fn record(&mut self, (command, part): Position, mut reply: Reply) {
+        if !self.fits(&reply) && !matches!(reply, Reply::Integer(_) | Reply::Null) && reply != Reply::OK {
+            reply = Reply::Error("UNKNOWN the reply was dropped because EXEC exceeds limits.message_bytes_max".into());
+        }
+        let bytes = reply.weight();
+        self.reply_bytes += bytes;
+        self.replies[command].add(part, reply);
+        self.pacer.pace(bytes).await;
+    }
+
+    fn fits(&self, reply: &Reply) -> bool {
+        self.reply_bytes + reply.weight() <= self.client.reply_bytes_max()
+    }
+}

@@ -1,0 +1,129 @@
+//! `EVAL`, `EVALSHA` and `SCRIPT`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::pacer::Pacer;
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::lua;
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::store::program::Script;
+use crate::api::resp::table::{Access, Call, Handler, Scripting};
+use crate::node::NodeHandle;
+use crate::node::script_cache::sha1_hex;
+
+const DIGEST_BYTES: usize = 40;
+const NO_SCRIPT: CommandError =
+    CommandError::Coded(std::borrow::Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
+
+/// Whether a call has to wait for other nodes, in [`prefetch`] or [`StagedScripts::commit`].
+pub fn needs_peers(call: &Call, node: &NodeHandle) -> bool {
+    match call.command.handler {
+        Handler::Scripting(Scripting::EvalSha) => node.scripts.get(&call.words[1]).is_none(),
+        handler => matches!(handler, Handler::Scripting(Scripting::Exists | Scripting::Flush)),
+    }
+}
+
+/// Brings the scripts that a call names into this node's cache, if a peer has them.
+pub async fn prefetch(call: &Call, node: &NodeHandle) {
+    let digests = match call.command.handler {
+        Handler::Scripting(Scripting::EvalSha) => &call.words[1..2],
+        Handler::Scripting(Scripting::Exists) => call.arguments().rest(),
+        _ => return,
+    };
+    let mut pacer = Pacer::default();
+    for digest in digests {
+        node.find_script(digest).await;
+        pacer.pace(0).await;
+    }
+}
+
+/// Changes to the script cache that later commands of a transaction see, and that an abort discards.
+#[derive(Default)]
+pub struct StagedScripts {
+    is_flushed: bool,
+    loaded: BTreeMap<Vec<u8>, Bytes>,
+}
+
+impl StagedScripts {
+    /// Parses `EVAL` and its variants.
+    pub fn parse_eval(&mut self, call: &Call, by_digest: bool, node: &NodeHandle) -> CommandResult<Script> {
+        let mut arguments = call.arguments();
+        let script = arguments.bytes()?;
+        if by_digest && script.len() != DIGEST_BYTES {
+            return Err(NO_SCRIPT);
+        }
+        let count = usize::try_from(arguments.integer()?)
+            .map_err(|_| CommandError::other("Number of keys can't be negative"))?;
+        let Some((keys, arguments)) = arguments.rest().split_at_checked(count) else {
+            return Err(CommandError::other("Number of keys can't be greater than number of args"));
+        };
+        let source = match by_digest {
+            true => self.get(script, node).ok_or(NO_SCRIPT)?,
+            false => self.load(script, node).map(|_| script.clone())?,
+        };
+        if keys.len() > 1 {
+            return Err(CommandError::other("a script may have at most one key, because keys live on different nodes"));
+        }
+        let (flags, is_read_command) =
+            (lua::flags(&source).map_err(script_error)?, call.command.access == Access::Read);
+        if is_read_command && flags.has_shebang && !flags.no_writes {
+            return Err(CommandError::other("Can not execute a script with write flag using *_ro command."));
+        }
+        let is_read_only = is_read_command || flags.no_writes;
+        Ok(Script { source, key: keys.first().cloned(), arguments: arguments.to_vec(), is_read_only })
+    }
+
+    /// Checks a new script's syntax. Returns the digest.
+    pub fn load(&mut self, source: &Bytes, node: &NodeHandle) -> CommandResult<String> {
+        // This rejects an oversized source before it is hashed.
+        lua::flags(source).map_err(script_error)?;
+        let digest = sha1_hex(source);
+        if self.get(digest.as_bytes(), node).is_none() {
+            lua::check(source).map_err(script_error)?;
+            self.loaded.insert(digest.clone().into(), source.clone());
+        }
+        Ok(digest)
+    }
+
+    pub fn exists(&self, digests: &[Bytes], node: &NodeHandle) -> Reply {
+        Reply::Array(digests.iter().map(|digest| Reply::Integer(self.get(digest, node).is_some().into())).collect())
+    }
+
+    pub fn flush(&mut self, arguments: &mut Arguments) -> CommandResult {
+        if !matches!((arguments.keyword().as_deref(), arguments.rest()), (None | Some("ASYNC" | "SYNC"), [])) {
+            return Err(CommandError::other("SCRIPT FLUSH only support SYNC|ASYNC option"));
+        }
+        *self = StagedScripts { is_flushed: true, loaded: BTreeMap::new() };
+        Ok(Reply::OK)
+    }
+
+    pub async fn commit(self, node: &NodeHandle) {
+        if self.is_flushed {
+            node.flush_scripts().await;
+        }
+        let mut pacer = Pacer::default();
+        for source in self.loaded.values() {
+            node.scripts.insert(source);
+            pacer.pace(source.len()).await;
+        }
+    }
+
+    /// [`StagedScripts::commit`] for a single call that does not need peers.
+    pub fn commit_locally(self, node: &NodeHandle) {
+        for source in self.loaded.values() {
+            node.scripts.insert(source);
+        }
+    }
+
+    fn get(&self, digest: &[u8], node: &NodeHandle) -> Option<Bytes> {
+        let cached = node.scripts.get(digest).filter(|_| !self.is_flushed);
+        cached.or_else(|| self.loaded.get(&digest.to_ascii_lowercase()).cloned())
+    }
+}
+
+fn script_error(reply: Reply) -> CommandError {
+    if let Reply::Error(message) = reply { CommandError::Coded(message) } else { CommandError::other("invalid script") }
+}

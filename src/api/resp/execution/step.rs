@@ -1,0 +1,151 @@
+//! Steps: the unit of work on one key.
+
+use bytes::Bytes;
+
+use crate::api::resp::arguments::{Arguments, weight};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::semantics::Entry;
+use crate::api::resp::store::program::{ScriptCall, WireStep, malformed};
+use crate::api::resp::table::{self, Access, Call, Command, Handler, Join, KeyFunction};
+use crate::core::request::Failure;
+
+pub enum Step {
+    Command(KeyCall),
+    Script(Box<ScriptCall>),
+}
+
+/// A single-key command without its key.
+pub struct KeyCall {
+    pub command: &'static Command,
+    function: KeyFunction,
+    arguments: Vec<Bytes>,
+}
+
+impl KeyCall {
+    fn named(name: &[u8], arguments: Vec<Bytes>) -> Result<KeyCall, Failure> {
+        match table::find(name) {
+            Some(command @ &Command { handler: Handler::Key(function), .. }) => {
+                Ok(KeyCall { command, function, arguments })
+            }
+            // A node of a newer release falls back to running the program itself.
+            _ => Err(malformed(format_args!("unknown command '{}'", name.escape_ascii()))),
+        }
+    }
+
+    pub fn apply(&self, entry: &mut Entry) -> CommandResult {
+        (self.function)(&mut Arguments::new(self.command.name, &self.arguments), entry)
+    }
+
+    pub fn to_wire(&self) -> Vec<Bytes> {
+        std::iter::once(self.command.name.into()).chain(self.arguments.iter().cloned()).collect()
+    }
+}
+
+impl Step {
+    /// A script counts as this many reads against a connection's limits, because it may be slow and have a large reply.
+    pub const SCRIPT_COST: usize = 4;
+
+    pub fn from_wire(step: WireStep) -> Result<Step, Failure> {
+        match step {
+            WireStep::Command(words) if words.is_empty() => Err(malformed("empty command")),
+            WireStep::Command(mut words) => KeyCall::named(&words.remove(0), words).map(Step::Command),
+            WireStep::Script(call) => Ok(Step::Script(Box::new(call))),
+        }
+    }
+
+    pub fn to_wire(&self) -> WireStep {
+        match self {
+            Step::Command(call) => WireStep::Command(call.to_wire()),
+            Step::Script(call) => WireStep::Script(ScriptCall::clone(call)),
+        }
+    }
+
+    pub fn access(&self) -> Access {
+        match self {
+            Step::Command(call) if call.arguments.is_empty() && call.command.name == "getex" => Access::Read,
+            Step::Command(call) => call.command.access,
+            Step::Script(call) if call.script.is_read_only => Access::Read,
+            Step::Script(_) => Access::Update,
+        }
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.access() == Access::Read
+    }
+
+    pub fn is_script(&self) -> bool {
+        matches!(self, Step::Script(_))
+    }
+
+    /// Whether the step may bring the key's value to this node.
+    pub fn may_fetch_value(&self) -> bool {
+        let Step::Command(KeyCall { command, arguments, .. }) = self else { return true };
+        let has_get_option = arguments.iter().skip(1).any(|option| option.eq_ignore_ascii_case(b"get"));
+        command.access == Access::Read || command.returns_value || has_get_option
+    }
+
+    /// Roughly the memory that the step occupies.
+    pub fn weight(&self) -> usize {
+        match self {
+            Step::Command(call) => weight(&call.arguments),
+            Step::Script(call) => call.script.source.len() + weight(&call.script.arguments),
+        }
+    }
+}
+
+/// A call in terms of single-key commands.
+pub enum Decomposed {
+    One(Bytes, KeyCall),
+    Many(Split),
+    /// It has no such form.
+    Other(Call),
+}
+
+pub fn decompose(mut call: Call) -> CommandResult<Decomposed> {
+    let command = call.command;
+    let [first, _, stride] = command.key_positions.map(|position| position as usize);
+    if stride > 1 && !(call.words.len() - first).is_multiple_of(stride) {
+        return Err(CommandError::Arity(command.name));
+    }
+    Ok(match command.handler {
+        Handler::Key(function) => {
+            let key = call.words.drain(..=first).next_back().unwrap_or_default();
+            Decomposed::One(key, KeyCall { command, function, arguments: call.words })
+        }
+        Handler::PerKey(single, join) => {
+            let template = KeyCall::named(single.as_bytes(), vec![])?;
+            Decomposed::Many(Split { join, template, stride, words: call.words.into_iter().skip(first) })
+        }
+        // With one key this is `SETNX`, which can be part of an atomic program.
+        Handler::Task(_) if command.name == "msetnx" && call.keys().all(|key| *key == call.words[first]) => {
+            let last_value = Vec::from_iter(call.words.pop());
+            Decomposed::One(call.words.swap_remove(first), KeyCall::named(b"setnx", last_value)?)
+        }
+        _ => Decomposed::Other(call),
+    })
+}
+
+/// Yields the keys of a command such as `MSET`, each with its single-key command.
+pub struct Split {
+    pub join: Join,
+    template: KeyCall,
+    /// Words per key, including the key.
+    stride: usize,
+    words: std::iter::Skip<std::vec::IntoIter<Bytes>>,
+}
+
+impl Iterator for Split {
+    type Item = (Bytes, KeyCall);
+
+    fn next(&mut self) -> Option<(Bytes, KeyCall)> {
+        let key = self.words.next()?;
+        Some((key, KeyCall { arguments: self.words.by_ref().take(self.stride - 1).collect(), ..self.template }))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let keys = self.words.len() / self.stride;
+        (keys, Some(keys))
+    }
+}
+
+impl ExactSizeIterator for Split {}

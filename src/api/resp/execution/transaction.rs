@@ -1,0 +1,85 @@
+//! `MULTI` and `EXEC`.
+//!
+//! `EXEC` first plans every queued command against a copy of the session and of the script cache. Nothing has an effect
+//! until all commands are authorized and the watched key is found unchanged.
+
+use super::pacer::Pacer;
+use super::plan::{Plan, authorize, plan};
+use super::schedule::{Schedule, aborted};
+use super::scripts::{StagedScripts, prefetch};
+use super::watch::WatchedKeys;
+use crate::api::resp::arguments::weight;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::session::Session;
+use crate::api::resp::table::{Access, Call, Handler};
+
+/// What a queued command occupies besides its arguments, including its place in the schedule.
+const CALL_OVERHEAD_BYTES: usize = 128;
+
+pub struct Transaction {
+    /// `None` once a command has been rejected.
+    calls: Option<Vec<Call>>,
+    bytes: usize,
+    /// Follows the queued `SELECT`s, so that commands are authorized for the database that they will use.
+    preview: Session,
+}
+
+impl Transaction {
+    pub fn new(session: &Session) -> Transaction {
+        Transaction { calls: Some(vec![]), bytes: 0, preview: session.clone() }
+    }
+
+    /// Makes `EXEC` fail.
+    pub fn poison(&mut self) {
+        (self.calls, self.bytes) = (None, 0);
+    }
+
+    pub fn queue(&mut self, call: Call) -> CommandResult {
+        authorize(&call, &mut self.preview)?;
+        let checked = match call.command.handler {
+            Handler::Task(function) => function(&mut call.arguments(), &self.preview).map(drop),
+            Handler::Session(select) if call.command.name == "select" => {
+                select(&mut call.arguments(), &mut self.preview).map(drop)
+            }
+            _ => Ok(()),
+        };
+        // Other errors belong in the reply of `EXEC`.
+        if let Err(denied @ CommandError::Denied(_)) = checked {
+            return Err(denied);
+        }
+        if let Some(calls) = &mut self.calls {
+            self.bytes += CALL_OVERHEAD_BYTES + weight(&call.words);
+            if self.bytes > self.preview.client.limits().message_bytes_max as usize {
+                return Err(CommandError::other("the transaction is too large (limits.message_bytes_max)"));
+            }
+            calls.push(call);
+        }
+        Ok(Reply::status("QUEUED"))
+    }
+
+    pub async fn execute(self, session: &mut Session, watched: WatchedKeys) -> CommandResult {
+        let calls = self
+            .calls
+            .ok_or(CommandError::Coded("EXECABORT Transaction discarded because of previous errors.".into()))?;
+        let (mut draft, mut scripts, mut pacer) = (session.clone(), StagedScripts::default(), Pacer::default());
+        let mut schedule = Schedule::new(session.client.clone());
+        for call in calls {
+            pacer.pace(weight(&call.words)).await;
+            // Permissions may have been revoked since the command was queued.
+            authorize(&call, &mut draft)?;
+            prefetch(&call, draft.node()).await;
+            let access = call.command.access;
+            let plan = match plan(call, &mut draft, &mut scripts) {
+                // A wrong password is only the reply of its `AUTH`.
+                Err(denied @ CommandError::Denied(_)) if access != Access::Open => return Err(denied),
+                result => result.unwrap_or_else(Plan::from),
+            };
+            schedule.add(plan, &draft.client).await.map_err(|error| aborted(&error))?;
+        }
+        let Some(replies) = schedule.run(&watched).await? else { return Ok(Reply::NullArray) };
+        scripts.commit(draft.node()).await;
+        *session = draft;
+        Ok(Reply::Array(replies))
+    }
+}

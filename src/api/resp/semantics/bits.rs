@@ -1,0 +1,85 @@
+//! Strings as bitmaps. Bit 0 is the most significant bit of the first byte.
+
+use std::ops::Range;
+
+use super::entry::Entry;
+use super::strings::{length, resolve_range};
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+
+pub fn getbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (index, mask) = parse_offset(arguments)?;
+    Ok(Reply::Integer(bit(entry, index, mask)?.unwrap_or(false).into()))
+}
+
+pub fn setbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (index, mask) = parse_offset(arguments)?;
+    let Ok(wanted @ 0..=1) = arguments.integer() else {
+        return Err(CommandError::other("bit is not an integer or out of range"));
+    };
+    let previous = bit(entry, index, mask)?.map(i64::from);
+    if previous != Some(wanted) {
+        entry.update_string(length(entry)?.max(index + 1), |value| {
+            value[index] = if wanted == 1 { value[index] | mask } else { value[index] & !mask };
+        })?;
+    }
+    Ok(Reply::Integer(previous.unwrap_or(0)))
+}
+
+pub fn bitcount(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let Some(value) = entry.string()? else { return Ok(Reply::Integer(0)) };
+    let (start, end) = match arguments.rest().len() {
+        0 => (0, -1),
+        2 | 3 => (arguments.integer()?, arguments.integer()?),
+        _ => return Err(CommandError::Syntax),
+    };
+    let bits = match arguments.keyword().as_deref() {
+        _ if start < 0 && end < start => None,
+        None | Some("BYTE") => resolve_range(value.len(), start, end).map(|bytes| bytes.start * 8..bytes.end * 8),
+        Some("BIT") => resolve_range(value.len() * 8, start, end),
+        Some(_) => return Err(CommandError::Syntax),
+    };
+    let Some(bits) = bits else { return Ok(Reply::Integer(0)) };
+    let count = count_ones(value, &bits);
+    entry.charge(bits.len() / 8);
+    Ok(Reply::count(count))
+}
+
+/// The index of a bit's byte, and its mask.
+fn parse_offset(arguments: &mut Arguments) -> CommandResult<(usize, u8)> {
+    let offset = arguments.integer().ok().and_then(|offset| u32::try_from(offset).ok());
+    let offset = offset.ok_or(CommandError::other("bit offset is not an integer or out of range"))?;
+    Ok(((offset / 8) as usize, 0x80 >> (offset % 8)))
+}
+
+/// `None` beyond the end of the string.
+fn bit(entry: &Entry, index: usize, mask: u8) -> CommandResult<Option<bool>> {
+    Ok(entry.string()?.and_then(|value| value.get(index)).map(|byte| byte & mask != 0))
+}
+
+/// `bits` must not be empty.
+fn count_ones(value: &[u8], bits: &Range<usize>) -> usize {
+    let (first, last) = (bits.start, bits.end - 1);
+    let (words, rest) = value[first / 8..=last / 8].as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word)).chain(rest.iter().copied().map(u64::from));
+    let before = (value[first / 8] & !(0xff >> (first % 8))).count_ones();
+    let after = (value[last / 8] & (0x7f >> (last % 8))).count_ones();
+    words.map(|word| word.count_ones() as usize).sum::<usize>() - (before + after) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ones_are_counted_between_any_two_bits() {
+        let value = b"more than a word";
+        let bit = |at: usize| usize::from((value[at / 8] >> (7 - at % 8)) & 1);
+        for start in 0..value.len() * 8 {
+            for end in start + 1..=value.len() * 8 {
+                assert_eq!(count_ones(value, &(start..end)), (start..end).map(bit).sum::<usize>(), "{start} {end}");
+            }
+        }
+    }
+}

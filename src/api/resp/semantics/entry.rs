@@ -1,0 +1,250 @@
+//! The state of one key while commands run on it.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::api::resp::arguments::parse_integer;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::core::bucket::OnSiblings;
+use crate::core::request::{self, Change, Failure, Held, Lifetime, Setting};
+
+/// A value of one of Redis's data types.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Value {
+    String(Bytes),
+}
+
+impl Value {
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Value::String(_) => "string",
+        }
+    }
+
+    /// The bytes that the store keeps.
+    pub fn encode(&self) -> Bytes {
+        match self {
+            Value::String(bytes) => bytes.clone(),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Record {
+    pub value: Value,
+    /// Written through other APIs, such as an HTTP content type. In-place updates keep it.
+    pub metadata: Option<Bytes>,
+    /// Milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+}
+
+/// An update that the store can also perform itself, without a program.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Primitive {
+    /// Replies whether the key existed.
+    Delete,
+    /// Replies the sum.
+    Add(i64),
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    /// Not fetched. Holds the primitive that a command tried to apply.
+    Unloaded(Option<Primitive>),
+    /// Not fetched, and the user may not learn whether the key exists.
+    Hidden,
+    Absent,
+    Present(Record),
+    /// The key has siblings, and its bucket does not allow picking the newest.
+    Conflict {
+        count: u32,
+        newest: Record,
+    },
+}
+
+/// One key. Cloning is cheap, which is how a failed script is rolled back.
+#[derive(Clone, Debug)]
+pub struct Entry<'a> {
+    name: &'a [u8],
+    setting: Setting<'a>,
+    state: State,
+    is_modified: bool,
+    work_bytes: usize,
+}
+
+impl<'a> Entry<'a> {
+    /// An entry that fails every read with [`CommandError::NotLoaded`] until it is overwritten. Commands that succeed on
+    /// it do not depend on the stored value.
+    pub fn unloaded(name: &'a [u8], setting: Setting<'a>) -> Entry<'a> {
+        Entry { name, setting, state: State::Unloaded(None), is_modified: false, work_bytes: 0 }
+    }
+
+    /// An unloaded entry for a user without the read permission. A delete always reports that the key existed.
+    pub fn hidden(name: &'a [u8], setting: Setting<'a>) -> Entry<'a> {
+        Entry { state: State::Hidden, ..Entry::unloaded(name, setting) }
+    }
+
+    /// From the result of a read: all siblings, newest first.
+    pub fn from_values(name: &'a [u8], values: Vec<request::Value>, setting: Setting<'a>) -> Entry<'a> {
+        let siblings = values.len() as u32;
+        let newest =
+            values.into_iter().next().map(|stored| Record::decode(stored.bytes, stored.metadata, stored.expires_ms));
+        Entry::loaded(name, newest, siblings, setting)
+    }
+
+    pub fn from_held(name: &'a [u8], held: &Held, setting: Setting<'a>) -> Entry<'a> {
+        let siblings = if let Err(Failure::Siblings { count }) = held.value(OnSiblings::Error) { count } else { 1 };
+        let bytes = held.value(OnSiblings::Newest).ok().flatten().cloned();
+        let newest = bytes.map(|bytes| Record::decode(bytes, held.metadata().cloned(), held.expires_ms()));
+        Entry::loaded(name, newest, siblings, setting)
+    }
+
+    fn loaded(name: &'a [u8], newest: Option<Record>, count: u32, setting: Setting<'a>) -> Entry<'a> {
+        let state = match newest {
+            None => State::Absent,
+            Some(newest) if count > 1 && setting.on_siblings == OnSiblings::Error => State::Conflict { count, newest },
+            Some(record) => State::Present(record),
+        };
+        Entry { state, ..Entry::unloaded(name, setting) }
+    }
+
+    pub fn name(&self) -> &'a [u8] {
+        self.name
+    }
+
+    /// Milliseconds since 1970. Time stands still while the entry exists.
+    pub fn now_ms(&self) -> u64 {
+        self.setting.now_ms
+    }
+
+    /// The newest record, for commands that siblings do not disturb.
+    pub fn peek(&self) -> CommandResult<Option<&Record>> {
+        match &self.state {
+            State::Unloaded(_) | State::Hidden => Err(CommandError::NotLoaded),
+            State::Absent => Ok(None),
+            State::Present(record) | State::Conflict { newest: record, .. } => Ok(Some(record)),
+        }
+    }
+
+    pub fn exists(&self) -> CommandResult<bool> {
+        Ok(self.peek()?.is_some())
+    }
+
+    pub fn record(&self) -> CommandResult<Option<&Record>> {
+        match self.state {
+            State::Conflict { count, .. } => Err(Failure::Siblings { count }.into()),
+            _ => self.peek(),
+        }
+    }
+
+    pub fn string(&self) -> CommandResult<Option<&Bytes>> {
+        Ok(self.record()?.map(|Record { value: Value::String(bytes), .. }| bytes))
+    }
+
+    /// Replaces the value, its metadata and its expiry.
+    pub fn set(&mut self, bytes: Bytes, expires_ms: Option<u64>) -> CommandResult<()> {
+        self.setting.limits.check_value(&bytes, None)?;
+        self.state = State::Present(Record { value: Value::String(bytes), metadata: None, expires_ms });
+        self.set_expiry(expires_ms);
+        Ok(())
+    }
+
+    /// Does nothing if the key has no value. A time that has passed deletes the key.
+    pub fn set_expiry(&mut self, expires_ms: Option<u64>) {
+        let State::Present(record) = &mut self.state else { return };
+        (record.expires_ms, self.is_modified) = (expires_ms, true);
+        if expires_ms.is_some_and(|at| at <= self.setting.now_ms) {
+            self.state = State::Absent;
+        }
+    }
+
+    /// Truncates or zero-pads the string to `length`, creating it if necessary, and lets `update` change it in place.
+    /// Consecutive updates copy the string only once.
+    pub fn update_string(&mut self, length: usize, update: impl FnOnce(&mut [u8])) -> CommandResult<()> {
+        let is_absent = self.string()?.is_none();
+        if length > self.setting.limits.value_bytes_max as usize {
+            return Err(CommandError::other("string exceeds maximum allowed size (limits.value_bytes_max)"));
+        }
+        if is_absent {
+            self.set(Bytes::new(), None)?;
+        }
+        if let State::Present(Record { value: Value::String(bytes), .. }) = &mut self.state {
+            self.work_bytes += if bytes.is_unique() { length.saturating_sub(bytes.len()) } else { length };
+            let mut buffer = BytesMut::from(std::mem::take(bytes));
+            buffer.resize(length, 0);
+            update(&mut buffer);
+            (*bytes, self.is_modified) = (buffer.freeze(), true);
+        }
+        Ok(())
+    }
+
+    /// Replaces the string, and keeps its metadata and expiry.
+    pub fn replace_string(&mut self, text: &str) -> CommandResult<()> {
+        self.update_string(text.len(), |bytes| bytes.copy_from_slice(text.as_bytes()))
+    }
+
+    /// Returns whether the key existed.
+    pub fn remove(&mut self) -> CommandResult<bool> {
+        let existed = matches!(self.state, State::Hidden) || self.exists()?;
+        self.is_modified |= existed;
+        self.state = State::Absent;
+        Ok(existed)
+    }
+
+    /// This must be the whole effect and reply of a command, because the executor may send the primitive instead.
+    pub fn apply(&mut self, primitive: Primitive) -> CommandResult {
+        if let State::Unloaded(requested) = &mut self.state {
+            *requested = Some(primitive);
+        }
+        match primitive {
+            Primitive::Delete => Ok(Reply::Integer(self.remove()?.into())),
+            Primitive::Add(increment) => {
+                let sum = self.string()?.map_or(Ok(0), |text| parse_integer(text))?.checked_add(increment);
+                let sum = sum.ok_or(CommandError::other("increment or decrement would overflow"))?;
+                self.replace_string(&sum.to_string())?;
+                Ok(Reply::Integer(sum))
+            }
+        }
+    }
+
+    /// The primitive that failed because the entry is not loaded.
+    pub fn requested_primitive(&self) -> Option<Primitive> {
+        if let State::Unloaded(requested) = self.state { requested } else { None }
+    }
+
+    /// Accounts for scanning or copying `bytes` of the value, so that the executor can bound a run of commands.
+    pub fn charge(&mut self, bytes: usize) {
+        self.work_bytes += bytes;
+    }
+
+    pub fn work_bytes(&self) -> usize {
+        self.work_bytes
+    }
+
+    pub fn is_modified(&self) -> bool {
+        self.is_modified
+    }
+
+    /// The change that stores the entry, if it was modified.
+    pub fn into_change(self) -> Option<Change> {
+        self.is_modified.then(|| match self.state {
+            State::Present(Record { value, metadata, expires_ms }) => {
+                let remaining = |at: u64| Lifetime::Ms(at.saturating_sub(self.setting.now_ms));
+                Change::Put {
+                    value: value.encode(),
+                    metadata,
+                    lifetime: expires_ms.map_or(Lifetime::Unlimited, remaining),
+                }
+            }
+            // Unlike `Change::Delete`, this writes a tombstone even if the key was absent at first. `WATCH` must notice
+            // a key that was created and deleted again.
+            _ => Change::Put { value: Bytes::new(), metadata: None, lifetime: Lifetime::Ms(0) },
+        })
+    }
+}
+
+impl Record {
+    fn decode(bytes: Bytes, metadata: Option<Bytes>, expires_ms: Option<u64>) -> Record {
+        Record { value: Value::String(bytes), metadata, expires_ms }
+    }
+}

@@ -1,0 +1,14 @@
+//! What single-key commands mean: pure functions from arguments and an [`Entry`] to a reply.
+//!
+//! A function may run on any node, and more than once, so it must have no effect outside the entry. It must not change
+//! the entry before it returns an error. It checks its arguments in the same order as Redis, which decides the error
+//! that a command with several mistakes gets.
+
+pub mod bits;
+mod entry;
+pub mod expiry;
+pub mod keys;
+pub mod numbers;
+pub mod strings;
+
+pub use entry::{Entry, Primitive};

@@ -1,0 +1,184 @@
+//! String commands.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::entry::Entry;
+use super::expiry::{TimeFormat, persist};
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+
+#[derive(Clone, Copy)]
+enum SetCondition<'a> {
+    Exists(bool),
+    Equals(bool, &'a Bytes),
+}
+
+/// The expiry options of `SET` and `GETEX`. One kind may be repeated, and then the last time counts.
+#[derive(Clone, Copy)]
+enum ExpiryOption<'a> {
+    None,
+    /// `KEEPTTL` or `PERSIST`.
+    Flag,
+    Time(TimeFormat, &'a Bytes),
+}
+
+impl<'a> ExpiryOption<'a> {
+    fn parse(&mut self, option: &str, flag: &str, arguments: &mut Arguments<'a>) -> CommandResult<()> {
+        *self = match (*self, TimeFormat::from_option(option)) {
+            (Self::None | Self::Flag, _) if option == flag => Self::Flag,
+            (Self::None, Ok(format)) => Self::Time(format, arguments.bytes()?),
+            (Self::Time(earlier, _), Ok(format)) if earlier == format => Self::Time(format, arguments.bytes()?),
+            _ => return Err(CommandError::Syntax),
+        };
+        Ok(())
+    }
+}
+
+pub fn get(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    Ok(Reply::maybe(entry.string()?.cloned()))
+}
+
+pub fn set(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    use SetCondition::{Equals, Exists};
+    let value = arguments.bytes()?;
+    let (mut condition, mut expiry, mut returns_previous) = (None, ExpiryOption::None, false);
+    while let Some(option) = arguments.keyword() {
+        match (&*option, condition) {
+            ("NX", None | Some(Exists(false))) => condition = Some(Exists(false)),
+            ("XX", None | Some(Exists(true))) => condition = Some(Exists(true)),
+            ("IFEQ", None) => condition = Some(Equals(true, arguments.bytes()?)),
+            ("IFNE", None) => condition = Some(Equals(false, arguments.bytes()?)),
+            ("GET", _) => returns_previous = true,
+            (option, _) => expiry.parse(option, "KEEPTTL", arguments)?,
+        }
+    }
+    let expires_ms = match expiry {
+        ExpiryOption::None => None,
+        ExpiryOption::Flag => entry.record()?.and_then(|record| record.expires_ms),
+        ExpiryOption::Time(format, time) => Some(format.parse(time, entry.now_ms(), arguments.command())?),
+    };
+    let is_allowed = match condition {
+        None => true,
+        Some(Exists(wanted)) => entry.exists()? == wanted,
+        Some(Equals(wanted, expected)) => (entry.string()? == Some(expected)) == wanted,
+    };
+    let previous = returns_previous.then(|| get(arguments, entry)).transpose()?;
+    if is_allowed {
+        entry.set(value.clone(), expires_ms)?;
+    }
+    Ok(previous.unwrap_or(if is_allowed { Reply::OK } else { Reply::Null }))
+}
+
+pub fn setnx(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let is_absent = !entry.exists()?;
+    if is_absent {
+        entry.set(arguments.bytes()?.clone(), None)?;
+    }
+    Ok(Reply::Integer(is_absent.into()))
+}
+
+pub fn setex(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {
+    let expires_ms = format.parse(arguments.bytes()?, entry.now_ms(), arguments.command())?;
+    entry.set(arguments.bytes()?.clone(), Some(expires_ms))?;
+    Ok(Reply::OK)
+}
+
+pub fn getset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let previous = get(arguments, entry)?;
+    entry.set(arguments.bytes()?.clone(), None)?;
+    Ok(previous)
+}
+
+pub fn getdel(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let previous = get(arguments, entry)?;
+    entry.remove()?;
+    Ok(previous)
+}
+
+pub fn getex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let mut expiry = ExpiryOption::None;
+    while let Some(option) = arguments.keyword() {
+        expiry.parse(&option, "PERSIST", arguments)?;
+    }
+    let Some(value) = entry.string()?.cloned() else { return Ok(Reply::Null) };
+    match expiry {
+        ExpiryOption::None => {}
+        ExpiryOption::Flag => drop(persist(arguments, entry)?),
+        ExpiryOption::Time(format, time) => {
+            entry.set_expiry(Some(format.parse(time, entry.now_ms(), arguments.command())?))
+        }
+    }
+    Ok(Reply::Bulk(value))
+}
+
+pub fn strlen(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    Ok(Reply::count(length(entry)?))
+}
+
+pub fn append(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    write_at(length(entry)?, arguments.bytes()?, entry)
+}
+
+pub fn setrange(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let offset = usize::try_from(arguments.integer()?).map_err(|_| CommandError::other("offset is out of range"))?;
+    let bytes = arguments.bytes()?;
+    if bytes.is_empty() { strlen(arguments, entry) } else { write_at(offset, bytes, entry) }
+}
+
+pub fn getrange(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (start, end) = (arguments.integer()?, arguments.integer()?);
+    let value = entry.string()?.map_or(&[][..], |value| value);
+    // A slice would keep the whole value in memory, while only its own length counts against the reply limits.
+    let part = Bytes::copy_from_slice(&value[resolve_range(value.len(), start, end).unwrap_or_default()]);
+    entry.charge(part.len());
+    Ok(Reply::Bulk(part))
+}
+
+pub(super) fn length(entry: &Entry) -> CommandResult<usize> {
+    Ok(entry.string()?.map_or(0, Bytes::len))
+}
+
+fn write_at(offset: usize, bytes: &[u8], entry: &mut Entry) -> CommandResult {
+    let end = offset.saturating_add(bytes.len());
+    let length = length(entry)?.max(end);
+    entry.update_string(length, |value| value[offset..end].copy_from_slice(bytes))?;
+    Ok(Reply::count(length))
+}
+
+/// Resolves inclusive indexes, of which negative ones count from the end. `None` if the range is empty.
+pub(super) fn resolve_range(length: usize, start: i64, end: i64) -> Option<Range<usize>> {
+    let at = |place: i64| if place < 0 { place.saturating_add(length as i64).max(0) } else { place } as usize;
+    if start < 0 && end < 0 && start > end {
+        return None;
+    }
+    let (start, end) = (at(start), at(end).min(length.saturating_sub(1)));
+    (start <= end && start < length).then_some(start..end + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_are_counted_from_either_end() {
+        for (start, end, expected) in [
+            (0, 3, "This"),
+            (0, -1, "This is"),
+            (-2, -1, "is"),
+            (5, 100, "is"),
+            (5, 3, ""),
+            (7, 9, ""),
+            (-100, 1, "Th"),
+            (-1, -5, ""),
+            (0, -100, "T"),
+            (i64::MIN, i64::MAX, "This is"),
+        ] {
+            let found = resolve_range(7, start, end).map_or("", |range| &"This is"[range]);
+            assert_eq!(found, expected, "{start} {end}");
+        }
+        assert_eq!(resolve_range(0, 0, -1), None);
+    }
+}

@@ -1,0 +1,187 @@
+//! Carries one connection's requests to the coordinators, and applies node-wide backpressure.
+//!
+//! Redis clients do not retry, so a busy node must delay their requests rather than refuse them. All connections share
+//! a FIFO window of requests in flight. A request's timeout starts only when it enters that window.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::cursors::CursorCache;
+use crate::config::NodeLimits;
+use crate::core::id::Epoch;
+use crate::core::request::{Answer, Failure, Request};
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
+use crate::node::coordinator::messages::{Answers, Call, OrderedCall};
+
+/// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
+const WINDOW_SLOTS_MAX: u32 = 2048;
+/// A request takes one slot, and another for each such amount of data. A full window thus fits a peer link's queue.
+const SLOT_BYTES: u64 = 16 << 10;
+
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// A request that is still refused after this much waiting fails, so that a stuck node does not hang its clients.
+const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
+
+/// State that all Redis connections of a node share.
+pub struct Shared {
+    pub cursors: CursorCache,
+    window: Semaphore,
+    window_slots: u32,
+    /// One for each event loop.
+    cpu_turns: Vec<tokio::sync::Mutex<()>>,
+}
+
+impl Shared {
+    pub fn new(limits: &NodeLimits, arbiters: usize) -> Shared {
+        // The rest is left for the other APIs and for requests that peers forward.
+        let window_slots = (limits.calls_in_flight_max / 4).clamp(1, WINDOW_SLOTS_MAX);
+        Shared {
+            cursors: CursorCache::default(),
+            window: Semaphore::new(window_slots as usize),
+            window_slots,
+            cpu_turns: (0..arbiters).map(|_| tokio::sync::Mutex::default()).collect(),
+        }
+    }
+
+    async fn enter_window(&self, bytes: u64) -> Result<SemaphorePermit<'_>, Failure> {
+        let slots = (1 + bytes / SLOT_BYTES).min(self.window_slots.into()) as u32;
+        // This cannot overtake: the semaphore hands released slots to its waiters first.
+        match self.window.try_acquire_many(slots) {
+            Ok(permit) => Ok(permit),
+            Err(_) => self.window.acquire_many(slots).await.map_err(|_| Failure::ShuttingDown),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub enum Route {
+    /// Through the key's total order. A `Put` gives its absolute expiry here.
+    Ordered { expires_ms: Option<u64> },
+    /// With the sibling semantics of the native API.
+    Causal,
+}
+
+impl Route {
+    pub const ORDERED: Route = Route::Ordered { expires_ms: None };
+}
+
+pub struct Channel {
+    pub node: NodeHandle,
+    pub shared: Arc<Shared>,
+    /// The event loop that serves the connection.
+    pub arbiter: usize,
+    unsent: Mutex<(Vec<OrderedCall>, Vec<Call>)>,
+}
+
+impl Channel {
+    pub fn new(node: NodeHandle, shared: Arc<Shared>, arbiter: usize) -> Channel {
+        Channel { node, shared, arbiter, unsent: Mutex::default() }
+    }
+
+    /// Sends a request with the next [`Channel::flush`], and sends it again while a node reports overload.
+    pub async fn send(&self, caller: &Caller, route: Route, request: impl Fn() -> Request) -> Result<Answer, Failure> {
+        let mut backoff = Backoff::default();
+        loop {
+            let request = request();
+            let permit = self.shared.enter_window(self.node.admission.expected_bytes(&request)).await?;
+            let result = match self.enqueue(caller, route, request) {
+                Ok(slot) => poll_fn(|cx| slot.poll(cx.waker())).await,
+                Err(failure) => Err(failure),
+            };
+            // One overloaded primary must not occupy the window that requests for other primaries need.
+            drop(permit);
+            if !matches!(result, Err(Failure::Overloaded { .. })) || !backoff.wait().await {
+                return result;
+            }
+        }
+    }
+
+    fn enqueue(&self, caller: &Caller, route: Route, request: Request) -> Result<Arc<AnswerSlot>, Failure> {
+        let slot = Arc::new(AnswerSlot::default());
+        let call = self.node.admit(caller, 0, request, slot.clone())?;
+        let (ordered, causal) = &mut *lock(&self.unsent);
+        match route {
+            Route::Ordered { expires_ms } => ordered.push(OrderedCall { call, expires_ms }),
+            Route::Causal => causal.push(call),
+        }
+        Ok(slot)
+    }
+
+    /// Submits the pending requests as one batch. The connection calls this whenever it has polled its commands.
+    pub fn flush(&self) {
+        let (ordered, causal) = std::mem::take(&mut *lock(&self.unsent));
+        if !ordered.is_empty() {
+            self.node.submit_ordered(self.arbiter, ordered);
+        }
+        if !causal.is_empty() {
+            self.node.hand_over(self.arbiter, causal);
+        }
+    }
+
+    /// Call this before work that may take milliseconds. Only one caller proceeds per iteration of the event loop,
+    /// however many connections and commands are waiting, so heartbeats and other requests are served in between.
+    pub async fn cpu_turn(&self) {
+        let _turn = self.shared.cpu_turns[self.arbiter].lock().await;
+        yield_now().await;
+    }
+}
+
+/// Exponential delays between attempts.
+#[derive(Default)]
+pub struct Backoff {
+    waited: Duration,
+}
+
+impl Backoff {
+    /// Returns `false`, without waiting, when it is time to give up.
+    pub async fn wait(&mut self) -> bool {
+        if self.waited >= BACKOFF_TOTAL_MAX {
+            return false;
+        }
+        let delay = self.waited.clamp(Duration::from_millis(2), BACKOFF_MAX);
+        self.waited += delay;
+        Box::pin(sleep(delay)).await;
+        true
+    }
+}
+
+/// A one-shot channel that is also the call's `Answers`, which saves an allocation per request.
+#[derive(Default)]
+struct AnswerSlot(Mutex<AnswerState>);
+
+#[derive(Default)]
+struct AnswerState {
+    result: Option<Result<Answer, Failure>>,
+    waker: Option<Waker>,
+}
+
+impl AnswerSlot {
+    fn poll(&self, waker: &Waker) -> Poll<Result<Answer, Failure>> {
+        let mut state = lock(&self.0);
+        if let Some(result) = state.result.take() {
+            return Poll::Ready(result);
+        }
+        state.waker = Some(waker.clone());
+        Poll::Pending
+    }
+}
+
+impl Answers for AnswerSlot {
+    fn answer(&self, _: u64, _: Epoch, result: Result<Answer, Failure>) {
+        let previous = std::mem::replace(&mut *lock(&self.0), AnswerState { result: Some(result), waker: None });
+        if let Some(waker) = previous.waker {
+            waker.wake();
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,185 @@
+//! Typed requests on behalf of one user.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::channel::{Backoff, Channel, Route};
+use crate::config::NodeLimits;
+use crate::core::access::{Denied, Need, Right};
+use crate::core::bucket::{OnSiblings, QuorumSize};
+use crate::core::key::{DEFAULT_BUCKET, Key};
+use crate::core::listing::Cursor;
+use crate::core::request::{
+    Answer, Change, Condition, Edit, Edited, Failure, Operation, Options, Request, Setting, Value,
+};
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
+use crate::node::env::{Moment, now};
+use crate::wire::list::ListRequest;
+
+/// The user, database and quorums of a command, captured when it is parsed. A later `AUTH`, `SELECT` or `KV.QUORUM`
+/// gives the session a new `Client` and does not affect commands in flight.
+#[derive(Clone)]
+pub struct Client {
+    pub channel: Arc<Channel>,
+    pub caller: Caller,
+    pub bucket: Bytes,
+    pub options: Options,
+}
+
+/// The result of a read.
+pub struct Snapshot {
+    /// All siblings, newest first.
+    pub values: Vec<Value>,
+    /// `None` if no replica knows the key.
+    pub context: Option<Bytes>,
+}
+
+impl Snapshot {
+    pub fn from_answer(answer: Answer) -> Result<Snapshot, Failure> {
+        let Answer::Read { values, context, .. } = answer else { return Err(unexpected_answer()) };
+        Ok(Snapshot { values, context })
+    }
+
+    /// The value, for a command that cannot handle siblings.
+    pub fn single(&self, on_siblings: OnSiblings) -> Result<Option<&Value>, Failure> {
+        match (self.values.len(), on_siblings) {
+            (count @ 2.., OnSiblings::Error) => Err(Failure::Siblings { count: count as u32 }),
+            _ => Ok(self.values.first()),
+        }
+    }
+}
+
+pub fn bucket_of(database: u32) -> Bytes {
+    match database {
+        0 => Bytes::from_static(DEFAULT_BUCKET.as_bytes()),
+        number => format!("db{number}").into(),
+    }
+}
+
+pub fn unexpected_answer() -> Failure {
+    Failure::OutcomeUnknown("the coordinator's answer does not match the request".into())
+}
+
+impl Client {
+    pub fn node(&self) -> &NodeHandle {
+        &self.channel.node
+    }
+
+    pub fn limits(&self) -> &NodeLimits {
+        &self.node().config.node.limits
+    }
+
+    pub fn reply_bytes_max(&self) -> usize {
+        self.limits().message_bytes_max as usize
+    }
+
+    /// How many requests one command may have in flight, given that each may return a value of the maximum size.
+    pub fn concurrency(&self) -> usize {
+        let limits = self.limits();
+        let values = limits.message_bytes_max / 2 / limits.object.value_bytes_max.max(1);
+        values.min(limits.connection_calls_max).max(1) as usize
+    }
+
+    pub fn now_ms(&self) -> u64 {
+        self.node().env.wall_ms()
+    }
+
+    /// For a request that starts now.
+    pub fn deadline(&self) -> Moment {
+        now() + self.node().config.node.timing.request_timeout()
+    }
+
+    pub fn key(&self, name: Bytes) -> Key {
+        Key { bucket: self.bucket.clone(), name }
+    }
+
+    pub fn on_siblings(&self) -> OnSiblings {
+        self.node().ring.load().buckets.get(&self.bucket).resp_siblings
+    }
+
+    /// For commands that run on this node, on a key with this many values.
+    pub fn setting(&self, siblings: usize) -> Setting<'_> {
+        let on_siblings = if siblings > 1 { self.on_siblings() } else { OnSiblings::Error };
+        Setting { limits: &self.limits().object, now_ms: self.now_ms(), on_siblings }
+    }
+
+    pub fn require(&self, rights: &[Right], key: &Key) -> Result<(), Denied> {
+        rights.iter().try_for_each(|right| self.caller.may(Need::key(*right, key)))
+    }
+
+    /// A client whose reads see every acknowledged read-modify-write, even if the bucket's `r` is 1.
+    pub fn with_majority_reads(&self) -> Client {
+        Client { options: Options { r: Some(QuorumSize::Quorum), pr: None, ..self.options.clone() }, ..self.clone() }
+    }
+
+    /// `operation` is called for each attempt.
+    pub fn send(
+        &self,
+        route: Route,
+        operation: impl Fn() -> Operation,
+    ) -> impl Future<Output = Result<Answer, Failure>> {
+        self.channel
+            .send(&self.caller, route, move || Request { operation: operation(), options: self.options.clone() })
+    }
+
+    pub async fn get(&self, key: &Key) -> Result<Snapshot, Failure> {
+        Snapshot::from_answer(self.send(Route::ORDERED, || Operation::Get { key: key.clone() }).await?)
+    }
+
+    pub async fn put(
+        &self,
+        key: &Key,
+        value: &Bytes,
+        metadata: Option<&Bytes>,
+        expires_ms: Option<u64>,
+    ) -> Result<(), Failure> {
+        let put = || {
+            let (key, value, metadata) = (key.clone(), value.clone(), metadata.cloned());
+            Operation::Put { key, value, metadata, context: None, ttl_ms: None, blind: None }
+        };
+        self.send(Route::Ordered { expires_ms }, put).await.map(drop)
+    }
+
+    /// Returns whether the key existed.
+    pub async fn delete(&self, key: &Key) -> Result<bool, Failure> {
+        match self.send(Route::ORDERED, || Operation::Delete { key: key.clone(), context: None }).await? {
+            Answer::Edited(edited) => Ok(edited.done),
+            _ => Err(unexpected_answer()),
+        }
+    }
+
+    pub async fn edit(&self, key: &Key, condition: &Condition, change: &Change) -> Result<Edited, Failure> {
+        let edit = || {
+            let (condition, change, on_siblings) = (condition.clone(), change.clone(), self.on_siblings());
+            Operation::Edit { key: key.clone(), edit: Edit { condition, change, fetch: false, on_siblings } }
+        };
+        match self.send(Route::ORDERED, edit).await? {
+            Answer::Edited(edited) => Ok(edited),
+            _ => Err(unexpected_answer()),
+        }
+    }
+
+    /// One page of the database's key names, and the cursor of the next page.
+    pub async fn list(
+        &self,
+        cursor: &Cursor,
+        prefix: &Bytes,
+        keys_max: u32,
+        with_deleted: bool,
+    ) -> Result<(Vec<Bytes>, Option<Cursor>), Failure> {
+        let (bucket, prefix, cursor) = (self.bucket.clone(), prefix.clone(), Some(cursor.encode()));
+        let request = ListRequest { bucket, prefix, cursor, keys_max, values: false };
+        let mut backoff = Backoff::default();
+        let page = loop {
+            let result = self.node().list(&self.caller, request.clone(), with_deleted, self.deadline()).await;
+            if !matches!(result, Err(Failure::Overloaded { .. })) || !backoff.wait().await {
+                break result?;
+            }
+        };
+        let next = page.next.map(|next| Cursor::decode(&next, page.partitions)).transpose();
+        let next = next.map_err(|error| Failure::Invalid(error.to_string()))?;
+        Ok((page.keys.into_iter().map(|key| key.name).collect(), next))
+    }
+}

@@ -1,0 +1,122 @@
+//! `SCAN` cursors.
+//!
+//! A Redis cursor is a number, while the store's cursor is a partition and the last key name visited. The number holds
+//! the partition and a hash of that name, so any node can resume a scan by searching the partition for the name. Each
+//! node caches recent names to make that search rare.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::core::id::Partition;
+use crate::core::listing::Cursor;
+
+const CACHED_NAMES_MAX: usize = 10_000;
+/// JavaScript clients keep the cursor in a double.
+const CURSOR_BITS: u32 = f64::MANTISSA_DIGITS;
+/// Older releases issue cursors with a longer prefix of the same hash.
+const LEGACY_CURSOR_BITS: u32 = 63;
+const PARTITION_BITS: u32 = u16::BITS;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ScanCursor {
+    pub partition: Partition,
+    /// 0 at the start of the partition.
+    name_hash: u64,
+}
+
+impl ScanCursor {
+    pub fn from_number(number: u64) -> ScanCursor {
+        let excess_bits = if number >> CURSOR_BITS == 0 { 0 } else { LEGACY_CURSOR_BITS - CURSOR_BITS };
+        ScanCursor { partition: Partition(number as u16), name_hash: number >> (PARTITION_BITS + excess_bits) }
+    }
+
+    pub fn to_number(self) -> u64 {
+        (self.name_hash << PARTITION_BITS) | u64::from(self.partition.0)
+    }
+
+    /// Whether `name` is the last key that the scan visited.
+    pub fn is_after(self, name: &[u8]) -> bool {
+        self.name_hash == hash(name)
+    }
+}
+
+fn hash(name: &[u8]) -> u64 {
+    (xxh3_64(name) >> (u64::BITS - (CURSOR_BITS - PARTITION_BITS))).max(1)
+}
+
+#[derive(Debug, Default)]
+pub struct CursorCache(Mutex<Names>);
+
+#[derive(Debug, Default)]
+struct Names {
+    by_cursor: BTreeMap<ScanCursor, Bytes>,
+    oldest_first: VecDeque<ScanCursor>,
+}
+
+impl CursorCache {
+    pub fn insert(&self, Cursor { partition, after }: &Cursor) -> ScanCursor {
+        let cursor = ScanCursor { partition: *partition, name_hash: after.as_deref().map_or(0, hash) };
+        if let Some(name) = after {
+            let mut names = self.lock();
+            // The name may be a slice of a whole page.
+            if names.by_cursor.insert(cursor, Bytes::copy_from_slice(name)).is_none() {
+                names.oldest_first.push_back(cursor);
+            }
+            if names.oldest_first.len() > CACHED_NAMES_MAX
+                && let Some(oldest) = names.oldest_first.pop_front()
+            {
+                names.by_cursor.remove(&oldest);
+            }
+        }
+        cursor
+    }
+
+    pub fn get(&self, cursor: ScanCursor) -> Option<Cursor> {
+        let after = if cursor.name_hash == 0 { None } else { Some(self.lock().by_cursor.get(&cursor)?.clone()) };
+        Some(Cursor { partition: cursor.partition, after })
+    }
+
+    pub fn latest_in(&self, partition: Partition) -> Option<Cursor> {
+        let latest = *self.lock().oldest_first.iter().rfind(|cursor| cursor.partition == partition)?;
+        self.get(latest)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Names> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cursor(partition: u16, name: Option<&str>) -> Cursor {
+        Cursor { partition: Partition(partition), after: name.map(|name| Bytes::from(name.to_string())) }
+    }
+
+    #[test]
+    fn cursors_survive_a_round_trip_through_a_double() {
+        let cache = CursorCache::default();
+        for cursor in [Cursor::START, cursor(7, None), cursor(0, Some("a")), cursor(65535, Some("b"))] {
+            let number = cache.insert(&cursor).to_number() as f64;
+            assert_eq!(cache.get(ScanCursor::from_number(number as u64)), Some(cursor));
+        }
+        assert_eq!(cache.latest_in(Partition(0)), Some(cursor(0, Some("a"))));
+    }
+
+    #[test]
+    fn cursors_of_older_releases_are_understood() {
+        let cursor = ScanCursor::from_number((xxh3_64(b"a") >> 17 << 16) | 7);
+        assert!(cursor.partition == Partition(7) && cursor.is_after(b"a") && !cursor.is_after(b"b"));
+    }
+
+    #[test]
+    fn the_oldest_name_is_evicted() {
+        let cache = CursorCache::default();
+        let cursors: Vec<_> = (0..=CACHED_NAMES_MAX).map(|i| cache.insert(&cursor(1, Some(&i.to_string())))).collect();
+        assert!(cache.get(cursors[0]).is_none() && cache.get(cursors[1]).is_some());
+    }
+}

@@ -1,0 +1,86 @@
+//! The wire format of programs: commands and scripts that run atomically on a key's primary.
+//!
+//! Nodes of different releases exchange programs in both directions, so variant names and field order must not change.
+//! The result of a program is a list of replies.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::client::unexpected_answer;
+use crate::api::resp::protocol::{Protocol, Reply};
+use crate::core::request::{Change, Failure};
+use crate::wire::message::ReplicaError;
+
+/// Every release starts its refusal of a program that it does not understand with this text.
+const MALFORMED: &str = "malformed program";
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Program {
+    /// Since frame version 2. Each command is its name and the arguments after the key.
+    Commands(Vec<Vec<Bytes>>),
+    /// Since frame version 2. The sender may not know the RESP3 reply types.
+    Script(Script),
+    /// Since frame version 4.
+    Steps { key: Bytes, mode: Mode, steps: Vec<WireStep> },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Mode {
+    /// All steps run, or none.
+    Atomic,
+    /// The steps are independent commands. At least the first one runs, and the sender resubmits those without a reply.
+    Prefix,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum WireStep {
+    Command(Vec<Bytes>),
+    Script(ScriptCall),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Script {
+    pub source: Bytes,
+    pub key: Option<Bytes>,
+    pub arguments: Vec<Bytes>,
+    pub is_read_only: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ScriptCall {
+    pub script: Script,
+    pub protocol: Protocol,
+    /// For `math.random`, so that evaluating the program again gives the same result.
+    pub seed: u64,
+}
+
+impl Program {
+    pub fn to_change(&self) -> Result<Change, Failure> {
+        Ok(Change::Run { program: rmp_serde::to_vec(self).map_err(malformed)?.into() })
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Program, Failure> {
+        rmp_serde::from_slice(bytes).map_err(malformed)
+    }
+}
+
+pub fn encode_replies(replies: &[Reply]) -> Result<Bytes, Failure> {
+    Ok(rmp_serde::to_vec(replies).map_err(malformed)?.into())
+}
+
+pub fn decode_replies(bytes: &[u8]) -> Result<Vec<Reply>, Failure> {
+    rmp_serde::from_slice(bytes).map_err(|_| unexpected_answer())
+}
+
+pub fn malformed(reason: impl std::fmt::Display) -> Failure {
+    Failure::Invalid(format!("{MALFORMED}: {reason}"))
+}
+
+/// Whether the primary did nothing because its release is too old for the program.
+pub fn is_unsupported(failure: &Failure) -> bool {
+    match failure {
+        Failure::Invalid(reason) => reason.starts_with(MALFORMED),
+        Failure::Unavailable { reason, .. } => *reason == ReplicaError::Older.to_string(),
+        _ => false,
+    }
+}

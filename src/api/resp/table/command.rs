@@ -1,0 +1,144 @@
+//! The description of one command.
+
+use bytes::Bytes;
+
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::commands::Task;
+use crate::api::resp::error::CommandResult;
+use crate::api::resp::semantics::Entry;
+use crate::api::resp::session::Session;
+use crate::core::access::Right;
+
+/// Gets the arguments that follow the key.
+pub type KeyFunction = fn(&mut Arguments, &mut Entry) -> CommandResult;
+
+pub struct Command {
+    /// In lower case. A subcommand is `container|name`, as in Redis.
+    pub name: &'static str,
+    /// The number of words, including the name. A negative number is a minimum.
+    pub arity: i64,
+    pub access: Access,
+    pub handler: Handler,
+    /// The position of the first key (0 for none), of the last key (-1 for the end), and the step between keys.
+    pub key_positions: [i64; 3],
+    /// A write whose reply may be as large as the stored value.
+    pub returns_value: bool,
+    pub usage: &'static str,
+    /// How the command differs from Redis.
+    pub note: &'static str,
+}
+
+/// The permissions and the quorum that a command needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// Allowed before authentication.
+    Open,
+    /// Allowed for every user.
+    Login,
+    /// Needs this permission for the whole cluster.
+    Cluster(Right),
+    Read,
+    Write,
+    /// A read-modify-write: needs both permissions and a majority of primaries.
+    Update,
+}
+
+#[derive(Clone, Copy)]
+pub enum Handler {
+    Key(KeyFunction),
+    /// Runs the named single-key command on each key.
+    PerKey(&'static str, Join),
+    /// Depends only on the time in milliseconds, so scripts may call it.
+    Stateless(fn(&mut Arguments, u64) -> CommandResult),
+    Session(fn(&mut Arguments, &mut Session) -> CommandResult),
+    Task(fn(&mut Arguments, &Session) -> CommandResult<Task>),
+    /// Has subcommands.
+    Container(&'static [Command]),
+    // The remaining kinds use the table themselves, so it names them instead of pointing to their code.
+    Control(Control),
+    Scripting(Scripting),
+    Introspection(Introspection),
+}
+
+/// How the replies for several keys combine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Join {
+    /// There is only one reply, or all are equal.
+    Any,
+    Array,
+    Sum,
+    /// Counts the replies of `TYPE` other than `none`.
+    CountExisting,
+}
+
+/// Commands that change the transaction state or end the connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Control {
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Unwatch,
+    Reset,
+    Quit,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scripting {
+    Eval,
+    EvalSha,
+    Load,
+    Exists,
+    Flush,
+    Kill,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Introspection {
+    Count,
+    List,
+    Info,
+    Docs,
+}
+
+impl Command {
+    pub(super) const fn new(
+        name: &'static str,
+        arity: i64,
+        access: Access,
+        usage: &'static str,
+        handler: Handler,
+    ) -> Command {
+        let key_positions = match handler {
+            Handler::Key(_) => [1, 1, 1],
+            Handler::PerKey(..) => [1, -1, 1],
+            _ => [0, 0, 0],
+        };
+        Command { name, arity, access, handler, key_positions, returns_value: false, usage, note: "" }
+    }
+
+    pub(super) const fn keys(self, first: i64, last: i64, step: i64) -> Command {
+        Command { key_positions: [first, last, step], ..self }
+    }
+
+    pub(super) const fn returns_value(self) -> Command {
+        Command { returns_value: true, ..self }
+    }
+
+    pub(super) const fn note(self, note: &'static str) -> Command {
+        Command { note, ..self }
+    }
+
+    pub(super) fn accepts(&self, words: usize) -> bool {
+        if self.arity < 0 { words as i64 >= -self.arity } else { words as i64 == self.arity }
+    }
+
+    pub(super) fn subcommands(&self) -> &'static [Command] {
+        if let Handler::Container(subcommands) = self.handler { subcommands } else { &[] }
+    }
+
+    /// The arguments among `words`, which start with the command's name.
+    pub fn arguments<'a>(&self, words: &'a [Bytes]) -> Arguments<'a> {
+        Arguments::new(self.name, words.get(1 + usize::from(self.name.contains('|'))..).unwrap_or_default())
+    }
+}

@@ -1,0 +1,223 @@
+//! Every command: name, arity, access class, usage and handler.
+
+use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
+use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
+use super::command::{Command, Control, Introspection, Join, Scripting};
+use crate::api::resp::commands::cross_key::{self, Existing};
+use crate::api::resp::commands::{connection, keyspace, lcs, server, siblings};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
+use crate::api::resp::semantics::{bits, keys, numbers, strings};
+use crate::core::access::Right;
+
+pub static GROUPS: &[(&str, &[Command])] = &[
+    ("string", STRINGS),
+    ("number", NUMBERS),
+    ("bitmap", BITMAPS),
+    ("generic", GENERIC),
+    ("several keys", SEVERAL_KEYS),
+    ("all keys", ALL_KEYS),
+    ("transactions", TRANSACTIONS),
+    ("scripting", SCRIPTING),
+    ("connection", CONNECTION),
+    ("server", SERVER),
+    ("kv", KV),
+];
+
+/// Without subcommands.
+pub fn all() -> impl Iterator<Item = &'static Command> {
+    GROUPS.iter().flat_map(|(_, commands)| *commands)
+}
+
+const STRINGS: &[Command] = &[
+    Command::new("get", 2, Read, "key", Key(strings::get)),
+    Command::new(
+        "set",
+        -3,
+        Write,
+        "key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]",
+        Key(strings::set),
+    )
+    .note("An update with `NX`, `XX`, `IFEQ`, `IFNE`, `GET` or `KEEPTTL`."),
+    Command::new("setnx", 3, Update, "key value", Key(strings::setnx)),
+    Command::new("setex", 4, Write, "key seconds value", Key(|args, entry| strings::setex(args, entry, EX))),
+    Command::new("psetex", 4, Write, "key milliseconds value", Key(|args, entry| strings::setex(args, entry, PX))),
+    Command::new("getset", 3, Update, "key value", Key(strings::getset)).returns_value(),
+    Command::new("getdel", 2, Update, "key", Key(strings::getdel)).returns_value(),
+    Command::new("getex", -2, Update, "key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]", Key(strings::getex))
+        .returns_value(),
+    Command::new("delex", -2, Update, "key [IFEQ value | IFNE value]", Key(keys::delete))
+        .note("Releases a lock without a script."),
+    Command::new("append", 3, Update, "key value", Key(strings::append)),
+    Command::new("strlen", 2, Read, "key", Key(strings::strlen)),
+    Command::new("getrange", 4, Read, "key start end", Key(strings::getrange)),
+    Command::new("substr", 4, Read, "key start end", Key(strings::getrange)),
+    Command::new("setrange", 4, Update, "key offset value", Key(strings::setrange)),
+];
+
+const NUMBERS: &[Command] = &[
+    Command::new("incr", 2, Update, "key", Key(numbers::increment)),
+    Command::new("decr", 2, Update, "key", Key(numbers::decrement)),
+    Command::new("incrby", 3, Update, "key increment", Key(numbers::increment)),
+    Command::new("decrby", 3, Update, "key decrement", Key(numbers::decrement)),
+    Command::new("incrbyfloat", 3, Update, "key increment", Key(numbers::increment_float)),
+];
+
+const BITMAPS: &[Command] = &[
+    Command::new("setbit", 4, Update, "key offset value", Key(bits::setbit)),
+    Command::new("getbit", 3, Read, "key offset", Key(bits::getbit)),
+    Command::new("bitcount", -2, Read, "key [start end [BYTE | BIT]]", Key(bits::bitcount)),
+];
+
+const GENERIC: &[Command] = &[
+    Command::new("type", 2, Read, "key", Key(keys::type_of)).note("`string` or `none`."),
+    Command::new("ttl", 2, Read, "key", Key(|_, entry| ttl(entry, EX))),
+    Command::new("pttl", 2, Read, "key", Key(|_, entry| ttl(entry, PX))),
+    Command::new("expiretime", 2, Read, "key", Key(|_, entry| ttl(entry, EXAT))),
+    Command::new("pexpiretime", 2, Read, "key", Key(|_, entry| ttl(entry, PXAT))),
+    Command::new("expire", -3, Update, "key seconds [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EX))),
+    Command::new("pexpire", -3, Update, "key ms [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PX))),
+    Command::new("expireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EXAT))),
+    Command::new("pexpireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PXAT))),
+    Command::new("persist", 2, Update, "key", Key(expiry::persist)),
+];
+
+const SEVERAL_KEYS: &[Command] = &[
+    Command::new("mget", -2, Read, "key [key ...]", PerKey("get", Join::Array))
+        .note("Fails if any key cannot be read."),
+    Command::new("mset", -3, Write, "key value [key value ...]", PerKey("set", Join::Any))
+        .keys(1, -1, 2)
+        .note("If one key fails, others may still be written."),
+    Command::new("msetnx", -3, Update, "key value [key value ...]", Task(cross_key::msetnx))
+        .keys(1, -1, 2)
+        .note("Replies `UNKNOWN` if it could set only some keys."),
+    Command::new("exists", -2, Read, "key [key ...]", PerKey("type", Join::CountExisting)),
+    Command::new("touch", -2, Read, "key [key ...]", PerKey("type", Join::CountExisting)),
+    Command::new("del", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
+    Command::new("unlink", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
+    Command::new("rename", 3, Write, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Replace)))
+        .keys(1, 2, 1)
+        .note("Both keys exist for a moment. The old key stays if another client writes it meanwhile."),
+    Command::new("renamenx", 3, Update, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Keep)))
+        .keys(1, 2, 1)
+        .note("Like `RENAME`."),
+    Command::new("copy", -3, Update, "key newkey [DB database] [REPLACE]", Task(cross_key::copy)).keys(1, 2, 1),
+    Command::new("lcs", -3, Read, "key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]", Task(lcs::lcs))
+        .keys(1, 2, 1)
+        .note("The product of the two lengths is limited to about 16 million."),
+];
+
+const ALL_KEYS: &[Command] = &[
+    Command::new("scan", -2, Read, "cursor [MATCH pattern] [COUNT count] [TYPE type]", Task(keyspace::scan))
+        .note("Returns each key once, even during failures and rebalancing. Cursors work on every node."),
+    Command::new("keys", 2, Read, "pattern", Task(keyspace::keys)).note("Slow on a large database; prefer `SCAN`."),
+    Command::new("randomkey", 1, Read, "", Task(keyspace::randomkey)),
+    Command::new("dbsize", 1, Read, "", Task(keyspace::dbsize))
+        .note("Asks one primary per key, so it may lag behind writes and expiry."),
+    Command::new("flushdb", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushdb))
+        .note("Deletes key by key; concurrent writes may survive."),
+    Command::new("flushall", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushall))
+        .note("Leaves buckets that are not Redis databases alone."),
+];
+
+const TRANSACTIONS: &[Command] = &[
+    Command::new("multi", 1, Login, "", Handler::Control(Control::Multi)),
+    Command::new("exec", 1, Update, "", Handler::Control(Control::Exec)).note("Atomic per key, not across keys."),
+    Command::new("discard", 1, Login, "", Handler::Control(Control::Discard)),
+    Command::new("watch", -2, Read, "key [key ...]", Handler::Control(Control::Watch))
+        .keys(1, -1, 1)
+        .note("The transaction may use only the watched key."),
+    Command::new("unwatch", 1, Login, "", Handler::Control(Control::Unwatch)),
+];
+
+const SCRIPTING: &[Command] = &[
+    Command::new("eval", -3, Update, "script numkeys [key] [arg ...]", Handler::Scripting(Scripting::Eval))
+        .note("At most one key. A failed script changes nothing."),
+    Command::new("evalsha", -3, Update, "sha1 numkeys [key] [arg ...]", Handler::Scripting(Scripting::EvalSha)),
+    Command::new("eval_ro", -3, Read, "script numkeys [key] [arg ...]", Handler::Scripting(Scripting::Eval)),
+    Command::new("evalsha_ro", -3, Read, "sha1 numkeys [key] [arg ...]", Handler::Scripting(Scripting::EvalSha)),
+    Command::new("script", -2, Login, "", Container(SCRIPT)),
+];
+
+const SCRIPT: &[Command] = &[
+    Command::new("script|load", 3, Login, "script", Handler::Scripting(Scripting::Load)),
+    Command::new("script|exists", -3, Login, "sha1 [sha1 ...]", Handler::Scripting(Scripting::Exists)),
+    Command::new("script|flush", -2, Cluster(Right::Admin), "[ASYNC | SYNC]", Handler::Scripting(Scripting::Flush)),
+    Command::new("script|kill", 2, Login, "", Handler::Scripting(Scripting::Kill))
+        .note("Always `NOTBUSY`: scripts stop at their limits."),
+];
+
+const CONNECTION: &[Command] = &[
+    Command::new("ping", -1, Login, "[message]", Stateless(connection::ping)),
+    Command::new("echo", 2, Login, "message", Stateless(connection::echo)),
+    Command::new("hello", -1, Open, "[2 | 3 [AUTH user password] [SETNAME name]]", Session(connection::hello)),
+    Command::new("auth", -2, Open, "[user] password", Session(connection::auth))
+        .note("The password is the user's secret. The default user is `default`."),
+    Command::new("acl", -2, Login, "", Container(ACL)),
+    Command::new("select", 2, Login, "database", Session(connection::select)),
+    Command::new("client", -2, Login, "", Container(CLIENT)),
+    Command::new("reset", 1, Open, "", Handler::Control(Control::Reset)),
+    Command::new("quit", -1, Open, "", Handler::Control(Control::Quit)),
+];
+
+const ACL: &[Command] =
+    &[Command::new("acl|whoami", 2, Login, "", Session(connection::whoami)).note("Manage users with `kv-cli user`.")];
+
+const CLIENT: &[Command] = &[
+    Command::new("client|id", 2, Login, "", Session(connection::client_id)),
+    Command::new("client|getname", 2, Login, "", Session(connection::client_getname)),
+    Command::new("client|setname", 3, Login, "name", Session(connection::client_setname)),
+    Command::new("client|setinfo", 4, Login, "attribute value", Session(|_, _| Ok(Reply::OK))).note("Ignored."),
+    Command::new("client|info", 2, Login, "", Session(connection::client_info)),
+    Command::new("client|list", -2, Login, "", Session(connection::client_info)).note("Shows only this connection."),
+    Command::new("client|no-evict", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
+    Command::new("client|no-touch", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
+];
+
+const SERVER: &[Command] = &[
+    Command::new("command", -1, Login, "", Container(COMMAND)),
+    Command::new("config", -2, Login, "", Container(CONFIG)),
+    Command::new("info", -1, Login, "[section ...]", Session(server::info)).note("Describes this node."),
+    Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
+    Command::new("time", 1, Login, "", Stateless(server::time)),
+    Command::new("publish", 3, Login, "channel message", Stateless(server::publish))
+        .note("Replies 0, because there are no subscriptions."),
+];
+
+const COMMAND: &[Command] = &[
+    Command::new("command|count", 2, Login, "", Handler::Introspection(Introspection::Count)),
+    Command::new("command|list", -2, Login, "", Handler::Introspection(Introspection::List)),
+    Command::new("command|info", -2, Login, "[name ...]", Handler::Introspection(Introspection::Info)),
+    Command::new("command|docs", -2, Login, "[name ...]", Handler::Introspection(Introspection::Docs)),
+];
+
+const CONFIG: &[Command] =
+    &[Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Session(server::config_get))
+        .note("Change settings in the node's configuration file.")];
+
+const MEMORY: &[Command] = &[Command::new("memory|usage", -3, Read, "key [SAMPLES count]", Key(keys::memory_usage))
+    .keys(2, 2, 1)
+    .note("The bytes of the key and its newest value.")];
+
+const KV: &[Command] = &[
+    Command::new("kv.get", -2, Read, "key [R n] [PR n] [STRICT]", Task(siblings::get))
+        .keys(1, 1, 1)
+        .note("Replies the context and all siblings, newest first."),
+    Command::new(
+        "kv.set",
+        -3,
+        Write,
+        "key value [CONTEXT context] [EX s | PX ms] [W n] [PW n] [STRICT]",
+        Task(siblings::set),
+    )
+    .keys(1, 1, 1)
+    .note("Replaces the values that the context covers. Replies the new context and the number of siblings."),
+    Command::new("kv.del", -2, Write, "key [CONTEXT context] [W n] [PW n] [STRICT]", Task(siblings::delete))
+        .keys(1, 1, 1)
+        .note("Like `KV.SET`."),
+    Command::new("kv.resolve", -2, Write, "key [value]", Task(siblings::resolve))
+        .keys(1, 1, 1)
+        .note("Replaces all siblings with this value, or with the newest."),
+    Command::new("kv.quorum", -1, Login, "[R n] [W n] [PR n] [PW n] [STRICT | SLOPPY]", Session(siblings::quorum))
+        .note("Sets the quorums for this connection's later commands."),
+];

@@ -1,0 +1,91 @@
+//! The `COMMAND` command.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::command::{Access, Command, Introspection};
+use super::definitions::{GROUPS, all};
+use super::lookup::find;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+
+/// A description is about a hundred times the size of the name that requests it.
+const NAMES_MAX: usize = 10_000;
+
+/// `None` is `COMMAND` without a subcommand.
+pub fn introspect(subcommand: Option<Introspection>, names: &[Bytes]) -> CommandResult {
+    if names.len() > NAMES_MAX {
+        return Err(CommandError::other(format!("COMMAND takes at most {NAMES_MAX} names")));
+    }
+    let named = names.iter().map(|name| find(name));
+    Ok(match subcommand.unwrap_or(Introspection::Info) {
+        Introspection::Count => Reply::count(all().count()),
+        Introspection::List => Reply::Array(all().map(|command| Reply::text(command.name)).collect()),
+        Introspection::Info if names.is_empty() => Reply::Array(all().map(describe).collect()),
+        Introspection::Info => Reply::Array(named.map(|command| command.map_or(Reply::Null, describe)).collect()),
+        Introspection::Docs => {
+            let named: BTreeSet<_> = named.flatten().map(|command| command.name).collect();
+            Reply::map(GROUPS.iter().flat_map(|(group, commands)| {
+                let wanted = commands.iter().filter(|command| names.is_empty() || named.contains(command.name));
+                wanted.map(|command| (command.name, document(command, group)))
+            }))
+        }
+    })
+}
+
+fn describe(command: &Command) -> Reply {
+    let flags: &[&str] = match command.access {
+        Access::Open => &["fast", "no_auth"],
+        Access::Login | Access::Cluster(_) => &["fast"],
+        Access::Read => &["readonly"],
+        Access::Write | Access::Update => &["write", "denyoom"],
+    };
+    let flags = flags.iter().map(|flag| Reply::status(flag)).collect();
+    let head = [Reply::text(command.name), Reply::Integer(command.arity), Reply::Array(flags)];
+    Reply::Array(head.into_iter().chain(command.key_positions.map(Reply::Integer)).collect())
+}
+
+/// What redis-cli needs for `HELP` and for its hints.
+fn document(command: &Command, group: &str) -> Reply {
+    let subcommands = command.subcommands().iter().map(|sub| synopsis(sub).split_off(command.name.len() + 1));
+    let usage = subcommands.collect::<Vec<_>>().join(" | ") + command.usage;
+    let argument = [("name", &usage[..]), ("type", "string"), ("display_text", &usage)];
+    let argument = (!usage.is_empty()).then(|| Reply::map(argument.map(|(name, text)| (name, Reply::text(text)))));
+    Reply::map([
+        ("summary", Reply::text(if command.note.is_empty() { "As in Redis." } else { command.note })),
+        ("since", Reply::text("1.0.0")),
+        ("group", Reply::text(group)),
+        ("arguments", Reply::Array(argument.into_iter().collect())),
+    ])
+}
+
+fn synopsis(command: &Command) -> String {
+    format!("{} {}", command.name.to_uppercase().replace('|', " "), command.usage).trim_end().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rows(command: &Command) -> String {
+        let class = match command.access {
+            _ if !command.subcommands().is_empty() => return command.subcommands().iter().map(rows).collect(),
+            Access::Open | Access::Login | Access::Cluster(_) => "",
+            Access::Read => "read",
+            Access::Write => "write",
+            Access::Update => "update",
+        };
+        format!("| `{}` | {class} | {} |\n", synopsis(command).replace('|', "\\|"), command.note)
+    }
+
+    #[test]
+    fn the_manual_has_every_command() {
+        let table = |(group, commands): &(&str, &[Command])| {
+            format!("| {group} | class | notes |\n|---|---|---|\n{}", commands.iter().map(rows).collect::<String>())
+        };
+        let tables = GROUPS.iter().map(table).collect::<Vec<_>>().join("\n");
+        let page = include_str!("../../../../docs/redis.md");
+        assert!(page.contains(&tables), "docs/redis.md needs these tables:\n{tables}");
+    }
+}

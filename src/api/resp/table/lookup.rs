@@ -1,0 +1,110 @@
+//! Finds the command that a list of words names.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use super::command::{Command, Handler, Scripting};
+use super::definitions::all;
+use super::hints::hint;
+use crate::api::resp::arguments::{Arguments, Keyword, parse_integer};
+use crate::api::resp::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+
+static BY_NAME: LazyLock<HashMap<String, &'static Command>> = LazyLock::new(|| {
+    let commands = all().chain(all().flat_map(Command::subcommands));
+    commands.map(|command| (command.name.to_uppercase(), command)).collect()
+});
+
+/// Looks up a command, or `container|subcommand`, in either case.
+pub fn find(name: &[u8]) -> Option<&'static Command> {
+    BY_NAME.get(&*Keyword::new(name)).copied()
+}
+
+/// A command with a valid number of arguments.
+pub struct Call {
+    pub command: &'static Command,
+    /// Including the name.
+    pub words: Vec<Bytes>,
+}
+
+impl Call {
+    pub fn arguments(&self) -> Arguments<'_> {
+        self.command.arguments(&self.words)
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let [first, last, step] = match self.command.handler {
+            Handler::Scripting(Scripting::Eval | Scripting::EvalSha) if parse_integer(&self.words[2]) == Ok(1) => {
+                [3, 3, 1]
+            }
+            _ => self.command.key_positions,
+        };
+        let end = usize::try_from(last).map_or(self.words.len(), |last| last + 1);
+        self.words.iter().take(end).skip(first.max(1) as usize).step_by(step.max(1) as usize)
+    }
+}
+
+pub fn resolve(words: Vec<Bytes>) -> CommandResult<Call> {
+    let (name, arguments) = words.split_first().ok_or(CommandError::Syntax)?;
+    let mut command = find(name).filter(|_| !name.contains(&b'|')).ok_or_else(|| unknown_command(name, arguments))?;
+    if let (Handler::Container(subcommands), Some(name)) = (command.handler, arguments.first()) {
+        let is_named = |sub: &&Command| sub.name.as_bytes()[command.name.len() + 1..].eq_ignore_ascii_case(name);
+        command = subcommands.iter().find(is_named).ok_or_else(|| unknown_subcommand(command, name))?;
+    }
+    if command.accepts(words.len()) { Ok(Call { command, words }) } else { Err(CommandError::Arity(command.name)) }
+}
+
+fn unknown_command(name: &[u8], arguments: &[Bytes]) -> CommandError {
+    let name = quote(name, QUOTE_BYTES_MAX);
+    if let Some(hint) = hint(&name) {
+        return CommandError::other(format!("unknown command '{name}': {hint}"));
+    }
+    let mut shown = String::new();
+    for argument in arguments {
+        let Some(room @ 1..) = QUOTE_BYTES_MAX.checked_sub(shown.len()) else { break };
+        shown.extend(["'", &quote(argument, room), "' "]);
+    }
+    CommandError::other(format!("unknown command '{name}', with args beginning with: {shown}"))
+}
+
+fn unknown_subcommand(container: &Command, name: &[u8]) -> CommandError {
+    let name = quote(name, QUOTE_BYTES_MAX);
+    CommandError::other(match hint(&format!("{}|{name}", container.name)) {
+        Some(hint) => format!("unknown subcommand '{name}': {hint}"),
+        None => format!("unknown subcommand '{name}'. Try {} HELP.", container.name.to_uppercase()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::resp::arguments::split;
+
+    #[test]
+    fn the_table_is_consistent() {
+        for command in all().chain(all().flat_map(Command::subcommands)) {
+            let name = command.name;
+            assert!(find(name.as_bytes()).is_some_and(|found| std::ptr::eq(found, command)), "{name} is not unique");
+            assert!(name == name.to_lowercase() && hint(name).is_none(), "{name}");
+            assert!(command.subcommands().iter().all(|sub| sub.name.starts_with(&format!("{name}|"))), "{name}");
+            if let Handler::PerKey(single, _) = command.handler {
+                assert!(matches!(find(single.as_bytes()).unwrap().handler, Handler::Key(_)), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn keys_are_found_among_the_arguments() {
+        for (line, keys) in [
+            ("PING a", ""),
+            ("mSet a 1 b 2", "a b"),
+            ("MEMORY usage a", "a"),
+            ("EVAL s 1 a b", "a"),
+            ("EVAL s 0 a", ""),
+        ] {
+            assert_eq!(Vec::from_iter(resolve(split(line)).unwrap().keys().cloned()), split(keys), "{line}");
+        }
+        assert!(resolve(split("memory|usage a b")).is_err());
+    }
+}
