@@ -165,6 +165,18 @@ mod active {
         pub const ACCESS: [Mutant; 3] =
             [Mutant::JudgeAtLoginOnly, Mutant::AwaitOnlyLiveNodes, Mutant::ConfirmUsersUnsaved];
 
+        /// Mutants that break the order of Redis commands in a healthy cluster.
+        pub const ORDERING: [Mutant; 4] =
+            [Mutant::SetBypassesQueue, Mutant::SkipWriteBack, Mutant::StandInSkipsClaim, Mutant::StopWithoutHandover];
+
+        /// Mutants that break the order of strict Redis commands under faults.
+        pub const STRICT_ORDERING: [Mutant; 4] = [
+            Mutant::ContinueFencedClaim,
+            Mutant::AnswerFromCache,
+            Mutant::SkipStrictRewrite,
+            Mutant::ForgetBallotCeiling,
+        ];
+
         /// Whether this one is switched on, on this thread: a simulation runs in one.
         pub fn is_active(self) -> bool {
             ACTIVE.get() == Some(self)

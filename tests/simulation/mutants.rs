@@ -21,7 +21,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// Each mutant and seeds that caught it; more than one where a change of the code elsewhere easily moves them.
-const RECORDED: [(Mutant, &[u64]); 34] = [
+const RECORDED: [(Mutant, &[u64]); 42] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -55,6 +55,14 @@ const RECORDED: [(Mutant, &[u64]); 34] = [
     (Mutant::SkipLastLeaf, &[1, 2, 3]),
     (Mutant::JudgeAtLoginOnly, &[0]),
     (Mutant::AwaitOnlyLiveNodes, &[0, 7, 9]),
+    (Mutant::SetBypassesQueue, &[0, 1]),
+    (Mutant::SkipWriteBack, &[0, 1]),
+    (Mutant::StandInSkipsClaim, &[0, 1]),
+    (Mutant::StopWithoutHandover, &[0, 1]),
+    (Mutant::ContinueFencedClaim, &[0, 1]),
+    (Mutant::AnswerFromCache, &[0, 1]),
+    (Mutant::SkipStrictRewrite, &[0, 1]),
+    (Mutant::ForgetBallotCeiling, &[0, 1]),
     // Few seeds catch it. The one that is known stands twice, which leaves it to `make sim`.
     (Mutant::ConfirmUsersUnsaved, &[1, 1]),
 ];
@@ -63,6 +71,13 @@ const RECORDED: [(Mutant, &[u64]); 34] = [
 fn plan(mutant: Mutant, seed: u64) -> Plan {
     if Mutant::MOVING.contains(&mutant) {
         return moving_plan(mutant, seed);
+    }
+    if Mutant::ORDERING.contains(&mutant) {
+        return Plan::redis_healthy(seed);
+    }
+    if Mutant::STRICT_ORDERING.contains(&mutant) {
+        // The remainder selects the faults: failovers, or rival primaries.
+        return Plan::redis_strict(4 * seed + if mutant == Mutant::SkipStrictRewrite { 2 } else { 1 });
     }
     if Mutant::ACCESS.contains(&mutant) {
         return locked_plan(mutant, seed);
@@ -389,6 +404,8 @@ fn every_mutant_is_found() {
         .chain(Mutant::PLAIN)
         .chain(Mutant::MOVING)
         .chain(Mutant::ACCESS)
+        .chain(Mutant::ORDERING)
+        .chain(Mutant::STRICT_ORDERING)
         .chain(others)
         .filter(is_wanted)
     {
