@@ -180,14 +180,18 @@ impl Held {
         now_ms: u64,
     ) -> Result<Edited, Failure> {
         let Change::Run { program } = &edit.change else { return self.apply(edit, limits, now_ms) };
-        if !self.meets(&edit.condition)? {
+        // A program reads the value, so it must not run on an older version than the one its condition names.
+        let is_behind = match &edit.condition {
+            Condition::Unchanged { since } => !self.dominates(self.context.as_ref(), since.as_ref())?,
+            _ => false,
+        };
+        if is_behind || !self.meets(&edit.condition)? {
             return Ok(Edited { done: false, before: None, number: 0, context: None });
         }
         let mut held = Held { is_changed: false, ..self.clone() };
         let answer = interpret(program, &mut held, &Setting { limits, now_ms, on_siblings: edit.on_siblings })?;
         let done = held.is_changed;
         if done {
-            held.follow(&edit.condition);
             *self = held;
         }
         Ok(Edited { done, before: Some(answer), number: 0, context: None })
@@ -269,7 +273,9 @@ impl Held {
             Condition::Always => true,
             Condition::Absent => self.value.is_none() || self.is_changed && mutant!(JudgeByTheRead),
             Condition::Present => self.value.is_some(),
-            Condition::Unchanged { since } => !self.is_changed && self.is_covered_by(since.as_ref())?,
+            Condition::Unchanged { since } => {
+                !self.is_changed && self.dominates(since.as_ref(), self.context.as_ref())?
+            }
         })
     }
 
@@ -281,13 +287,13 @@ impl Held {
         }
     }
 
-    /// Whether who has read `since` has seen all that is known of the key.
-    fn is_covered_by(&self, since: Option<&Bytes>) -> Result<bool, Failure> {
+    /// Whether the encoded context `newer` covers everything that `older` does.
+    fn dominates(&self, newer: Option<&Bytes>, older: Option<&Bytes>) -> Result<bool, Failure> {
         let decode = |context: Option<&Bytes>| match context {
             Some(context) => Context::decode(context, &self.key).map_err(|bad| Failure::BadContext(bad.to_string())),
             None => Ok(Context::default()),
         };
-        Ok(decode(since)?.dominates(&decode(self.context.as_ref())?))
+        Ok(decode(newer)?.dominates(&decode(older)?))
     }
 
     fn sum(&self, number: i64) -> Result<i64, Failure> {
@@ -456,6 +462,10 @@ mod tests {
             held.execute(&Edit { condition, ..edit(change) }, interpret, &Limits::default(), NOW_MS)
         };
         let mut key = held(&[("a", None)]);
+        let mut newer = Context::default();
+        newer.add(Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: 1 }, 0);
+        let since = Some(newer.encode(&key.key));
+        assert!(!run(&mut key, "b", Condition::Unchanged { since }).unwrap().done, "the value is stale");
         let ran = run(&mut key, "bc", Condition::Always).unwrap();
         assert_eq!((ran.done, ran.before.as_deref()), (true, Some(&b"abc"[..])));
         assert!(run(&mut key, "d", Condition::Always).is_err());
