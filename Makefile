@@ -7,7 +7,7 @@ MINUTES ?= 10
 SIMULATION := cargo test --locked --profile simulation --features mutants --test simulation --test nookeeper --
 
 .DEFAULT_GOAL := help
-.PHONY: help build install cluster run1 run2 run3 test check lint verify fix sim chaos fuzz bench bench-doors bench-join bench-locked bench-overload bench-peers bench-plan debian clean-data
+.PHONY: help build install cluster run1 run2 run3 test check lint verify fix sim chaos redis-check fuzz bench bench-doors bench-join bench-locked bench-overload bench-peers bench-plan debian clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -64,6 +64,10 @@ sim: ## search SEEDS simulated histories for a broken promise, then for planted 
 
 chaos: build ## strike five real nodes for MINUTES and check the promises, then one at a time, and see how long callers wait; SEED=N brings the same faults again
 	KV_BIN=$(abspath $(BIN)) KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) cargo test --locked --all-features --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node
+
+redis-check: build ## check 10,000 concurrent histories for linearizability and compare 1,000,000 replies with redis-server
+	KV_BIN=$(abspath $(BIN)) KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 $(if $(SEED),KV_SEED=$(SEED)) \
+		cargo test --locked --all-features --test redis -- --nocapture --test-threads 1 histories:: differential::
 
 fuzz: ## throw bytes at all that reads a stranger's, for MINUTES; needs cargo-fuzz
 	tests/fuzz/run.sh $(MINUTES) $(abspath $(TARGET))/fuzz

@@ -5,7 +5,7 @@ set -uo pipefail
 cd "$(dirname "$0")/.."
 
 test=(cargo test --locked --all-features)
-stories=(--test cluster --test chaos --test zookeeper)
+stories=(--test cluster --test redis --test chaos --test zookeeper)
 simulations=(--test simulation --test nookeeper)
 rest=(--lib --bins)
 for program in tests/*.rs tests/*/main.rs; do
