@@ -53,5 +53,9 @@ function registry.reset(keys, arguments)
   caught, string_metatable.__index = nil, string
 end
 
+-- Lua creates these messages outside protected mode, where a failed allocation would exit the process. While they
+-- stay interned, they need no allocation.
+registry.messages = { "error in error handling", "C stack overflow", "cannot resume non-suspended coroutine" }
+
 registry.compiled, registry.tostring = {}, tostring
 return environment

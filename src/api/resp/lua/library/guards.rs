@@ -20,7 +20,7 @@ const GUARDS: &[(&str, &str, Guard)] = &[
     ("_G", "unpack", unpack),
     ("_G", "xpcall", xpcall),
     ("coroutine", "create", create_coroutine),
-    ("coroutine", "wrap", create_coroutine),
+    ("coroutine", "resume", resume_coroutine),
     ("math", "max", charge_coercions),
     ("math", "min", charge_coercions),
     ("string", "char", charge_coercions),
@@ -107,6 +107,11 @@ fn create_coroutine(lua: &Lua) -> Result {
     lua.meter().expect_objects_of(OBJECT_BYTES_MAX);
     lua.install_hook();
     Ok(())
+}
+
+/// Lua grows the coroutine's stack outside protected mode, where a failed allocation would exit the process.
+fn resume_coroutine(lua: &Lua) -> Result {
+    lua.coroutine(1).map_or(Ok(()), |coroutine| coroutine.reserve(lua.top()))
 }
 
 /// One call may have thousands of arguments, each a long string that is parsed as a number.

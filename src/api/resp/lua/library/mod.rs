@@ -1,12 +1,13 @@
 //! The functions that scripts can call.
 //!
 //! Lua's own functions are kept if their time is linear in one argument, or if they allocate or call back as they
-//! work, which the meter sees. The rest are wrapped (`guards`) or replaced (`base`, `strings`, `random`). The other
-//! modules are the libraries that Redis adds. Every loop here charges the meter, and every buffer has a size check.
-//! `sandbox.lua` lists the globals that scripts see.
+//! work, which the meter sees. The rest are wrapped (`guards`) or replaced (`base`, `coroutines`, `strings`, `random`).
+//! The other modules are the libraries that Redis adds. Work that is more than linear must charge the meter, and every
+//! buffer needs a size check. `sandbox.lua` lists the globals that scripts see.
 
 mod base;
 mod bit;
+mod coroutines;
 mod guards;
 mod json;
 mod msgpack;
@@ -25,6 +26,7 @@ pub(super) fn install(lua: &Lua) {
     extend(lua, "bit", bit::install);
     extend(lua, "cjson", json::install);
     extend(lua, "cmsgpack", msgpack::install);
+    extend(lua, "coroutine", coroutines::install);
     extend(lua, "math", random::install);
     extend(lua, "redis", redis::install);
     extend(lua, "string", strings::install);

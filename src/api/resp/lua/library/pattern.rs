@@ -172,8 +172,9 @@ impl<'a> Matcher<'a> {
             return Err("invalid capture index".into());
         }
         let Capture::Text(start, end) = self.captures[index] else { return Ok(false) };
-        self.charge((end - start) / 32)?;
-        Ok(self.subject[self.at.subject..].starts_with(&self.subject[start..end]) && self.advance(2, end - start))
+        let Some(candidate) = self.subject[self.at.subject..].get(..end - start) else { return Ok(false) };
+        self.charge(candidate.len() / 32)?;
+        Ok(*candidate == self.subject[start..end] && self.advance(2, end - start))
     }
 
     fn balanced(&mut self) -> Result<bool> {

@@ -136,6 +136,18 @@ impl Lua<'_> {
         }
     }
 
+    /// If the top value is a string, prefixes it with the position of the calling Lua code.
+    pub fn add_position(&self) {
+        if self.to_bytes(-1).is_some() {
+            // SAFETY: with two strings, these calls only allocate.
+            unsafe {
+                ffi::luaL_where(self.state, 1);
+                self.insert(-2);
+                ffi::lua_concat(self.state, 2);
+            }
+        }
+    }
+
     /// Pushes the value to raise for `error`, and returns the number of the argument that it is about.
     fn push_error(&self, error: Error) -> Option<i32> {
         if matches!(error, Error::Raised) {
@@ -148,12 +160,10 @@ impl Lua<'_> {
                 self.push_str(&message);
                 return Some(index);
             }
-            // SAFETY: with two strings, these calls only allocate.
-            Error::Message(message) => unsafe {
-                ffi::luaL_where(self.state, 1);
+            Error::Message(message) => {
                 self.push_str(&message);
-                ffi::lua_concat(self.state, 2);
-            },
+                self.add_position();
+            }
             Error::Raised | Error::Stopped => self.push_nil(),
         }
         None

@@ -67,6 +67,8 @@ struct Shared {
     heap: Heap,
     /// Whether Lua may raise an error now, because no Rust function lies above the innermost protected call.
     may_raise: Cell<bool>,
+    /// The position of the native stack outside any call into Lua.
+    native_stack_base: Cell<usize>,
     run: RefCell<RunState>,
     commands: Cell<Option<NonNull<Commands<'static>>>>,
 }
@@ -98,6 +100,7 @@ impl Vm {
     }
 
     pub fn lua(&self) -> Lua<'_> {
+        self.0.native_stack_base.set(stack::native_stack_position());
         Lua { state: self.0.main_thread.get(), shared: &self.0 }
     }
 

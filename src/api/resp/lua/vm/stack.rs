@@ -16,6 +16,15 @@ use crate::api::resp::lua::budget::{Limit, MEMORY_BYTES_MAX};
 pub const REGISTRY: i32 = ffi::LUA_REGISTRYINDEX;
 pub const GLOBALS: i32 = ffi::LUA_GLOBALSINDEX;
 
+/// Threads have 2 MiB. Lua's limit on nested C calls and the libraries' depth limits each stay below this, but their
+/// sum does not in an unoptimised build.
+const NATIVE_STACK_BYTES_MAX: usize = 1400 << 10;
+
+pub(super) fn native_stack_position() -> usize {
+    let marker = 0u8;
+    (&raw const marker).addr()
+}
+
 /// A view of a stack slot.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Value<'a> {
@@ -45,8 +54,11 @@ impl Lua<'_> {
         self.set_top(-count - 1);
     }
 
-    /// Makes room for `slots` more values, and a few temporaries.
+    /// Makes room for `slots` more values, and a few temporaries. Recursive functions call this at each level.
     pub fn reserve(&self, slots: i32) -> Result {
+        if native_stack_position().abs_diff(self.shared.native_stack_base.get()) > NATIVE_STACK_BYTES_MAX {
+            return Err("C stack overflow".into());
+        }
         match unsafe { ffi::lua_checkstack(self.state, slots + 8) } {
             0 => Err("stack overflow".into()),
             _ => Ok(()),
@@ -104,6 +116,12 @@ impl Lua<'_> {
     /// Like `to_number`, with exactly the rounding and overflow of Lua's own functions.
     pub fn to_integer(&self, index: i32) -> Option<isize> {
         self.to_number(index).map(|_| unsafe { ffi::luaL_checkinteger(self.state, index) } as isize)
+    }
+
+    /// The stack of the coroutine at `index`.
+    pub fn coroutine(&self, index: i32) -> Option<Lua<'_>> {
+        let state = unsafe { ffi::lua_tothread(self.state, index) };
+        (!state.is_null()).then_some(Lua { state, shared: self.shared })
     }
 
     /// The `#` operator.
