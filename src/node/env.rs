@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng, TryRngCore};
 
 use super::clocks::Clocks;
+use super::watchdog::Watchdog;
 use crate::coordination::clock;
 use crate::core::id::StoreId;
 use crate::core::key::Key;
@@ -110,6 +111,7 @@ pub struct Env {
     /// When this was made: where a simulated node's [`BootTime`] begins.
     made: Moment,
     hybrid: Arc<HybridClock>,
+    watchdog: Arc<Watchdog>,
 }
 
 /// What a simulation decides for a node.
@@ -131,7 +133,11 @@ impl Env {
         let mut seed = [0; 32];
         rand::rngs::OsRng.unwrap_err().fill_bytes(&mut seed);
         let started: Vec<Arbiter> = (1..arbiters).map(|_| Arbiter::new()).collect();
-        let handles = std::iter::once(Arbiter::current()).chain(started.iter().map(Arbiter::handle)).collect();
+        let handles: Vec<_> = std::iter::once(Arbiter::current()).chain(started.iter().map(Arbiter::handle)).collect();
+        let watchdog = Arc::new(Watchdog::default());
+        for (index, handle) in handles.iter().enumerate() {
+            handle.spawn(watchdog.heartbeat(format!("arbiter {index}")));
+        }
         Env {
             placement: Placement::Arbiters(Arc::new(handles), Arc::new(Mutex::new(started))),
             seed,
@@ -140,6 +146,7 @@ impl Env {
             clocks: Arc::default(),
             made: now(),
             hybrid: Arc::default(),
+            watchdog,
         }
     }
 
@@ -155,6 +162,7 @@ impl Env {
             clocks: Arc::default(),
             made: now(),
             hybrid: Arc::default(),
+            watchdog: Arc::default(),
         }
     }
 
@@ -166,6 +174,10 @@ impl Env {
     /// Whether there are threads beside the loop: disks may then block one.
     pub fn has_threads(&self) -> bool {
         matches!(self.placement, Placement::Arbiters(..))
+    }
+
+    pub(crate) fn watchdog(&self) -> &Watchdog {
+        &self.watchdog
     }
 
     /// A random stream, the same for the same seed, place and purpose.
@@ -266,6 +278,7 @@ impl Env {
     /// Takes an arbiter for other work, to end it with those of this environment.
     pub fn keep(&self, arbiter: Arbiter) -> ArbiterHandle {
         let handle = arbiter.handle();
+        handle.spawn(self.watchdog.heartbeat("auxiliary arbiter".into()));
         if let Placement::Arbiters(_, started) = &self.placement {
             started.lock().expect("no panic while the arbiters are locked").push(arbiter);
         }

@@ -56,6 +56,7 @@ pub mod stats;
 pub mod stores;
 pub mod transfer;
 pub mod view;
+pub(crate) mod watchdog;
 pub mod work;
 
 use std::sync::Arc;

@@ -72,6 +72,7 @@ mod left_and_lost;
 mod left_while_down;
 mod listing;
 mod listing_long;
+mod liveness;
 mod made_apart;
 mod majority_down;
 mod manual;

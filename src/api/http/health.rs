@@ -12,8 +12,15 @@ use crate::core::ring::Ring;
 use crate::node::NodeHandle;
 use crate::wire::report::Inspection;
 
-/// Answers as long as the process does.
-pub async fn live() -> HttpResponse {
+/// 503 if an event loop is stuck, otherwise 200. HTTP workers have their own threads, so they can still answer.
+pub async fn live(desk: web::Data<Desk>) -> HttpResponse {
+    // A node that is starting may block its first loop for as long as it takes to read its store.
+    if let Ok(env) = desk.with(|node| node.env.clone()) {
+        let stuck = env.watchdog().stuck_loops().await;
+        if !stuck.is_empty() {
+            return HttpResponse::ServiceUnavailable().json(json!({ "live": false, "stuck": stuck }));
+        }
+    }
     HttpResponse::Ok().json(json!({ "live": true }))
 }
 

@@ -34,7 +34,7 @@ pub fn document() -> Value {
     paths.insert("/ping".into(), json!({ "get": operation("Whether the node is there", &[], &[200]) }));
     paths.insert("/stats".into(), json!({ "get": operation("What the node has counted", &[], &[200]) }));
     paths.insert("/metrics".into(), json!({ "get": operation("All figures, for Prometheus", &[], &[200]) }));
-    paths.insert("/health/live".into(), json!({ "get": operation("Whether the process lives", &[], &[200]) }));
+    paths.insert("/health/live".into(), json!({ "get": operation("Whether all event loops run", &[], &[200]) }));
     paths.insert("/health/ready".into(), json!({ "get": operation("Whether to send it requests", &[], &[200]) }));
     paths.insert("/openapi.json".into(), json!({ "get": operation("This document", &[], &[200]) }));
     for (types, of_path) in TYPES {

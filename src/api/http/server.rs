@@ -58,7 +58,9 @@ impl Http {
         let seats = door.transport.has_tls().then(|| Admission::new(limits.connections_max));
         let connections = limits.connections_max as usize + seats.as_ref().map_or(0, |_| 2 * BEGINNINGS_MAX);
         let app = move |door: &Door| {
-            let desk = Desk::new(door.clone(), seats.clone(), next.fetch_add(1, Ordering::Relaxed));
+            let worker = next.fetch_add(1, Ordering::Relaxed);
+            actix_rt::spawn(door.env.watchdog().heartbeat(format!("HTTP worker {worker}")));
+            let desk = Desk::new(door.clone(), seats.clone(), worker);
             App::new()
                 .app_data(web::Data::new(desk))
                 .app_data(web::Data::new(Origins(origins.clone())))

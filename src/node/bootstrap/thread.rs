@@ -41,6 +41,7 @@ impl Thread {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (run, ended) = oneshot::channel::<()>();
         let handle = runtime.handle().clone();
+        handle.spawn(env.watchdog().heartbeat("coordination".into()));
         let thread = thread::Builder::new().name("coordination".into()).spawn(move || {
             // An error says that the last clone is gone, which is the sign to end.
             let _ = runtime.block_on(ended);
