@@ -86,6 +86,7 @@ fn endless_work_is_stopped() {
 #[test]
 fn deterministic_limits_apply_without_the_clock() {
     // The hashes of these keys are multiples of 65535, so they collide only once the table has 65536 nodes.
+    // If Lua's node layout or hash function changes, `vm::rehash` misses them and this test fails.
     let rehash = "local t = {} for i = 1, 33000 do t[2^52 + i * 65535] = 1 end";
     for (script, limit) in [
         ("spin()", "steps"),
