@@ -5,7 +5,7 @@
 //! script: a loaded machine must not cause failures.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -70,6 +70,15 @@ pub(super) fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
+/// This may be read at every step. Linux's coarse clock is several times cheaper, and a few milliseconds late at most.
+fn wall_time() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::MonotonicCoarse;
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::Monotonic;
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
+}
+
 /// Measures one run. Once a limit is exceeded, every later charge fails too.
 #[derive(Default)]
 pub(super) struct Meter {
@@ -77,7 +86,7 @@ pub(super) struct Meter {
     reply_bytes: Cell<usize>,
     cpu_deadline: Cell<Duration>,
     /// The earliest time at which `cpu_deadline` can pass. Reading the CPU clock takes a system call; this does not.
-    wall_deadline: Cell<Option<Instant>>,
+    wall_deadline: Cell<Duration>,
     check_interval: Cell<usize>,
     unchecked_steps: Cell<usize>,
     exceeded: Cell<Option<Limit>>,
@@ -89,7 +98,7 @@ impl Meter {
         self.steps.set(budget.steps);
         self.reply_bytes.set(budget.reply_bytes);
         self.cpu_deadline.set(thread_cpu_time() + budget.cpu_time);
-        self.wall_deadline.set(Some(Instant::now() + budget.cpu_time));
+        self.wall_deadline.set(wall_time() + budget.cpu_time);
         self.check_interval.set(CHECK_INTERVAL_MAX);
         self.exceeded.set(None);
         self.cpu_deadline.get()
@@ -115,6 +124,7 @@ impl Meter {
         first
     }
 
+    #[inline]
     pub fn charge(&self, steps: usize) -> Result<(), Limit> {
         let left = self.steps.get().saturating_sub(steps);
         self.steps.set(left);
@@ -133,10 +143,10 @@ impl Meter {
 
     pub fn check_time(&self) -> Result<(), Limit> {
         self.unchecked_steps.set(0);
-        let now = Instant::now();
-        if self.wall_deadline.get().is_some_and(|deadline| now >= deadline) {
+        let now = wall_time();
+        if now >= self.wall_deadline.get() {
             let left = self.cpu_deadline.get().checked_sub(thread_cpu_time()).ok_or_else(|| self.stop(Limit::Time))?;
-            self.wall_deadline.set(Some(now + left));
+            self.wall_deadline.set(now + left);
         }
         self.status()
     }
