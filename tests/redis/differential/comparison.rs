@@ -54,11 +54,37 @@ pub enum Allowance {
     ErrorAdvice,
     /// An error names KV's configuration key for a limit.
     LimitName,
-    /// `INCRBYFLOAT` computes with 64 bits; Redis uses `long double`.
+    /// `INCRBYFLOAT` differs beyond 15 digits, because Redis uses `long double`.
     FloatPrecision,
+    /// During an upgrade, a released primary runs commands and scripts with its own validation and conversions.
+    ReleasedPrimary,
 }
 
 impl Allowance {
+    pub fn of_released_primary(command: &[Vec<u8>], redis: &Value, kv: &Value) -> Option<Allowance> {
+        let rejections = ["syntax error", "invalid expire time", "value is not a", "msetnx cannot be called"];
+        let is_script = command[0].to_ascii_uppercase().starts_with(b"EVAL");
+        let reads_expiry = command.iter().any(|word| word.to_ascii_uppercase().ends_with(b"EXPIRETIME"));
+        let is_known = match (redis, kv) {
+            (Value::Line('-', redis), kv) => {
+                redis.starts_with("ERR") && kv.error().is_none_or(|kv| kv.starts_with("ERR"))
+            }
+            (_, Value::Line('-', kv)) => rejections.iter().any(|text| kv.contains(text)),
+            // An absolute expiry drifts by the time that its write was queued.
+            (Value::Line(':', a), Value::Line(':', b)) if reads_expiry => {
+                a.parse::<u64>().ok()?.abs_diff(b.parse().ok()?) < 1000
+            }
+            // A Lua number of 2^63 wraps in Redis.
+            (Value::Line(':', a), Value::Line(':', b)) => {
+                is_script && (a.parse(), b.parse()) == (Ok(i64::MIN), Ok(i64::MAX))
+            }
+            // After `redis.setresp(3)`, a null ends an array in Redis.
+            (Value::Aggregate(_, items), Value::Aggregate(..)) => is_script && items.is_empty(),
+            _ => false,
+        };
+        is_known.then_some(Allowance::ReleasedPrimary)
+    }
+
     pub fn find(comparison: Comparison, redis: &Value, kv: &Value) -> Option<Allowance> {
         match (redis, kv) {
             (Value::Line('-', redis), Value::Line('-', kv)) if kv.starts_with(redis) => Some(Allowance::ErrorAdvice),

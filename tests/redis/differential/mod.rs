@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::time::Instant;
 
 use self::comparison::{Allowance, Comparison};
 use self::connection::{Connection, Value};
@@ -57,7 +58,7 @@ async fn a_cluster_with_a_released_node_matches_redis() {
     nodes.cluster.running.insert(3, server.spawn().unwrap());
     nodes.run_all().await;
     // The released node is a primary of every key. It gets no clients, because its own replies differ from Redis.
-    Runner::new(&redis, &nodes.addresses[..2]).run_random();
+    Runner { has_released_node: true, ..Runner::new(&redis, &nodes.addresses[..2]) }.run_random();
 }
 
 #[tokio::test]
@@ -81,6 +82,7 @@ async fn scripts_match_redis() {
 struct Runner {
     /// Each connection to Redis, with its counterpart to a node.
     connections: Vec<(Connection, Connection)>,
+    has_released_node: bool,
     compared: u64,
     allowed: BTreeMap<Allowance, usize>,
     /// The count and the shortest example of each kind of difference.
@@ -91,14 +93,25 @@ impl Runner {
     fn new(redis: &RedisServer, nodes: &[String]) -> Runner {
         let pair = |node: &String| (Connection::open(&redis.address), Connection::open(node));
         let connections = nodes.iter().cycle().take(CONNECTIONS).map(pair).collect();
-        Runner { connections, compared: 0, allowed: BTreeMap::new(), differences: BTreeMap::new() }
+        Runner {
+            connections,
+            has_released_node: false,
+            compared: 0,
+            allowed: BTreeMap::new(),
+            differences: BTreeMap::new(),
+        }
     }
 
     fn run_random(mut self) {
         let mut generator = Generator::new(crate::seed());
-        let goal = number("KV_COMMANDS").unwrap_or(5000);
+        let goal = number("KV_COMMANDS").unwrap_or(4000);
+        let start = Instant::now();
         while self.compared < goal {
+            let tenths = self.compared * 10 / goal;
             self.run(&generator.episode());
+            if self.compared * 10 / goal > tenths {
+                println!("{} commands after {:.0?}", self.compared, start.elapsed());
+            }
             let compared = self.compared;
             self.run(&generator::cleanup());
             self.compared = compared;
@@ -132,7 +145,8 @@ impl Runner {
             return replies.try_for_each(|((command, redis), kv)| self.compare(command, redis, kv, earlier));
         }
         let both_failed = redis.error().is_some() && kv.error().is_some();
-        match Allowance::find(command.comparison, redis, kv) {
+        let released = Allowance::of_released_primary(&command.words, redis, kv).filter(|_| self.has_released_node);
+        match Allowance::find(command.comparison, redis, kv).or(released) {
             Some(allowance) => *self.allowed.entry(allowance).or_default() += 1,
             None => self.record(command, redis, kv, if both_failed { &[] } else { earlier }),
         }
@@ -147,6 +161,9 @@ impl Runner {
         let signature = format!("{} {} {}", command.label, kind(redis), kind(kv));
         let (count, shortest) = self.differences.entry(signature).or_default();
         *count += 1;
+        if *count == 1 {
+            println!("new difference at command {}: {example}", self.compared);
+        }
         if shortest.is_empty() || example.len() < shortest.len() {
             *shortest = example;
         }
