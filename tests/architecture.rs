@@ -11,6 +11,7 @@
 #[path = "architecture/paths.rs"]
 mod paths;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use paths::{Named, module_of, named};
@@ -214,6 +215,61 @@ fn every_part_names_only_what_it_may() {
     }
     assert!(files.len() > 50, "only {} files were found", files.len());
     assert!(complaints.is_empty(), "{} broken rules\n{}", complaints.len(), complaints.join("\n"));
+}
+
+const RESP: &str = "crate::api::resp::";
+
+/// The modules of the Redis front end. Each may import only those before it.
+const RESP_LAYERS: &str =
+    "protocol error arguments lua semantics store session commands table execution connection listener fuzz";
+
+/// Each file of the Redis front end with the files that it imports, as module paths.
+fn resp_imports() -> BTreeMap<String, BTreeSet<String>> {
+    let mut files = vec![];
+    sources(Path::new("src"), &mut files);
+    let modules: BTreeSet<_> = files.iter().map(|file| module_of(file)).collect();
+    let file_of = |path: &str| modules.iter().rfind(|module| format!("{path}::").starts_with(&format!("{module}::")));
+    let imports = |file: &String| {
+        let (module, source) = (module_of(file), std::fs::read_to_string(file).unwrap());
+        let paths = named(&module, &source).into_iter().map(|named| named.path);
+        // A path that is still relative names a child module, another crate or a local item.
+        let paths = paths.map(|path| if path.starts_with("crate::") { path } else { format!("{module}::{path}") });
+        let imported = paths.filter_map(|path| file_of(&path).cloned()).filter(|other| *other != module).collect();
+        (module, imported)
+    };
+    files.iter().filter(|file| module_of(file).starts_with(RESP)).map(imports).collect()
+}
+
+#[test]
+fn the_redis_layers_import_in_one_direction() {
+    let layer = |module: &str| {
+        let name = module.strip_prefix(RESP)?.split("::").next()?;
+        let position = RESP_LAYERS.split(' ').position(|layer| layer == name);
+        Some(position.unwrap_or_else(|| panic!("add {name} to RESP_LAYERS")))
+    };
+    for (module, imports) in resp_imports() {
+        let is_pure = ["protocol", "semantics"].iter().any(|pure| module[RESP.len()..].starts_with(pure));
+        for import in imports {
+            assert!(layer(&import) <= layer(&module), "{module} imports {import}, which is a higher layer");
+            assert!(!is_pure || !import.starts_with("crate::node"), "{module} must be pure, but imports {import}");
+        }
+    }
+}
+
+#[test]
+fn the_redis_files_have_no_import_cycle() {
+    let mut remaining = resp_imports();
+    assert!(remaining[&format!("{RESP}listener")].contains(&format!("{RESP}session")), "imports were not found");
+    // These files are the `impl` blocks of one type.
+    let vm = format!("{RESP}lua::vm");
+    for (_, imports) in remaining.iter_mut().filter(|(module, _)| module.starts_with(&format!("{vm}::"))) {
+        imports.remove(&vm);
+    }
+    while !remaining.is_empty() {
+        let modules: BTreeSet<_> = remaining.keys().cloned().collect();
+        remaining.retain(|_, imports| !imports.is_disjoint(&modules));
+        assert!(remaining.len() < modules.len(), "these files are in a cycle or depend on one: {modules:#?}");
+    }
 }
 
 #[test]
