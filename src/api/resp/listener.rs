@@ -94,9 +94,9 @@ impl Incoming {
         let Incoming { door: Door { env, stats, .. }, from, .. } = self;
         let (stream, arbiter) = (net::detach(stream)?, dispatcher.session.client.channel.arbiter);
         env.spawn(arbiter, move || async move {
-            // Held for as long as the connection is open.
-            let _permit = permit;
-            let served = async { Connection::new(dispatcher, stream.attach()?, input, stop.clone()).serve().await };
+            // A stopping node waits until every receiver of `stop` is gone.
+            let _held_until_closed = (permit, stop.clone());
+            let served = async { Connection::new(dispatcher, stream.attach()?, input, stop).serve().await };
             if let Err(error) = served.await {
                 stats.count(Counter::ConnectionErrors);
                 log::info!("Redis client {from} closed: {error}");

@@ -1,12 +1,12 @@
 //! A connection's main loop.
 //!
 //! The loop takes one command at a time and starts it. Whenever the loop has to wait, it keeps the commands in flight
-//! and the socket moving. So the requests of one read reach the coordinator as one batch, and their replies leave in one
-//! write.
+//! and the socket moving. So the requests of one read reach the coordinator as one batch, and their replies leave in
+//! one write.
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 use tokio::task::yield_now;
-use tokio::time::timeout;
+use tokio::time::{Sleep, sleep};
 
 use super::batch::{Job, Work};
 use super::pipeline::Pipeline;
@@ -50,6 +50,7 @@ impl Connection {
             socket: Socket::new(stream, input),
             channel: client.channel.clone(),
             stop: async move { _ = stop.changed().await }.boxed_local(),
+            idle_timer: None,
             is_finishing: false,
         };
         Connection { dispatcher, background, pacer: Pacer::default() }
@@ -60,6 +61,7 @@ impl Connection {
     /// # Errors
     /// If the connection breaks or exceeds a limit.
     pub async fn serve(mut self) -> io::Result<()> {
+        self.restart_idle_timer();
         self.detect_protocol().await;
         while let Some(words) = self.next_command().await {
             self.pacer.spend(weight(&words));
@@ -70,6 +72,7 @@ impl Connection {
                     self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await
                 }
             };
+            self.restart_idle_timer();
             match plan {
                 Plan::Reply(reply) => self.reply(reply),
                 Plan::Step(name, step) => self.start(name, Work::Step(step)),
@@ -83,7 +86,7 @@ impl Connection {
     /// Tells a client that speaks another of the node's protocols which port to use.
     async fn detect_protocol(&mut self) {
         if self.background.socket.input.buffer.is_empty() {
-            self.read().await;
+            self.background.read().await;
         }
         if let Some(other) =
             Protocol::of(&self.background.socket.input.buffer).filter(|found| *found != Protocol::Redis)
@@ -101,7 +104,7 @@ impl Connection {
             match self.background.socket.input.next(session.is_trusted(), session.client.limits()) {
                 Ok(Some(words)) => return Some(words),
                 Ok(None) if self.background.socket.is_input_closed => break,
-                Ok(None) => self.read().await,
+                Ok(None) => self.background.read().await,
                 Err(error) => {
                     self.reply(Reply::Error(format!("ERR Protocol error: {error}").into()));
                     self.close_for(error);
@@ -112,14 +115,10 @@ impl Connection {
     }
 
     /// Connection pools stay idle indefinitely, so only unauthenticated clients time out.
-    async fn read(&mut self) {
+    fn restart_idle_timer(&mut self) {
         let session = &self.dispatcher.session;
-        let idle = Duration::from_millis(session.client.limits().idle_timeout_ms);
-        if session.is_trusted() {
-            self.background.read().await;
-        } else if timeout(idle, self.background.read()).await.is_err() {
-            self.background.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
-        }
+        let timer = || Box::pin(sleep(Duration::from_millis(session.client.limits().idle_timeout_ms)));
+        self.background.idle_timer = (!session.is_trusted()).then(timer);
     }
 
     /// Gives other connections their turn if it is due, and waits for room in the pipeline.
@@ -190,6 +189,7 @@ struct Background {
     socket: Socket,
     channel: Arc<Channel>,
     stop: LocalBoxFuture<'static, ()>,
+    idle_timer: Option<Pin<Box<Sleep>>>,
     /// The main loop has ended.
     is_finishing: bool,
 }
@@ -198,6 +198,9 @@ impl Background {
     /// Returns whether all available replies have been sent.
     fn poll(&mut self, cx: &mut Context) -> bool {
         self.socket.is_input_closed = self.socket.is_input_closed || self.stop.poll_unpin(cx).is_ready();
+        if self.idle_timer.take_if(|timer| timer.poll_unpin(cx).is_ready()).is_some() {
+            self.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
+        }
         self.pipeline.poll(cx);
         self.channel.flush();
         let message_bytes_max = self.channel.node.config.node.limits.message_bytes_max as usize;

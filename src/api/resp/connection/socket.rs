@@ -1,6 +1,7 @@
 //! Buffered, non-blocking I/O with a client.
 //!
-//! An I/O error is recorded rather than returned: commands that have started still finish, and their replies are dropped.
+//! An I/O error is recorded rather than returned: commands that have started still finish, and their replies are
+//! dropped.
 
 use std::io;
 use std::pin::{Pin, pin};
