@@ -14,7 +14,7 @@ use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::session::Session;
 use crate::api::resp::store::program::{Script, ScriptCall};
-use crate::api::resp::table::{Access, Call, Handler, Scripting, introspect};
+use crate::api::resp::table::{Access, Call, Flag, Handler, Scripting, introspect};
 use crate::core::access::{Denied, Need, Right};
 
 pub enum Plan {
@@ -41,8 +41,7 @@ pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
     let (caller, bucket) = (session.caller(), &session.client.bucket);
     let rights: &[Right] = match call.command.access {
         Access::Cluster(right) => return caller.may(Need::All(right)),
-        // The keys of `COPY` need different permissions, perhaps in different databases. Its handler checks them.
-        _ if call.keys().next().is_none() || call.command.name == "copy" => return caller.may(Need::Login),
+        _ if call.keys().next().is_none() || call.command.has(Flag::AuthorizesKeys) => return caller.may(Need::Login),
         Access::Read => &[Right::Read],
         Access::Write if !has_reading_option(call, session) => &[Right::Write],
         _ => &[Right::Write, Right::Read],

@@ -6,7 +6,7 @@ use crate::api::resp::arguments::{Arguments, weight};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::store::program::{ScriptCall, WireStep, malformed};
-use crate::api::resp::table::{self, Access, Call, Command, Handler, Join, KeyFunction};
+use crate::api::resp::table::{self, Access, Call, Command, Flag, Handler, Join, KeyFunction};
 use crate::core::request::Failure;
 
 pub enum Step {
@@ -62,7 +62,9 @@ impl Step {
 
     pub fn access(&self) -> Access {
         match self {
-            Step::Command(call) if call.arguments.is_empty() && call.command.name == "getex" => Access::Read,
+            Step::Command(call) if call.arguments.is_empty() && call.command.has(Flag::ReadsWithoutOptions) => {
+                Access::Read
+            }
             Step::Command(call) => call.command.access,
             Step::Script(call) if call.script.is_read_only => Access::Read,
             Step::Script(_) => Access::Update,
@@ -81,7 +83,7 @@ impl Step {
     pub fn may_fetch_value(&self) -> bool {
         let Step::Command(KeyCall { command, arguments, .. }) = self else { return true };
         let has_get_option = arguments.iter().skip(1).any(|option| option.eq_ignore_ascii_case(b"get"));
-        command.access == Access::Read || command.returns_value || has_get_option
+        command.access == Access::Read || command.has(Flag::ReturnsValue) || has_get_option
     }
 
     /// Roughly the memory that the step occupies.
@@ -107,6 +109,14 @@ pub fn decompose(mut call: Call) -> CommandResult<Decomposed> {
     if stride > 1 && !(call.words.len() - first).is_multiple_of(stride) {
         return Err(CommandError::Arity(command.name));
     }
+    for flag in command.flags {
+        if let Flag::SingleKeyForm(single) = flag
+            && call.keys().all(|key| *key == call.words[first])
+        {
+            let arguments = call.words.split_off(call.words.len() + 1 - stride);
+            return Ok(Decomposed::One(call.words.swap_remove(first), KeyCall::named(single.as_bytes(), arguments)?));
+        }
+    }
     Ok(match command.handler {
         Handler::Key(function) => {
             let key = call.words.drain(..=first).next_back().unwrap_or_default();
@@ -115,11 +125,6 @@ pub fn decompose(mut call: Call) -> CommandResult<Decomposed> {
         Handler::PerKey(single, join) => {
             let template = KeyCall::named(single.as_bytes(), vec![])?;
             Decomposed::Many(Split { join, template, stride, words: call.words.into_iter().skip(first) })
-        }
-        // With one key this is `SETNX`, which can be part of an atomic program.
-        Handler::Task(_) if command.name == "msetnx" && call.keys().all(|key| *key == call.words[first]) => {
-            let last_value = Vec::from_iter(call.words.pop());
-            Decomposed::One(call.words.swap_remove(first), KeyCall::named(b"setnx", last_value)?)
         }
         _ => Decomposed::Other(call),
     })

@@ -12,7 +12,7 @@ use crate::api::resp::arguments::weight;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::session::Session;
-use crate::api::resp::table::{Access, Call, Handler};
+use crate::api::resp::table::{Access, Call, Flag, Handler};
 
 /// What a queued command occupies besides its arguments, including its place in the schedule.
 const CALL_OVERHEAD_BYTES: usize = 128;
@@ -39,7 +39,7 @@ impl Transaction {
         authorize(&call, &mut self.preview)?;
         let checked = match call.command.handler {
             Handler::Task(function) => function(&mut call.arguments(), &self.preview).map(drop),
-            Handler::Session(select) if call.command.name == "select" => {
+            Handler::Session(select) if call.command.has(Flag::SelectsDatabase) => {
                 select(&mut call.arguments(), &mut self.preview).map(drop)
             }
             _ => Ok(()),

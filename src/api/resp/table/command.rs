@@ -21,11 +21,24 @@ pub struct Command {
     pub handler: Handler,
     /// The position of the first key (0 for none), of the last key (-1 for the end), and the step between keys.
     pub key_positions: [i64; 3],
-    /// A write whose reply may be as large as the stored value.
-    pub returns_value: bool,
+    pub flags: &'static [Flag],
     pub usage: &'static str,
     /// How the command differs from Redis.
     pub note: &'static str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flag {
+    /// A write whose reply may be as large as the stored value.
+    ReturnsValue,
+    /// Only reads if nothing follows the key.
+    ReadsWithoutOptions,
+    /// The handler checks permissions, because they differ between the keys.
+    AuthorizesKeys,
+    /// Later commands of a transaction are authorized for another database.
+    SelectsDatabase,
+    /// If all keys are the same, the last one runs as this single-key command, which can be part of a program.
+    SingleKeyForm(&'static str),
 }
 
 /// The permissions and the quorum that a command needs.
@@ -114,19 +127,23 @@ impl Command {
             Handler::PerKey(..) => [1, -1, 1],
             _ => [0, 0, 0],
         };
-        Command { name, arity, access, handler, key_positions, returns_value: false, usage, note: "" }
+        Command { name, arity, access, handler, key_positions, flags: &[], usage, note: "" }
     }
 
     pub(super) const fn keys(self, first: i64, last: i64, step: i64) -> Command {
         Command { key_positions: [first, last, step], ..self }
     }
 
-    pub(super) const fn returns_value(self) -> Command {
-        Command { returns_value: true, ..self }
+    pub(super) const fn flags(self, flags: &'static [Flag]) -> Command {
+        Command { flags, ..self }
     }
 
     pub(super) const fn note(self, note: &'static str) -> Command {
         Command { note, ..self }
+    }
+
+    pub fn has(&self, flag: Flag) -> bool {
+        self.flags.contains(&flag)
     }
 
     pub(super) fn accepts(&self, words: usize) -> bool {

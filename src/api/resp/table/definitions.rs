@@ -2,7 +2,7 @@
 
 use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
 use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
-use super::command::{Command, Control, Introspection, Join, Scripting};
+use super::command::{Command, Control, Flag, Introspection, Join, Scripting};
 use crate::api::resp::commands::cross_key::{self, Existing};
 use crate::api::resp::commands::{connection, keyspace, lcs, server, siblings};
 use crate::api::resp::protocol::Reply;
@@ -42,10 +42,10 @@ const STRINGS: &[Command] = &[
     Command::new("setnx", 3, Update, "key value", Key(strings::setnx)),
     Command::new("setex", 4, Write, "key seconds value", Key(|args, entry| strings::setex(args, entry, EX))),
     Command::new("psetex", 4, Write, "key milliseconds value", Key(|args, entry| strings::setex(args, entry, PX))),
-    Command::new("getset", 3, Update, "key value", Key(strings::getset)).returns_value(),
-    Command::new("getdel", 2, Update, "key", Key(strings::getdel)).returns_value(),
+    Command::new("getset", 3, Update, "key value", Key(strings::getset)).flags(&[Flag::ReturnsValue]),
+    Command::new("getdel", 2, Update, "key", Key(strings::getdel)).flags(&[Flag::ReturnsValue]),
     Command::new("getex", -2, Update, "key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]", Key(strings::getex))
-        .returns_value(),
+        .flags(&[Flag::ReturnsValue, Flag::ReadsWithoutOptions]),
     Command::new("delex", -2, Update, "key [IFEQ value | IFNE value]", Key(keys::delete))
         .note("Releases a lock without a script."),
     Command::new("append", 3, Update, "key value", Key(strings::append)),
@@ -89,6 +89,7 @@ const SEVERAL_KEYS: &[Command] = &[
         .keys(1, -1, 2)
         .note("If one key fails, others may still be written."),
     Command::new("msetnx", -3, Update, "key value [key value ...]", Task(cross_key::msetnx))
+        .flags(&[Flag::SingleKeyForm("setnx")])
         .keys(1, -1, 2)
         .note("Replies `UNKNOWN` if it could set only some keys."),
     Command::new("exists", -2, Read, "key [key ...]", PerKey("type", Join::CountExisting)),
@@ -101,7 +102,9 @@ const SEVERAL_KEYS: &[Command] = &[
     Command::new("renamenx", 3, Update, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Keep)))
         .keys(1, 2, 1)
         .note("Like `RENAME`."),
-    Command::new("copy", -3, Update, "key newkey [DB database] [REPLACE]", Task(cross_key::copy)).keys(1, 2, 1),
+    Command::new("copy", -3, Update, "key newkey [DB database] [REPLACE]", Task(cross_key::copy))
+        .flags(&[Flag::AuthorizesKeys])
+        .keys(1, 2, 1),
     Command::new("lcs", -3, Read, "key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]", Task(lcs::lcs))
         .keys(1, 2, 1)
         .note("The product of the two lengths is limited to about 16 million."),
@@ -154,7 +157,7 @@ const CONNECTION: &[Command] = &[
     Command::new("auth", -2, Open, "[user] password", Session(connection::auth))
         .note("The password is the user's secret. The default user is `default`."),
     Command::new("acl", -2, Login, "", Container(ACL)),
-    Command::new("select", 2, Login, "database", Session(connection::select)),
+    Command::new("select", 2, Login, "database", Session(connection::select)).flags(&[Flag::SelectsDatabase]),
     Command::new("client", -2, Login, "", Container(CLIENT)),
     Command::new("reset", 1, Open, "", Handler::Control(Control::Reset)),
     Command::new("quit", -1, Open, "", Handler::Control(Control::Quit)),

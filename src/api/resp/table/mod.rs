@@ -6,6 +6,6 @@ mod hints;
 mod introspection;
 mod lookup;
 
-pub use command::{Access, Command, Control, Handler, Join, KeyFunction, Scripting};
+pub use command::{Access, Command, Control, Flag, Handler, Join, KeyFunction, Scripting};
 pub use introspection::introspect;
 pub use lookup::{Call, find, resolve};
