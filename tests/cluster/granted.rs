@@ -208,6 +208,15 @@ async fn what_is_refused_is_refused_whole_and_as_whose_it_was() {
             "INCR own3; AUTH drop secret-of-drop; SET own3 5; GET own3; RESET; PING",
             "1 OK OK -NOPERM RESET -NOAUTH",
         ),
+        ("web", r#"MULTI; DEL own; EVAL "return 1" 1 other; EXEC; EXISTS own"#, "OK QUEUED -NOPERM -EXECABORT 1"),
+        ("web", "MULTI; DEL own; COPY own other; FLUSHDB; EXEC; EXISTS own", "OK QUEUED -NOPERM -NOPERM -EXECABORT 1"),
+        // Denied only when `EXEC` checks the commands again.
+        (
+            "web",
+            "MULTI; DEL own; SELECT 1; AUTH drop secret-of-drop; GET a; EXEC; EXISTS own",
+            "OK QUEUED QUEUED QUEUED QUEUED -NOPERM 1",
+        ),
+        ("drop", "MULTI; SET a 1; SET b 1 NX; EXEC; DEL a; SET a 1; DEL a", "OK QUEUED -NOPERM -EXECABORT 1 OK 1"),
         ("web", "AUTH drop wrong; ACL WHOAMI", r#"-WRONGPASS "web""#),
         ("drop", "SET own 1 GET; SET own 2; DEL own; AUTH web secret-of-web; GET own", "-NOPERM OK 1 OK nil"),
         (

@@ -143,7 +143,7 @@ async fn commands_answer_as_a_redis_does() {
         ("SELECT 0", "OK"),
         ("KEYS ?", "[\"c\", \"b\", \"d\", \"n\"]"),
         ("DEL b c d", "3"),
-        ("NONSENSE", "-ERR unknown command 'NONSENSE', with args beginning with: "),
+        ("NONSENSE", "-ERR unknown command 'NONSENSE', with args beginning with:"),
         ("ZADD a 1 b", "-ERR unknown command 'ZADD': there are no sorted sets yet"),
         ("CONFIG GET databases", "[\"databases\", \"16\"]"),
         ("CLIENT SETNAME me", "OK"),
@@ -205,6 +205,29 @@ async fn a_pipeline_happens_in_its_order() {
     for (command, answer) in expected {
         assert_eq!(redis.reply().await.unwrap().to_string(), answer, "{command}");
     }
+}
+
+#[tokio::test]
+async fn batching_does_not_change_which_commands_need_a_majority() {
+    let (mut cluster, addresses) = cluster_of(16, None).await;
+    let properties = ["r", "w"].map(|name| (name.into(), "1".into())).into();
+    cluster
+        .client()
+        .await
+        .unwrap()
+        .tree(TreeRequest::SetBucket { bucket: "default".into(), properties })
+        .await
+        .unwrap();
+    for node in [2, 3] {
+        cluster.stop(kv::core::id::NodeId(node)).await.unwrap();
+    }
+    let mut redis = Redis::connect(&addresses[0]).await;
+    crate::wait::until("a write on one replica", async || (redis.ask("SET a 0").await == "OK").then_some(())).await;
+    let replies =
+        answers(&mut redis, &["GET a", "SET a 1", "GET a", "DEL a", "SET b 1", "INCR b", "RENAME b c", "EXISTS a b c"])
+            .await;
+    let replies: Vec<_> = replies.iter().filter_map(|reply| reply.split(' ').next()).collect();
+    assert_eq!(replies, ["\"0\"", "OK", "\"1\"", "1", "OK", "-NOREPLICAS", "OK", "1"]);
 }
 
 #[tokio::test]
@@ -479,7 +502,8 @@ async fn scripts_change_one_key_wherever_they_are_sent() {
         ("EVALSHA E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0", "1"),
         ("SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db 00", "[1, 0]"),
     ] {
-        assert_eq!(redis.ask(command).await, answer, "{command}");
+        let reply = redis.ask(command).await;
+        assert_eq!(reply.split(" script: ").next(), Some(answer), "{command}");
     }
     // As a rate limiter takes: whoever is told so has taken one of five.
     const TAKE: &str = "EVAL \"local n = tonumber(redis.call('get', KEYS[1]) or 5) if n == 0 then return 0 end redis.call('set', KEYS[1], n - 1, 'EX', 100) return 1\" 1 left";

@@ -20,14 +20,15 @@
 //!
 //! Most commands become *steps*: calls of a `semantics` function, or of a script, on one key. `GET` is one step, and
 //! `MSET` is one per key. A connection queues steps by key and keeps one request in flight for each key, which carries
-//! the steps that were waiting. Steps that only read share one `Get` and run on this node. Steps that overwrite the key
-//! without reading it also run here, and their result is one `Put`. Other steps travel as a *program* to the key's
-//! primary, which runs them atomically with [`interpret`]. `EXEC` groups its steps by key and takes the same routes.
+//! the steps that were waiting. Steps that only read share one `Get` and run on this node. Plain writes also run here,
+//! and their result is one `Put`. A lone `DEL` or `INCR` is an operation of the store. Other steps travel as a
+//! *program* to the key's primary, which runs them atomically with [`interpret`]. `EXEC` groups its steps by key and
+//! takes the same routes.
 //!
 //! # Adding a command
 //!
 //! 1. Write a function of its arguments and the key's `Entry` in `semantics`. It then works alone, pipelined, in
-//!    `MULTI` and from Lua. A new data type is a new variant of `semantics::Value`. A command that is not confined to
+//!    `MULTI` and from Lua. A new data type is a new variant of `Value`. A command that is not confined to
 //!    one key goes in `commands` instead.
 //! 2. Add a row to `table/definitions.rs`.
 //! 3. Run the tests. They fail until the command is in `docs/redis.md`, in the permission table of

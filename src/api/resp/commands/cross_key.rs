@@ -117,7 +117,8 @@ pub fn msetnx(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
         }
         let total = distinct.len();
         let mut writes = distinct.into_iter().map(|(key, value)| create(&client, key, value));
-        // The smallest key goes first and alone, so that exactly one of several clients that race for the same keys wins.
+        // The smallest key goes first and alone, so that exactly one of several clients that race for the same keys
+        // wins.
         if let Some(first) = writes.next()
             && !first.await?
         {

@@ -1,7 +1,8 @@
 //! Commands over all keys of a database.
 //!
-//! A scan returns each key that exists throughout it exactly once, even while nodes fail or partitions move. A cursor is
-//! valid on every node and never expires. If its last key was deleted and purged, the keys of one partition may repeat.
+//! A scan returns each key that exists throughout it exactly once, even while nodes fail or partitions move. A cursor
+//! is valid on every node and never expires. If its last key was deleted and purged, the keys of one partition may
+//! repeat.
 
 use std::time::Duration;
 
@@ -71,8 +72,9 @@ pub fn scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     }))
 }
 
-/// Finds the key at which a scan stopped. The search starts at this node's latest cursor in the partition, which is close
-/// if the client rotates over the nodes. If the key is gone, the scan repeats the partition rather than skip keys.
+/// Finds the key at which a scan stopped. The search starts at this node's latest cursor in the partition, which is
+/// close if the client rotates over the nodes. If the key is gone, the scan repeats the partition rather than skip
+/// keys.
 async fn resume(client: &Client, wanted: ScanCursor, prefix: &Bytes) -> Result<Cursor, Failure> {
     let (cache, partition) = (&client.channel.shared.cursors, wanted.partition);
     if let Some(cursor) = cache.get(wanted) {

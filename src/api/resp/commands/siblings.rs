@@ -1,7 +1,7 @@
 //! The `KV.*` commands, which expose siblings, causal contexts and quorums as the native API does.
 //!
-//! A context is the hexadecimal text that `kv-cli` prints. An omitted quorum option comes from `KV.QUORUM`, and then from
-//! the bucket.
+//! A context is the hexadecimal text that `kv-cli` prints. An omitted quorum option comes from `KV.QUORUM`, and then
+//! from the bucket.
 
 use bytes::Bytes;
 

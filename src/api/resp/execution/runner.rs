@@ -3,7 +3,7 @@
 //! | steps | request |
 //! |---|---|
 //! | only read | a `Get`; the steps then run here |
-//! | overwrite the key before they read it | the steps run here; then a `Put` of the result |
+//! | plain writes, and reads that follow one | the steps run here; then a `Put` of the result |
 //! | a single `DEL` or `INCR` | the store's own operation |
 //! | anything else | a program |
 
@@ -16,6 +16,7 @@ use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::{Entry, Primitive};
 use crate::api::resp::store::program::{Mode, Program, decode_replies, is_unsupported, malformed};
 use crate::api::resp::store::{Backoff, Client, Snapshot, unexpected_answer};
+use crate::api::resp::table::Access;
 use crate::core::access::{Need, Right};
 use crate::core::key::Key;
 use crate::core::request::{Change, Condition, Failure};
@@ -81,6 +82,10 @@ fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a 
     let mut replies = vec![];
     for step in steps {
         let Step::Command(call) = step else { return Write::Program };
+        // An update needs a majority even after a `SET`. As part of a `Put` it could succeed on a sloppy quorum.
+        if count > 1 && may_read && step.access() == Access::Update {
+            return Write::Program;
+        }
         match call.apply(&mut entry) {
             Err(CommandError::NotLoaded) => {
                 return entry.requested_primitive().filter(|_| count == 1).map_or(Write::Program, Write::Primitive);
@@ -141,7 +146,8 @@ fn legacy_format(_: &Key, steps: &[&Step], _: Mode) -> Option<Program> {
     commands.collect::<Option<_>>().map(Program::Commands)
 }
 
-/// For a primary that cannot run the program: reads the key, runs the steps here, and writes unless the key has changed.
+/// For a primary that cannot run the program: reads the key, runs the steps here, and writes unless the key has
+/// changed.
 async fn compare_and_swap(
     client: &Client,
     key: &Key,

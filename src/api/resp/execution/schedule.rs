@@ -1,7 +1,8 @@
 //! The order in which the commands of a transaction run.
 //!
-//! All steps on one key form a *group*, which is one atomic request. Groups run concurrently. A task such as `RENAME` or
-//! `KEYS` must see the earlier steps on its keys, so it closes their groups; later steps on those keys form new ones.
+//! All steps on one key form a *group*, which is one atomic request. Groups run concurrently. A task such as `RENAME`
+//! or `KEYS` must see the earlier steps on its keys, so it closes their groups; later steps on those keys form new
+//! ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -73,8 +73,8 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// An entry that fails every read with [`CommandError::NotLoaded`] until it is overwritten. Commands that succeed on
-    /// it do not depend on the stored value.
+    /// An entry that fails every read with [`CommandError::NotLoaded`] until it is overwritten. Commands that succeed
+    /// on it do not depend on the stored value.
     pub fn unloaded(name: &'a [u8], setting: Setting<'a>) -> Entry<'a> {
         Entry { name, setting, state: State::Unloaded(None), is_modified: false, work_bytes: 0 }
     }
