@@ -24,6 +24,7 @@ async fn pipelines_keep_their_order(writer: &mut Redis, reader: &mut Redis) {
         ("SET a# 1; RENAME a# b#; INCR b#; SETNX a# new", "[new, 2]"),
         ("INCR a#; COPY a# b#; INCR a#; APPEND b# x", "[2, 1x]"),
         ("INCR a#; MULTI; INCR a#; SET b# first; EXEC; SET b# last", "[2, last]"),
+        ("SET a# 5 GET; WATCH a#; PTTL a#; SETBIT a# 6 0; MULTI; INCR a#; EXEC", "[6, nil]"),
         ("INCR a#; SELECT 1; MSET a# 7 b# 7; SELECT 0; INCR b#", "[1, 1]"),
     ];
     for (case, (pipeline, values)) in cases.into_iter().enumerate() {

@@ -44,7 +44,10 @@ impl Outcome {
         let Some(reply) = reply else { return Outcome::Unknown("no reply".into()) };
         // A transaction reports the failure of its key once per command.
         let parts = if let Reply::Array(parts) = &reply { parts.as_slice() } else { std::slice::from_ref(&reply) };
-        let has_code = |part: &Reply, codes: &[&str]| matches!(part, Reply::Error(message) if codes.iter().any(|code| message.starts_with(code)));
+        let has_code = |part: &Reply, codes: &[&str]| match part {
+            Reply::Error(message) => codes.iter().any(|code| message.starts_with(code)),
+            _ => false,
+        };
         let refusals = ["TRYAGAIN", "NOREPLICAS", "NOPERM", "NOAUTH", "EXECABORT"];
         if parts.iter().any(|part| has_code(part, &["UNKNOWN"])) {
             Outcome::Unknown(reply.to_string())

@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 
 use crate::redis::Reply;
 
-/// Relative TTLs are small multiples of this, so a `TTL` reply identifies the write despite elapsed time and clock skew.
+/// Relative TTLs are small multiples of this, so a `TTL` reply identifies the write whatever the clocks say.
 const TTL_STEP_S: i64 = 1_000_000;
 /// Absolute expiries start at this Unix time, which is later than every relative one.
 const DISTANT_TIME_S: i64 = 3_000_000_000;
@@ -24,12 +24,12 @@ const UNLOCK_SCRIPT: &str =
 
 /// Command templates without their key. [`expand`] fills in the placeholders.
 const BASIC: &str = "GET, SET $value, DEL, EXPIRE $s, GETDEL, INCR, SETNX $value";
-const REDIS_7: &str = "GET, MGET, EXISTS, TOUCH, TYPE, STRLEN, GETRANGE 1 3, SUBSTR 0 1, GETBIT 7, BITCOUNT, \
-    TTL, PTTL, EXPIRETIME, PEXPIRETIME, MSET $value, MSETNX $value, UNLINK, SET $digit, SET $value NX, SET $value XX, \
+const REDIS_7: &str = "GET, MGET, EXISTS, TOUCH, TYPE, STRLEN, GETRANGE 1 3, SUBSTR 0 1, GETBIT 7, BITCOUNT, TTL, \
+    PTTL, EXPIRETIME, PEXPIRETIME, MSET $value, MSETNX $value, UNLINK, SET $digit, SET $value NX, SET $value XX, \
     SET $value GET, SET $value KEEPTTL, SET $value EX $s, SET $value PXAT $at_ms, SET $value NX PX $ms, \
-    SET $value XX GET EXAT $at_s, SETEX $s $value, PSETEX $ms $value, GETSET $value, GETEX, GETEX PERSIST, GETEX EX $s, \
-    APPEND $digit, SETRANGE 1 $digit, SETBIT 7 0, SETBIT 7 1, DECR, INCRBY $digit, DECRBY $digit, INCRBYFLOAT $digit, \
-    EXPIRE -1, EXPIRE $s NX, PEXPIRE $ms XX, EXPIREAT $at_s GT, PEXPIREAT $at_ms LT, PERSIST, \
+    SET $value XX GET EXAT $at_s, SETEX $s $value, PSETEX $ms $value, GETSET $value, GETEX, GETEX PERSIST, \
+    GETEX EX $s, APPEND $digit, SETRANGE 1 $digit, SETBIT 7 0, SETBIT 7 1, DECR, INCRBY $digit, DECRBY $digit, \
+    INCRBYFLOAT $digit, EXPIRE -1, EXPIRE $s NX, PEXPIRE $ms XX, EXPIREAT $at_s GT, PEXPIREAT $at_ms LT, PERSIST, \
     EVAL_RO $read, EVAL $swap $value, EVAL $add_two, EVAL $unlock $digit";
 const REDIS_8: &str = "SET $value IFEQ $digit, SET $digit IFNE $digit, DELEX, DELEX IFEQ $digit, DELEX IFNE $digit";
 

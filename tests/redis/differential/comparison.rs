@@ -78,6 +78,8 @@ impl Allowance {
             (Value::Line(':', a), Value::Line(':', b)) => {
                 is_script && (a.parse(), b.parse()) == (Ok(i64::MIN), Ok(i64::MAX))
             }
+            // A write that changes nothing, such as `SETBIT` of the current bit, aborts a watched transaction.
+            (Value::Aggregate(..), Value::Line('*' | '_', _)) => command[0] == b"EXEC",
             // After `redis.setresp(3)`, a null ends an array in Redis.
             (Value::Aggregate(_, items), Value::Aggregate(..)) => is_script && items.is_empty(),
             _ => false,

@@ -11,7 +11,11 @@ use super::CONNECTIONS;
 use super::comparison::Comparison;
 use super::grammar::{COMMANDS, Class, FORWARDING_SCRIPTS, RULES, SCRIPTS};
 
-const KEYS: [&str; 4] = ["k0", "k1", "k2", "k:ü"];
+type Keys = [&'static str; 4];
+
+/// An episode uses one set, so that its commands collide. Together the sets reach every node as first primary.
+const KEY_SETS: [Keys; 4] =
+    [["k0", "k1", "k2", "k:ü"], ["k0", "k3", "k4", "k 1"], ["k1", "k5", "k6", "k*"], ["k2", "k7", "k8", "K1"]];
 const SCENARIOS_PER_EPISODE: usize = 30;
 
 #[derive(Clone)]
@@ -52,27 +56,29 @@ pub struct Pipeline {
 }
 
 /// Resets everything that an episode can change.
-pub fn cleanup() -> Vec<Pipeline> {
+pub fn cleanup(keys: Keys) -> Vec<Pipeline> {
     let reset = |connection| Pipeline { connection, commands: vec![Command::new(&["RESET"])] };
-    let delete = [&["DEL"], &KEYS[..]].concat();
+    let delete = [&["DEL"], &keys[..]].concat();
     let commands = [&["SCRIPT", "FLUSH"], &["SELECT", "1"], &delete[..], &["SELECT", "0"], &delete[..]];
     let commands = commands.map(|words| Command::new(words).compared(Comparison::SameType)).into();
     (0..CONNECTIONS).map(reset).chain([Pipeline { connection: 0, commands }]).collect()
 }
 
 /// Reads the value and expiry of every key.
-fn dump(connection: usize) -> Pipeline {
+fn dump(keys: Keys, connection: usize) -> Pipeline {
     let mut commands = vec![];
     for database in ["0", "1"] {
-        commands.extend([Command::new(&["SELECT", database]), Command::new(&[&["MGET"], &KEYS[..]].concat())]);
+        commands.extend([Command::new(&["SELECT", database]), Command::new(&[&["MGET"], &keys[..]].concat())]);
         let expiry = |key| Command::new(&["PEXPIRETIME", key]).compared(Comparison::Time { per_second: 1000 });
-        commands.extend(KEYS.map(expiry));
+        commands.extend(keys.map(expiry));
     }
     Pipeline { connection, commands }
 }
 
 pub struct Generator {
     rng: SmallRng,
+    /// The keys of the latest episode.
+    pub keys: Keys,
     /// The only key that commands may use, inside a script or a single-key transaction.
     pinned_key: Option<&'static str>,
     ttls_generated: u64,
@@ -80,11 +86,12 @@ pub struct Generator {
 
 impl Generator {
     pub fn new(seed: u64) -> Generator {
-        Generator { rng: SmallRng::seed_from_u64(seed), pinned_key: None, ttls_generated: 0 }
+        Generator { rng: SmallRng::seed_from_u64(seed), keys: KEY_SETS[0], pinned_key: None, ttls_generated: 0 }
     }
 
     /// Pipelines to send one after another, starting from empty databases.
     pub fn episode(&mut self) -> Vec<Pipeline> {
+        self.keys = self.pick(&KEY_SETS);
         let mut episode = vec![];
         for connection in 0..CONNECTIONS {
             let hello = Command::new(&["HELLO", self.pick(&["2", "3"])]).compared(Comparison::SameType);
@@ -101,7 +108,7 @@ impl Generator {
             };
             episode.push(Pipeline { connection, commands });
         }
-        episode.push(dump(self.rng.random_range(0..CONNECTIONS)));
+        episode.push(dump(self.keys, self.rng.random_range(0..CONNECTIONS)));
         episode
     }
 
@@ -223,7 +230,7 @@ impl Generator {
     }
 
     fn key(&mut self) -> &'static str {
-        self.pinned_key.unwrap_or_else(|| self.pick(&KEYS))
+        self.pinned_key.unwrap_or_else(|| self.keys.choose(&mut self.rng).unwrap())
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {

@@ -113,7 +113,7 @@ impl Runner {
                 println!("{} commands after {:.0?}", self.compared, start.elapsed());
             }
             let compared = self.compared;
-            self.run(&generator::cleanup());
+            self.run(&generator::cleanup(generator.keys));
             self.compared = compared;
         }
         self.finish();
