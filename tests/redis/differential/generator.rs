@@ -189,7 +189,8 @@ impl Generator {
         let (position, invalid) = (self.rng.random_range(0..command.words.len()), self.key().into());
         match self.rng.random_range(0..50) {
             0 => command.words.truncate(position + 1),
-            1 => command.words.push(invalid),
+            // Redis 7.0 applies the `SETNAME` of a `HELLO` that then fails. In KV a failed `HELLO` has no effect.
+            1 if name != "HELLO" => command.words.push(invalid),
             2 if position > 0 => command.words[position] = invalid,
             3..10 => command.words[0].make_ascii_lowercase(),
             _ => {}
