@@ -82,6 +82,7 @@ struct Claim {
     ballot: Timestamp,
     by: StoreId,
     is_plausible: bool,
+    is_legacy: bool,
     /// The request that made a legacy claim, until it has fetched the key.
     id: Option<u64>,
     locked_until: Duration,
@@ -119,7 +120,10 @@ impl Fence {
         if ballot <= highest || current.is_some_and(|claim| claim.by != by && claim.locked_until > now) {
             return Err(highest);
         }
-        self.claims.insert(key.clone(), Claim { ballot, by, is_plausible, id: None, locked_until: now + LOCK_TIMEOUT });
+        self.claims.insert(
+            key.clone(),
+            Claim { ballot, by, is_plausible, is_legacy: false, id: None, locked_until: now + LOCK_TIMEOUT },
+        );
         self.order.push_back((now, key.clone(), ballot));
         self.bytes += CLAIM_BYTES + key.len();
         if is_plausible {
@@ -200,7 +204,7 @@ impl Fence {
         let request = ClaimRequest { ballot: time, by, written: newest, is_plausible: false };
         let is_granted = self.grant(key, request, now).is_ok();
         if let Some(claim) = self.claims.get_mut(key).filter(|_| is_granted) {
-            (claim.id, claim.locked_until) = (Some(id), now + LEGACY_LOCK_TIMEOUT);
+            (claim.is_legacy, claim.id, claim.locked_until) = (true, Some(id), now + LEGACY_LOCK_TIMEOUT);
         }
         is_granted
     }
@@ -211,11 +215,14 @@ impl Fence {
         claim.is_some_and(|claim| claim.id.take().is_some())
     }
 
-    /// Whether a stored write with the ballot `time` counts towards its quorum of primaries. Unlocks its claim.
+    /// Whether a stored write with the ballot `time` counts towards its quorum of primaries.
     pub fn admits(&mut self, key: &Bytes, time: Timestamp, now: Duration) -> bool {
         match self.claims.get_mut(key) {
             Some(claim) if claim.ballot == time => {
-                claim.locked_until = Duration::ZERO;
+                // For any other claim the write is a repair that has overtaken the proposal, which still needs the lock.
+                if claim.is_legacy {
+                    claim.locked_until = Duration::ZERO;
+                }
                 true
             }
             claim => now >= self.unsure_until && claim.is_none_or(|claim| claim.ballot < time),
@@ -259,6 +266,7 @@ mod tests {
     fn a_lock_lasts_until_the_proposal_the_release_or_the_timeout() {
         let (mut fence, key) = (Fence::new(MEMORY), key("k"));
         assert_eq!(fence.grant(&key, request(5, A), at(0)), Ok(()));
+        assert!(fence.admits(&key, 5, at(0)), "a repair of the proposed value");
         assert_eq!(fence.grant(&key, request(6, B), at(0)), Err(5));
         assert_eq!(fence.accept(&key, fresh(5), A, 0), Decision::Accept);
         assert_eq!(fence.grant(&key, request(6, B), at(0)), Ok(()));

@@ -104,7 +104,7 @@ impl Coordinator {
         Base { values: Value::all(object, self.parts.env.wall_ms()), context, confirmation, is_causal }
     }
 
-    /// Ends the locks of a round that has not written.
+    /// Ends the locks of a round that has not proposed.
     pub(super) fn release_claim(&mut self, round: &Round) {
         let Some(Claim { ballot, .. }) = round.claim.filter(|_| round.is_locked) else { return };
         for &to in round.route.owners(round.needs.n) {

@@ -60,6 +60,8 @@ pub(super) struct Round {
     pub claim: Option<Claim>,
     /// Whether replicas hold a lock that no proposal has ended.
     pub is_locked: bool,
+    /// Whether the write is a proposal. An ordinary store request leaves the locks in place.
+    pub is_proposed: bool,
     /// The version to cache if the round succeeds.
     pub committed: Option<Committed>,
 }

@@ -33,7 +33,17 @@ impl Coordinator {
         let route = view.route(view.ring.partition_of(&key)).clone();
         let mut committed = self.cache.take(&key);
         let retained = committed.as_mut().and_then(|version| Some((version.retained.take()?, version.context.clone())));
-        let round = Round { key, route, needs, batch, results: vec![], claim: None, is_locked: false, committed };
+        let round = Round {
+            key,
+            route,
+            needs,
+            batch,
+            results: vec![],
+            claim: None,
+            is_locked: false,
+            is_proposed: false,
+            committed,
+        };
         if let Some(reason) = self.obstacle(&round, has_lease) {
             return self.decline_round(round, &reason);
         }
@@ -190,6 +200,7 @@ impl Coordinator {
         let w = Some(QuorumSize::Count(round.needs.w));
         ask.request.options = Options { w, pw: w, sloppy: Some(false), alone: true, ..Options::default() };
         ask.ballot = Some(Ballot { time: claim.ballot, is_retained: !round.is_locked });
+        round.is_proposed = true;
         if !is_causal && self.requests(&round).any(|ask| ask.is_ordered) {
             let value = match &ask.request.operation {
                 request::Operation::Put { value, metadata, .. } => {
@@ -236,7 +247,7 @@ impl Coordinator {
         let mut round = *round;
         match result {
             Ok(Answer::Written { context, .. }) if round.claim.is_some() => {
-                round.is_locked = false;
+                round.is_locked &= !round.is_proposed;
                 // Only the last change has seen everything that the new context covers.
                 if let Some(Ok(Answer::Edited(last))) = round.results.iter_mut().rfind(|result| is_change(result)) {
                     last.context = Some(context.clone());
