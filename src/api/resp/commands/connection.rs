@@ -129,6 +129,14 @@ pub fn client_info(_: &mut Arguments, session: &mut Session) -> CommandResult {
     Ok(Reply::Text(format!("id={id} addr={address} name={name} db={database} resp={protocol}\n")))
 }
 
+/// Accepts Redis's filters but does not apply them.
+pub fn client_list(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    match (arguments.keyword().as_deref(), arguments.rest().len()) {
+        (None, _) | (Some("TYPE"), 1) | (Some("ID"), 1..) => client_info(arguments, session),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
 /// `CLIENT NO-EVICT` and `NO-TOUCH`, which have no effect because KV evicts nothing.
 pub fn client_switch(arguments: &mut Arguments, _: &mut Session) -> CommandResult {
     match arguments.keyword().as_deref() {

@@ -172,7 +172,7 @@ const CLIENT: &[Command] = &[
     Command::new("client|setname", 3, Login, "name", Session(connection::client_setname)),
     Command::new("client|setinfo", 4, Login, "attribute value", Session(|_, _| Ok(Reply::OK))).note("Ignored."),
     Command::new("client|info", 2, Login, "", Session(connection::client_info)),
-    Command::new("client|list", -2, Login, "", Session(connection::client_info)).note("Shows only this connection."),
+    Command::new("client|list", -2, Login, "", Session(connection::client_list)).note("Shows only this connection."),
     Command::new("client|no-evict", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
     Command::new("client|no-touch", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
 ];
