@@ -11,6 +11,7 @@ use crate::history::{Fault, Quorums};
 use crate::nemesis::Kind;
 use crate::numbers::number;
 use crate::operator::{Deed, OperatorHabits};
+use crate::redis_workload::scenarios;
 use crate::run::{Plan, Report, run};
 use crate::workload::Character;
 
@@ -72,12 +73,8 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     if Mutant::MOVING.contains(&mutant) {
         return moving_plan(mutant, seed);
     }
-    if Mutant::ORDERING.contains(&mutant) {
-        return Plan::redis_healthy(seed);
-    }
-    if Mutant::STRICT_ORDERING.contains(&mutant) {
-        // The remainder selects the faults: failovers, or rival primaries.
-        return Plan::redis_strict(4 * seed + if mutant == Mutant::SkipStrictRewrite { 2 } else { 1 });
+    if let Some(plan) = ordering_plan(mutant, seed) {
+        return plan;
     }
     if Mutant::ACCESS.contains(&mutant) {
         return locked_plan(mutant, seed);
@@ -257,6 +254,21 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
     plan
 }
 
+fn ordering_plan(mutant: Mutant, seed: u64) -> Option<Plan> {
+    let (scenario, success_percent_min) = match mutant {
+        Mutant::SetBypassesQueue | Mutant::StopWithoutHandover => return Some(Plan::redis_healthy(seed)),
+        Mutant::SkipWriteBack => (scenarios::MINORITY_WRITE, 100),
+        Mutant::StandInSkipsClaim => (scenarios::RIVAL_SET, 100),
+        Mutant::IgnoreOtherWrites => (scenarios::SUPERSEDED_PROPOSAL, 100),
+        Mutant::ContinueFencedClaim => (scenarios::DEPOSED_WRITER, 50),
+        Mutant::AnswerFromCache => (scenarios::DEPOSED_READER, 50),
+        Mutant::SkipStrictRewrite => (scenarios::HIDDEN_PROPOSAL, 50),
+        Mutant::ForgetBallotCeiling => (scenarios::FORGOTTEN_PROMISE, 50),
+        _ => return None,
+    };
+    Some(Plan::redis_scenario(seed, scenario, success_percent_min))
+}
+
 /// The same for mutants of edits: two owners count apart as long as possible.
 fn counting_plan(seed: u64) -> Plan {
     let mut plan = Plan::counting(seed);
@@ -376,6 +388,19 @@ fn every_mutant_is_in_the_table_of_invariants() {
     let table: Vec<&str> = table.collect();
     let missing = RECORDED.iter().filter(|(mutant, _)| !table.join("\n").contains(&format!("{mutant:?}")));
     assert_eq!(missing.map(|(mutant, _)| mutant).collect::<Vec<_>>(), [] as [&Mutant; 0]);
+}
+
+/// Every scripted schedule passes on the seed where it exposes its mutant, and on `KV_SIM_SEEDS` others.
+#[test]
+fn seeds_pass_with_redis_scenarios() {
+    let is_scripted = |plan: &Plan| plan.redis.as_ref().is_some_and(|redis| !redis.scenario.is_empty());
+    for (mutant, recorded) in RECORDED {
+        let seeds = recorded.iter().copied().take(1).chain(0..number("KV_SIM_SEEDS").unwrap_or(0));
+        for plan in seeds.filter_map(|seed| ordering_plan(mutant, seed)).filter(is_scripted) {
+            let (seed, report) = (plan.seed, run(plan));
+            assert!(report.passes(), "the scenario of {mutant:?} fails on seed {seed}: {}", report.failure());
+        }
+    }
 }
 
 /// The plans of the mutants are not what breaks the invariants.

@@ -23,7 +23,7 @@ use crate::machine::Machine;
 use crate::nemesis::{Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
 use crate::operator::{Deed, Desk, Operator, OperatorHabits};
 use crate::recorder::Recorder;
-use crate::redis_workload::{self, Workload};
+use crate::redis_workload::{self, Workload, scenarios};
 use crate::restorer::restore_again_and_again;
 use crate::shrink::Part;
 use crate::simulated_net;
@@ -427,7 +427,11 @@ fn play(
     }
     nemesis.begin(sim.elapsed());
     let death = if plan.operator.returns { Fault::Crash } else { Fault::Gone };
+    let (began, mut scripted) = (sim.elapsed(), plan.redis.iter().flat_map(|redis| redis.scenario).peekable());
     while *stage.done.borrow() < CLIENTS {
+        while let Some((_, action)) = scripted.next_if(|(ms, _)| began + Duration::from_millis(*ms) <= sim.elapsed()) {
+            scenarios::inject(*action, sim, cluster);
+        }
         nemesis.tick(sim, cluster);
         if let Some(redis) = &stage.redis {
             redis.next_fault.set(nemesis.next_fault());

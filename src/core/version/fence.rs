@@ -155,7 +155,7 @@ impl Fence {
         };
         if promised >= ballot.time {
             Decision::Fenced
-        } else if newest > ballot.time {
+        } else if newest > ballot.time && !mutant!(IgnoreOtherWrites) {
             Decision::Superseded
         } else {
             Decision::Accept

@@ -188,7 +188,7 @@ impl Nemesis {
         }
         // A replica whose disk failed takes no writes until it is started again.
         for node in 0..cluster.nodes.len() {
-            if cluster.nodes[node].running {
+            if cluster.may_stop().contains(&node) {
                 cluster.stop(sim, node, Fault::Crash, &mut self.rng);
             }
             cluster.nodes[node].machine.slow_disk(1);

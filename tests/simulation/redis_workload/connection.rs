@@ -25,14 +25,15 @@ pub struct Request {
 pub struct Connection {
     client: ClientId,
     node: u32,
-    strict: bool,
+    /// The arguments of `KV.QUORUM`.
+    quorum: &'static str,
     recorder: Arc<Recorder>,
     redis: Option<Redis>,
 }
 
 impl Connection {
-    pub fn new(client: ClientId, node: u32, strict: bool, recorder: Arc<Recorder>) -> Connection {
-        Connection { client, node, strict, recorder, redis: None }
+    pub fn new(client: ClientId, node: u32, quorum: &'static str, recorder: Arc<Recorder>) -> Connection {
+        Connection { client, node, quorum, recorder, redis: None }
     }
 
     /// Sends the requests as one pipeline. Returns `None`, and records nothing, if it cannot connect.
@@ -60,7 +61,7 @@ impl Connection {
 
     async fn connect(&self) -> Option<Redis> {
         let mut redis = Redis::dial(&format!("n{}:{RESP_PORT}", self.node)).await.ok()?;
-        let replies = redis.ask_all(&[if self.strict { "KV.QUORUM STRICT" } else { "PING" }]).await?;
+        let replies = redis.ask_all(&[format!("KV.QUORUM {}", self.quorum).trim_end()]).await?;
         matches!(replies[0], Reply::Status(_)).then_some(redis)
     }
 }

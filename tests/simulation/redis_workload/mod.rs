@@ -7,6 +7,7 @@
 mod connection;
 mod keys;
 mod plans;
+pub mod scenarios;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use self::connection::{Connection, Request};
 use self::keys::Keys;
+use self::scenarios::{Action, Scenario};
 use crate::history::ClientId;
 use crate::linearizability::Outcome;
 use crate::recorder::Recorder;
@@ -53,6 +55,8 @@ pub struct Settings {
     pub pipeline_percent: u32,
     /// The share of operations that must succeed.
     pub success_percent_min: usize,
+    /// Replaces the random operations, unless it is empty.
+    pub scenario: Scenario,
 }
 
 /// The state that all connections of one run share.
@@ -88,7 +92,8 @@ impl Workload {
 
     /// Runs the connections of one client host to the end of the workload.
     pub async fn run_host(self: Rc<Self>, host: u32) {
-        let ids = (0..CONNECTIONS).filter(|id| id % CLIENTS == host && self.part.has(&format!("client{host}")));
+        let count = if self.settings.scenario.is_empty() { CONNECTIONS } else { self.settings.scenario.len() as u32 };
+        let ids = (0..count).filter(|id| id % CLIENTS == host && self.part.has(&format!("client{host}")));
         let tasks: Vec<_> = ids.map(|id| tokio::task::spawn_local(self.clone().run_connection(id))).collect();
         for task in tasks {
             task.await.expect("the connection does not panic");
@@ -115,10 +120,23 @@ impl Workload {
     }
 
     fn connection(&self, id: u32, node: u32) -> Connection {
-        Connection::new(ClientId(id), node, self.settings.strict, self.recorder.clone())
+        Connection::new(ClientId(id), node, if self.settings.strict { "STRICT" } else { "" }, self.recorder.clone())
+    }
+
+    async fn run_action(&self, id: u32, (at_ms, action): (u64, Action)) {
+        let Action::Send(primary, quorum, operations) = action else { return };
+        sleep(Duration::from_millis(at_ms)).await;
+        let node = scenarios::node_id(primary, &self.recorder);
+        let mut connection = Connection::new(ClientId(id), node, quorum, self.recorder.clone());
+        for operation in operations {
+            connection.execute(&[Request { key: scenarios::key(), operation: Operation::parse(operation) }]).await;
+        }
     }
 
     async fn run_connection(self: Rc<Self>, id: u32) {
+        if let Some(action) = self.settings.scenario.get(id as usize) {
+            return self.run_action(id, *action).await;
+        }
         let mut rng = StdRng::seed_from_u64(self.seed ^ ((u64::from(id) + 1) << 40));
         let mut connection = self.connection(id, self.settings.nodes[id as usize % self.settings.nodes.len()]);
         let start = Instant::now();

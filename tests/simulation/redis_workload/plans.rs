@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::Settings;
+use super::scenarios::Scenario;
 use crate::nemesis::{Bursts, Kind};
 use crate::run::Plan;
 
@@ -42,6 +43,25 @@ impl Plan {
             cold_keys: 4,
             pipeline_percent: 5,
             success_percent_min: 40,
+            scenario: &[],
+        });
+        plan
+    }
+
+    /// A scripted schedule without other faults. Leases outlast its partitions.
+    pub fn redis_scenario(seed: u64, scenario: Scenario, success_percent_min: usize) -> Plan {
+        let mut plan = Plan::of(seed);
+        (plan.nodes, plan.skew_max_ms, plan.session_ms) = (3, 0, 16_000);
+        (plan.temper.faults, plan.temper.forget, plan.habits.characters) = (vec![], None, &[]);
+        let (nodes, hot_keys, cold_keys, pipeline_percent) = (vec![], 0, 0, 0);
+        plan.redis = Some(Settings {
+            strict: true,
+            nodes,
+            hot_keys,
+            cold_keys,
+            pipeline_percent,
+            success_percent_min,
+            scenario,
         });
         plan
     }
@@ -68,6 +88,7 @@ impl Plan {
             cold_keys: 2,
             pipeline_percent: 20,
             success_percent_min: 100,
+            scenario: &[],
         });
         plan
     }

@@ -148,8 +148,13 @@ impl Coordinator {
         match base.confirmation {
             _ if held.is_changed() => self.propose(round, held, base.is_causal, now_ms),
             Confirmation::Rewrite => self.propose(round, held, base.is_causal, now_ms),
-            Confirmation::Claim if !mutant!(AnswerFromCache) => self.claim(round),
-            Confirmation::Claim | Confirmation::None => self.answer_round(*round),
+            Confirmation::Claim if mutant!(AnswerFromCache) => {
+                let retained = round.claim.map(|claim| (claim, base.values.pop()));
+                round.committed = base.context.map(|context| Committed { context, retained });
+                self.answer_round(*round);
+            }
+            Confirmation::Claim => self.claim(round),
+            Confirmation::None => self.answer_round(*round),
             Confirmation::WriteBack(machine) => {
                 let asker = Some(Asker::Internal(Continuation::Round(round.key.clone())));
                 let head = Head { asker, ..self.round_head(&round) };
