@@ -89,6 +89,7 @@ impl<M: Weigh> Outbox<M> {
             return Err((messages.collect(), NotTaken::Closed));
         }
         let (was_empty, mut taken) = (queue.messages.is_empty(), Ok(()));
+        queue.messages.reserve(messages.size_hint().0);
         while let Some(message) = messages.next() {
             let bytes = queue.bytes + message.weight();
             let is_full = queue.messages.len() >= self.limits.messages || bytes > self.limits.bytes;

@@ -148,7 +148,7 @@ impl ConnectionPool {
         self.routes.values().for_each(|route| route.do_send(StoreEvent::Lost { from: store }));
     }
 
-    fn send(&self, to: StoreId, messages: Vec<ToReplica>) {
+    fn send(&self, to: StoreId, mut messages: Vec<ToReplica>) {
         let link = self.peers.get(&to).and_then(|peer| Some((peer.outbox.as_deref()?, peer.version)));
         let refuse = |messages: Vec<ToReplica>, error: ReplicaError| {
             messages.into_iter().map(|message| (message.id(), error.clone())).collect::<Vec<_>>()
@@ -156,10 +156,9 @@ impl ConnectionPool {
         let refused = match link {
             None => refuse(messages, ReplicaError::Unreachable),
             Some((outbox, version)) => {
-                let (unknown, known): (Vec<_>, Vec<_>) =
-                    messages.into_iter().partition(|message| message.version() > version);
+                let unknown = messages.extract_if(.., |message| message.version() > version).collect();
                 let mut refused = refuse(unknown, ReplicaError::Older);
-                if let Err((left, reason)) = outbox.push_all(known) {
+                if let Err((left, reason)) = outbox.push_all(messages) {
                     refused.extend(match reason {
                         NotTaken::Closed => refuse(left, ReplicaError::Unreachable),
                         NotTaken::Full => refuse(left, ReplicaError::Overloaded("limits.link_queue_max".into())),

@@ -109,7 +109,7 @@ impl Coordinator {
             return false;
         }
         if is_unminted {
-            let Some(Operation { head, kind }) = self.table.remove(id) else { return true };
+            let Some(Operation { head, kind }) = self.table.remove(id).map(|operation| *operation) else { return true };
             if let Some(ask) = kind.into_ask() {
                 self.wait(head, ask, since);
             }

@@ -198,7 +198,7 @@ impl Table {
 
     /// Removes an operation that has had no effect, so that its request can start again.
     pub fn withdraw(&mut self, id: u64) -> Option<PendingRequest> {
-        let Operation { head: Head { asker, arrived, deadline, .. }, kind } = self.remove(id)?;
+        let Operation { head: Head { asker, arrived, deadline, .. }, kind } = *self.remove(id)?;
         Some(PendingRequest { asker: asker?, ask: kind.into_ask()?, arrived, deadline })
     }
 
@@ -262,7 +262,7 @@ impl Table {
     }
 
     /// Ends an operation.
-    pub fn remove(&mut self, id: u64) -> Option<Operation> {
+    pub fn remove(&mut self, id: u64) -> Option<Box<Operation>> {
         let place = id.checked_sub(self.first)? as usize;
         let operation = self.operations.get_mut(place)?.take()?;
         if let Some(room) = &operation.head.room {
@@ -278,14 +278,14 @@ impl Table {
         {
             self.deadlines.pop_front();
         }
-        Some(*operation)
+        Some(operation)
     }
 
     /// Gives an operation another number: replies to the old one find nothing.
     pub fn renumber(&mut self, id: u64) -> Option<u64> {
         let operation = self.remove(id)?;
         let number = self.number();
-        self.insert(number, operation);
+        self.insert(number, *operation);
         Some(number)
     }
 

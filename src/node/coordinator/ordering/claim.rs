@@ -64,7 +64,10 @@ impl Coordinator {
         event(machine);
         let timeout = || (now() >= head.deadline).then(|| ClaimOutcome::Failed(machine.shortfall(true)));
         let Some(outcome) = machine.outcome().or_else(timeout) else { return };
-        let Some(Operation { head, kind: OperationKind::Claim(machine) }) = self.table.remove(id) else { return };
+        let Some(Operation { head, kind: OperationKind::Claim(machine) }) = self.table.remove(id).map(|claim| *claim)
+        else {
+            return;
+        };
         let Some(mut round) = self.queues.resume(&head.key) else { return };
         let has_lease = self.parts.lease.is_held(self.parts.env.boot_time());
         let view = self.parts.ring.load_full();

@@ -33,7 +33,7 @@ const EXECUTION_SLICE: Duration = Duration::from_millis(10);
 /// A key has a queue exactly as long as a round is running or scheduled for it.
 #[derive(Default)]
 pub struct Queues {
-    by_key: HashMap<Key, Box<Queue>>,
+    by_key: HashMap<Key, Queue>,
     /// Keys whose next round starts at the end of this turn.
     ready: VecDeque<Key>,
 }
