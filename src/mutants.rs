@@ -100,6 +100,8 @@ pub enum Mutant {
     SkipStrictRewrite,
     /// A restarted replica forgets the ballots that it has granted.
     ForgetBallotCeiling,
+    /// An ordered read counts a fallback in place of a primary that is only slow.
+    HedgeToFallback,
 }
 
 #[cfg(feature = "mutants")]
@@ -166,8 +168,13 @@ mod active {
             [Mutant::JudgeAtLoginOnly, Mutant::AwaitOnlyLiveNodes, Mutant::ConfirmUsersUnsaved];
 
         /// Mutants that break the order of Redis commands in a healthy cluster.
-        pub const ORDERING: [Mutant; 4] =
-            [Mutant::SetBypassesQueue, Mutant::SkipWriteBack, Mutant::StandInSkipsClaim, Mutant::StopWithoutHandover];
+        pub const ORDERING: [Mutant; 5] = [
+            Mutant::SetBypassesQueue,
+            Mutant::SkipWriteBack,
+            Mutant::StandInSkipsClaim,
+            Mutant::StopWithoutHandover,
+            Mutant::HedgeToFallback,
+        ];
 
         /// Mutants that break the order of strict Redis commands under faults.
         pub const STRICT_ORDERING: [Mutant; 4] = [

@@ -22,7 +22,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// Each mutant and seeds that caught it; more than one where a change of the code elsewhere easily moves them.
-const RECORDED: [(Mutant, &[u64]); 42] = [
+const RECORDED: [(Mutant, &[u64]); 43] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -33,7 +33,7 @@ const RECORDED: [(Mutant, &[u64]); 42] = [
     (Mutant::RetryPut, &[0, 2]),
     (Mutant::LeaseFromReply, &[1]),
     (Mutant::MergeOutdated, &[0]),
-    (Mutant::IgnoreOtherWrites, &[9, 25]),
+    (Mutant::IgnoreOtherWrites, &[0]),
     (Mutant::IgnoreClaims, &[1, 2, 4]),
     (Mutant::KeepWhatFailed, &[0]),
     (Mutant::EditAgain, &[0]),
@@ -56,14 +56,15 @@ const RECORDED: [(Mutant, &[u64]); 42] = [
     (Mutant::SkipLastLeaf, &[1, 2, 3]),
     (Mutant::JudgeAtLoginOnly, &[0]),
     (Mutant::AwaitOnlyLiveNodes, &[0, 7, 9]),
-    (Mutant::SetBypassesQueue, &[0, 1]),
-    (Mutant::SkipWriteBack, &[0, 1]),
-    (Mutant::StandInSkipsClaim, &[0, 1]),
-    (Mutant::StopWithoutHandover, &[0, 1]),
-    (Mutant::ContinueFencedClaim, &[0, 1]),
-    (Mutant::AnswerFromCache, &[0, 1]),
-    (Mutant::SkipStrictRewrite, &[0, 1]),
-    (Mutant::ForgetBallotCeiling, &[0, 1]),
+    (Mutant::SetBypassesQueue, &[0, 1, 2]),
+    (Mutant::HedgeToFallback, &[0]),
+    (Mutant::SkipWriteBack, &[0]),
+    (Mutant::StandInSkipsClaim, &[0]),
+    (Mutant::StopWithoutHandover, &[0, 2, 7]),
+    (Mutant::ContinueFencedClaim, &[20, 22, 47]),
+    (Mutant::AnswerFromCache, &[20, 22, 38]),
+    (Mutant::SkipStrictRewrite, &[0]),
+    (Mutant::ForgetBallotCeiling, &[1, 4, 5]),
     // Few seeds catch it. The one that is known stands twice, which leaves it to `make sim`.
     (Mutant::ConfirmUsersUnsaved, &[1, 1]),
 ];
@@ -257,6 +258,9 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
 fn ordering_plan(mutant: Mutant, seed: u64) -> Option<Plan> {
     let (scenario, success_percent_min) = match mutant {
         Mutant::SetBypassesQueue | Mutant::StopWithoutHandover => return Some(Plan::redis_healthy(seed)),
+        Mutant::HedgeToFallback => {
+            return Some(Plan { nodes: 4, ..Plan::redis_scenario(seed, scenarios::SLOW_PRIMARY, 100) });
+        }
         Mutant::SkipWriteBack => (scenarios::MINORITY_WRITE, 100),
         Mutant::StandInSkipsClaim => (scenarios::RIVAL_SET, 100),
         Mutant::IgnoreOtherWrites => (scenarios::SUPERSEDED_PROPOSAL, 100),

@@ -99,6 +99,9 @@ pub struct ReadMachine {
     sizes: QuorumSizes,
     conflict: Conflict,
     not_found: NotFound,
+    /// Whether fallbacks are asked only if too few primaries can answer. Otherwise a fallback also replaces a slow
+    /// primary, which may be the only live one that has the latest write.
+    pub(crate) prefers_primaries: bool,
     asked: Vec<Asked>,
     /// Live owners not asked yet.
     next: VecDeque<StoreId>,
@@ -123,6 +126,7 @@ impl ReadMachine {
             sizes,
             conflict,
             not_found: NotFound::default(),
+            prefers_primaries: false,
             asked: vec![],
             next: live.into(),
             spare: if sizes.sloppy { fallbacks.into() } else { VecDeque::new() },
@@ -146,7 +150,7 @@ impl ReadMachine {
     /// The same read from its beginning, asking others. What was answered before is forgotten: it was asked of owners by an older ring.
     pub fn restart(&self, candidates: Candidates) -> Result<(ReadMachine, Vec<ReadAction>), Shortfall> {
         let (machine, actions) = ReadMachine::start(self.sizes, self.conflict, candidates)?;
-        Ok((machine.valuing(self.not_found), actions))
+        Ok((ReadMachine { not_found: self.not_found, prefers_primaries: self.prefers_primaries, ..machine }, actions))
     }
 
     /// `from` answered with the object that it holds, encoded; `leased` if it held a lease when it did. An object that cannot be
@@ -235,11 +239,18 @@ impl ReadMachine {
         let stand_ins = self.asked.iter().filter(|a| !a.primary && a.state != State::Failed).count();
         let (from, primary) = match self.next.pop_front() {
             Some(owner) => (owner, true),
-            None if stand_ins < self.down.len() => (self.spare.pop_front()?, false),
+            None if stand_ins < self.down.len() && !self.awaits_primaries() => (self.spare.pop_front()?, false),
             None => return None,
         };
         self.asked.push(Asked { store: from, primary, state: State::Waiting });
         Some(ReadAction::Fetch { from })
+    }
+
+    fn awaits_primaries(&self) -> bool {
+        let mut primaries = self.asked.iter().filter(|asked| asked.primary && asked.state != State::Failed);
+        self.prefers_primaries
+            && primaries.clone().count() >= usize::from(self.sizes.needed)
+            && primaries.any(|asked| asked.state == State::Waiting)
     }
 
     /// Owners among those asked that count in pr, or may.

@@ -89,6 +89,9 @@ pub struct WriteMachine {
     next_fallback: usize,
     minted: bool,
     answered: bool,
+    /// Whether a write that has its quorum through fallbacks still waits for a majority of primaries, while it can get
+    /// one. A read of primaries could otherwise miss it.
+    pub(crate) prefers_primaries: bool,
 }
 
 impl WriteMachine {
@@ -102,8 +105,16 @@ impl WriteMachine {
         live: Live,
     ) -> Result<(WriteMachine, Vec<WriteAction>), Shortfall> {
         let shares = shares(&route, sizes.n);
-        let mut machine =
-            WriteMachine { sizes, route, coordinator, shares, next_fallback: 0, minted: false, answered: false };
+        let mut machine = WriteMachine {
+            sizes,
+            route,
+            coordinator,
+            shares,
+            next_fallback: 0,
+            minted: false,
+            answered: false,
+            prefers_primaries: false,
+        };
         machine.take_a_share(live);
         for i in 0..machine.shares.len() {
             let holder = machine.shares[i].holder;
@@ -195,7 +206,7 @@ impl WriteMachine {
         if std::mem::replace(&mut self.answered, true) {
             return vec![];
         }
-        vec![WriteAction::Answer(Err(self.shortfall(true)))]
+        vec![WriteAction::Answer(if self.verdict() == Verdict::Met { Ok(()) } else { Err(self.shortfall(true)) })]
     }
 
     /// The client was not told of a refusal, because there is hope yet: the write goes on, by [`WriteMachine::rebase`] or until its
@@ -245,11 +256,23 @@ impl WriteMachine {
 
     fn settle(&mut self) -> Vec<WriteAction> {
         let result = match self.verdict() {
+            Verdict::Met if self.awaits_primaries() => return vec![],
             Verdict::Met => Ok(()),
             Verdict::Lost => Err(self.shortfall(false)),
             Verdict::Open => return vec![],
         };
         if std::mem::replace(&mut self.answered, true) { vec![] } else { vec![WriteAction::Answer(result)] }
+    }
+
+    fn awaits_primaries(&self) -> bool {
+        if !self.prefers_primaries || self.shares.iter().all(|share| share.hint().is_none()) {
+            return false;
+        }
+        let half = usize::from(self.sizes.n / 2);
+        self.sets().any(|set| {
+            let primaries = || self.shares_of(set).filter(|s| s.hint().is_none() && s.state != State::Failed);
+            primaries().count() > half && primaries().filter(|s| s.is_held()).count() <= half
+        })
     }
 
     /// The sets that need a quorum.

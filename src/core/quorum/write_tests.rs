@@ -468,3 +468,20 @@ fn the_planted_fault_needs_no_quorum_of_those_who_are_read_from() {
     activate(None);
     assert_eq!(early, 1);
 }
+
+#[test]
+fn an_ordered_write_waits_for_a_live_primary_although_a_fallback_has_answered() {
+    let [own, slow, down, fallback] = [1, 2, 3, 4].map(StoreId);
+    let (owners, strangers) = (vec![own, slow, down], vec![fallback]);
+    let route = Route { partition: Partition(0), since: Epoch::default(), owners, others: vec![], strangers };
+    let (sizes, live) = (QuorumSizes { n: 3, needed: 2, primaries: 0, sloppy: true }, |store| store != down);
+    let (mut machine, _) = WriteMachine::start(sizes, Arc::new(route), own, &live).unwrap();
+    machine.prefers_primaries = true;
+    machine.on_minted();
+    machine.on_stored(own, true);
+    assert_eq!(machine.on_stored(fallback, true), []);
+    let success = [WriteAction::Answer(Ok(()))];
+    assert_eq!(machine.clone().on_stored(slow, true), success);
+    assert_eq!(machine.clone().on_failed(slow, &live), success);
+    assert_eq!(machine.on_deadline(), success);
+}

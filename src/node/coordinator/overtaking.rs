@@ -34,6 +34,7 @@ impl Coordinator {
         };
         let mut ask = Ask::new(again(&head.key, plain, machine.sizes(), now_ms));
         (ask.forwarded, ask.expires_ms) = (Some(head.route.since), plain.expires_ms);
+        ask.is_of_round = machine.prefers_primaries;
         let sizes = QuorumSizes { n: 1, needed: 1, primaries: 0, sloppy: false };
         let candidates = Candidates { live: vec![*by], ..Candidates::default() };
         let Ok((machine, actions)) = ReadMachine::start(sizes, Default::default(), candidates) else { return false };

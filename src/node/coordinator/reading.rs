@@ -31,7 +31,8 @@ impl Coordinator {
         let candidates = self.candidates(view, &head.route, sizes);
         let (machine, actions) = ReadMachine::start(sizes, bucket.conflict, candidates)
             .map_err(|short| failure(view, Kind::Read, short, Duration::ZERO))?;
-        let machine = machine.valuing(NotFound::of(options, bucket));
+        let mut machine = machine.valuing(NotFound::of(options, bucket));
+        machine.prefers_primaries = head.is_ordered && sizes.needed > sizes.n / 2 && !mutant!(HedgeToFallback);
         let id = self.table.number();
         self.table.insert(id, Operation { head, kind: OperationKind::Read(machine) });
         self.ask(id, actions);

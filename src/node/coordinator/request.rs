@@ -51,6 +51,8 @@ pub struct Ask {
     pub ballot: Option<Ballot>,
     /// Whether the request takes part in its key's total order.
     pub is_ordered: bool,
+    /// Whether this is the write of a round, which carries the effects of ordered requests.
+    pub is_of_round: bool,
     /// Overrides the TTL of a `Put` with a time in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     /// Primaries that refused to queue the request.
@@ -72,7 +74,16 @@ pub struct Requirements {
 impl Ask {
     pub fn new(request: Request) -> Box<Ask> {
         let (forwarded, time, ballot, expires_ms) = (None, None, None, None);
-        Box::new(Ask { request, forwarded, time, ballot, is_ordered: false, expires_ms, declined: vec![] })
+        Box::new(Ask {
+            request,
+            forwarded,
+            time,
+            ballot,
+            is_ordered: false,
+            is_of_round: false,
+            expires_ms,
+            declined: vec![],
+        })
     }
 
     pub fn kind(&self) -> Kind {

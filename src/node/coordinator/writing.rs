@@ -46,8 +46,9 @@ impl Coordinator {
         }
         self.check_lease(view, term, sizes, Kind::Write)?;
         let live = self.live();
-        let (machine, actions) = WriteMachine::start(sizes, head.route.clone(), self.parts.store, &live)
+        let (mut machine, actions) = WriteMachine::start(sizes, head.route.clone(), self.parts.store, &live)
             .map_err(|short| failure(view, Kind::Write, short, Duration::ZERO))?;
+        machine.prefers_primaries = ask.is_of_round;
         let hint = actions.iter().find_map(|action| match action {
             WriteAction::Mint { hint } => *hint,
             _ => None,

@@ -72,6 +72,8 @@ impl Plan {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x6865_616c_7468);
         let mut plan = Plan::of(seed);
         plan.nodes = if seed % 4 == 3 { 5 } else { 3 };
+        // The default timeouts, under which leases outlast the election that follows a restart of the Raft leader.
+        (plan.session_ms, plan.election_ms) = (10_000, 1000);
         let mut nodes: Vec<u32> = (1..=plan.nodes).collect();
         let restart = |_| Kind::GracefulRestart(nodes.remove(rng.random_range(0..nodes.len())) as usize - 1);
         plan.temper.faults = (0..plan.nodes / 2).map(restart).collect();

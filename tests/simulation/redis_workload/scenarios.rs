@@ -1,6 +1,6 @@
 //! Scripted schedules for interleavings that random faults rarely produce.
 //!
-//! Each runs on three nodes and one key. The seed still varies disk latency, heartbeat phases and the Raft leader, and
+//! Each uses one key and its primaries. The seed still varies disk latency, heartbeat phases and the Raft leader, and
 //! the same invariants judge the history.
 
 use std::time::Duration;
@@ -50,6 +50,10 @@ pub const MINORITY_WRITE: Scenario = &[
     (3015, Send(A, "", &["GET"])),
     (3060, Send(B, "", &["GET"])),
 ];
+
+/// B cannot reach C and has not received a write yet. A fourth node, a fallback, answers B's read sooner than A.
+pub const SLOW_PRIMARY: Scenario =
+    &[(0, Cut(B, C)), (2000, Latency(A, B, 150)), (3500, Send(A, "", &["SET 1"])), (3560, Send(B, "", &["GET"]))];
 
 /// A and B both run the key's queue. B's `SET` reaches C between A's claim and A's proposal.
 pub const RIVAL_SET: Scenario = &[

@@ -226,7 +226,7 @@ impl Coordinator {
             }
         }
         // This node must mint the write itself.
-        ask.forwarded = Some(round.route.since);
+        (ask.forwarded, ask.is_of_round) = (Some(round.route.since), true);
         let Head { key, arrived, deadline, .. } = self.round_head(&round);
         self.queues.suspend(round);
         self.launch(PendingRequest { asker: Asker::Internal(Continuation::Round(key)), ask, arrived, deadline });
