@@ -91,8 +91,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if Mutant::PROGRAMS.contains(&mutant) {
         let mut plan = Plan::programs(seed);
-        plan.habits.characters =
-            if mutant == Mutant::JudgeByTheRead { &[Character::Lock] } else { &[Character::Program] };
+        plan.habits.characters = &[Character::Program];
         return plan;
     }
     if Mutant::PLAIN.contains(&mutant) {
@@ -266,7 +265,8 @@ fn ordering_plan(mutant: Mutant, seed: u64) -> Option<Plan> {
         Mutant::IgnoreOtherWrites => (scenarios::SUPERSEDED_PROPOSAL, 100),
         Mutant::ContinueFencedClaim => (scenarios::DEPOSED_WRITER, 50),
         Mutant::AnswerFromCache => (scenarios::DEPOSED_READER, 50),
-        Mutant::SkipStrictRewrite => (scenarios::HIDDEN_PROPOSAL, 50),
+        Mutant::JudgeByTheRead => (scenarios::SHARED_ROUND, 100),
+        Mutant::SkipStrictRewrite | Mutant::EditAgain => (scenarios::HIDDEN_PROPOSAL, 50),
         Mutant::ForgetBallotCeiling => (scenarios::FORGOTTEN_PROMISE, 50),
         _ => return None,
     };

@@ -189,6 +189,7 @@ impl Held {
             return Ok(Edited { done: false, before: None, number: 0, context: None });
         }
         let mut held = Held { is_changed: false, ..self.clone() };
+        held.value.take_if(|_| self.is_changed && mutant!(JudgeByTheRead));
         let answer = interpret(program, &mut held, &Setting { limits, now_ms, on_siblings: edit.on_siblings })?;
         let done = held.is_changed;
         if done {

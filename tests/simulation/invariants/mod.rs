@@ -15,9 +15,9 @@
 //! | [`context_monotonicity`] | P6 | a session does not lose sight of what it has seen, where its quorums forbid it | |
 //! | [`convergence`] | P7 | at the end all owners hold the same, and nobody else holds anything | SkipLastLeaf |
 //! | [`quorum_honesty`] | P5 | an answer that says W came after W stores had the write durable, pw of them owners; what failed is nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
-//! | [`counted_once`] | P6 | no two who count with a key are told the same sum, sums rise, none is higher than so many can have counted, and all can count in the end | IgnoreClaims, KeepWhatFailed, EditAgain |
-//! | [`locked_once`] | P6 | no two have a lock at the same time | JudgeByTheRead |
-//! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreOtherWrites |
+//! | [`counted_once`] | P6 | no two who count with a key are told the same sum, sums rise, none is higher than so many can have counted, and all can count in the end | IgnoreClaims, KeepWhatFailed |
+//! | [`locked_once`] | P6 | no two have a lock at the same time | |
+//! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
 //! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
 //! | [`newest_survives`] | P1, P8 | in a `lww` bucket, and of plain writes, one value is left, and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |

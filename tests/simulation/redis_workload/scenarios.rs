@@ -55,6 +55,15 @@ pub const MINORITY_WRITE: Scenario = &[
 pub const SLOW_PRIMARY: Scenario =
     &[(0, Cut(B, C)), (2000, Latency(A, B, 150)), (3500, Send(A, "", &["SET 1"])), (3560, Send(B, "", &["GET"]))];
 
+/// Two conditional writes wait for the same round.
+pub const SHARED_ROUND: Scenario = &[
+    (0, Latency(A, B, 20)),
+    (0, Latency(A, C, 20)),
+    (500, Send(A, "", &["DEL"])),
+    (510, Send(A, "", &["SETNX 1"])),
+    (510, Send(A, "", &["SETNX 2"])),
+];
+
 /// A and B both run the key's queue. B's `SET` reaches C between A's claim and A's proposal.
 pub const RIVAL_SET: Scenario = &[
     (0, Send(A, "", &["SET 1"])),
