@@ -47,6 +47,7 @@ pub mod lease;
 pub mod lister;
 pub mod membership_watcher;
 pub mod outbox;
+mod periodic;
 pub mod reap;
 pub mod replica;
 pub mod ring_manager;

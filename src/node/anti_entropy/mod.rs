@@ -28,6 +28,7 @@ use self::run::Run;
 use super::admission::Admission;
 use super::disk::{Disk, Ticket};
 use super::env::{Env, Moment, Purpose, now};
+use super::periodic;
 use super::replica::messages::{Flushed, OwnQuestion};
 use super::replica::needs_sync::NeedsSync;
 use super::replica::{HintGauge, Replica};
@@ -222,7 +223,7 @@ impl Actor for AntiEntropy {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_interval(LOOK_INTERVAL, |this, ctx| this.tick(ctx));
+        periodic::repeat(ctx, LOOK_INTERVAL, 50, |this, ctx| this.tick(ctx));
     }
 }
 

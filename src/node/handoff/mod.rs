@@ -31,6 +31,7 @@ use self::delivery::{Delivery, Look, Waiting, around, is_down, recipients};
 use self::retry::Retry;
 use self::telling::Telling;
 use super::env::{Env, Moment, now};
+use super::periodic;
 use super::replica::messages::{HeldHint, OwnAnswer, OwnQuestion};
 use super::replica::{HintGauge, Missed, Replica};
 use super::stats::{Counter, Stats};
@@ -289,7 +290,7 @@ impl Actor for Handoff {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         let interval = Duration::from_millis(self.parts.config.node.timing.handoff_interval_ms);
-        ctx.run_interval(interval, |this, _| this.round());
+        periodic::repeat(ctx, interval, 50, |this, _| this.round());
     }
 }
 

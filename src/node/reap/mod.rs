@@ -26,6 +26,7 @@ use self::due::{Search, Wanted};
 use self::messages::ReportReaping;
 use super::disk::Disk;
 use super::env::{Env, Moment, now};
+use super::periodic;
 use super::replica::Replica;
 use super::replica::messages::Flushed;
 use super::stats::{Counter, Gauge, Stats};
@@ -232,8 +233,9 @@ impl Actor for Reaper {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         let tick = TICK.min(Duration::from_millis(self.parts.config.node.reap.interval_ms));
-        ctx.run_interval(tick, move |this, ctx| this.tick(tick, ctx));
-        ctx.run_interval(SEARCH_EVERY, |this, _| this.search());
+        periodic::repeat(ctx, tick, 50, move |this, ctx| this.tick(tick, ctx));
+        // A scan passes every version of a hot key that the engine still holds in memory, so a step can take long.
+        periodic::repeat(ctx, SEARCH_EVERY, 5, |this, _| this.search());
     }
 }
 

@@ -36,6 +36,7 @@ use self::task::{Job, TaskId};
 use super::disk::{Disk, Gate};
 use super::drain::Sweep;
 use super::env::{Moment, now};
+use super::periodic;
 use super::replica::messages::Flushed;
 use super::replica::{HintGauge, Missed, Replica};
 use super::stats::Stats;
@@ -302,7 +303,7 @@ impl Actor for Mover {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_interval(LOOK_INTERVAL, |this, ctx| this.tick(ctx));
+        periodic::repeat(ctx, LOOK_INTERVAL, 50, |this, ctx| this.tick(ctx));
         let (mut presence, own) = (self.parts.presence.clone(), ctx.address());
         ctx.spawn(actix::fut::wrap_future(async move {
             while presence.changed().await.is_ok() {
