@@ -141,6 +141,7 @@ pub mod wire;
 #[cfg(feature = "server")]
 pub mod api;
 #[cfg(feature = "client")]
+#[warn(missing_docs)]
 pub mod client;
 #[cfg(feature = "server")]
 pub mod config;
@@ -151,4 +152,5 @@ pub mod node;
 #[cfg(feature = "server")]
 pub mod storage;
 #[cfg(feature = "server")]
+#[warn(missing_docs)]
 pub mod testing;
