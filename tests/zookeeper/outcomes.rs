@@ -7,6 +7,7 @@ use kv::coordination::api::{Error, Service, Session};
 use kv::coordination::tree::{CreateMode, Path};
 
 use crate::server::Server;
+use crate::servers::until_reconnected;
 
 const TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -50,7 +51,7 @@ async fn a_write_to_a_stopped_server_has_an_unknown_outcome() {
 #[tokio::test]
 async fn a_write_to_a_killed_server_has_an_unknown_outcome() {
     let Some(mut server) = Server::start().await else { return };
-    let session = server.service("/killed").open(TIMEOUT).await.expect("a session");
+    let session = server.service("/killed").open(5 * TIMEOUT).await.expect("a session");
     let node = node(&*session).await;
     server.pause();
     let killing = async {
@@ -61,7 +62,7 @@ async fn a_write_to_a_killed_server_has_an_unknown_outcome() {
     let unknown = written.expect_err("nobody answers");
     assert!(unknown.outcome_unknown(), "{unknown}");
     server.run().await;
-    session.sync().await.expect("the session lives");
+    until_reconnected(&*session).await;
     let read = session.get(&node).await.expect("the node").value;
     assert!(read.data.is_empty() || &read.data[..] == b"unknown", "{read:?}");
 }

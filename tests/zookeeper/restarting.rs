@@ -7,7 +7,9 @@ use kv::coordination::api::{Error, Service, SessionState, Watch};
 use kv::coordination::tree::{CreateMode, Path};
 use kv::coordination::watch::Watched;
 
+use crate::relay::Relay;
 use crate::server::Server;
+use crate::servers::{service, until_reconnected};
 use crate::wait::{SOON, until, within};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,15 +65,23 @@ async fn sessions_and_watches_outlive_a_restart() {
     assert_eq!(&session.get(&node).await.expect("a node").value.data[..], b"new");
 }
 
-/// A read that a restart interrupts is made again; nobody has to do it by hand.
+/// A read that a lost connection interrupts is retried on the next connection.
 #[tokio::test]
 async fn reads_wait_for_the_next_connection() {
-    let Some(mut server) = Server::start().await else { return };
-    let session = server.service("/reads").open(TIMEOUT).await.expect("a session");
-    session.create(&path("/node"), "data".into(), CreateMode::Persistent).await.expect("a new node");
-    server.kill();
+    let Some(server) = Server::start().await else { return };
+    // A restart could take longer than a read waits, so a relay breaks the connection instead.
+    let relay = Relay::to(server.address()).await;
+    let session = service(relay.address(), "/reads").open(TIMEOUT).await.expect("a session");
     let node = path("/node");
-    let (read, ()) = tokio::join!(session.get(&node), server.run());
+    session.create(&node, "data".into(), CreateMode::Persistent).await.expect("a new node");
+    relay.cut();
+    let mut state = session.state();
+    let mend = async {
+        let suspended = state.wait_for(|state| *state == SessionState::Suspended);
+        within(SOON, "the session is suspended", suspended).await.expect("a living keeper");
+        relay.mend();
+    };
+    let (read, ()) = tokio::join!(session.get(&node), mend);
     assert_eq!(&read.expect("an answer").value.data[..], b"data");
 }
 
@@ -90,7 +100,7 @@ async fn late_renewals_succeed_though_they_are_given_up() {
 #[tokio::test]
 async fn closing_tells_whether_it_was_possible() {
     let Some(mut server) = Server::start().await else { return };
-    let session = server.service("/close").open(Duration::from_secs(10)).await.expect("a session");
+    let session = server.service("/close").open(Duration::from_secs(30)).await.expect("a session");
     session.create(&path("/mine"), Bytes::new(), CreateMode::Ephemeral).await.expect("a new node");
     server.kill();
     let failed = session.close().await.expect_err("nobody is there to close it");
@@ -99,7 +109,7 @@ async fn closing_tells_whether_it_was_possible() {
         "{failed}"
     );
     server.run().await;
-    session.sync().await.expect("the session is kept after all");
+    until_reconnected(&*session).await;
     session.close().await.expect("the server is back");
     assert_eq!(*session.state().borrow(), SessionState::Expired);
     server.until_ended(session.id()).await;

@@ -3,12 +3,13 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use kv::coordination::api::{Error, Session};
 use kv::coordination::tree::{Path, SessionId};
 use kv::coordination::zookeeper::ZooKeeper;
 use kv::testing::free_addresses;
 
 use crate::server::Server;
-use crate::wait::{SOON, patient};
+use crate::wait::{SOON, patient, until_ok};
 
 impl Server {
     /// Starts an ensemble of three and waits until it has a leader, which comes first; `None` as of one server.
@@ -68,6 +69,12 @@ impl Server {
         let dump = self.ask("dump").filter(|dump| dump.contains("Session Sets"));
         dump.is_none_or(|dump| dump.split_whitespace().any(|word| word.trim_end_matches(':') == id))
     }
+}
+
+/// Waits until a session works again after its server restarted. One call may give up before the session reconnects.
+pub async fn until_reconnected(session: &dyn Session) {
+    let sync = async || session.sync().await.inspect_err(|error| assert!(!matches!(error, Error::SessionExpired)));
+    until_ok("the session reconnects", sync).await;
 }
 
 /// The service at an address, below a root.
