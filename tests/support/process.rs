@@ -10,6 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
@@ -196,6 +197,14 @@ impl Cluster {
         {
             command.env_remove(variable);
         }
+        // An ignored signal is inherited, and a node that inherits an ignored SIGHUP (from `nohup`) does not handle it.
+        let reset_hangup = || {
+            // SAFETY: the default disposition runs no handler.
+            unsafe { libc::signal(libc::SIGHUP, libc::SIG_DFL) };
+            Ok(())
+        };
+        // SAFETY: `signal` is async-signal-safe.
+        unsafe { command.pre_exec(reset_hangup) };
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log.try_clone().unwrap());
         command
     }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 /// How long anything may take that should happen at once or soon, on a machine with nothing else to do.
 pub const SOON: Duration = Duration::from_secs(45);
+/// The most that a slow machine adds to a time limit, so that a test that cannot pass fails within minutes.
+const EXTENSION_MAX: Duration = Duration::from_secs(135);
 const ASK_EVERY: Duration = Duration::from_millis(20);
 
 /// Asks until there is an answer, and returns it. Panics after three quarters of a minute, longer on a slow machine, saying what
@@ -50,7 +52,7 @@ pub async fn within<T>(usual: Duration, what: &str, future: impl Future<Output =
 
 /// How long something may take on this machine, if it may take so long on one with nothing else to do.
 pub fn patient(usual: Duration) -> Duration {
-    usual.mul_f64(slowness())
+    usual.mul_f64(slowness()).min(usual + EXTENSION_MAX)
 }
 
 /// How many times longer than usual work has taken in the worst seconds since the first question: the one measure of patience. A
