@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Fuzzes every target for so many MINUTES, beside each other, and prints what came of it. Inputs worth keeping stay in FOLDER for the next time.
-# Needs `cargo install cargo-fuzz`, and no nightly toolchain: without sanitizers, which find little in safe code.
+# run.sh MINUTES DIRECTORY fuzzes all targets in parallel and keeps the corpus in DIRECTORY for the next run. It needs
+# `cargo install cargo-fuzz` but no nightly toolchain, because it uses no sanitizers.
+# run.sh check DIRECTORY only checks that the dependencies of the fuzz package resolve.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 minutes=$1 folder=$2
@@ -9,8 +10,12 @@ targets=(frames resp headers contexts)
 crate=$folder/crate
 mkdir -p "$crate"
 sed "s|ROOT|$PWD|" tests/fuzz/manifest.toml >"$crate/Cargo.toml"
-cp tests/fuzz/manifest.lock "$crate/Cargo.lock"
+# KV's own lock file pins the shared dependencies, so there is no second one to go stale.
+cp Cargo.lock "$crate"
 ln -sfn "$PWD/tests/fuzz/targets" "$crate/targets"
+if [[ $minutes == check ]]; then
+    exec cargo metadata --quiet --format-version 1 --manifest-path "$crate/Cargo.toml" >/dev/null
+fi
 cargo fuzz build --fuzz-dir "$crate" --sanitizer none --target-dir "$folder"
 host=$(rustc -vV | sed -n 's/^host: //p')
 for target in "${targets[@]}"; do
