@@ -11,7 +11,7 @@ block() {
 mkdir -p "$package/src"
 {
     printf '[package]\nname = "example"\nversion = "0.1.0"\nedition = "2024"\n\n'
-    block toml | sed "s|git = \"REPOSITORY\"|path = \"$PWD\"|"
+    block toml | sed "s|path = \"../kv\"|path = \"$PWD\"|"
     printf '\n[workspace]\n'
 } >"$package/Cargo.toml"
 block rust,no_run >"$package/src/main.rs"

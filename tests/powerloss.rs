@@ -5,6 +5,9 @@
 
 #[path = "support/powerloss.rs"]
 mod powerloss;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "support/skip.rs"]
+mod skip;
 #[path = "powerloss/store.rs"]
 mod store;
 
@@ -30,7 +33,7 @@ type Step = fn(&Path);
 
 /// Runs each step of the test called `test` in a process, kills it, and at last cuts the power. `None`: skipped.
 fn lose_power_after(test: &str, steps: &[Step]) -> Option<Scene> {
-    let powerloss = prepare(test, steps)?;
+    let powerloss = prepare(steps)?;
     let scene = Scene::new();
     for step in 0..steps.len() {
         scene.run(&powerloss, test, step);
@@ -41,7 +44,7 @@ fn lose_power_after(test: &str, steps: &[Step]) -> Option<Scene> {
 
 /// The same with a cut after each step.
 fn lose_power_after_each(test: &str, steps: &[Step]) -> Option<Scene> {
-    let powerloss = prepare(test, steps)?;
+    let powerloss = prepare(steps)?;
     let scene = Scene::new();
     for step in 0..steps.len() {
         scene.run(&powerloss, test, step);
@@ -51,7 +54,7 @@ fn lose_power_after_each(test: &str, steps: &[Step]) -> Option<Scene> {
 }
 
 /// In a step's process takes that step and never returns; else builds the library, or says why the test is skipped.
-fn prepare(test: &str, steps: &[Step]) -> Option<PowerLoss> {
+fn prepare(steps: &[Step]) -> Option<PowerLoss> {
     if let Some(root) = std::env::var_os(STEP_ROOT) {
         let step: usize = std::env::var(STEP).expect("set with the root").parse().expect("a number");
         steps[step](Path::new(&root));
@@ -63,9 +66,7 @@ fn prepare(test: &str, steps: &[Step]) -> Option<PowerLoss> {
     match PowerLoss::build() {
         Ok(powerloss) => Some(powerloss),
         Err(Skip(why)) => {
-            // Not `eprintln!`, which the test runner keeps to itself while tests pass.
-            let mut uncaptured = std::io::stderr();
-            writeln!(uncaptured, "{test}: SKIPPED, {why}").unwrap();
+            skip::skip(&why);
             None
         }
     }
@@ -335,7 +336,7 @@ fn what_cannot_be_followed_is_said() {
         // Safety: a new mapping, at an address of the system's choice, that nobody uses.
         unsafe { mmap(std::ptr::null_mut(), 1, PROT_WRITE, MAP_SHARED, file.as_raw_fd(), 0) };
     }];
-    let Some(powerloss) = prepare(TEST, &steps) else { return };
+    let Some(powerloss) = prepare(&steps) else { return };
     let scene = Scene::new();
     scene.run(&powerloss, TEST, 0);
     let error = scene.cut().unwrap_err().to_string();

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Brings the client libraries that tests/cluster runs (clients.rs, described.rs) to the folder that is given, unless they are there.
+# Installs the client libraries that tests/cluster runs into the given directory, unless they are already there.
 set -euo pipefail
 
 folder=${1:?the folder to put them in}
 mkdir -p "$folder"
-python=(redis==8.2.1 riak==2.7.0 schemathesis==4.32.5 django==5.2.9 django-redis==6.0.0 flask-caching==2.5.1 celery==5.7.0)
+python=(redis==8.2.1 riak==2.7.0 schemathesis==4.32.5 django==5.2.9 django-redis==6.0.0 flask-caching==2.5.1 celery==5.7.0
+    msgpack==1.2.4)
 node=(redis@5.12.5 nodiak@0.4.4 ioredis@6.2.0 rate-limiter-flexible@11.6.2 connect-redis@10.0.0 express-session@1.19.0)
 wanted="${python[*]} ${node[*]}"
 [[ $(cat "$folder/installed" 2>/dev/null) == "$wanted" ]] && exit 0

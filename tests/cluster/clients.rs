@@ -1,36 +1,28 @@
-//! Client libraries that others wrote, against a cluster: whoever uses Redis or Riak today changes nothing but the address.
+//! Unmodified Redis and Riak client libraries against a cluster.
 //!
-//! The libraries come from PyPI and npm into the build folder (`tests/clients/install.sh`). Where they cannot be had, the test says that it
-//! is skipped, unless `KV_REQUIRE_CLIENTS` is set.
+//! `make test-clients` installs the libraries from PyPI and npm into the build directory. Without them the tests are
+//! skipped, or fail if `KV_REQUIRE_CLIENTS` is set.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
 
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
 
+use crate::skip::{skip_part, skip_unless_required};
+
 /// What is run with them.
 pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients");
 
-/// Where the libraries are; `None` if they cannot be had.
+/// Returns the directory of the libraries, or reports the test as skipped.
 pub fn libraries() -> Option<PathBuf> {
-    // They are brought once, however many tests ask.
-    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
-    FOUND.get_or_init(install).clone()
+    installed().inspect_err(|why| skip_unless_required("KV_REQUIRE_CLIENTS", why)).ok()
 }
 
-fn install() -> Option<PathBuf> {
+/// Returns the directory of the libraries, or the reason why they cannot be used.
+pub fn installed() -> Result<PathBuf, &'static str> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients");
-    let installed = Command::new(Path::new(SCRIPTS).join("install.sh")).arg(&folder).output();
-    let reason = match installed {
-        Ok(output) if output.status.success() => return Some(folder),
-        Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
-        Err(error) => error.to_string(),
-    };
-    assert!(std::env::var_os("KV_REQUIRE_CLIENTS").is_none(), "the client libraries are wanted: {reason}");
-    println!("skipped: the client libraries cannot be installed: {reason}");
-    None
+    folder.join("installed").exists().then_some(folder).ok_or("the client libraries are missing: `make test-clients`")
 }
 
 /// A program that finds those libraries.
@@ -45,7 +37,7 @@ pub fn command(program: &str, libraries: &Path) -> Command {
 fn has(program: &str, arguments: &[&str]) -> bool {
     let has = Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success());
     if !has {
-        println!("skipped: {program} {} does not work here", arguments.join(" "));
+        skip_part(&format!("{program} or its Redis library is not installed"));
     }
     has
 }

@@ -1,6 +1,5 @@
 //! A node's disk fails, or fills up: the node says so, goes on reading, and others stand in for it until it writes again.
 
-use std::io::Write;
 use std::time::Duration;
 
 use kv::client::Client;
@@ -17,6 +16,7 @@ use crate::inspection::{counter, hints, locate, status};
 use crate::load::{Load, lost};
 use crate::powerloss::Skip;
 use crate::process::{Cluster, Setup};
+use crate::skip::skip;
 use crate::small_disk::SmallDisk;
 use crate::wait::until;
 
@@ -24,11 +24,6 @@ use crate::wait::until;
 const ILL: u32 = 4;
 /// Written before anything happens.
 const BEFORE: &str = "before";
-
-/// Not `eprintln!`, which the test runner keeps to itself while tests pass.
-fn skip(why: &str) {
-    std::io::stderr().write_all(format!("disk trouble: SKIPPED, {why}\n").as_bytes()).unwrap();
-}
 
 /// Why a node takes no writes.
 async fn read_only(client: &Client, id: u32) -> Option<String> {

@@ -12,9 +12,10 @@ use kv::wire::handshake::{Hello, Keeper, Role};
 use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tls::{Authority, Holder, Tls, Transport};
 
-use crate::clients::{libraries, run_with};
+use crate::clients::{installed, run_with};
 use crate::load::{Load, lost};
 use crate::process::{Cluster, Setup};
+use crate::skip::skip_part;
 use crate::wait::{SOON, until, until_ok};
 
 const CERTS: &str = "kv-cli certs --config cluster.toml";
@@ -159,11 +160,11 @@ async fn users_come_in_and_all_others_are_told_why_not() {
         (format!("redis-cli -p {resp} get user-1"), "takes only TLS"),
     ] {
         match typed(&cluster, &line) {
-            (127, said) => println!("skipped: {said}"),
+            (127, said) => skip_part(&said),
             (_, said) => assert!(said.contains(words), "{line}: {said}"),
         }
     }
-    if let Some(libraries) = libraries() {
+    if let Ok(libraries) = installed().inspect_err(|why| skip_part(why)) {
         let (believed, riak) =
             (cluster.path("certs/ca.crt").display().to_string(), add(&cluster, "riak", "read,write"));
         says(&cluster, &format!("{ADMIN} --timeout 30s user grant riak admin --bucket py-carts"), 0, "py-carts");

@@ -34,6 +34,8 @@ mod process;
 mod redis;
 #[path = "../support/ring.rs"]
 mod ring;
+#[path = "../support/skip.rs"]
+mod skip;
 #[path = "../chaos/disk.rs"]
 mod small_disk;
 #[path = "../support/story.rs"]

@@ -90,7 +90,7 @@ async fn they_are_listed_drawn_and_well_formed() {
             promtool.stdin.take().unwrap().write_all(&plain.body).unwrap();
             assert!(promtool.wait().unwrap().success(), "promtool says why");
         }
-        Err(error) => println!("skipped: promtool does not run: {error}"),
+        Err(error) => crate::skip::skip_part(&format!("promtool does not start: {error}")),
     }
 }
 

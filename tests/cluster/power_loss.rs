@@ -1,7 +1,6 @@
 //! All nodes die in one moment, and whatever was not synced is gone from their disks.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 
 use crate::all_killed::{lost_by_each, write_everywhere};
 use crate::powerloss::{self, PowerLoss, Skip};
@@ -14,9 +13,7 @@ async fn lost_with(sync: &'static str) -> Option<BTreeMap<u32, usize>> {
     let library = match PowerLoss::build() {
         Ok(library) => library,
         Err(Skip(why)) => {
-            // Not `eprintln!`, which the test runner keeps to itself while tests pass.
-            let mut uncaptured = std::io::stderr();
-            writeln!(uncaptured, "power loss with sync = \"{sync}\": SKIPPED, {why}").unwrap();
+            crate::skip::skip(&why);
             return None;
         }
     };

@@ -629,7 +629,9 @@ async fn a_stopping_node_answers_what_it_has_read() {
 fn run(program: &str, address: &str, arguments: &[&str]) -> Option<String> {
     let port = address.rsplit(':').next().unwrap();
     let ran = Command::new(program).args(["-p", port]).args(arguments).output();
-    let ran = ran.inspect_err(|error| println!("skipped, {program} is not installed (redis-tools): {error}")).ok()?;
+    let ran = ran
+        .inspect_err(|error| crate::skip::skip(&format!("{program} (package redis-tools) does not start: {error}")))
+        .ok()?;
     let said = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{program} {arguments:?}: {said}");
     Some(said)

@@ -125,7 +125,7 @@ fn a_batch_that_lacks_a_page_is_cut_off() {
         std::mem::forget(engine);
     }];
     const TEST: &str = "store::a_batch_that_lacks_a_page_is_cut_off";
-    let Some(powerloss) = prepare(TEST, &steps) else { return };
+    let Some(powerloss) = prepare(&steps) else { return };
     let scene = Scene::new();
     scene.run(&powerloss, TEST, 0);
     let written = fs::read(scene.path("engine/0.jnl")).unwrap();
@@ -159,7 +159,7 @@ fn every_folder_of_a_new_store_has_a_durable_name() {
         let opened = (home.open_engine().unwrap(), home.open_coordination().unwrap());
         std::mem::forget((opened, home));
     }];
-    let Some(powerloss) = prepare(TEST, &steps) else { return };
+    let Some(powerloss) = prepare(&steps) else { return };
     let scene = Scene::new();
     scene.run(&powerloss, TEST, 0);
     assert_eq!(nameless_directories(&scene), Vec::<PathBuf>::new());

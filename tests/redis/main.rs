@@ -30,6 +30,9 @@ mod redis;
 #[path = "../support/redis_model.rs"]
 mod redis_model;
 #[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/skip.rs"]
+mod skip;
+#[allow(dead_code, reason = "shared with other test targets")]
 #[path = "../support/story.rs"]
 mod story;
 #[path = "../support/wait.rs"]

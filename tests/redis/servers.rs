@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use crate::http::Http;
 use crate::process::{Cluster, Setup};
 use crate::redis::Redis;
+use crate::skip::skip_unless_required;
 use crate::wait::until_ok;
 
 /// The tests allow no errors, so a busy test machine must not look like a failed node.
@@ -110,8 +111,8 @@ impl RedisServer {
         command.args(["--proto-max-bulk-len", "1048576"]);
         let process = match command.spawn() {
             Ok(process) => process,
-            Err(error) if error.kind() == io::ErrorKind::NotFound && std::env::var_os("KV_REQUIRE_REDIS").is_none() => {
-                report_skipped("redis-server is not installed");
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                skip_unless_required("KV_REQUIRE_REDIS", "redis-server is not installed");
                 return None;
             }
             Err(error) => panic!("cannot start redis-server: {error}"),
@@ -127,10 +128,4 @@ impl Drop for RedisServer {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
-}
-
-/// Bypasses the test harness, which hides the output of passing tests.
-pub fn report_skipped(reason: &str) {
-    let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or_default());
-    io::stderr().write_all(line.as_bytes()).unwrap();
 }

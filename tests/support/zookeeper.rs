@@ -1,20 +1,21 @@
 //! Real ZooKeeper servers, to be stopped, killed and started again.
 //!
-//! Needed are `java` and ZooKeeper's jars: Debian's package `zookeeper`, or a release unpacked at `KV_ZOOKEEPER_HOME`. Where
-//! either is missing the tests say so and pass, unless `KV_REQUIRE_ZOOKEEPER=1` demands them.
+//! They need `java` and ZooKeeper's jars: Debian's package `zookeeper`, or a release unpacked at `KV_ZOOKEEPER_HOME`.
+//! If either is missing, the tests are skipped, or fail if `KV_REQUIRE_ZOOKEEPER` is set.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::Once;
 use std::time::Duration;
 
 use kv::testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use tokio::sync::OnceCell;
 
+use crate::skip::skip_unless_required;
 use crate::wait::until;
 
 /// ZooKeeper's unit of time in milliseconds. Sessions live for at least two, and up to one more than their timeout.
@@ -23,9 +24,6 @@ const TICK_MS: u32 = 200;
 const DEBIAN_JAR: &str = "/usr/share/java/zookeeper.jar";
 /// Runs a program until standard input ends, as it does when the tests end in whatever way, and tells its process id first.
 const LEASH: &str = r#"exec 3<&0; "$@" </dev/null & echo $!; exec >/dev/null; read -r _ <&3; kill -9 $!"#;
-
-/// So that it is said once that ZooKeeper is missing.
-static SAID: Once = Once::new();
 
 /// A server with a directory of its own.
 pub struct Server {
@@ -49,27 +47,27 @@ fn class_path() -> Result<String, String> {
 }
 
 impl Server {
-    /// Starts a server; `None` if ZooKeeper is not installed here and need not be.
+    /// Starts a server. Returns `None`, and reports the test as skipped, if ZooKeeper is not installed.
     pub async fn start() -> Option<Server> {
-        let mut server = Server::prepare(&Server::find()?, "");
-        server.run().await;
-        Some(server)
+        Some(Server::start_at(&Server::find()?).await)
     }
 
-    /// ZooKeeper's class path; `None` if it is not installed here and need not be.
+    /// Like [`Server::start`], but all tests of the process get the same server.
+    pub async fn shared() -> Option<&'static Server> {
+        static SHARED: OnceCell<Server> = OnceCell::const_new();
+        let class_path = Server::find()?;
+        Some(SHARED.get_or_init(|| Server::start_at(&class_path)).await)
+    }
+
+    async fn start_at(class_path: &str) -> Server {
+        let mut server = Server::prepare(class_path, "");
+        server.run().await;
+        server
+    }
+
+    /// Returns ZooKeeper's class path, or reports the test as skipped.
     pub fn find() -> Option<String> {
-        match class_path() {
-            Ok(class_path) => Some(class_path),
-            Err(why) => {
-                let is_required = std::env::var_os("KV_REQUIRE_ZOOKEEPER").is_some_and(|value| value == "1");
-                assert!(!is_required, "KV_REQUIRE_ZOOKEEPER is set, but {why}");
-                // Not by the macro, which says nothing while tests pass.
-                SAID.call_once(|| {
-                    let _ = writeln!(std::io::stderr(), "SKIPPED, nothing is tested against ZooKeeper: {why}");
-                });
-                None
-            }
-        }
+        class_path().inspect_err(|why| skip_unless_required("KV_REQUIRE_ZOOKEEPER", why)).ok()
     }
 
     /// A server that does not run yet, with these lines added to its configuration.

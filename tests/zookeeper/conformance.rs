@@ -5,11 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv::coordination::api::{Service, Session};
 use kv::coordination::conformance::{Harness, Killed};
 use kv::coordination::zookeeper::ZooKeeper;
-use tokio::sync::OnceCell;
 
 use crate::server::Server;
 
-static SERVER: OnceCell<Option<Server>> = OnceCell::const_new();
 static ROOTS: AtomicU64 = AtomicU64::new(0);
 
 /// The shared server, as one case sees it.
@@ -20,7 +18,7 @@ struct Shared {
 
 impl Shared {
     async fn take() -> Option<Shared> {
-        let server = SERVER.get_or_init(Server::start).await.as_ref()?;
+        let server = Server::shared().await?;
         let root = format!("/conformance/case-{}", ROOTS.fetch_add(1, Ordering::Relaxed));
         Some(Shared { server, service: server.service(&root) })
     }

@@ -5,6 +5,9 @@
 
 #[path = "../support/zookeeper.rs"]
 mod server;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/skip.rs"]
+mod skip;
 #[path = "../support/wait.rs"]
 mod wait;
 

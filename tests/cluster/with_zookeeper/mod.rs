@@ -9,18 +9,15 @@ mod operators;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tokio::sync::OnceCell;
-
 use crate::process::{Cluster, Setup};
 use crate::zookeeper::Server;
 use crate::{all_killed, fallback, one_killed, siblings};
 
-static SERVER: OnceCell<Option<Server>> = OnceCell::const_new();
 static ROOTS: AtomicU64 = AtomicU64::new(0);
 
 /// Three nodes on the shared server; `None` if ZooKeeper is not installed here and need not be.
 async fn three_nodes() -> Option<Cluster> {
-    let server = SERVER.get_or_init(Server::start).await.as_ref()?;
+    let server = Server::shared().await?;
     let root = format!("/clusters/{}", ROOTS.fetch_add(1, Ordering::Relaxed));
     Some(Cluster::start_with(on(server.address(), &root)).await)
 }

@@ -19,7 +19,8 @@ use self::connection::{Connection, Value};
 use self::generator::{Command, Generator, Pipeline};
 use crate::numbers::number;
 use crate::redis::Reply;
-use crate::servers::{Nodes, RedisServer, report_skipped};
+use crate::servers::{Nodes, RedisServer};
+use crate::skip::skip;
 
 const CONNECTIONS: usize = 3;
 /// Earlier commands printed with a difference.
@@ -48,7 +49,7 @@ async fn random_commands_match_redis() {
 #[tokio::test]
 async fn a_cluster_with_a_released_node_matches_redis() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else {
-        return report_skipped("KV_RELEASED_BIN is not set");
+        return skip("KV_RELEASED_BIN is not set");
     };
     let Some(redis) = RedisServer::start().await else { return };
     let mut nodes = Nodes::prepare(3, "");
