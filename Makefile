@@ -1,97 +1,112 @@
-# Everything a newcomer needs, by name. `make` alone lists it.
+# `make` without a target lists the targets.
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 BIN := $(TARGET)/release
 SEEDS ?= 200
 MINUTES ?= 10
 SIMULATION := cargo test --locked --profile simulation --features mutants --test simulation --test nookeeper --
+TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test --locked --all-features
+RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps --lib
 
 .DEFAULT_GOAL := help
-.PHONY: help build install cluster run1 run2 run3 test check lint verify fix sim chaos redis-check fuzz bench bench-doors bench-join bench-locked bench-overload bench-peers bench-plan debian clean-data
+.PHONY: help build server install debian cluster run1 run2 run3 test test-clients check lint verify fix sim chaos \
+	redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join bench-overload bench-peers \
+	bench-plan clean-data
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-build: ## build the programs, optimised
+build: ## build kv-server, kv-cli and kv-bench in release mode
 	cargo build --release --locked
+
+server: ## build only kv-server and kv-cli in release mode
+	cargo build --release --locked --bin kv-server --bin kv-cli
 
 install: ## install the programs with cargo
 	cargo install --locked --path .
 
-debian: build ## make a Debian package with programs, unit, completions and manual pages
+debian: build ## build a Debian package with the programs, a systemd unit, completions and manual pages
 	config/debian.sh $(BIN) $(TARGET)/debian
 
-cluster: build ## run three nodes in the foreground; Ctrl-C stops them
+cluster: server ## run three nodes in the foreground; Ctrl-C stops them
 	@config/cluster.sh $(BIN)/kv-server
 
-run1: build ## run node 1 alone
+run1: server ## run only node 1
 	@$(BIN)/kv-server --config config/node1.toml
 
-run2: build ## run node 2 alone
+run2: server ## run only node 2
 	@$(BIN)/kv-server --config config/node2.toml
 
-run3: build ## run node 3 alone
+run3: server ## run only node 3
 	@$(BIN)/kv-server --config config/node3.toml
 
-test: ## run all tests
+test: ## run the tests, and name those that were skipped
 	tests/run.sh
 
-check: lint ## what to run again and again: format, lints, the library's own tests
+test-clients: ## install the Python and Node.js client libraries that some tests need
+	tests/clients/install.sh $(TARGET)/tmp/clients
+
+check: lint ## check formatting and lints, and run the unit tests
 	cargo test --locked --all-features --lib
 
 lint:
 	cargo fmt --check
 	cargo clippy --locked --all-targets --all-features -- -D warnings
 
-# All features is what is developed: they add to what is shipped, and change none of it. Without them nothing may be left over, and the
-# client must stand without a node.
-verify: lint ## check format, lints, docs and tests; changes nothing
+# The default features must leave no dead code, and the client must build without the server.
+verify: lint ## check formatting, lints and rustdoc, and run the tests; changes no file
 	cargo clippy --locked --lib --bins --test scripts -- -D warnings
 	cargo clippy --locked --no-default-features --features client --lib -- -D warnings
 	tests/example.sh
-	RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps --all-features
-	RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps --lib --no-default-features --features client
+	tests/fuzz/run.sh check $(abspath $(TARGET))/fuzz
+	$(RUSTDOC) --all-features
+	$(RUSTDOC) --no-default-features --features client
 	$(MAKE) test
 
-fix: ## format, and apply what the lints suggest
+fix: ## format the code and apply clippy's suggestions
 	cargo fmt
 	cargo clippy --fix --allow-dirty --allow-staged --all-targets --all-features
 	cargo fmt
 
-sim: ## search SEEDS simulated histories for a broken promise, then for planted faults
-	KV_SIM_SEEDS=$(SEEDS) $(SIMULATION) --nocapture seeds_pass without_the_mutant caught_on_its_seed shrink
+sim: ## check the invariants on SEEDS simulation seeds, then search for a seed that exposes each injected bug
+	KV_SIM_SEEDS=$(SEEDS) $(SIMULATION) --nocapture
 	$(SIMULATION) --nocapture --ignored every_mutant_is_found
 
-chaos: build ## strike five real nodes for MINUTES and check the promises, then one at a time, and see how long callers wait; SEED=N brings the same faults again
-	KV_BIN=$(abspath $(BIN)) KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) cargo test --locked --all-features --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node
+chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
+	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \
+		$(TEST_RELEASE) --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node
 
-redis-check: build ## check 10,000 concurrent histories for linearizability and compare 1,000,000 replies with redis-server
-	KV_BIN=$(abspath $(BIN)) KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 $(if $(SEED),KV_SEED=$(SEED)) \
-		cargo test --locked --all-features --test redis -- --nocapture --test-threads 1 histories:: differential::
+redis-check: server ## check 10,000 histories for linearizability and compare 1,000,000 replies with redis-server
+	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 $(if $(SEED),KV_SEED=$(SEED)) \
+		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential::
 
-fuzz: ## throw bytes at all that reads a stranger's, for MINUTES; needs cargo-fuzz
+fuzz: ## fuzz the parsers of untrusted input for MINUTES; needs cargo-fuzz
 	tests/fuzz/run.sh $(MINUTES) $(abspath $(TARGET))/fuzz
 
-bench: build ## measure a fresh local cluster on this disk; takes a minute
+bench: build ## measure throughput and latency of a new local cluster (1 minute)
 	@$(BIN)/kv-bench cluster --dir $(TARGET)
 
-bench-doors: build ## measure what an operation costs the nodes by native frames, Redis's protocol and HTTP; takes a minute and a half
-	@$(BIN)/kv-bench doors --dir $(TARGET)
+bench-protocols: build ## measure CPU per operation over the native, Redis and HTTP protocols (2 minutes)
+	@$(BIN)/kv-bench protocols --dir $(TARGET)
 
-bench-join: build ## measure what a joining node costs applications, and how fast it gets its share; takes three minutes
+bench-tls: build ## measure the cost of TLS and authentication, and latency under failed logins (3 minutes)
+	@$(BIN)/kv-bench protocols --tls --dir $(TARGET)
+	@$(BIN)/kv-bench unauthenticated --dir $(TARGET)
+
+# Aliases from released versions.
+bench-doors: bench-protocols
+bench-locked: bench-tls
+
+bench-join: build ## measure request latency and transfer speed while a node joins (3 minutes)
 	@$(BIN)/kv-bench join --dir $(TARGET)
 
-bench-locked: build ## measure what TLS and users cost, and what users notice of strangers; takes three minutes
-	@$(BIN)/kv-bench doors --tls --dir $(TARGET)
-	@$(BIN)/kv-bench strangers --dir $(TARGET)
-
-bench-overload: build ## offer three nodes twice what they can carry: how much is answered and how fast, memory, recovery; takes a minute
+bench-overload: build ## measure throughput, latency, memory and recovery at twice the sustainable load (1 minute)
 	@$(BIN)/kv-bench overload --dir $(TARGET)
 
-bench-peers: build ## do the same work with Redis and etcd, if they are installed; takes two minutes
+bench-peers: build ## run the same workload on Redis and etcd, if they are installed (2 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)
 
-bench-plan: build ## work out who owns what among 1,000 nodes, and after changes
+bench-plan: build ## measure replica placement for 1,000 nodes
 	@$(BIN)/kv-bench plan
 
 clean-data: ## delete the local cluster's data
