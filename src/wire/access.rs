@@ -1,6 +1,6 @@
-//! Users on the wire: how one names itself, and what operators ask about who comes in.
+//! Credentials, and the messages that manage users and report a node's security status.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::net::IpAddr;
 
 use rand::{Rng, TryRngCore};
@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 use crate::core::access::{Digest, Grants, UserChange, Users};
 use crate::core::id::NodeId;
 
-/// What proves that somebody is a user. `Debug` does not show it.
+/// A user's password. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
 
 impl Secret {
-    /// 256 bits of the system's randomness, in hexadecimal: they stand in an address as they are.
+    /// Generates 256 random bits, in hexadecimal so that they need no escaping in a URL.
     pub fn draw() -> Secret {
-        Secret(hex(&rand::rngs::OsRng.unwrap_err().random::<[u8; 32]>()))
+        Secret(hex::encode(rand::rngs::OsRng.unwrap_err().random::<[u8; 32]>()))
     }
 
-    /// What is kept of it. A quick hash will do: nobody guesses 256 bits, however cheap a guess is.
+    /// The stored form. A fast hash is enough, because 256 random bits cannot be brute-forced.
     pub fn digest(&self) -> Digest {
-        Digest(hex(ring::digest::digest(&ring::digest::SHA256, self.0.as_bytes()).as_ref()))
+        Digest(hex::encode(ring::digest::digest(&ring::digest::SHA256, self.0.as_bytes())))
     }
 }
 
@@ -32,71 +32,55 @@ impl fmt::Debug for Secret {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    bytes.iter().for_each(|byte| write!(text, "{byte:02x}").expect("strings take all"));
-    text
-}
-
-/// A name and a secret.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Login {
-    /// Who it says that it is.
     pub user: String,
-    /// What proves it.
     pub secret: Secret,
 }
 
 impl Login {
-    /// As a protocol of bytes has them. What is no text is nobody's.
+    /// From raw protocol bytes. Invalid UTF-8 is replaced, and so matches no user.
     pub fn of(user: &[u8], secret: &[u8]) -> Login {
         Login { user: String::from_utf8_lossy(user).into(), secret: Secret(String::from_utf8_lossy(secret).into()) }
     }
 }
 
-/// What a node is asked about who comes in.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AccessRequest {
-    /// Show the users. Answered by [`AccessAnswer::Users`].
+    /// Lists the users. Answered by [`AccessAnswer::Users`].
     Users {
-        /// Only when all nodes go by them, or the time is nearly over.
+        /// Wait until every node enforces the latest version, or until just before the timeout.
         wait: bool,
     },
-    /// Change one. Answered likewise, after waiting.
-    Change {
-        /// Whom.
-        user: String,
-        /// How.
-        change: UserChange,
-    },
-    /// Show how this node's doors are. Answered by [`AccessAnswer::Doors`].
+    /// Changes a user, then waits and answers like `Users`.
+    Change { user: String, change: UserChange },
+    /// Requests this node's TLS and authentication status. Answered by [`AccessAnswer::Doors`].
     Doors,
 }
 
-/// What it answers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AccessAnswer {
-    /// The users.
+    /// The users, after the requested change if there was one.
     Users(UsersReport),
-    /// Its doors.
+    /// The node's TLS and authentication status.
     Doors(DoorsReport),
 }
 
-/// The users as the coordination service has them.
+/// The users as stored in the coordination service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UsersReport {
-    /// Rises with each change.
+    /// Increases with each change.
     pub version: u64,
-    /// By name.
+    /// Sorted by name.
     pub users: Vec<UserReport>,
-    /// Nodes that may go by an earlier version, and why.
+    /// Nodes that may still enforce an earlier version, each with the reason.
     pub missing: Vec<(NodeId, String)>,
-    /// Whether the node that answers lets in users alone.
+    /// Whether the answering node requires authentication.
     pub is_locked: bool,
 }
 
 impl UsersReport {
-    /// Without what is kept of their secrets.
+    /// Leaves out the secret digests.
     pub fn new(users: &Users, missing: Vec<(NodeId, String)>, is_locked: bool) -> UsersReport {
         let reports = users.by_name.iter().map(|(name, user)| UserReport {
             name: name.clone(),
@@ -107,49 +91,43 @@ impl UsersReport {
     }
 }
 
-/// One user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UserReport {
-    /// Its name.
     pub name: String,
-    /// How many secrets it has.
+    /// The number of valid secrets.
     pub secrets: u8,
-    /// What it may do.
     pub grants: Grants,
 }
 
-/// How a node's doors are.
+/// A node's TLS and authentication status.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DoorsReport {
-    /// Whether it takes only TLS, and only users.
+    /// Whether the node requires TLS and authentication.
     pub is_locked: bool,
-    /// Seconds until its certificate ends, negative afterwards; `None` if it has none.
+    /// Seconds until its certificate expires, negative afterwards; `None` if it has none.
     pub certificate_left_s: Option<i64>,
-    /// Who would not come in if it were locked. Only a node with a certificate keeps track of them.
+    /// Clients that would be rejected if it did. Only a node with a certificate tracks them.
     pub stragglers: Vec<StragglerReport>,
 }
 
-/// Somebody who comes plain or nameless.
+/// A client that connects unencrypted or anonymously.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Straggler {
-    /// From where.
     pub from: IpAddr,
-    /// By which door.
+    /// The listener that it connected to.
     pub door: String,
-    /// What it calls itself, if anything.
+    /// The name that it sent, if any.
     pub name: String,
-    /// Whether it lacks TLS; otherwise it lacks a user.
+    /// True if it is unencrypted; false if it is encrypted but anonymous.
     pub is_plain: bool,
 }
 
-/// When it did.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StragglerReport {
-    /// Who.
     pub who: Straggler,
-    /// Connections that it has open.
+    /// Its open connections.
     pub open: u32,
-    /// Seconds since it had one.
+    /// Seconds since it last had one.
     pub ago_s: u64,
 }
 
@@ -157,7 +135,7 @@ pub struct StragglerReport {
 mod tests {
     use super::*;
 
-    /// Another digest would shut out every user.
+    /// Changing the digest would invalidate every stored secret.
     #[test]
     fn secrets_are_kept_as_sha_256_and_never_shown() {
         let login = Login::of(b"web", b"abc");

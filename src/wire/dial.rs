@@ -1,4 +1,4 @@
-//! Dialling another node: connect, greet, and look at the answer, all within one patience.
+//! Opens a connection to another node: TCP, TLS and the handshake, under one timeout.
 
 use std::io;
 use std::time::Duration;
@@ -13,17 +13,14 @@ use super::net::Stream;
 use super::stranger;
 use super::tls::Transport;
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// Nobody answers there, or what answers breaks off.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Somebody answers who does not want this caller.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Connecting and greeting took too long together.
-    #[error("no answer in {} ms", .0.as_millis())]
+    /// The timeout expired.
+    #[error("no response within {} ms", .0.as_millis())]
     Silent(Duration),
 }
 
@@ -37,25 +34,26 @@ impl From<DialError> for io::Error {
     }
 }
 
-/// Connects to `host:port` and greets. What answers is never [`Welcome::Refused`]; nothing after it has been read.
+/// Connects to `host:port` and performs the handshake. Never returns [`Welcome::Refused`], and reads nothing past the
+/// welcome.
 pub async fn dial(
     address: &str,
     hello: &Hello,
-    patience: Duration,
+    limit: Duration,
     transport: &Transport,
 ) -> Result<(Welcome, Stream), DialError> {
-    timeout(patience, greet(address, hello, transport)).await.unwrap_or(Err(DialError::Silent(patience)))
+    timeout(limit, handshake(address, hello, transport)).await.unwrap_or(Err(DialError::Silent(limit)))
 }
 
-async fn greet(address: &str, hello: &Hello, transport: &Transport) -> Result<(Welcome, Stream), DialError> {
-    let mut greeting = BytesMut::new();
-    frame::encode(hello, GREETING.frame_bytes_max, &mut greeting);
+async fn handshake(address: &str, hello: &Hello, transport: &Transport) -> Result<(Welcome, Stream), DialError> {
+    let mut frame_bytes = BytesMut::new();
+    frame::encode(hello, GREETING.frame_bytes_max, &mut frame_bytes);
     let mut stream = transport.connect(address, hello.cluster.as_deref()).await?;
-    stream.write_all(&greeting).await?;
+    stream.write_all(&frame_bytes).await?;
     stream.flush().await?;
     let mut reader = FrameReader::new(stream, GREETING);
     match reader.read_one().await.map_err(|error| stranger::explain(error, reader.unread()))? {
-        None => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection without a greeting").into()),
+        None => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed during the handshake").into()),
         Some(Welcome::Refused(refusal)) => Err(refusal.into()),
         Some(welcome) => Ok((welcome, reader.into_inner()?)),
     }

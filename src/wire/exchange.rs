@@ -1,47 +1,41 @@
-//! The exchange: how two stores find what they hold differently of a partition, and get it.
+//! Replies of the anti-entropy protocol, with which two stores find and repair differences in a partition.
 //!
-//! 1. Both are asked for their [leaves](crate::core::merkle). Equal leaves: nothing is to be done. A store makes them by reading the
-//!    partition once, a little at a time, and keeps them from then on: until they are there it answers how far it is.
-//! 2. Both are asked for the versions of the keys in the leaves that differ, page by page.
-//! 3. The objects of the keys that differ are asked for by key, and sent on as ordinary
-//!    [`Store`](super::message::ToReplica::Store) calls.
+//! 1. Both stores return their [Merkle leaves](crate::core::merkle). If these are equal, the session ends. A store
+//!    builds its leaves with one incremental scan of the partition, reports its progress until then, and maintains them
+//!    afterwards.
+//! 2. Both return the versions of the keys under the differing leaves, in pages.
+//! 3. The objects that differ are fetched by key and sent on as ordinary [`Store`](super::message::ToReplica::Store)
+//!    requests.
 //!
-//! Owners that most probably hold the same do not begin with all leaves but with the root of the tree over them
-//! ([`SumsAnswer`]), 16 bytes, and descend to the leaves that differ.
+//! Primaries that are probably equal start from the 16-byte root instead ([`SumsAnswer`]) and descend to the differing
+//! leaves. A store that needs the whole partition first pulls all objects in key order.
 //!
-//! A store that is to get everything pulls all objects in key order first, and then does the same.
-//!
-//! Keys travel in their [stored form](crate::core::key::Key::stored), in whose order a partition is read: that of the last key
-//! looked at is the cursor of a page, and names a place that stays valid whatever is written meanwhile. All that is told is
-//! durable. A page is no snapshot: what is written behind its cursor is not in it.
+//! Keys travel in their [stored form](crate::core::key::Key::stored), which defines the scan order. A page's cursor is
+//! the last key scanned, and stays valid under concurrent writes. Replies contain only durable data. Paging is not a
+//! snapshot: it misses writes behind the cursor.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::merkle::Sums;
 use crate::core::transfer::Holding;
 
-/// What a store holds of a partition, in leaves.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LeavesAnswer {
-    /// All that was durable at one moment.
+    /// The leaves over everything that was durable at one moment.
     Whole(Holding),
-    /// They are being made. Ask again in a while.
+    /// The leaves are being built; retry later.
     Building {
-        /// How many keys are in them already; zero also while others are made first.
+        /// Keys scanned so far. Zero while the build waits for other partitions.
         done_keys: u64,
     },
 }
 
-/// Sums of some nodes of the tree over a partition's leaves.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SumsAnswer {
-    /// Of what was durable at one moment; as many as were asked for.
+    /// One hash per requested tree node, over everything that was durable at one moment.
     Whole(Sums),
-    /// The leaves are being made. Ask again in a while.
-    Building {
-        /// As in [`LeavesAnswer`].
-        done_keys: u64,
-    },
+    /// As in [`LeavesAnswer::Building`].
+    Building { done_keys: u64 },
 }
 
 #[cfg(test)]
@@ -57,8 +51,7 @@ mod tests {
     use crate::wire::frame::{self, FrameLimits, Splitter};
     use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
-    /// What comes out at the other end of a connection.
-    fn sent<T: Serialize + serde::de::DeserializeOwned>(messages: &[T]) -> Vec<T> {
+    fn round_trip<T: Serialize + serde::de::DeserializeOwned>(messages: &[T]) -> Vec<T> {
         let (limits, mut bytes) = (FrameLimits::default(), BytesMut::new());
         frame::encode(messages, limits.frame_bytes_max, &mut bytes);
         let message = Splitter::new(limits).next(&mut bytes).expect("a valid frame").expect("a whole one");
@@ -66,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_arrive_as_they_were_sent() {
+    fn requests_round_trip() {
         let (epoch, partition, key) = (Epoch { generation: 1, counter: 7 }, Partition(300), Bytes::from_static(b"key"));
         let questions = [
             ToReplica::Leaves { id: 1, epoch, partition },
@@ -75,12 +68,12 @@ mod tests {
             ToReplica::Pull { id: 3, epoch, partition, after: None, bytes_max: 1 << 20 },
             ToReplica::Objects { id: 4, epoch, partition, keys: vec![key.clone(), Bytes::new()] },
         ];
-        assert_eq!(sent(&questions), questions);
+        assert_eq!(round_trip(&questions), questions);
     }
 
-    /// Two owners that hold the same pay for a question and an answer.
+    /// This is the whole cost of a session between two equal primaries.
     #[test]
-    fn the_question_for_a_root_is_small() {
+    fn root_comparison_is_small() {
         let (epoch, partition) = (Epoch { generation: u32::MAX, counter: u64::MAX }, Partition(u16::MAX));
         let question = [ToReplica::Sums { id: u64::MAX, epoch, partition, depth: 0, nodes: vec![0] }];
         let answer = [ToCoordinator::Sums { id: u64::MAX, result: Ok(SumsAnswer::Whole(Sums(vec![u128::MAX]))) }];
@@ -91,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_arrive_as_they_were_sent() {
+    fn replies_round_trip() {
         let key = Bytes::from_static(b"key");
         let mut leaves = Leaves::new(leaf_count(256));
         leaves.add(&key, Clock(1));
@@ -111,6 +104,6 @@ mod tests {
             ToCoordinator::Page { id: 4, result: Ok(page) },
             ToCoordinator::Page { id: 5, result: Err(ReplicaError::Late) },
         ];
-        assert_eq!(sent(&answers), answers);
+        assert_eq!(round_trip(&answers), answers);
     }
 }

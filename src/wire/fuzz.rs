@@ -1,4 +1,5 @@
-//! The bytes of a connection, for [`crate::fuzzing`]: a byte that says what is expected, one that says how they arrive, then the stream.
+//! The [`crate::fuzzing`] target for frames. An input is a byte that selects the message type, a byte that sets the
+//! read size, and the stream.
 
 use std::fmt::Debug;
 
@@ -18,10 +19,9 @@ use crate::core::id::{Epoch, NodeId, Partition, Start, StoreId};
 use crate::core::key::Key;
 use crate::core::request::{Answer, Failure, Operation, Options, Request};
 
-/// Small enough for a message in pieces to be one that is found.
+/// Small enough for the fuzzer to find multi-frame messages.
 const LIMITS: FrameLimits = FrameLimits { frame_bytes_max: 1 << 10, message_bytes_max: 1 << 14 };
 
-/// What may come: greetings and what a newcomer asks, what applications and nodes say, and what they are answered.
 const EXPECTED: [fn(&Bytes); 8] = [
     read::<Hello>,
     read::<Welcome>,
@@ -33,19 +33,19 @@ const EXPECTED: [fn(&Bytes); 8] = [
     read::<Vec<ToCoordinator>>,
 ];
 
-/// Cuts a stream into messages, and reads each. A stream that is none is read as one message.
+/// Splits the stream into messages and decodes each. A stream without a whole frame is decoded as one message.
 pub fn check(input: &[u8]) {
     let [expected, step, stream @ ..] = input else { return };
     let read = EXPECTED[usize::from(*expected) % EXPECTED.len()];
     let whole = split(stream, stream.len());
-    assert_eq!(whole, split(stream, usize::from(*step)), "however they arrive");
+    assert_eq!(whole, split(stream, usize::from(*step)), "the read size changed the result");
     match &whole.0[..] {
         [] => read(&Bytes::copy_from_slice(stream)),
         messages => messages.iter().for_each(read),
     }
 }
 
-/// The messages of a stream that arrives in pieces of `step` bytes, and what ended it.
+/// The messages and the first error of a stream that is read `step` bytes at a time.
 fn split(stream: &[u8], step: usize) -> (Vec<Bytes>, Option<FrameError>) {
     let (mut splitter, mut input, mut messages) = (Splitter::new(LIMITS), BytesMut::new(), vec![]);
     for piece in stream.chunks(step.max(1)) {
@@ -64,15 +64,16 @@ fn split(stream: &[u8], step: usize) -> (Vec<Bytes>, Option<FrameError>) {
     (messages, None)
 }
 
-/// What is read from a message is written, sent in frames and read as the same.
+/// Checks that a message that decodes also survives a round trip.
 fn read<T: Serialize + DeserializeOwned + Debug>(message: &Bytes) {
     let Ok(read) = frame::decode::<T>(message) else { return };
-    let (written, again) = (written(&read), |bytes: &Bytes| frame::decode::<T>(bytes).expect("it was written so"));
-    // Not compared as values: a number that is none differs from itself.
+    let (written, again) =
+        (written(&read), |bytes: &Bytes| frame::decode::<T>(bytes).expect("an encoded message decodes"));
+    // Compare encodings, because NaN differs from itself.
     assert_eq!(written, self::written(&again(&written)), "{read:?}");
 }
 
-/// A message as it comes out at the other end.
+/// Encodes a message into small frames and reassembles it.
 fn written<T: Serialize>(message: &T) -> Bytes {
     let (mut stream, limits) = (BytesMut::new(), FrameLimits { frame_bytes_max: 64, ..FrameLimits::default() });
     frame::encode(message, limits.frame_bytes_max, &mut stream);
@@ -81,7 +82,7 @@ fn written<T: Serialize>(message: &T) -> Bytes {
     arrived.expect("frames within the limit").expect("a whole message")
 }
 
-/// A stream of each kind, and one in pieces.
+/// A valid stream of each message type, some with several frames.
 pub fn seeds() -> Vec<Vec<u8>> {
     let key = || Key::new("b", "key");
     let options = Options { strict: true, timeout_ms: Some(9), ..Options::default() };

@@ -1,13 +1,14 @@
-//! The first frame in each direction: who calls, whom, and in which version.
+//! The first frame in each direction: identifies both ends and negotiates the protocol version.
 
 use serde::{Deserialize, Serialize};
 
 use super::access::Login;
 use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 
-/// Protocol versions that this program speaks, oldest and newest. A release speaks its own and those of the release before. The second has programs
-/// among the edits ([`crate::core::request::Change::Run`]), and counts; the third has users.
-/// Version 4 adds ordered requests, claims and proposals, and requests to the script cache.
+/// The oldest and newest protocol versions supported. A release must support those of the previous release.
+///
+/// Version 2 adds programs ([`crate::core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
+/// ordered requests, claims and proposals, and requests to the script cache.
 pub const VERSIONS: (u16, u16) = (1, 4);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
@@ -17,200 +18,129 @@ pub const VERSION_OF_USERS: u16 = 3;
 #[cfg(feature = "server")]
 pub(crate) const VERSION_OF_ORDERING: u16 = 4;
 
-/// First word of every connection, so that a stranger is told apart from an old version.
+/// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";
 
-/// What the caller says first.
+/// The caller's first frame. Answered by a [`Welcome`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// [`MAGIC`].
     pub magic: String,
-    /// The oldest version the caller speaks.
+    /// The range of protocol versions that the caller supports.
     pub oldest: u16,
-    /// The newest.
     pub newest: u16,
-    /// The cluster it expects; a client may leave it open.
+    /// The expected cluster name; `None` accepts any.
     pub cluster: Option<String>,
-    /// What it wants to be.
     pub role: Role,
 }
 
-/// What a caller wants to be on this connection.
+/// The kind of connection that the caller opens.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// An application or a tool; `name` goes to the log.
-    Client {
-        /// Any short text.
-        name: String,
-    },
-    /// Another node of the cluster.
+    /// An application or tool, anonymous or identified by its certificate. `name` appears in the node's log.
+    Client { name: String },
+    /// Another node's data link.
     Peer {
-        /// The calling node.
         node: NodeId,
-        /// Its cluster.
         cluster: ClusterId,
-        /// Its store, and which start of it.
         start: Start,
-        /// The store it believes to be calling; another one answers with a refusal.
+        /// The store that the caller expects to reach. Any other store refuses the connection.
         callee: StoreId,
-        /// The calling arbiter, so that links spread over the callee's arbiters alike.
+        /// The caller's event loop, so that links spread over the callee's event loops in the same way.
         arbiter: u16,
     },
-    /// Another node's coordination service, on a link of its own so that bulk data never keeps a heartbeat waiting.
+    /// Another node's Raft link. It is separate so that bulk data never delays a Raft heartbeat.
     Keeper(Keeper),
-    /// An application or a tool that names its user. Nodes before [`VERSION_OF_USERS`] answer [`Refusal::NotKv`].
-    User {
-        /// As of a `Client`.
-        name: String,
-        /// Who it is.
-        login: Login,
-    },
+    /// Like `Client`, with a user name and secret. Nodes before [`VERSION_OF_USERS`] answer [`Refusal::NotKv`].
+    User { name: String, login: Login },
 }
 
-/// Who calls, or answers, on a link of the coordination service. Both sides say it, and both judge it.
+/// One end of a Raft link. Each side sends its own and validates the other's.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Keeper {
-    /// The cluster that it belongs to; `None` for a store that belongs to none yet.
+    /// `None` for a store that has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// How many forced recoveries its coordination service has been through.
+    /// The number of forced recoveries of its coordination service.
     pub generation: u32,
-    /// The node; `None` while it has no number yet.
+    /// `None` until the node has been assigned an ID.
     pub node: Option<NodeId>,
-    /// Its store, and which start of it.
     pub start: Start,
-    /// Where it says that others reach it.
+    /// Its advertised address.
     pub address: String,
 }
 
-/// What the callee answers.
+/// The callee's reply to a [`Hello`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Welcome {
-    /// The connection is open.
+    /// A client connection or data link is open.
     Accepted {
-        /// The highest version that both speak.
+        /// The highest version that both sides support.
         version: u16,
-        /// The cluster.
         cluster: String,
-        /// The answering node.
         node: NodeId,
-        /// Its store.
         store: StoreId,
-        /// The largest frame it takes, in bytes.
+        /// The largest frame that the node accepts.
         frame_bytes_max: u32,
-        /// How many calls it takes at once from this connection before it stops reading.
+        /// The node stops reading from this connection while this many requests are unanswered.
         in_flight_max: u32,
     },
-    /// A link of the coordination service is open. A caller that belongs to no cluster yet may only ask to join
-    /// ([`super::join`]).
-    Keeper {
-        /// The highest version that both speak.
-        version: u16,
-        /// The cluster's name.
-        cluster: String,
-        /// Who answers.
-        keeper: Keeper,
-    },
-    /// The connection is closed after this.
+    /// A Raft link is open. A caller that belongs to no cluster may only ask to [join](super::join).
+    Keeper { version: u16, cluster: String, keeper: Keeper },
+    /// The node closes the connection after this.
     Refused(Refusal),
 }
 
 /// Why a connection was refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// Not this protocol at all.
-    #[error("this is a kv node's native port; the caller does not speak its protocol")]
+    /// The first frame was not a valid [`Hello`].
+    #[error("invalid handshake: this port expects KV's native protocol")]
     NotKv,
-    /// No common version.
+    /// The version ranges do not overlap. The fields give the callee's range.
     #[error("no common protocol version: the node speaks {oldest} to {newest}")]
-    Version {
-        /// The callee's oldest.
-        oldest: u16,
-        /// The callee's newest.
-        newest: u16,
-    },
-    /// Another cluster.
+    Version { oldest: u16, newest: u16 },
+    /// The caller expects a cluster of another name.
     #[error("this node belongs to cluster '{cluster}'")]
-    Cluster {
-        /// The callee's.
-        cluster: String,
-    },
-    /// The node at this address serves another store than the caller's ring says.
-    #[error("this address is node {node} with store {store}")]
-    Store {
-        /// The callee.
-        node: NodeId,
-        /// Its store.
-        store: StoreId,
-    },
-    /// The calling peer is not in the ring.
-    #[error("store {store} is no member of this cluster")]
-    NotAMember {
-        /// The caller's.
-        store: StoreId,
-    },
-    /// The node does not serve yet: it has no ring, or there is no cluster yet. Try again, or another node.
+    Cluster { cluster: String },
+    /// The node at this address serves a different store than the caller's ring says.
+    #[error("this address belongs to node {node} with store {store}, not to the expected store")]
+    Store { node: NodeId, store: StoreId },
+    /// The calling peer is not in the callee's ring.
+    #[error("store {store} is not a member of this cluster")]
+    NotAMember { store: StoreId },
+    /// The node has no ring yet, or the cluster is not bootstrapped. Retry, or try another node.
     #[error("the node is not ready: {reason}")]
-    Starting {
-        /// What it waits for.
-        reason: String,
-    },
-    /// A cluster of the same name that was made apart. The two never mix.
-    #[error("this node belongs to cluster {id}, which was made apart from yours")]
-    OtherCluster {
-        /// The callee's.
-        id: ClusterId,
-    },
-    /// The caller's store was restored from an older copy of itself: a later start of it was seen.
-    #[error("store {store} was rolled back: its start {seen} was seen already")]
-    RolledBack {
-        /// The caller's.
-        store: StoreId,
-        /// The latest start that was seen.
-        seen: u64,
-    },
-    /// The caller's node came with another store since.
-    #[error("store {store} was replaced: its node serves store {by} now")]
-    Replaced {
-        /// The caller's.
-        store: StoreId,
-        /// The one that took its place.
-        by: StoreId,
-    },
-    /// The caller runs on a copy of a store that runs elsewhere.
-    #[error("store {store} runs at {address} already; the caller is a copy of it")]
-    Cloned {
-        /// The caller's.
-        store: StoreId,
-        /// Where the original runs.
-        address: String,
-    },
-    /// The coordination service was recovered by force since the caller was last part of it.
+    Starting { reason: String },
+    /// The callee's cluster has the same name but another ID. The two never merge.
+    #[error("this node belongs to cluster {id}, which has the same name but was bootstrapped separately")]
+    OtherCluster { id: ClusterId },
+    /// The caller's data directory was restored from an older copy: the cluster has seen a later start of it.
+    #[error("store {store} was rolled back: the cluster has already seen its start number {seen}")]
+    RolledBack { store: StoreId, seen: u64 },
+    /// The caller's node has since registered another store.
+    #[error("store {store} was replaced: its node now uses store {by}")]
+    Replaced { store: StoreId, by: StoreId },
+    /// The caller runs on a copy of a data directory that is in use at `address`.
+    #[error("store {store} runs at {address} already; the connecting node uses a copy of it")]
+    Cloned { store: StoreId, address: String },
+    /// The coordination service went through a forced recovery while the caller was away.
     #[error("the coordination service was recovered by force and is at generation {generation}")]
-    Recovered {
-        /// The callee's.
-        generation: u32,
-    },
-    /// `limits.connections_max` is reached.
-    #[error("{limit} connections are open already (limits.connections_max)")]
-    TooManyConnections {
-        /// The limit.
-        limit: u32,
-    },
-    /// The caller has not proven to be a user, or a node.
+    Recovered { generation: u32 },
+    /// The node is at its connection limit.
+    #[error("too many connections: {limit} are open (limits.connections_max); retry later or use another node")]
+    TooManyConnections { limit: u32 },
+    /// The caller did not authenticate as a user or node.
     #[error("{reason}")]
-    Unproven {
-        /// What it lacks.
-        reason: String,
-    },
+    Unproven { reason: String },
 }
 
 impl Hello {
-    /// The greeting of this program.
+    /// A `Hello` with this release's version range.
     pub fn new(cluster: Option<String>, role: Role) -> Hello {
         Hello { magic: MAGIC.into(), oldest: VERSIONS.0, newest: VERSIONS.1, cluster, role }
     }
 
-    /// The highest version that caller and callee both speak, for a callee in `cluster`, whose name it may not know yet.
+    /// Returns the highest common version. `cluster` is the callee's cluster name, if it knows it yet.
     pub fn agree<'a>(&self, cluster: impl Into<Option<&'a str>>) -> Result<u16, Refusal> {
         if self.magic != MAGIC {
             return Err(Refusal::NotKv);

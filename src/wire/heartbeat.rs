@@ -1,33 +1,32 @@
-//! What the answer to a heartbeat tells beside *yes*: the clock of the node that answers, and how long that took.
+//! Packs a node's wall clock into its heartbeat reply, so that the sender can measure clock skew and round-trip time.
 //!
-//! A ping is a number. A node that tells no time repeats it, and whoever wants none ignores what is told, so that releases with and without it
-//! understand each other. The caller's numbers are milliseconds of a clock of its own.
+//! A ping is a millisecond reading of the sender's own clock. Older releases echo it and ignore the reply's value, so
+//! both kinds of node interoperate.
 
-/// Set in an answer that tells the time.
-const TELLS: u64 = 1 << 63;
-/// Bits of the time; above them those of the ping that find room.
+/// Set in a reply that carries the time.
+const HAS_TIME: u64 = 1 << 63;
+/// The low bits hold the time; the bits between them and the flag hold the low bits of the ping.
 const TIME_BITS: u32 = 48;
 const TIME: u64 = (1 << TIME_BITS) - 1;
-const PING: u64 = (TELLS >> TIME_BITS) - 1;
+const PING: u64 = (HAS_TIME >> TIME_BITS) - 1;
 
-/// What an answer tells.
+/// The contents of a heartbeat reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Told {
-    /// Milliseconds since 1970 by the clock of the node that answered.
+    /// The replying node's clock, in milliseconds since 1970.
     pub wall_ms: u64,
-    /// Milliseconds from the ping until now.
     pub round_trip_ms: u64,
 }
 
-/// The answer to `ping` of a node whose clock shows `wall_ms`.
+/// Encodes the reply to `ping`.
 pub fn answer(ping: u64, wall_ms: u64) -> u64 {
-    TELLS | (ping & PING) << TIME_BITS | wall_ms & TIME
+    HAS_TIME | (ping & PING) << TIME_BITS | wall_ms & TIME
 }
 
-/// Reads an answer that came at `now`, by the clock of the pings. `None`: it tells no time.
+/// Decodes a reply received at `now` on the ping clock. `None` if it carries no time.
 pub fn told(answer: u64, now: u64) -> Option<Told> {
     let ping = answer >> TIME_BITS & PING;
-    (answer & TELLS != 0).then_some(Told { wall_ms: answer & TIME, round_trip_ms: now.wrapping_sub(ping) & PING })
+    (answer & HAS_TIME != 0).then_some(Told { wall_ms: answer & TIME, round_trip_ms: now.wrapping_sub(ping) & PING })
 }
 
 #[cfg(test)]
@@ -35,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_tells_the_time_and_its_way() {
+    fn reply_carries_time_and_round_trip() {
         for ping in [0, 7, 40_000, u64::MAX >> 1] {
             let told = told(answer(ping, 1_800_000_000_123), ping + 250);
             assert_eq!(told, Some(Told { wall_ms: 1_800_000_000_123, round_trip_ms: 250 }));
@@ -43,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_repeated_tells_no_time() {
+    fn echoed_ping_carries_no_time() {
         assert_eq!(told(7, 300), None);
     }
 }

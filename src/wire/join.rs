@@ -1,60 +1,48 @@
-//! How a store without a cluster becomes one of a cluster.
+//! The messages with which a new store joins a cluster.
 //!
-//! It dials any member on a coordination link, sees in the greeting whether there is a cluster, and asks to join. Only then does
-//! it know who it is: which cluster, which node, and under which store id.
+//! The store opens a Raft link to any member, learns from the handshake whether a cluster exists, and sends [`Join`].
+//! The reply assigns its cluster, node ID and store ID.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 
-/// What a newcomer asks. It may ask again, of anybody, as often as it likes: the same start gets the same answer.
+/// A request to join, answered by [`Joined`]. Safe to retry on any member: the same start gets the same answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Join {
-    /// The number that its configuration gives it; `None` takes the next free one.
+    /// The configured node ID; `None` takes the next free one.
     pub node: Option<NodeId>,
-    /// Its store, fresh, and which start of it.
     pub start: Start,
-    /// Where the others will reach it, `host:port`.
+    /// Its advertised `host:port`.
     pub address: String,
-    /// Its zone.
     pub zone: String,
-    /// The share of the partitions that it is to have once it is an owner.
+    /// Its relative share of the partitions once it becomes a primary.
     pub weight: u32,
-    /// Whether the disk that its node had before is lost, by an operator's word: its place may be taken at once. Left out if not, as those
-    /// expect who do not know it.
+    /// The operator has declared the node's previous disk lost, so this store may replace it at once. Omitted when
+    /// false, because older releases reject the extra field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub new_disk: bool,
 }
 
-/// What a member answers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Joined {
-    /// The newcomer is known now, as this.
+    /// The store is registered under this identity.
     Admitted(Admission),
-    /// The member cannot say yet. Ask again, or another one.
-    NotYet {
-        /// What it waits for.
-        reason: String,
-    },
-    /// No.
-    Refused {
-        /// Why, and what to do.
-        reason: String,
-    },
+    /// The member cannot decide yet. Retry, or ask another member.
+    NotYet { reason: String },
+    /// The store may not join. The reason says what to change.
+    Refused { reason: String },
 }
 
-/// Who a newcomer is from now on.
+/// The identity assigned to a joining store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Admission {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its name.
     pub name: String,
-    /// The node's number.
     pub node: NodeId,
-    /// The store's id: its own, or one that was reserved for this node when the cluster was made.
+    /// The store's own ID, or the one reserved for this node at bootstrap.
     pub store: StoreId,
-    /// How many forced recoveries the coordination service has been through.
+    /// The number of forced recoveries of the coordination service.
     pub generation: u32,
 }
 
@@ -62,12 +50,12 @@ pub struct Admission {
 mod tests {
     use super::*;
 
-    /// The question as it was asked before there were new disks.
+    /// `Join` as older releases encode it.
     #[derive(PartialEq, Debug, Serialize, Deserialize)]
     struct Before(Option<NodeId>, Start, String, String, u32);
 
     #[test]
-    fn those_who_know_no_new_disks_understand_who_has_none() {
+    fn join_without_new_disk_keeps_the_old_encoding() {
         let start = Start { store: StoreId(1), number: 2, nonce: 3 };
         let before = Before(Some(NodeId(3)), start, "h:1".into(), "z".into(), 100);
         let join =

@@ -1,4 +1,4 @@
-//! What a listing asks: applications of any node, that node of the owners.
+//! Key listing: a client's request to any node, and that node's scans of the primaries.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,93 +8,85 @@ use crate::core::id::Partition;
 use crate::core::key::Key;
 use crate::core::request::Value;
 
-/// The next page of a bucket's keys, please.
+/// Requests the next page of a bucket's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListRequest {
-    /// Which bucket. Inside a node empty for all of them: each name then has its bucket before it, as [`Key::stored`] puts it.
+    /// Within a node, empty means all buckets. Each name is then prefixed with its bucket, as in [`Key::stored`].
     #[serde(with = "crate::core::blob")]
     pub bucket: Bytes,
-    /// Only names that begin so; empty for all.
+    /// Empty matches every key.
     #[serde(with = "crate::core::blob")]
     pub prefix: Bytes,
-    /// Where the page before this one ended ([`ListPage::next`]); `None` for the first one.
+    /// The previous page's [`ListPage::next`]; `None` for the first page.
     #[serde(with = "crate::core::blob::option")]
     pub cursor: Option<Bytes>,
-    /// How many keys at most. A node may give fewer, and none, although more follow.
+    /// A page may have fewer keys, or none, even if more follow.
     pub keys_max: u32,
-    /// Whether values and contexts are wanted.
+    /// Whether to return values and contexts.
     pub values: bool,
 }
 
-/// Some of a bucket's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListPage {
-    /// Keys that are live, in the order of the listing: by partition, then by name.
+    /// Live keys, ordered by partition and then by name.
     pub keys: Vec<Listed>,
-    /// Where to go on, opaque; `None` if this was the last page.
+    /// The opaque cursor of the next page; `None` after the last page.
     #[serde(with = "crate::core::blob::option")]
     pub next: Option<Bytes>,
-    /// Partitions that have been listed to their end.
+    /// Partitions listed completely so far.
     pub partitions_done: u32,
-    /// Partitions of the cluster.
     pub partitions: u32,
 }
 
-/// A key that is live.
+/// A live key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Listed {
-    /// Its name in the bucket.
     #[serde(with = "crate::core::blob")]
     pub name: Bytes,
-    /// Every surviving sibling, newest first; none if values were not asked for.
+    /// All siblings, newest first; empty unless values were requested.
     pub values: Vec<Value>,
-    /// What to give back with a write that follows; `None` if values were not asked for.
+    /// The causal context; `None` unless values were requested.
     #[serde(with = "crate::core::blob::option")]
     pub context: Option<Bytes>,
 }
 
-/// What do you hold of this range?
+/// A key range to read from one replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Scan {
-    /// Of which partition.
     pub partition: Partition,
-    /// Of which bucket; as in [`ListRequest`].
+    /// As in [`ListRequest`].
     #[serde(with = "crate::core::blob")]
     pub bucket: Bytes,
-    /// Only names that begin so.
     #[serde(with = "crate::core::blob")]
     pub prefix: Bytes,
-    /// Only names that are greater.
+    /// Exclusive lower bound of the names.
     #[serde(with = "crate::core::blob::option")]
     pub after: Option<Bytes>,
-    /// How many keys at most.
     pub keys_max: u32,
-    /// Whether the values are wanted; else objects come without their bytes.
+    /// If false, objects are returned without their value bytes.
     pub values: bool,
 }
 
-/// What a replica holds of a range: all of it up to the end.
+/// Everything that a replica holds in the range, up to `end`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Scanned {
-    /// By name.
+    /// Sorted by name.
     pub entries: Vec<ScannedKey>,
-    /// The last name that was looked at; `None` if the range holds no more.
+    /// The last name scanned; `None` if the range is exhausted.
     #[serde(with = "crate::core::blob::option")]
     pub end: Option<Bytes>,
 }
 
-/// A key that a replica holds, live or not.
+/// A key and its durable object, which may be a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ScannedKey {
-    /// Its name in the bucket.
     #[serde(with = "crate::core::blob")]
     pub name: Bytes,
-    /// What is durable of it, encoded.
     pub object: Object,
 }
 
 impl Scan {
-    /// Where a name, or the beginning of one, stands in a store.
+    /// The storage key for a name or name prefix.
     pub fn stored(&self, name: &Bytes) -> Bytes {
         if self.bucket.is_empty() {
             return [&self.partition.0.to_be_bytes(), &name[..]].concat().into();
@@ -104,7 +96,7 @@ impl Scan {
 }
 
 impl ListPage {
-    /// Bytes of its keys and values, roughly.
+    /// Approximate bytes of the keys and values.
     pub fn weight(&self) -> usize {
         const OVERHEAD: usize = 64;
         let of_values = |values: &[Value]| values.iter().map(|value| value.weight() + OVERHEAD).sum::<usize>();
@@ -113,7 +105,7 @@ impl ListPage {
 }
 
 impl Scanned {
-    /// Bytes of its names and objects.
+    /// Bytes of the names and objects.
     pub fn weight(&self) -> usize {
         self.entries.iter().map(|entry| entry.name.len() + entry.object.0.len()).sum()
     }

@@ -1,7 +1,8 @@
-//! The messages inside frames.
+//! The messages exchanged after the handshake, between a client and a node or between two nodes.
 //!
-//! Clients and nodes number their calls; answers come in any order. Deadlines travel as milliseconds that are left, since
-//! clocks differ: a receiver counts from arrival, and drops what is late before working on it.
+//! The sender picks an `id` for each request, unique among its unanswered requests on that connection. The reply
+//! repeats it, and replies arrive in any order. Clocks differ, so `timeout_ms` and `deadline_ms` are the milliseconds
+//! remaining: the receiver counts from arrival and drops expired requests before working on them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,283 +21,179 @@ use crate::core::transfer::{Objects, Versions};
 use crate::core::version::Timestamp;
 use crate::core::version::fence::Ballot;
 
-/// From an application to a node.
+/// A request from a client to a node.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ToNode {
-    /// Do this. Answered by [`ToClient::Answer`] with the same id; if the connection breaks first, a write's outcome is unknown.
+    /// Reads or writes a key. Answered by [`ToClient::Answer`]. If the connection breaks first, a write's outcome is
+    /// unknown.
     Call {
-        /// The caller's number, unique on this connection while it is unanswered.
         id: u64,
-        /// The ring by which the caller chose this node.
+        /// The epoch of the ring that the client used to choose this node.
         epoch: Option<Epoch>,
-        /// What to do.
         request: Request,
     },
-    /// Show this. Answered by [`ToClient::Shown`].
-    Inspect {
-        /// As in `Call`.
-        id: u64,
-        /// What to show.
-        what: Inspect,
-    },
-    /// Ask the coordination service this. Answered by [`ToClient::Tree`]; if the connection breaks first, a write's outcome is
-    /// unknown, and what was held for the connection is deleted.
+    /// Requests an operator report. Answered by [`ToClient::Shown`].
+    Inspect { id: u64, what: Inspect },
+    /// Runs a request on the coordination service. Answered by [`ToClient::Tree`]. If the connection breaks first, a
+    /// write's outcome is unknown. The connection's ephemeral znodes are deleted when it closes.
     Tree {
-        /// As in `Call`.
         id: u64,
-        /// Milliseconds left; a watch waits that long and its own time.
+        /// A watch may take its `wait_ms` on top of this.
         timeout_ms: u32,
-        /// What to ask.
         request: TreeRequest,
     },
-    /// The next page of a bucket's keys, please. Answered by [`ToClient::Listed`]; if the connection breaks first, ask any node again.
-    List {
-        /// As in `Call`.
-        id: u64,
-        /// Milliseconds left.
-        timeout_ms: u32,
-        /// Which page.
-        request: ListRequest,
-    },
-    /// Are you there? Answered by [`ToClient::Pong`]; an idle connection is closed after `limits.idle_timeout_ms`.
+    /// Requests the next page of a bucket's keys. Answered by [`ToClient::Listed`]. Safe to retry on any node.
+    List { id: u64, timeout_ms: u32, request: ListRequest },
+    /// Checks liveness and keeps the connection open past `limits.idle_timeout_ms`. Answered by [`ToClient::Pong`].
     Ping(u64),
-    /// Something about who comes in. Answered by [`ToClient::Access`]; if the connection breaks first, a change's outcome is unknown.
-    Access {
-        /// As in `Call`.
-        id: u64,
-        /// Milliseconds left.
-        timeout_ms: u32,
-        /// What to ask.
-        request: AccessRequest,
-    },
+    /// Lists or changes users, or requests the node's security status. Answered by [`ToClient::Access`]. If the
+    /// connection breaks first, a change's outcome is unknown.
+    Access { id: u64, timeout_ms: u32, request: AccessRequest },
 }
 
-/// From a node to an application.
+/// A message from a node to a client.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ToClient {
-    /// What came of a call.
+    /// The result of a [`ToNode::Call`].
     Answer {
-        /// The call's.
         id: u64,
-        /// The node's ring; one newer than the caller's is worth learning.
+        /// The node's ring epoch. A client with an older ring should fetch it again.
         epoch: Epoch,
-        /// What came of it.
         result: Result<Answer, Failure>,
     },
-    /// What was to be shown.
-    Shown {
-        /// The call's.
-        id: u64,
-        /// The report, or why there is none.
-        result: Result<Box<Inspection>, Failure>,
-    },
-    /// What came of a question to the coordination service.
-    Tree {
-        /// The call's.
-        id: u64,
-        /// The answer, or why there is none.
-        result: Result<Box<TreeAnswer>, TreeFailure>,
-    },
-    /// A page of a bucket's keys.
-    Listed {
-        /// The call's.
-        id: u64,
-        /// The node's ring.
-        epoch: Epoch,
-        /// The page, or why there is none: the same can be asked again.
-        result: Result<ListPage, Failure>,
-    },
-    /// Yes.
+    /// The report that a [`ToNode::Inspect`] requested.
+    Shown { id: u64, result: Result<Box<Inspection>, Failure> },
+    /// The result of a [`ToNode::Tree`] request.
+    Tree { id: u64, result: Result<Box<TreeAnswer>, TreeFailure> },
+    /// The page that a [`ToNode::List`] requested. After a failure the same page can be requested again.
+    Listed { id: u64, epoch: Epoch, result: Result<ListPage, Failure> },
+    /// Echoes the number of a [`ToNode::Ping`].
     Pong(u64),
-    /// The node closes this connection after its answers in flight; go elsewhere.
+    /// Sent unasked, with the reason: the node will answer the requests in flight and then close the connection. Send
+    /// new requests to another node.
     Goodbye(String),
-    /// What came of a question about who comes in.
-    Access {
-        /// The call's.
-        id: u64,
-        /// The answer, or why there is none.
-        result: Result<Box<AccessAnswer>, TreeFailure>,
-    },
+    /// The result of a [`ToNode::Access`] request.
+    Access { id: u64, result: Result<Box<AccessAnswer>, TreeFailure> },
 }
 
-/// From a coordinating node to a replica's.
+/// A request from a coordinator, or from background work, to a replica.
+///
+/// In requests for one key, `epoch` is the epoch of the key's partition in the sender's ring. In the
+/// [anti-entropy](super::exchange) requests, `Leaves` to `Objects`, it is the epoch at which the partition's primaries
+/// last changed. Those requests report durable data only, change nothing and are safe to retry.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ToReplica {
-    /// Hold this: merge it with what you have and acknowledge once the result is durable. Idempotent.
+    /// Replicates a write: the replica merges the object with its own and answers [`ToCoordinator::Stored`] once the
+    /// result is durable. Idempotent.
     Store {
-        /// The caller's number.
         id: u64,
-        /// The age of the key's partition by the caller's ring.
         epoch: Epoch,
-        /// Milliseconds left.
         deadline_ms: u32,
-        /// Whose.
         key: Key,
         /// The whole object after the merge, encoded.
         #[serde(with = "crate::core::blob")]
         object: Bytes,
-        /// The owner that the receiver stands in for: its copy is a hint.
+        /// Set when the receiver is a fallback: the primary for which it keeps the object as a hint.
         hint: Option<StoreId>,
     },
-    /// What do you hold?
+    /// Reads a key's durable object. Answered by [`ToCoordinator::Fetched`].
     Fetch {
-        /// The caller's number.
         id: u64,
-        /// The age of the key's partition by the caller's ring.
         epoch: Epoch,
-        /// Milliseconds left.
         deadline_ms: u32,
-        /// Whose.
         key: Key,
-        /// On what the caller relies.
+        /// What the read relies on, which decides how the replica checks `epoch`.
         reading: Reading,
     },
-    /// Coordinate this write: the sender is not in the key's preference list. Sent once and never again: if the
-    /// link breaks before the answer the outcome is unknown.
-    Forward {
-        /// The caller's number.
-        id: u64,
-        /// The age of the key's partition by the caller's ring.
-        epoch: Epoch,
-        /// Milliseconds left.
-        deadline_ms: u32,
-        /// The client's request.
-        request: Request,
-    },
-    /// Which hints and version do you hold of this key? For `kv-cli locate`.
-    Examine {
-        /// The caller's number.
-        id: u64,
-        /// Whose.
-        key: Key,
-    },
-    /// What do you hold of this range of a partition? For a listing. Changes nothing; whoever does not answer is replaced by another
-    /// owner.
+    /// Asks the receiver to coordinate a write, because the sender is not in the key's preference list. Answered by
+    /// [`ToCoordinator::Forwarded`]. Never resent: if the link breaks first, the outcome is unknown.
+    Forward { id: u64, epoch: Epoch, deadline_ms: u32, request: Request },
+    /// Reads a key's object and hints for `kv-cli locate`. Answered by [`ToCoordinator::Examined`].
+    Examine { id: u64, key: Key },
+    /// Reads a key range of a partition for a listing. Answered by [`ToCoordinator::Scanned`]. If no answer comes, the
+    /// sender asks another primary.
     Scan {
-        /// The caller's number.
         id: u64,
-        /// The caller's ring.
+        /// The epoch of the sender's ring.
         epoch: Epoch,
-        /// Milliseconds left.
         deadline_ms: u32,
-        /// Which range.
         scan: Scan,
     },
-    /// What do you hold of this partition, in leaves? Answered by [`ToCoordinator::Leaves`]. See [`super::exchange`] for this question
-    /// and the next four: they tell what is durable, change nothing, and may be asked again if an answer is lost.
-    Leaves {
-        /// The caller's number.
-        id: u64,
-        /// The epoch since which the caller knows the partition's owners.
-        epoch: Epoch,
-        /// Which.
-        partition: Partition,
-    },
-    /// What are the sums of these nodes of the tree over your leaves? Answered by [`ToCoordinator::Sums`].
+    /// Requests all Merkle leaves of a partition. Answered by [`ToCoordinator::Leaves`].
+    Leaves { id: u64, epoch: Epoch, partition: Partition },
+    /// Requests the hashes of some nodes of a partition's Merkle tree. Answered by [`ToCoordinator::Sums`].
     Sums {
-        /// The caller's number.
         id: u64,
-        /// As in `Leaves`.
         epoch: Epoch,
-        /// Which.
         partition: Partition,
-        /// Which level, counted from the root, which alone is level 0.
+        /// The tree level; the root is level 0.
         depth: u32,
-        /// The nodes' numbers in it.
+        /// Indexes within that level.
         nodes: Vec<u32>,
     },
-    /// Which versions do you hold of the keys in these leaves? Answered by [`ToCoordinator::Clocks`], page by page.
+    /// Requests one page of the key versions under some Merkle leaves. Answered by [`ToCoordinator::Clocks`].
     Clocks {
-        /// The caller's number.
         id: u64,
-        /// As in `Leaves`.
         epoch: Epoch,
-        /// Which.
         partition: Partition,
-        /// The leaves' numbers, in order.
+        /// Leaf indexes, sorted.
         leaves: Vec<u32>,
-        /// Begin after this stored key; an answer's `next`.
+        /// Resume after this stored key: the previous page's `next`.
         after: Option<Bytes>,
-        /// Keys in the answer, at most; a replica may set a lower limit.
+        /// Maximum keys in the page. The replica may return fewer.
         limit: u32,
     },
-    /// What do you hold of this partition, whole? Answered by [`ToCoordinator::Page`], page by page.
+    /// Requests one page of a partition's objects, in key order. Answered by [`ToCoordinator::Page`].
     Pull {
-        /// The caller's number.
         id: u64,
-        /// As in `Leaves`.
         epoch: Epoch,
-        /// Which.
         partition: Partition,
-        /// Begin after this stored key; an answer's `next`.
+        /// Resume after this stored key: the previous page's `next`.
         after: Option<Bytes>,
-        /// Bytes of objects in the answer, at most, unless a single one has more; a replica may set a lower limit.
+        /// Maximum object bytes in the page, unless one object is larger. The replica may return less.
         bytes_max: u32,
     },
-    /// What do you hold of these keys, whole? Answered by [`ToCoordinator::Page`].
+    /// Requests the objects of specific keys. Answered by [`ToCoordinator::Page`].
     Objects {
-        /// The caller's number.
         id: u64,
-        /// As in `Leaves`.
         epoch: Epoch,
-        /// Which.
         partition: Partition,
-        /// The keys in their stored form, all of this partition. Those that do not fit into the answer are named as left over.
+        /// Stored keys, all in this partition. Those that do not fit in the page are returned as `left_over`.
         keys: Vec<Bytes>,
     },
-    /// Somebody who stood in for an owner could not keep a copy of this partition for it. If that is you, exchange it with its other
-    /// owners; if it is another one, who is down, tell him when he is back, since the caller leaves the cluster. Answered by
-    /// [`ToCoordinator::Stored`] when you will not forget it. Idempotent.
-    Missed {
-        /// The caller's number.
-        id: u64,
-        /// Who misses it.
-        of: StoreId,
-        /// Which.
-        partition: Partition,
-    },
-    /// Something is to be reaped: answer this first, or do it. Answered by [`ToCoordinator::Reap`], or by `Failed` with
-    /// [`ReplicaError::Moved`] if the rings differ or the partition is in motion. May be asked again if an answer is lost; that
-    /// blocks the reaping until then.
+    /// Reports that a fallback could not keep a hint of this partition for the primary `of`. If the receiver is that
+    /// primary, it repairs the partition from the others. Otherwise the sender is leaving the cluster, and the receiver
+    /// notifies `of` when it is back. Answered by [`ToCoordinator::Stored`] once the report is durable. Idempotent.
+    Missed { id: u64, of: StoreId, partition: Partition },
+    /// One step of reaping tombstones: a check, or the removal itself. Answered by [`ToCoordinator::Reap`], or by
+    /// `Failed` with [`ReplicaError::Moved`] if the rings differ or the partition is moving. Safe to retry; reaping is
+    /// blocked until it is answered.
     Reap {
-        /// The caller's number.
         id: u64,
-        /// The caller's ring.
+        /// The epoch of the sender's ring.
         epoch: Epoch,
-        /// Which partition.
         partition: Partition,
-        /// What.
         question: reap::ReapQuestion,
     },
-    /// Are you there? Answered at once by the connection, not by an actor. See [`super::heartbeat`].
+    /// A [heartbeat](super::heartbeat). The connection answers [`ToCoordinator::Pong`] at once, without involving an
+    /// actor.
     Ping(u64),
-    /// How many keys of a bucket have a value? Answered by [`ToCoordinator::Counted`]. Since the second version.
+    /// Counts a bucket's keys that have a value in one partition. Answered by [`ToCoordinator::Counted`]. Since version
+    /// 2.
     Count {
-        /// The caller's number.
         id: u64,
-        /// In which partition.
         partition: Partition,
-        /// Which bucket.
         #[serde(with = "crate::core::blob")]
         bucket: Bytes,
     },
     /// A request to the node's script cache, answered by [`ToCoordinator::Script`]. Idempotent; a lost answer counts as
     /// a cache miss. Since version 4.
-    Script {
-        /// The request ID.
-        id: u64,
-        /// The cache operation.
-        request: ScriptRequest,
-    },
+    Script { id: u64, request: ScriptRequest },
     /// Like `Forward`, for a request that joins its key's queue on the receiver. Since version 4.
     ForwardOrdered {
-        /// The request ID.
         id: u64,
-        /// The epoch of the key's partition in the sender's ring.
         epoch: Epoch,
-        /// Milliseconds until the deadline.
         deadline_ms: u32,
-        /// The client's request.
         request: Request,
         /// When the value of a `Put` expires, in milliseconds since 1970.
         expires_ms: Option<u64>,
@@ -304,13 +201,9 @@ pub enum ToReplica {
     /// The Paxos prepare request: promise to accept no lower ballot, and lock the key. Answered by
     /// [`ToCoordinator::Fetched`] or [`ToCoordinator::ClaimRefused`]. Since version 4.
     Claim {
-        /// The request ID.
         id: u64,
-        /// The epoch of the key's partition in the sender's ring.
         epoch: Epoch,
-        /// Milliseconds until the deadline.
         deadline_ms: u32,
-        /// The key to claim.
         key: Key,
         /// The timestamp that the sender's write will carry.
         ballot: Timestamp,
@@ -318,13 +211,9 @@ pub enum ToReplica {
     /// The Paxos accept request: like `Store`, but only if the ballot is still valid. Otherwise nothing is stored, and
     /// the answer is [`ToCoordinator::Superseded`] or [`ReplicaError::Late`]. Since version 4.
     Propose {
-        /// The request ID.
         id: u64,
-        /// The epoch of the key's partition in the sender's ring.
         epoch: Epoch,
-        /// Milliseconds until the deadline.
         deadline_ms: u32,
-        /// The claimed key.
         key: Key,
         /// The whole object after the merge, encoded.
         #[serde(with = "crate::core::blob")]
@@ -333,12 +222,7 @@ pub enum ToReplica {
         ballot: Ballot,
     },
     /// Ends the lock of a claim that will not write. Not answered; if it is lost, the lock times out. Since version 4.
-    Release {
-        /// The claimed key.
-        key: Key,
-        /// The claim's ballot.
-        ballot: Timestamp,
-    },
+    Release { key: Key, ballot: Timestamp },
     /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link. Since version 4.
     DrainedAck,
 }
@@ -353,7 +237,7 @@ pub enum ScriptRequest {
 }
 
 impl ToReplica {
-    /// The first version of the frames that knows it.
+    /// The first protocol version that has this message.
     pub fn version(&self) -> u16 {
         match self {
             ToReplica::Script { .. }
@@ -368,7 +252,7 @@ impl ToReplica {
         }
     }
 
-    /// Milliseconds left, if it says so.
+    /// Milliseconds remaining, if the message has a deadline.
     pub fn deadline_ms(&self) -> Option<u32> {
         match self {
             ToReplica::Store { deadline_ms, .. }
@@ -382,7 +266,7 @@ impl ToReplica {
         }
     }
 
-    /// The caller's number; zero for a message that has none.
+    /// The request ID; zero for a message that has none.
     pub fn id(&self) -> u64 {
         match self {
             ToReplica::Store { id, .. }
@@ -408,7 +292,7 @@ impl ToReplica {
 }
 
 impl ToCoordinator {
-    /// The call's number; zero for a message that has none.
+    /// The request ID; zero for a message that has none.
     pub fn id(&self) -> u64 {
         match self {
             ToCoordinator::Stored { id, .. }
@@ -431,123 +315,62 @@ impl ToCoordinator {
     }
 }
 
-/// From a replica's node to the coordinating one.
+/// A replica's reply to a [`ToReplica`] request.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ToCoordinator {
-    /// The object is durable here, or why not.
+    /// On `Ok`, the object of a `Store` or `Propose` is durable on this replica.
     Stored {
-        /// The call's.
         id: u64,
-        /// Whether the replica held a lease when it replied: else it counts in no pw.
+        /// Whether the replica held a lease when it replied. Without one it does not count towards PW.
         leased: bool,
-        /// Whether it held a value, or a tombstone, that the object does not name: another write came at the same time.
+        /// Whether the replica held a concurrent value or tombstone that the object does not cover.
         met: bool,
-        /// Ok, or why not.
         result: Result<(), ReplicaError>,
     },
-    /// The object that is held, encoded; `None` if the key is unknown.
+    /// The replica's object for a `Fetch` or a granted `Claim`; `None` if it does not have the key.
     Fetched {
-        /// The call's.
         id: u64,
-        /// Whether the replica held a lease when it replied: else it counts in no pr.
+        /// Whether the replica held a lease when it replied. Without one it does not count towards PR.
         leased: bool,
-        /// The object, or why there is none.
         result: Result<Option<Object>, ReplicaError>,
     },
-    /// What came of a forwarded write.
-    Forwarded {
-        /// The call's.
-        id: u64,
-        /// The answer for the client.
-        result: Result<Answer, Failure>,
-    },
-    /// What was asked by [`ToReplica::Examine`].
-    Examined {
-        /// The call's.
-        id: u64,
-        /// The object and the stores it is held for.
-        result: Result<Examined, ReplicaError>,
-    },
-    /// What was asked by [`ToReplica::Scan`].
-    Scanned {
-        /// The call's.
-        id: u64,
-        /// The range, or as much of it as one answer holds.
-        scanned: Scanned,
-    },
-    /// What was asked by [`ToReplica::Leaves`].
-    Leaves {
-        /// The call's.
-        id: u64,
-        /// The leaves, or how far their making is.
-        result: Result<LeavesAnswer, ReplicaError>,
-    },
-    /// What was asked by [`ToReplica::Sums`].
-    Sums {
-        /// The call's.
-        id: u64,
-        /// The sums, or how far the making of the leaves is.
-        result: Result<SumsAnswer, ReplicaError>,
-    },
-    /// What was asked by [`ToReplica::Clocks`].
-    Clocks {
-        /// The call's.
-        id: u64,
-        /// A page of versions.
-        result: Result<Versions, ReplicaError>,
-    },
-    /// What was asked by [`ToReplica::Pull`] or [`ToReplica::Objects`].
-    Page {
-        /// The call's.
-        id: u64,
-        /// A page of objects.
-        result: Result<Objects, ReplicaError>,
-    },
-    /// What was asked by [`ToReplica::Reap`]; what it removed is gone durably.
-    Reap {
-        /// The call's.
-        id: u64,
-        /// The answer, or why there is none.
-        result: Result<reap::ReapAnswer, ReplicaError>,
-    },
-    /// It could not be done, whatever it was.
-    Failed {
-        /// The call's.
-        id: u64,
-        /// Why.
-        error: ReplicaError,
-    },
-    /// Yes. May tell the time ([`super::heartbeat`]).
+    /// The result of a forwarded request, to be passed on to the client.
+    Forwarded { id: u64, result: Result<Answer, Failure> },
+    /// The object and hints that [`ToReplica::Examine`] requested.
+    Examined { id: u64, result: Result<Examined, ReplicaError> },
+    /// As much of the range of a [`ToReplica::Scan`] as fits in one reply.
+    Scanned { id: u64, scanned: Scanned },
+    /// The leaves that [`ToReplica::Leaves`] requested, or the progress of building them.
+    Leaves { id: u64, result: Result<LeavesAnswer, ReplicaError> },
+    /// The hashes that [`ToReplica::Sums`] requested, or the progress of building the tree.
+    Sums { id: u64, result: Result<SumsAnswer, ReplicaError> },
+    /// A page of key versions for [`ToReplica::Clocks`].
+    Clocks { id: u64, result: Result<Versions, ReplicaError> },
+    /// A page of objects for [`ToReplica::Pull`] or [`ToReplica::Objects`].
+    Page { id: u64, result: Result<Objects, ReplicaError> },
+    /// The result of a [`ToReplica::Reap`] step. Any removal is durable.
+    Reap { id: u64, result: Result<reap::ReapAnswer, ReplicaError> },
+    /// A request of any kind failed.
+    Failed { id: u64, error: ReplicaError },
+    /// Answers a [heartbeat](super::heartbeat), possibly with the sender's wall clock.
     Pong(u64),
-    /// What was asked by [`ToReplica::Count`].
-    Counted {
-        /// The call's.
-        id: u64,
-        /// As in the question.
-        partition: Partition,
-        /// So many, if that is known.
-        keys: Option<u64>,
-    },
+    /// The result of [`ToReplica::Count`]; `None` if the replica does not know the count.
+    Counted { id: u64, partition: Partition, keys: Option<u64> },
     /// The answer to [`ToReplica::Script`].
     Script {
-        /// The request ID.
         id: u64,
         /// `None` after a miss or a flush.
         source: Option<Bytes>,
     },
     /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot.
     ClaimRefused {
-        /// The request ID.
         id: u64,
         /// The ballot that a retry must exceed.
         ballot: Timestamp,
     },
     /// The replica durably holds a newer command than the [`ToReplica::Propose`], has never held the proposal, and has
     /// granted no higher ballot.
-    Superseded {
-        /// The request ID.
-        id: u64,
-    },
+    Superseded { id: u64 },
     /// The sender is stopping. It has answered every forwarded request that it executed and will execute no more, so
     /// the rest may be sent elsewhere. Sent once, unasked. Since version 4.
     Drained,
@@ -558,40 +381,38 @@ pub enum ToCoordinator {
 #[serde(transparent)]
 pub struct Object(#[serde(with = "crate::core::blob")] pub Bytes);
 
-/// What one replica holds of a key.
+/// One replica's state for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Examined {
-    /// The object, encoded.
     pub object: Option<Object>,
-    /// The owners for which it is kept as a hint.
+    /// The primaries for which the object is kept as a hint.
     pub hints: Vec<StoreId>,
 }
 
-/// Why a replica did not do what it was asked.
+/// Why a replica did not carry out a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum ReplicaError {
-    /// It takes no writes: its disk failed or is full.
-    #[error("the replica takes no writes: {0}")]
+    /// Its disk has failed or is full, or its node is leaving the cluster.
+    #[error("the replica is read-only: {0}")]
     ReadOnly(String),
-    /// What it holds cannot be read.
-    #[error("the replica cannot read: {0}")]
+    #[error("the replica cannot read its data: {0}")]
     Unreadable(String),
-    /// The object in the message is malformed.
     #[error("malformed object: {0}")]
     Malformed(String),
-    /// The time for it had passed when its turn came.
+    /// The deadline passed before the request ran, or a proposal's claim is no longer valid.
     #[error("too late")]
     Late,
-    /// A bounded queue is full, here or on the way.
+    /// A bounded queue is full, on the replica or on the link to it.
     #[error("overloaded: {0}")]
     Overloaded(String),
-    /// The caller's ring is too old for this partition, which changed at the epoch named. Nothing was done.
+    /// The partition changed at this epoch, which is newer than the request's. Nothing was done.
     #[error("moved: the partition changed at epoch {0}")]
     Moved(Epoch),
-    /// The link broke or the node is down. Made by the caller's side, never sent.
+    /// The link broke or the node is down. Produced by the sender, never sent.
     #[error("unreachable")]
     Unreachable,
-    /// It runs an older release, which does not know what it would be asked. Likewise.
+    /// The node's release does not have this message. Produced by the sender, never sent. The text is fixed: it travels
+    /// in [`Failure::Unavailable`], and the Redis API of released nodes compares it.
     #[error("an older release, which cannot do this: upgrade the node")]
     Older,
 }

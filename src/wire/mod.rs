@@ -1,12 +1,10 @@
-//! What travels between programs: length-delimited MessagePack.
+//! The native protocol: length-prefixed MessagePack over TCP or TLS. `docs/protocol.md` specifies the client side.
 //!
 //! A connection opens with a [`handshake`], then carries [`frame`]s in both directions. A frame holds a batch of
-//! [`message`]s, so that a burst of operations costs one system call and one length check. [`exchange`] is how two stores find
-//! what they hold differently, [`heartbeat`] how nodes hear each other's clocks. [`report`]s are what operators look at, [`tree`] is what
-//! they ask of the coordination service, [`change`] what they ask of the ring, [`list`] what a listing asks, [`access`] is about users.
-//! [`net`] is the seam to real or
-//! simulated sockets, [`tls`] encrypts them and tells who is there, [`servers`] is how people write where nodes are, [`stranger`]
-//! who speaks something else.
+//! [`message`]s, so a burst of operations costs one system call and one length check. [`net`] provides real or
+//! simulated sockets, and [`tls`] encrypts and authenticates them.
+//!
+//! Structs are encoded as arrays and enum variants by name, so field order and variant names are part of the protocol.
 
 pub mod access;
 pub mod change;

@@ -1,10 +1,10 @@
-//! Sockets: the seam for the network.
+//! Sockets and the wall clock, real or simulated.
 //!
-//! Whoever is in a simulated [`World`] gets that world's streams. The choice is made at run time, so that what is
-//! simulated is what is shipped. TCP_NODELAY is set on every real socket: without it a quorum write waits for a delayed
-//! acknowledgement.
+//! Code that runs inside a simulated [`World`] gets that world's sockets. The choice is made at run time, so the
+//! simulation runs the code that ships. Every real socket has `TCP_NODELAY`: without it a quorum write waits for a
+//! delayed ACK.
 //!
-//! Who writes flushes when he has nothing more to write for now: an encrypted stream may hold back the end otherwise.
+//! Writers must flush when they go idle, because a TLS stream may buffer the last bytes.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -20,87 +20,73 @@ use tokio_util::either::Either;
 
 use super::tls;
 
-/// How long the other side is given to read last words.
+/// How long the peer has to read the final bytes before the socket closes.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// A connected stream, encrypted or not.
 #[derive(Debug)]
 pub enum Stream {
-    /// As it is.
     Plain(Socket),
-    /// Within TLS.
     Encrypted(Box<TlsStream<Socket>>),
 }
 
-/// A connected socket, real or simulated.
 #[derive(Debug)]
 pub enum Socket {
-    /// Of this machine.
     Real(TcpStream),
-    /// Of a simulated one.
     Simulated(Box<dyn Simulated>),
-    /// Between two event loops ([`Detached`]).
+    /// A placeholder while the socket moves between event loops ([`Detached`]).
     Away,
 }
 
-/// A listening socket, real or simulated.
 pub struct Listener(Either<TcpListener, Box<dyn Accept>>);
 
-/// A simulated network, and its time.
+/// A simulated network and clock.
 pub trait World: Sync {
-    /// The wall clock of the host that asks, since 1970; `None` outside of the simulation.
+    /// The calling host's time since 1970; `None` outside the simulation.
     fn wall(&self) -> Option<Duration>;
-    /// Connects to `host:port`.
     fn connect<'a>(&self, address: &'a str) -> Soon<'a, Box<dyn Simulated>>;
-    /// Listens on `host:port`.
     fn bind<'a>(&self, address: &'a str) -> Soon<'a, Box<dyn Accept>>;
 }
 
-/// A simulated stream.
 pub trait Simulated: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Simulated for T {}
 
-/// A simulated listening socket.
 pub trait Accept: Send + Sync {
-    /// The next connection and where it comes from.
     fn accept(&self) -> Soon<'_, (Box<dyn Simulated>, SocketAddr)>;
-    /// The address it listens on.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// What a simulated network answers.
 pub type Soon<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 static WORLD: OnceLock<&'static dyn World> = OnceLock::new();
 
-/// Puts a world beside the real one, for the whole process. Only the first counts.
+/// Installs a simulated world for the whole process. Only the first call has an effect.
 pub fn simulate(world: &'static dyn World) {
     WORLD.get_or_init(|| world);
 }
 
-/// The simulated world that the caller is in.
+/// The simulated world, if the caller runs inside it.
 pub fn simulated() -> Option<&'static dyn World> {
     WORLD.get().copied().filter(|world| world.wall().is_some())
 }
 
-/// The wall clock of the host that the caller is on, since 1970.
+/// The calling host's time since 1970.
 pub fn wall() -> Duration {
     let simulated = simulated().and_then(World::wall);
     simulated.unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-/// Ends a connection, and waits a moment until the other side has, too: with unread bytes a close would take the last words with it.
+/// Shuts down the write side and briefly drains the read side. Closing with unread input would reset the connection and
+/// could discard the last reply.
 pub async fn hang_up(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     let ended = async {
         stream.shutdown().await?;
         tokio::io::copy(stream, &mut tokio::io::sink()).await
     };
-    // Who does not close has had his time.
     _ = tokio::time::timeout(LINGER, ended).await;
 }
 
-/// Connects to `host:port`, resolving the name anew.
+/// Connects to `host:port`, resolving the name on every call.
 pub async fn connect(address: &str) -> io::Result<Stream> {
     if let Some(world) = simulated() {
         return world.connect(address).await.map(|stream| Stream::Plain(Socket::Simulated(stream)));
@@ -110,7 +96,7 @@ pub async fn connect(address: &str) -> io::Result<Stream> {
     Ok(stream.into())
 }
 
-/// Lets more callers wait at a listening socket than the usual 128: who finds no room tries again only after a second.
+/// Raises the listen backlog from the usual 128. A client that finds it full retries only after a second.
 #[cfg(feature = "server")]
 pub fn roomy<L: std::os::fd::AsFd>(listener: L) -> io::Result<L> {
     rustix::net::listen(&listener, 1024)?;
@@ -118,7 +104,6 @@ pub fn roomy<L: std::os::fd::AsFd>(listener: L) -> io::Result<L> {
 }
 
 impl Listener {
-    /// Listens on `host:port`.
     pub async fn bind(address: &str) -> io::Result<Listener> {
         Ok(Listener(match simulated() {
             Some(world) => Either::Right(world.bind(address).await?),
@@ -131,7 +116,6 @@ impl Listener {
         }))
     }
 
-    /// The next connection and where it comes from.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         match &self.0 {
             Either::Left(real) => {
@@ -146,7 +130,7 @@ impl Listener {
         }
     }
 
-    /// Takes it off the event loop that it was made on. What is answered puts it on the one that is running.
+    /// Deregisters the listener from its event loop. The returned closure registers it with the loop that calls it.
     pub fn detach(self) -> impl FnOnce() -> io::Result<Listener> + Send {
         let away = match self.0 {
             Either::Left(real) => Either::Left(real.into_std()),
@@ -158,7 +142,6 @@ impl Listener {
         }
     }
 
-    /// The address it listens on.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             Either::Left(real) => real.local_addr(),
@@ -167,14 +150,14 @@ impl Listener {
     }
 }
 
-/// A stream between two event loops.
+/// A stream that is moving between event loops.
 pub struct Detached {
     stream: Stream,
-    /// What was taken out of it, if it is real.
+    /// The socket taken out of `stream`, if it is real.
     socket: Option<std::net::TcpStream>,
 }
 
-/// Takes a stream off the event loop that it was made on.
+/// Deregisters a stream from its event loop.
 pub fn detach(mut stream: Stream) -> io::Result<Detached> {
     let socket = match mem::replace(stream.socket(), Socket::Away) {
         Socket::Real(real) => Some(real.into_std()?),
@@ -187,7 +170,7 @@ pub fn detach(mut stream: Stream) -> io::Result<Detached> {
 }
 
 impl Detached {
-    /// Puts it on the event loop that is running.
+    /// Registers the stream with the current event loop.
     pub fn attach(mut self) -> io::Result<Stream> {
         if let Some(real) = self.socket {
             *self.stream.socket() = Socket::Real(TcpStream::from_std(real)?);
@@ -203,7 +186,7 @@ impl From<TcpStream> for Stream {
 }
 
 impl Socket {
-    /// Waits for the first byte and leaves it to be read; `None` if the connection ends before.
+    /// Waits for the first byte without consuming it; `None` at end of stream.
     pub(super) async fn peek(self) -> io::Result<(Option<u8>, Socket)> {
         if let Socket::Real(real) = &self {
             let mut first = [0];
@@ -217,12 +200,12 @@ impl Socket {
 }
 
 impl Stream {
-    /// Whether nobody on a network can read along: it is encrypted, or stays on this machine.
+    /// Whether the connection is safe from eavesdropping: encrypted or loopback.
     pub fn is_private(&self) -> bool {
         matches!(self, Stream::Encrypted(_)) || self.peer().is_some_and(|peer| peer.ip().is_loopback())
     }
 
-    /// Where the other end is, if that is a real one and still there.
+    /// The remote address; `None` for a simulated or disconnected socket.
     pub fn peer(&self) -> Option<SocketAddr> {
         let socket = match self {
             Stream::Plain(socket) => socket,
@@ -239,7 +222,6 @@ impl Stream {
     }
 }
 
-/// Does the same with whatever a socket is.
 macro_rules! with_socket {
     ($socket:expr, $io:ident => $done:expr) => {
         match $socket.get_mut() {
@@ -267,7 +249,7 @@ impl AsyncWrite for Socket {
         with_socket!(self, io => io.poll_write(cx, bytes))
     }
 
-    /// TLS hands over its records so: one system call for all of them.
+    /// Lets TLS write all its records with one system call.
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -285,7 +267,6 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// Does the same with a stream, encrypted or not.
 macro_rules! with_stream {
     ($stream:expr, $io:ident => $done:expr) => {
         match $stream.get_mut() {
@@ -304,7 +285,7 @@ macro_rules! with_stream {
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match with_stream!(self, io => io.poll_read(cx, into)) {
-            // Many programs close without the goodbye of TLS. All that is spoken here tells by itself whether it is whole.
+            // Many clients close without `close_notify`. Every protocol served here detects truncation itself.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => read,
         }

@@ -1,5 +1,5 @@
-//! What operators look at: status, statistics, the ring, where a key lies, the cluster and its coordination service. Shown
-//! by `kv-cli`, as text or JSON.
+//! Operator reports on a node, the ring, a key's replicas and the cluster. `kv-cli` prints them as text or JSON, so
+//! field names are part of its interface.
 
 mod anti_entropy;
 mod backup;
@@ -29,247 +29,202 @@ pub use service::{
 pub use tombstones::{ReapReport, TombstonesReport};
 pub use transfers::{DrainReport, TransferPhase, TransferReport, TransfersReport};
 
-/// What a node can be asked to show.
+/// A request for a report. Answered by the matching [`Inspection`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Inspect {
-    /// The ring and the buckets: what a client needs to send each key to an owner.
+    /// The ring and the buckets: what a client needs to route each key to a primary.
     Ring,
-    /// How this node is.
+    /// This node's health.
     Status,
-    /// What this node has done.
+    /// This node's counters and latencies.
     Stats,
-    /// Who should hold a key, and who holds which version of it.
+    /// A key's preference list, and the version that each replica holds.
     Locate(Key),
-    /// How the coordination service is, as this node sees it.
+    /// This node's view of the coordination service.
     Service,
-    /// Who is in the cluster, how it is, and what is about to happen, as this node sees it.
+    /// This node's view of the members and of pending changes.
     Cluster,
-    /// What this node copies and hands over because the ring changes.
+    /// The partitions that are moving to or from this node.
     Transfers,
-    /// What this node keeps for others.
+    /// The hints that this node holds.
     Hints,
-    /// What was deleted or has expired and is not forgotten yet on this node; in one bucket, if one is named.
+    /// This node's unreaped tombstones and expired values, optionally in one bucket.
     Tombstones(#[serde(with = "crate::core::blob::name")] Option<Bytes>),
-    /// How far this node is in comparing what it owns with the other owners.
+    /// This node's anti-entropy progress.
     AntiEntropy,
-    /// Take a snapshot of what the node holds, or show a page of one.
+    /// Takes, reads or releases a backup snapshot.
     Backup(BackupRequest),
-    /// Compare now. The only thing here that changes something; asked again, it begins anew.
+    /// Starts anti-entropy at once. Unlike the reports, this changes data; repeating it restarts the repair.
     Repair {
-        /// Only keys of this bucket.
+        /// Restricts the repair to one bucket.
         #[serde(with = "crate::core::blob::name")]
         bucket: Option<Bytes>,
-        /// All that the node owns, not only what it leads.
+        /// Compare all of the node's partitions, not only the pairs that it leads.
         all: bool,
     },
 }
 
-/// What it shows.
+/// The reply to an [`Inspect`] request.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Inspection {
-    /// The ring and the buckets.
     Ring(RingReport),
-    /// How the node is.
     Status(StatusReport),
-    /// What the node has done.
     Stats(StatsReport),
-    /// Where a key lies.
     Located(LocateReport),
-    /// How the coordination service is.
     Service {
-        /// As this node sees it.
         node: NodeId,
-        /// `None` if the node uses none yet.
+        /// `None` if the node has not started the service yet.
         service: Option<Box<ServiceReport>>,
     },
-    /// How the cluster is.
     Cluster(Box<ClusterReport>),
-    /// What the node copies and hands over.
     Transfers(Box<TransfersReport>),
-    /// What the node keeps for others.
     Hints(Box<HintsReport>),
-    /// What is deleted and not forgotten.
     Tombstones(Box<TombstonesReport>),
-    /// How far the node is in comparing.
     AntiEntropy(Box<AntiEntropyReport>),
-    /// What a backup asked for.
     Backup(BackupAnswer),
-    /// So many pairs are going to be compared.
+    /// A repair has started, and will compare this many (partition, primary) pairs.
     Repairing {
-        /// How many.
         pairs: u64,
     },
 }
 
-/// The ring and the buckets that are configured.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct RingReport {
-    /// The cluster's name.
     pub cluster: String,
-    /// Who owns what.
     pub ring: Ring,
-    /// Properties of the buckets that have their own.
+    /// Buckets with non-default properties.
     pub buckets: Vec<(String, Bucket)>,
 }
 
-/// How a node is.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StatusReport {
-    /// The node.
     pub node: NodeId,
-    /// Its store.
     pub store: StoreId,
-    /// The cluster's name.
     pub cluster: String,
-    /// The program's version.
+    /// The release of `kv-server`.
     pub version: String,
-    /// Seconds since it started.
     pub uptime_s: u64,
-    /// How often this store has been started.
+    /// The store's start number.
     pub start: u64,
-    /// The ring it works with.
     pub epoch: Epoch,
     /// `fjall` or `memory`.
     pub engine: String,
     /// `always`, `interval` or `never`.
     pub sync: String,
-    /// Whether it holds a lease, and so serves strict requests.
+    /// Whether the node holds a lease, which strict requests need.
     pub leased: bool,
-    /// Why it takes no writes, if it takes none.
+    /// The reason, if the node rejects writes.
     pub read_only: Option<String>,
-    /// Bytes of its data directory, as the engine estimates them.
+    /// The engine's estimate of the data directory's size.
     pub disk_bytes: u64,
-    /// Bytes free on its disk.
     pub disk_free_bytes: Option<u64>,
-    /// Hints it holds, by owner they wait for.
+    /// Hint counts by target.
     pub hints: Vec<(NodeId, u64)>,
-    /// Its view of the others.
     pub peers: Vec<PeerReport>,
 }
 
-/// One node's view of another.
+/// A node's view of its link to another node.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PeerReport {
-    /// The other.
     pub node: NodeId,
-    /// Where it is dialled.
     pub address: String,
-    /// Whether its link is up.
     pub up: bool,
-    /// Milliseconds since it was last heard; `None` if never.
+    /// Milliseconds since its last message; `None` if there has been none.
     pub last_heard_ms: Option<u64>,
-    /// Median and 95th percentile of its answers, in microseconds.
+    /// Median and 95th percentile of its response time.
     pub latency_us: Option<(u64, u64)>,
-    /// Calls waiting for its answer.
+    /// Requests awaiting its reply.
     pub in_flight: u64,
-    /// Why the link is down; of one that is up, what is wrong with the other's clock.
+    /// Why the link is down; if it is up, a clock skew warning.
     pub trouble: Option<String>,
 }
 
-/// What a node has done since it started.
+/// A node's statistics since it started. Both lists have a fixed order.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct StatsReport {
-    /// The node.
     pub node: Option<NodeId>,
-    /// Named counters and gauges, in a fixed order.
+    /// Counters and gauges.
     pub counters: Vec<(String, u64)>,
-    /// Named latencies, in a fixed order.
     pub latencies: Vec<(String, LatencyReport)>,
 }
 
-/// A latency's distribution, in microseconds.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct LatencyReport {
-    /// How many were measured.
     pub count: u64,
-    /// The median.
     pub p50_us: u64,
-    /// The 95th percentile.
     pub p95_us: u64,
-    /// The 99th percentile.
     pub p99_us: u64,
-    /// The longest.
     pub max_us: u64,
 }
 
-/// Where a key lies.
+/// A key's placement and the state of its replicas.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct LocateReport {
-    /// Its token, in hexadecimal.
+    /// Hexadecimal.
     pub token: String,
-    /// Its partition.
     pub partition: Partition,
-    /// The ring by which this was found.
     pub epoch: Epoch,
-    /// The ring with which the partition's owners, or their motion, last changed; zero if never.
+    /// The epoch at which the partition's primaries or phase last changed; zero if never.
     pub since: Epoch,
-    /// How far the partition is on its way to other owners.
     pub phase: Phase,
-    /// Owners in the order of their places, those who come to own it, those who drain it, then fallbacks in their order.
+    /// Primaries in preference order, then arriving and draining members, then fallbacks in order.
     pub replicas: Vec<ReplicaReport>,
 }
 
-/// How far a partition is on its way to other owners.
+/// A partition's phase in a rebalance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// It has its owners.
     AtRest,
-    /// Those who arrive copy it. It is read from the old owners and written to old and new ones.
+    /// The new primaries are copying it. Reads go to the old primaries, writes to both sets.
     Pending,
-    /// It is read from the new owners and written to old and new ones, until everybody knows.
+    /// Reads go to the new primaries. Writes go to both sets until every node has acknowledged the switch.
     Switched,
 }
 
-/// What one member has of a key.
+/// One member's state for a key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// The node.
     pub node: NodeId,
-    /// Whether it owns the key's partition, on either side if that changes hands.
+    /// Whether it is a primary of the partition, old or new.
     pub owner: bool,
-    /// What it is to the partition.
     pub role: Role,
-    /// What it holds; the error if it could not be asked.
+    /// Its object, or the reason why it could not be queried.
     pub holds: Result<Option<HeldReport>, String>,
-    /// Owners for which it keeps this key as a hint.
+    /// The primaries for which it keeps the key as a hint.
     pub hints: Vec<NodeId>,
 }
 
-/// What a member is to a partition.
+/// A member's role for a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Owns it, and stays so.
+    /// A primary that stays one.
     Owner,
-    /// Comes to own it: takes its writes, and copies what was there before.
+    /// A future primary: accepts writes while it copies the existing data.
     Arriving,
-    /// Owns it still, and takes its writes, until those who arrive have it and everybody knows.
+    /// An outgoing primary: accepts writes until the new one has the data and every node has acknowledged that.
     Departing,
-    /// Owned it, or was to. Takes nothing, hands over what it holds, and drops that.
+    /// A former or cancelled primary: rejects writes, hands over its data and drops it.
     Draining,
-    /// Stands in for owners that are down.
+    /// Stands in for primaries that are down.
     Fallback,
 }
 
-/// An object as a replica holds it.
+/// An object as one replica stores it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct HeldReport {
-    /// The causal context, as text. Equal texts are equal versions.
+    /// The causal context as text. Equal texts mean equal versions.
     pub context: String,
-    /// The siblings.
     pub siblings: Vec<SiblingReport>,
 }
 
-/// One sibling.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SiblingReport {
-    /// The dot of the write that made it.
     pub dot: String,
-    /// Bytes of its value; `None` for a tombstone.
+    /// The value's size; `None` for a tombstone.
     pub bytes: Option<u64>,
-    /// When it was written, in milliseconds since 1970.
+    /// Milliseconds since 1970, like `expires_ms`.
     pub written_ms: u64,
-    /// When it expires, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
 }

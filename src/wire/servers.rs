@@ -1,31 +1,22 @@
-//! How people write addresses: `host:port`, and the short form of a server list, `1|host:port,2|host:port`.
+//! Parses `host:port` addresses and server lists of the form `1|host:port,2|host:port`.
 //!
-//! Only the form is judged here. Names are resolved when somebody connects, and again at each reconnect.
+//! Only the syntax is checked. Names are resolved at each connection attempt.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::core::id::NodeId;
 
-/// What is wrong with an address.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadAddress {
-    /// Nothing after a colon, or no colon.
     #[error("'{0}' has no port; give host:port, for example 127.0.0.1:8000")]
     NoPort(String),
-    /// Something else than a port after the colon.
     #[error("'{address}' has no valid port; '{port}' should be a number from 1 to 65535")]
-    Port {
-        /// As it was given.
-        address: String,
-        /// The part that is no port.
-        port: String,
-    },
-    /// Neither a name nor an IP address before the colon.
+    Port { address: String, port: String },
     #[error("'{0}' has no valid host; give a name or an IP address, IPv6 in brackets as in [::1]:8000")]
     Host(String),
 }
 
-/// Takes `host:port` apart; the host keeps its brackets. Port 0 is refused: nobody could dial it.
+/// Splits `host:port`; an IPv6 host keeps its brackets. Rejects port 0, which cannot be connected to.
 pub fn split_address(address: &str) -> Result<(&str, u16), BadAddress> {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !port.is_empty() && !port.ends_with(']') => (host, port),
@@ -41,7 +32,7 @@ pub fn split_address(address: &str) -> Result<(&str, u16), BadAddress> {
     Ok((host, number))
 }
 
-/// Whether two addresses surely are one place, whatever each calls it: a name of this machine's own, a spelling of an IP address.
+/// Whether two addresses are certainly the same, allowing for case, IP notation and `localhost`. Does not use DNS.
 pub fn is_same_place(one: &str, other: &str) -> bool {
     let (Ok((host, port)), Ok((other_host, other_port))) = (split_address(one), split_address(other)) else {
         return one == other;
@@ -53,7 +44,7 @@ pub fn is_same_place(one: &str, other: &str) -> bool {
 
 #[derive(PartialEq, Eq)]
 enum Host {
-    /// One of the two addresses by which a machine reaches itself; which, its resolver says.
+    /// Either `127.0.0.1` or `::1`, depending on the resolver.
     Localhost,
     Ip(IpAddr),
     Name(String),
@@ -74,7 +65,7 @@ impl Host {
     }
 }
 
-/// The entries of a list with commas between them. One at its end, or two in a row, mean nothing.
+/// Splits a comma-separated list, skipping empty entries.
 pub fn entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|entry| !entry.is_empty())
 }
@@ -86,39 +77,21 @@ fn is_host(host: &str) -> bool {
     }
 }
 
-/// What is wrong with a server list.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadServers {
-    /// Nothing in it.
     #[error("the server list is empty; give ID|HOST:PORT, several separated by commas")]
     Empty,
-    /// An entry without its bar, or with something else than a number before it.
-    #[error("'{0}' is no server; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000")]
+    #[error("'{0}' is not a server entry; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000")]
     Entry(String),
-    /// An entry whose address is malformed.
     #[error("server {id}: {source}")]
-    Address {
-        /// The entry's.
-        id: NodeId,
-        /// What is wrong with it.
-        source: BadAddress,
-    },
-    /// Two entries with one id.
-    #[error("the server list names node {0} twice; give each node an id of its own")]
+    Address { id: NodeId, source: BadAddress },
+    #[error("the server list names node {0} twice; node IDs must be unique")]
     DuplicateId(NodeId),
-    /// Two entries with one address.
-    #[error("the server list gives {address} to nodes {first} and {second}; give each node an address of its own")]
-    DuplicateAddress {
-        /// The address.
-        address: String,
-        /// Who has it first.
-        first: NodeId,
-        /// Who has it again.
-        second: NodeId,
-    },
+    #[error("the server list gives {address} to nodes {first} and {second}; addresses must be unique")]
+    DuplicateAddress { address: String, first: NodeId, second: NodeId },
 }
 
-/// Reads `1|host:port,2|host:port`, in the order given. Blanks around entries, ids and addresses do not count.
+/// Parses `1|host:port,2|host:port`, keeping the order and ignoring whitespace around each part.
 pub fn parse_servers(list: &str) -> Result<Vec<(NodeId, String)>, BadServers> {
     let mut servers: Vec<(NodeId, String)> = Vec::new();
     for entry in entries(list) {
@@ -149,13 +122,13 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_short_form_is_read_in_order() {
+    fn server_list_keeps_its_order() {
         let servers = parse_servers("2|localhost:8001, 1 | [::1]:8000,").unwrap();
         assert_eq!(servers, [(NodeId(2), "localhost:8001".into()), (NodeId(1), "[::1]:8000".into())]);
     }
 
     #[test]
-    fn one_place_has_many_names() {
+    fn equivalent_addresses_are_recognized() {
         for (one, other, is_same) in [
             ("db1:8000", "DB1.:8000", true),
             ("localhost:8000", "127.0.0.1:8000", true),
@@ -172,26 +145,26 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_says_what_would_be_right() {
+    fn server_list_errors_show_the_expected_form() {
         for (list, message) in [
             ("", "the server list is empty; give ID|HOST:PORT, several separated by commas"),
-            ("x:1", "'x:1' is no server; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000"),
-            ("0|x:1", "'0|x:1' is no server; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000"),
-            (" , ", "the server list is empty; give ID|HOST:PORT, several separated by commas"),
+            ("x:1", "'x:1' is not a server entry; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000"),
             (
-                "1|localhost:1,2|[::1]:1",
-                "the server list gives [::1]:1 to nodes 1 and 2; give each node an address of its own",
+                "0|x:1",
+                "'0|x:1' is not a server entry; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000",
             ),
+            (" , ", "the server list is empty; give ID|HOST:PORT, several separated by commas"),
+            ("1|localhost:1,2|[::1]:1", "the server list gives [::1]:1 to nodes 1 and 2; addresses must be unique"),
             ("1|x", "server 1: 'x' has no port; give host:port, for example 127.0.0.1:8000"),
-            ("1|x:1,1|y:1", "the server list names node 1 twice; give each node an id of its own"),
-            ("1|x:1,2|X:1", "the server list gives X:1 to nodes 1 and 2; give each node an address of its own"),
+            ("1|x:1,1|y:1", "the server list names node 1 twice; node IDs must be unique"),
+            ("1|x:1,2|X:1", "the server list gives X:1 to nodes 1 and 2; addresses must be unique"),
         ] {
             assert_eq!(parse_servers(list).unwrap_err().to_string(), message, "{list}");
         }
     }
 
     #[test]
-    fn each_bad_address_says_what_would_be_right() {
+    fn address_errors_show_the_expected_form() {
         let port = |address: &str, port: &str| {
             format!("'{address}' has no valid port; '{port}' should be a number from 1 to 65535")
         };
@@ -214,7 +187,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(ids in proptest::collection::btree_set(1u32.., 1..9)) {
+        fn server_list_round_trips(ids in proptest::collection::btree_set(1u32.., 1..9)) {
             let servers: Vec<_> = ids.into_iter().map(|id| (NodeId(id), format!("host-{id}.example:{}", 1 + id % 65535))).collect();
             let list: Vec<_> = servers.iter().map(|(id, address)| format!("{id}|{address}")).collect();
             prop_assert_eq!(parse_servers(&list.join(",")), Ok(servers));

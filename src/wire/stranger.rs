@@ -1,33 +1,27 @@
-//! Who speaks another protocol than a port's own: told by the first bytes, so that somebody who takes one port for another hears which
-//! it is.
+//! Detects a protocol from a connection's first bytes, so that a client on the wrong port gets a useful error.
 
 use std::fmt;
 use std::io;
 
-/// What is spoken at a node's ports, and what may be tried there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
-    /// The native one, of this module's [`frame`](super::frame)s.
     Native,
-    /// HTTP, asked or answered.
     Http,
-    /// Redis's, asked or answered.
     Redis,
-    /// TLS, asked or answered.
     Tls,
 }
 
 impl Protocol {
-    /// The one in which a connection begins so. `None`: none of these.
+    /// Detects the protocol of a request or reply from its first bytes.
     pub fn of(first: &[u8]) -> Option<Protocol> {
         let line = first.split(|byte| *byte == b'\n').next()?;
         match first {
-            // The length of a greeting.
+            // The high bytes of a handshake frame's length.
             [0, 0, ..] => Some(Protocol::Native),
-            // A record of a handshake, or of an alert.
+            // A handshake or alert record.
             [0x15 | 0x16, 3, ..] => Some(Protocol::Tls),
             _ if line.starts_with(b"HTTP/") || line.trim_ascii_end().ends_with(b" HTTP/1.1") => Some(Protocol::Http),
-            // Commands and replies, and commands as people type them.
+            // RESP commands and replies, and inline commands.
             [b'*' | b'-' | b'+' | b':' | b'$' | b'a'..=b'z' | b'A'..=b'Z', ..] => Some(Protocol::Redis),
             _ => None,
         }
@@ -37,26 +31,26 @@ impl Protocol {
 impl fmt::Display for Protocol {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         f.write_str(match self {
-            Protocol::Native => "the protocol of kv-cli, client libraries and nodes",
+            Protocol::Native => "the native protocol",
             Protocol::Http => "HTTP",
-            Protocol::Redis => "Redis's protocol",
+            Protocol::Redis => "the Redis protocol",
             Protocol::Tls => "TLS",
         })
     }
 }
 
-/// Why a greeting was not understood that was answered so: `error`, unless another protocol was spoken.
+/// Replaces a handshake `error` with a wrong-port error if `answer` is in another protocol.
 pub fn explain(error: io::Error, answer: &[u8]) -> io::Error {
     let other = match Protocol::of(answer) {
         None if answer.is_empty() => return error,
         Some(Protocol::Native) => return error,
-        // Redis's replies begin with a mark, and many servers with their name.
-        Some(Protocol::Redis) if answer[0].is_ascii_alphabetic() => "another program's protocol".into(),
-        None => "another program's protocol".into(),
+        // RESP replies start with a type byte; a letter is some other server's banner.
+        Some(Protocol::Redis) if answer[0].is_ascii_alphabetic() => "an unknown protocol".into(),
+        None => "an unknown protocol".into(),
         Some(other) => other.to_string(),
     };
     io::Error::other(format!(
-        "it speaks {other}: give the port that `listen` names in the node's file, 8000 for one, not that of [http] or [resp]"
+        "this port speaks {other}: connect to the node's native port (`listen` in its configuration, such as 8000)"
     ))
 }
 
@@ -69,22 +63,22 @@ mod tests {
     use crate::wire::handshake::{Hello, Role};
 
     #[test]
-    fn an_answer_that_is_no_greeting_is_explained() {
+    fn reply_in_another_protocol_is_explained() {
         for (answer, protocol) in [
-            (&b"HTTP/1.1 400 Bad Request\r\n"[..], "it speaks HTTP: "),
-            (b"-ERR unknown command\r\n", "it speaks Redis's protocol: "),
-            (b"SSH-2.0-OpenSSH_9.2\r\n", "it speaks another program's protocol: "),
-            (b"220 mail\r\n", "it speaks another program's protocol: "),
+            (&b"HTTP/1.1 400 Bad Request\r\n"[..], "this port speaks HTTP: "),
+            (b"-ERR unknown command\r\n", "this port speaks the Redis protocol: "),
+            (b"SSH-2.0-OpenSSH_9.2\r\n", "this port speaks an unknown protocol: "),
+            (b"220 mail\r\n", "this port speaks an unknown protocol: "),
             (b"\0\0\0\x07", "reset"),
             (b"", "reset"),
         ] {
-            let told = explain(io::Error::other("reset"), answer).to_string();
-            assert!(told.starts_with(protocol), "{told}");
+            let message = explain(io::Error::other("reset"), answer).to_string();
+            assert!(message.starts_with(protocol), "{message}");
         }
     }
 
     #[test]
-    fn the_first_bytes_tell() {
+    fn protocol_is_detected_from_the_first_bytes() {
         let mut hello = BytesMut::new();
         encode(&Hello::new(None, Role::Client { name: "HTTP/\n".into() }), GREETING.frame_bytes_max, &mut hello);
         for (first, protocol) in [

@@ -1,11 +1,9 @@
-//! What operators ask of the coordination service through a node: to read, write and watch its tree, to keep the
-//! buckets' properties there, and to change the ring.
+//! Operator requests to the coordination service: znodes, bucket properties and rebalancing. Not on the data path.
 //!
-//! The node carries a request out with its own session, so a read may be as old as that node's copy unless it asks to
-//! `sync`. Nothing here belongs to the data path.
+//! The node runs each request in its own session, so a read without `sync` may be as stale as that node's replica.
 //!
-//! A watch is a long poll. The caller names what it saw last; the node answers as soon as it reads something else, or
-//! after a while that nothing changed. All that is remembered travels in [`Seen`], so any other node can go on with it.
+//! A watch is a long poll. The client sends what it saw last, and the node answers when that changes or the wait ends.
+//! All watch state travels in [`Seen`], so the client can continue on any node.
 
 mod failure;
 
@@ -18,81 +16,66 @@ use crate::core::id::Epoch;
 
 pub use failure::TreeFailure;
 
-/// What a node is asked to do.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum TreeRequest {
-    /// Read a node's data. Answered by [`TreeAnswer::Node`].
+    /// Reads a znode. Answered by [`TreeAnswer::Node`].
     Get {
-        /// Which.
         path: String,
-        /// Whether everything that was acknowledged before must be seen.
+        /// Whether the read must reflect every previously acknowledged write.
         sync: bool,
     },
-    /// List what is below a node. Answered by [`TreeAnswer::Listing`].
-    List {
-        /// Which.
-        path: String,
-        /// Also below its children.
-        recursive: bool,
-        /// As in `Get`.
-        sync: bool,
-    },
-    /// Make a node. Answered by [`TreeAnswer::Written`].
+    /// Lists a znode's children. Answered by [`TreeAnswer::Listing`].
+    List { path: String, recursive: bool, sync: bool },
+    /// Creates a znode. Answered by [`TreeAnswer::Written`].
     Create {
-        /// Where; of a sequential node what its number is put behind.
         path: String,
-        /// What it holds.
         #[serde(with = "crate::core::blob")]
         data: Bytes,
-        /// Whether the service puts a number behind the name.
+        /// Whether the service appends a sequence number to the path.
         sequential: bool,
-        /// Whether it is ephemeral: it belongs to the answering node's session, and that node deletes it when the
-        /// connection that asked for it ends.
+        /// Whether the znode is ephemeral. It belongs to the answering node's session, and that node deletes it when
+        /// the client's connection closes.
         held: bool,
     },
-    /// Replace a node's data. Answered by [`TreeAnswer::Written`].
+    /// Replaces a znode's data. Answered by [`TreeAnswer::Written`].
     Set {
-        /// Which.
         path: String,
-        /// What it holds from now on.
         #[serde(with = "crate::core::blob")]
         data: Bytes,
-        /// What its version must be; `None` is any.
+        /// The required version; `None` accepts any.
         expected: Option<u64>,
     },
-    /// Delete a node without children. Answered by [`TreeAnswer::Deleted`].
+    /// Deletes a znode that has no children. Answered by [`TreeAnswer::Deleted`].
     Delete {
-        /// Which.
         path: String,
-        /// What its version must be; `None` is any.
+        /// The required version; `None` accepts any.
         expected: Option<u64>,
     },
-    /// Tell of a change. Answered by [`TreeAnswer::Watched`] or, when nothing changed in time, [`TreeAnswer::Unchanged`].
+    /// Waits for a change. Answered by [`TreeAnswer::Watched`], or by [`TreeAnswer::Unchanged`] when the wait ends.
     Watch {
-        /// What is watched: the node, there or not, and the names of its children.
+        /// The watch covers this znode, which need not exist, and the names of its children.
         path: String,
-        /// Instead all that is below it.
+        /// Watch all descendants instead.
         subtree: bool,
-        /// What the last answer said; `None` is answered at once.
+        /// From the previous answer; `None` is answered at once.
         seen: Option<Seen>,
-        /// Milliseconds to wait for a change; a node may cut it down.
+        /// The node may shorten the wait.
         wait_ms: u32,
     },
-    /// Show the buckets as the service has them. Answered by [`TreeAnswer::Buckets`].
+    /// Lists the buckets' properties. Answered by [`TreeAnswer::Buckets`].
     Buckets,
-    /// Change properties of a bucket, all or none. Answered by [`TreeAnswer::BucketSet`].
+    /// Changes a bucket's properties atomically. Answered by [`TreeAnswer::BucketSet`].
     SetBucket {
-        /// Its name.
         bucket: String,
-        /// Names and values of what is to be changed, as people write them; the rest stays as it is.
+        /// Names and values, written as on the command line. Other properties keep their values.
         properties: Vec<(String, String)>,
     },
-    /// Change who owns what, or tell of it. Answered by [`TreeAnswer::Change`].
+    /// Plans, commits or queries a rebalance. Answered by [`TreeAnswer::Change`].
     Change(ChangeRequest),
 }
 
 impl TreeRequest {
-    /// Whether it changes anything, so that it must not be sent twice.
+    /// Whether the request changes state, and so must not be sent twice.
     pub fn is_write(&self) -> bool {
         match self {
             TreeRequest::Create { .. }
@@ -106,7 +89,6 @@ impl TreeRequest {
         }
     }
 
-    /// Bytes of data that it carries.
     pub fn data_bytes(&self) -> usize {
         match self {
             TreeRequest::Create { data, .. } | TreeRequest::Set { data, .. } => data.len(),
@@ -115,52 +97,37 @@ impl TreeRequest {
     }
 }
 
-/// What came of it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum TreeAnswer {
-    /// A node and its data.
+    /// The znode and its data.
     Node(TreeNode),
-    /// What is below a node.
+    /// The znode's children or descendants.
     Listing {
-        /// The node's own.
         stat: NodeStat,
-        /// Names, or paths relative to the node, parents before their children.
+        /// Names or relative paths, parents before children.
         names: Vec<String>,
-        /// Whether there are more than may be listed.
+        /// Whether the list was truncated.
         left_off: bool,
-        /// The revision at which it was so.
         revision: u64,
     },
-    /// The node was made or set.
-    Written {
-        /// Its path, with its number if it is sequential.
-        path: String,
-        /// How it was after that.
-        stat: NodeStat,
-    },
-    /// The node is gone.
+    /// The znode was created or updated. `path` includes any sequence number.
+    Written { path: String, stat: NodeStat },
+    /// The znode was deleted.
     Deleted,
-    /// What is watched, and is not what was seen.
+    /// The watched state, which differs from `seen`.
     Watched(Watched),
-    /// What is watched is as it was seen. Ask again.
+    /// Nothing changed during the wait. Send the watch again.
     Unchanged,
-    /// The buckets.
+    /// The buckets' properties.
     Buckets(BucketsReport),
-    /// The bucket has these properties from this epoch on.
-    BucketSet {
-        /// The epoch that they came with.
-        epoch: Epoch,
-        /// Owners of each partition.
-        replication: u8,
-        /// All its properties.
-        bucket: Bucket,
-    },
-    /// What is staged, what it would move, or how the change is.
+    /// The bucket has these properties from `epoch` on.
+    BucketSet { epoch: Epoch, replication: u8, bucket: Bucket },
+    /// The result of a [`ChangeRequest`].
     Change(Box<ChangeAnswer>),
 }
 
 impl TreeAnswer {
-    /// Roughly the bytes that it takes on the wire.
+    /// The approximate encoded size.
     pub fn weight(&self) -> usize {
         const EACH: usize = 64;
         match self {
@@ -180,78 +147,67 @@ impl TreeAnswer {
     }
 }
 
-/// A node as it was read.
+/// A znode as of `revision`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TreeNode {
-    /// Where.
     pub path: String,
-    /// What it holds.
     #[serde(with = "crate::core::blob")]
     pub data: Bytes,
-    /// The rest.
     pub stat: NodeStat,
-    /// The revision at which it was so.
     pub revision: u64,
 }
 
-/// What is known of a node beside its data.
+/// A znode's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeStat {
     /// The revision that created it.
     pub created: u64,
-    /// The revision that set its data last.
+    /// The revision that last set its data.
     pub modified: u64,
-    /// How often its data was set since it was created.
+    /// The number of data changes since creation.
     pub version: u64,
-    /// How many children it gained and lost since it was created.
+    /// The number of children added or removed since creation.
     pub children_version: u64,
-    /// The session that it vanishes with, if it is ephemeral.
+    /// The owning session, if the znode is ephemeral.
     pub owner: Option<u64>,
-    /// Bytes of its data.
     pub data_bytes: u64,
-    /// Children it has now.
     pub children: u64,
 }
 
-/// What a watcher saw last.
+/// The state that a watcher saw last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Seen {
-    /// The revision at which it was read. A node whose copy is older catches up first.
+    /// A node whose replica is older than this catches up before answering.
     pub revision: u64,
-    /// A digest of all that is watched; only nodes look into it.
+    /// An opaque digest of the watched state.
     pub digest: u64,
 }
 
-/// What is watched, as it is now.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Watched {
-    /// For the next request.
+    /// To send with the next request.
     pub seen: Seen,
-    /// The node, if it is there; of a subtree all nodes, parents before their children.
+    /// The znode if it exists, or the whole subtree with parents before children.
     pub nodes: Vec<WatchedNode>,
-    /// Names of the node's children; empty of a subtree, whose nodes say it.
+    /// The names of the znode's children; empty for a subtree watch.
     pub children: Vec<String>,
 }
 
-/// One of the nodes that are watched.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WatchedNode {
-    /// Where.
     pub path: String,
-    /// What it holds; `None` in a subtree.
+    /// `None` in a subtree watch.
     #[serde(with = "crate::core::blob::option")]
     pub data: Option<Bytes>,
-    /// The rest.
     pub stat: NodeStat,
 }
 
-/// The buckets that have properties of their own.
+/// The buckets with non-default properties, as of `epoch`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct BucketsReport {
-    /// The epoch that they came with.
     pub epoch: Epoch,
-    /// Owners of each partition: the n of a bucket that sets none.
+    /// The cluster's replication factor, which is the default `n`.
     pub replication: u8,
-    /// By name.
+    /// Sorted by name.
     pub buckets: Vec<(String, Bucket)>,
 }

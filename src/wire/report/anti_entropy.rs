@@ -1,111 +1,92 @@
-//! How far the owners of partitions are known to be equal.
+//! Reports on anti-entropy and manual repair.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::{NodeId, Partition};
 
-/// What one node compares with others. Times are milliseconds before or after the report; counts are since the node started.
+/// One node's anti-entropy state. Times are milliseconds before or after the report; totals are since startup.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct AntiEntropyReport {
-    /// The node.
     pub node: NodeId,
-    /// Whether it compares without being asked.
+    /// Whether periodic rounds are on.
     pub enabled: bool,
-    /// Partitions that it owns together with others.
+    /// Partitions that it shares with other primaries.
     pub partitions: u64,
-    /// Pairs of a partition and another owner that this node leads.
+    /// The (partition, other primary) pairs whose sessions this node leads.
     pub pairs: u64,
-    /// Of these, compared within the last round.
+    /// Those compared within the last round.
     pub compared: u64,
-    /// Pairs that are to be compared at once, by cause.
+    /// Pairs due immediately, by cause.
     pub urgent: Vec<(String, u64)>,
-    /// When the last comparison ended.
+    /// Since the last session ended.
     pub last_ms: Option<u64>,
-    /// When the next round of a pair is due.
+    /// Until the next session is due.
     pub next_ms: Option<u64>,
-    /// Comparisons that were completed.
+    /// Completed sessions.
     pub exchanges: u64,
-    /// Versions of keys that were compared.
+    /// Key versions compared.
     pub keys: u64,
-    /// Objects that came.
+    /// Objects received.
     pub received: u64,
-    /// Objects that went.
+    /// Objects sent.
     pub sent: u64,
-    /// Bytes that were moved for all that.
     pub bytes: u64,
-    /// Records that were found to be unreadable.
+    /// Unreadable records found.
     pub damaged: u64,
-    /// Of these, replaced by what another owner holds.
+    /// Those replaced with another primary's copy.
     pub mended: u64,
-    /// Merkle trees that are whole.
+    /// Complete Merkle trees.
     pub trees: u64,
-    /// Merkle trees that are being made.
     pub trees_building: u64,
-    /// Partitions of which the node may miss something.
+    /// Partitions that may be missing data.
     pub needs_sync: Vec<UnsyncedReport>,
-    /// What is being compared.
     pub under_way: Vec<ExchangeReport>,
-    /// What an operator asked for last.
+    /// The latest manual repair.
     pub run: Option<RepairReport>,
-    /// Why no rounds are made, if none are.
+    /// The reason, if rounds are paused.
     pub waiting: Option<String>,
 }
 
-/// A partition that needs sync.
+/// A partition that needs repair.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UnsyncedReport {
-    /// Which.
     pub partition: Partition,
-    /// Why.
     pub why: String,
-    /// The owners with whom it is still to be compared.
+    /// The primaries that it must still be compared with.
     pub waits_for: Vec<NodeId>,
 }
 
-/// A comparison under way.
+/// A running anti-entropy session. Counts are as in [`AntiEntropyReport`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExchangeReport {
-    /// Of which partition.
     pub partition: Partition,
-    /// With whom.
     pub with: NodeId,
-    /// What for.
     pub cause: String,
-    /// Versions of keys compared so far.
     pub keys: u64,
-    /// Objects that came.
     pub received: u64,
-    /// Objects that went.
     pub sent: u64,
-    /// Why it does not go on, if it waits.
+    /// The reason, if the session is stalled.
     pub waiting: Option<String>,
 }
 
-/// How far the last `kv-cli repair` is on one node.
+/// The progress of the latest `kv-cli repair` on one node. Counts are as in [`AntiEntropyReport`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RepairReport {
-    /// Counts what was asked for since the node started.
+    /// Counts the repairs requested since startup.
     pub number: u64,
-    /// Pairs that were to be compared.
     pub pairs: u64,
-    /// Of these, compared, or no pairs any more.
+    /// Pairs that were compared or no longer exist.
     pub done: u64,
-    /// Of the others, those whose other owner cannot be reached.
+    /// Remaining pairs whose other primary is unreachable.
     pub unreachable: u64,
-    /// Versions of keys compared.
     pub keys: u64,
-    /// Objects that came.
     pub received: u64,
-    /// Objects that went.
     pub sent: u64,
-    /// Bytes of those.
     pub bytes: u64,
-    /// Records that could not be read and were replaced.
     pub mended: u64,
-    /// Records that can be read by neither.
+    /// Records that neither side can read.
     pub unreadable: u64,
-    /// How long it has taken, or took.
+    /// Elapsed time so far, or in total.
     pub took_ms: u64,
-    /// Whether all of it is done.
     pub is_over: bool,
 }

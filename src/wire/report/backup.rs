@@ -1,4 +1,4 @@
-//! What a backup asks of a node.
+//! The messages with which a backup reads a node's snapshot.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,61 +6,47 @@ use serde::{Deserialize, Serialize};
 use crate::core::id::{ClusterId, Epoch, NodeId, StoreId};
 use crate::core::transfer::Objects;
 
-/// A question about snapshots.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum BackupRequest {
-    /// Take one of all that the store holds. It is held until it is released, or nobody asks for it for a minute.
+    /// Takes a snapshot of the store, kept until it is released or unused for a minute. Answered by `Taken`.
     Take,
-    /// Read a page of it, in the order of [stored keys](crate::core::key::Key::stored). May be asked again.
+    /// Reads a page in [stored key](crate::core::key::Key::stored) order. Answered by `Page`. Safe to retry.
     Read {
-        /// Which.
         snapshot: u64,
-        /// Begin after this place; a page's `next`.
+        /// The previous page's `next`.
         after: Option<Bytes>,
-        /// Whether copies are wanted of partitions that the store does not own: those that it keeps for others.
+        /// Include partitions for which the store is not a primary, such as hints.
         strays: bool,
     },
-    /// Go on holding it.
-    Keep {
-        /// Which.
-        snapshot: u64,
-    },
-    /// It is not needed any more.
-    Release {
-        /// Which.
-        snapshot: u64,
-    },
+    /// Keeps the snapshot from expiring. Answered by `Done`.
+    Keep { snapshot: u64 },
+    /// Frees the snapshot. Answered by `Done`.
+    Release { snapshot: u64 },
 }
 
-/// The answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum BackupAnswer {
-    /// A snapshot is held.
+    /// The node holds the snapshot.
     Taken(SnapshotReport),
-    /// A page of objects. Records that cannot be read are named by their stored keys; a part of a partition of which not even the
-    /// keys can be read, by the partition's two bytes.
+    /// A page of objects. Unreadable records are listed by stored key; a range whose keys are unreadable too is listed
+    /// as the partition's two bytes.
     Page(Objects),
-    /// It was done.
+    /// A `Keep` or `Release` succeeded.
     Done,
-    /// It cannot be done, and why.
+    /// The request failed for this reason.
     Refused(String),
 }
 
-/// A snapshot that a node holds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SnapshotReport {
-    /// Its number on that node.
+    /// Its ID on that node.
     pub snapshot: u64,
-    /// The node.
     pub node: NodeId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Its store.
     pub store: StoreId,
-    /// Which start of that.
+    /// The store's start number.
     pub start: u64,
-    /// The ring that it went by.
     pub epoch: Epoch,
-    /// When it was taken, in milliseconds since 1970 by the node's clock.
+    /// Milliseconds since 1970, by the node's clock.
     pub taken_ms: u64,
 }

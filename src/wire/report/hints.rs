@@ -1,41 +1,36 @@
-//! What a node keeps for others.
+//! Reports on the hints that a node holds for unavailable primaries.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::{NodeId, StoreId};
 
-/// The hints of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HintsReport {
-    /// By target.
     pub targets: Vec<HintReport>,
-    /// What all of them weigh.
     pub bytes: u64,
-    /// What they may weigh: `hints.bytes_max`.
+    /// `hints.bytes_max`.
     pub bytes_max: u64,
-    /// What those for one target may weigh: `hints.target_bytes_max`.
+    /// `hints.target_bytes_max`.
     pub target_bytes_max: u64,
-    /// Copies refused since the node's start because that was used up.
+    /// Hints rejected since startup because a limit was reached.
     pub refused: u64,
 }
 
-/// What waits for one target.
+/// The hints for one target.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HintReport {
-    /// Its store.
     pub store: StoreId,
-    /// Its node; 0 if it is no member any more.
+    /// 0 if the target is no longer a member.
     pub node: NodeId,
-    /// Keys.
     pub keys: u64,
     /// Bytes of keys and records.
     pub bytes: u64,
-    /// For how many seconds the oldest has been kept, to the minute above.
+    /// The age of the oldest hint, rounded up to a minute.
     pub oldest_s: u64,
-    /// Partitions of which a copy was refused, and which it is told to look after when it is back.
+    /// Partitions with a rejected hint. The target is asked to repair them when it returns.
     pub missed_partitions: u32,
-    /// Bytes a second that it takes now; `None` if nothing is being delivered.
+    /// The current delivery rate; `None` if no delivery is running.
     pub bytes_per_s: Option<u64>,
-    /// Why nothing is being delivered.
+    /// The reason, if no delivery is running.
     pub waiting: Option<String>,
 }

@@ -1,24 +1,23 @@
-//! How the coordination service is, as one node sees it.
+//! One node's view of the coordination service.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::{NodeId, StoreId};
 
-/// The most sessions that a report names.
+/// The most sessions that a report lists.
 pub const SESSIONS_SHOWN_MAX: usize = 1_000;
 
-/// How the service is, in the terms of who provides it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ServiceReport {
-    /// The nodes themselves.
+    /// The embedded Raft service.
     Nookeeper(NookeeperReport),
-    /// A ZooKeeper.
+    /// An external ZooKeeper.
     ZooKeeper(ZooKeeperReport),
 }
 
 impl ServiceReport {
-    /// The sessions that the node knows of.
+    /// The sessions known to the reporting node.
     pub fn sessions(&self) -> &[SessionReport] {
         match self {
             ServiceReport::Nookeeper(report) => &report.sessions,
@@ -27,92 +26,74 @@ impl ServiceReport {
     }
 }
 
-/// The service in the nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NookeeperReport {
-    /// What the asked node is in it.
     pub role: KeeperRole,
-    /// Who leads, as far as the asked node knows.
     pub leader: Option<NodeId>,
-    /// Milliseconds since the asked node heard the leader; of the leader, since a majority heard it.
+    /// Milliseconds since this node heard from the leader; on the leader, since a majority acknowledged it.
     pub leader_heard_ms: Option<u64>,
-    /// The term of that.
     pub term: u64,
-    /// How many forced recoveries there were.
+    /// The number of forced recoveries.
     pub generation: u32,
-    /// Those whose majority decides.
     pub voters: Vec<ParticipantReport>,
-    /// Whether that changes: until it is done a majority of those before is needed, too.
+    /// Whether the voter set is changing. Until that ends, a majority of the old voters is needed too.
     pub changing: bool,
-    /// Those that follow without a vote.
     pub learners: Vec<ParticipantReport>,
-    /// The newest revision of the tree.
+    /// The latest revision of the znode tree.
     pub revision: u64,
-    /// Entries of the log that were applied to the tree.
+    /// The index of the last applied log entry.
     pub applied: u64,
-    /// Entries of the log that are there.
+    /// The index of the last stored log entry.
     pub last_log: u64,
-    /// The open sessions, at most [`SESSIONS_SHOWN_MAX`].
+    /// At most [`SESSIONS_SHOWN_MAX`] of the `sessions_open`.
     pub sessions: Vec<SessionReport>,
-    /// How many are open.
     pub sessions_open: u64,
-    /// Why it does not work, if so.
+    /// The reason, if the service is not working.
     pub trouble: Option<String>,
 }
 
-/// What a node is in the service.
+/// A node's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeeperRole {
-    /// Takes the writes.
     Leader,
-    /// Votes, and follows a leader.
     Follower,
-    /// Votes, and knows of no leader.
+    /// A voter that knows no leader.
     Candidate,
-    /// Follows without a vote.
     #[default]
     Learner,
-    /// Takes no part.
     Stopped,
 }
 
-/// A store that takes part.
+/// A Raft voter or learner.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ParticipantReport {
-    /// The store.
     pub store: StoreId,
-    /// Its node.
     pub node: NodeId,
-    /// Where it is dialled, `host:port`.
     pub address: String,
 }
 
-/// An open session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionReport {
-    /// Its number.
     pub session: u64,
-    /// Milliseconds that it lives without a sign of life.
     pub timeout_ms: u64,
-    /// Milliseconds since its last sign of life, as far as the asked node can tell.
+    /// Milliseconds since its last heartbeat, if the reporting node knows.
     pub silent_ms: Option<u64>,
 }
 
 impl SessionReport {
-    /// Milliseconds until it ends if nothing more is heard.
+    /// Milliseconds until the session expires without another heartbeat.
     pub fn left_ms(&self) -> Option<u64> {
         self.silent_ms.map(|silent_ms| self.timeout_ms.saturating_sub(silent_ms))
     }
 }
 
-/// A ZooKeeper, as far as one of its clients knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ZooKeeperReport {
-    /// The servers of the configuration, `host:port`.
+    /// The configured servers.
     pub servers: Vec<String>,
-    /// How the asked node's session is, in a few words.
+    /// The state of this node's session, as text.
     pub state: String,
-    /// The asked node's own session; ZooKeeper shows no others.
+    /// This node's session. ZooKeeper does not show others.
     pub session: Option<SessionReport>,
 }

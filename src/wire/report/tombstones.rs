@@ -1,4 +1,4 @@
-//! What was deleted and is not forgotten yet, and why.
+//! Reports on tombstones and expired values that have not been reaped yet.
 
 use std::collections::BTreeMap;
 
@@ -7,42 +7,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::id::NodeId;
 
-/// What one node holds of that.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct TombstonesReport {
-    /// The node.
     pub node: Option<NodeId>,
-    /// The bucket that was asked about; `None` is all.
+    /// `None` covers all buckets.
     #[serde(with = "crate::core::blob::name")]
     pub bucket: Option<Bytes>,
-    /// Keys with tombstones alone.
+    /// Keys that have only tombstones.
     pub tombstones: u64,
     /// Keys whose values have expired.
     pub expired: u64,
-    /// Keys whose values are going to expire.
+    /// Keys whose values have a TTL and have not expired.
     pub expiring: u64,
-    /// Of tombstones and expired: whose grace is over here.
+    /// Tombstones and expired keys whose grace period has passed on this node.
     pub due: u64,
-    /// For how long the grace of the oldest one has counted, in milliseconds; `None` if there is none.
+    /// How long the oldest has been in its grace period.
     pub oldest_ms: Option<u64>,
-    /// The grace, in milliseconds.
     pub grace_ms: u64,
-    /// Tombstones and expired values forgotten since the start.
+    /// Tombstones and expired values reaped since startup.
     pub reaped: u64,
-    /// Context entries forgotten since the start.
+    /// Version vector entries pruned since startup.
     pub pruned: u64,
-    /// What keeps something from being forgotten that is due.
     pub reaping: ReapReport,
 }
 
-/// What reaping is doing, and what keeps it.
+/// The progress of reaping, and what blocks it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ReapReport {
-    /// Partitions in which it is under way: everybody is asked, twice.
+    /// Partitions in which the two rounds of checks are running.
     pub under_way: u64,
-    /// What blocks it, and in how many partitions.
+    /// The number of blocked partitions, by reason.
     pub blocked: BTreeMap<String, u64>,
-    /// Keys that another owner holds in another version than this node, as of the last time that it was asked. Repair brings them
-    /// together.
+    /// By primary, the keys whose version differed from this node's at the last check. Repair resolves them.
     pub differing: BTreeMap<NodeId, u64>,
 }

@@ -1,74 +1,68 @@
-//! How partitions are on their way to a node, and from it.
+//! Reports on the partitions that are moving to or from a node.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::{NodeId, Partition};
 
-/// What one node copies and delivers.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct TransfersReport {
-    /// What it is to own and has not yet, or not yet been told to read.
+    /// Incoming partitions that are being copied, or waiting for reads to switch.
     pub arriving: Vec<TransferReport>,
-    /// What it holds and does not own.
+    /// Partitions that the node holds without being a primary.
     pub draining: Vec<DrainReport>,
 }
 
-/// One partition that is copied from one node; or one that nobody can be asked for yet.
+/// The copy of one partition from one source.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct TransferReport {
-    /// Which.
     pub partition: Partition,
-    /// Who is copied from; `None` as long as it cannot be said.
+    /// `None` until a source is known.
     pub from: Option<NodeId>,
-    /// Where it is.
     pub phase: TransferPhase,
     /// Keys copied.
     pub keys: u64,
-    /// Keys that there were when the source was frozen; zero before that.
+    /// The source's keys when it was frozen; zero before that.
     pub keys_expected: u64,
-    /// Bytes copied, those before a restart of the node included.
+    /// Bytes copied, including `bytes_before`.
     pub bytes: u64,
-    /// Of these, before the last restart.
+    /// Bytes copied before the node last restarted.
     pub bytes_before: u64,
-    /// Bytes that there were when the source was frozen; zero before that.
+    /// The source's bytes when it was frozen; zero before that.
     pub bytes_expected: u64,
-    /// Bytes a second, since it began or went on.
+    /// The average rate since the copy started or resumed.
     pub bytes_per_s: u64,
-    /// Keys of which no owner has a record that can be read.
+    /// Keys that no primary can read.
     pub unreadable: u64,
-    /// Why it does not go on, if it waits.
+    /// The reason, if the copy is stalled.
     pub waiting: Option<String>,
 }
 
-/// Where a transfer is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferPhase {
-    /// It has not begun.
     Waiting,
-    /// The source is asked what it holds: that must be here in the end.
+    /// The source fixes the set of versions that must arrive.
     Freezing,
-    /// All of it is copied in the order of the keys.
+    /// All objects are copied in key order.
     Copying,
-    /// What was found to differ is copied.
+    /// The remaining differences are found and copied.
     Comparing,
-    /// Everything is here. The ring is to say so next.
+    /// The copy is complete, and the ring can switch.
     Arrived,
 }
 
-/// One partition that is delivered and dropped.
+/// A partition that is being handed over and dropped.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct DrainReport {
-    /// Which.
     pub partition: Partition,
-    /// Keys held when it began.
+    /// Keys held at the start.
     pub keys: u64,
-    /// Dropped: every owner has them.
+    /// Keys dropped because every primary has them.
     pub dropped: u64,
-    /// Objects that an owner lacked.
+    /// Objects sent to a primary that lacked them.
     pub sent: u64,
-    /// Keys that are kept for a node that is down, until it has them.
+    /// Keys kept as hints for a node that is down.
     pub hinted: u64,
-    /// Why it does not go on, if it waits.
+    /// The reason, if the drain is stalled.
     pub waiting: Option<String>,
 }

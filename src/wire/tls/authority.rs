@@ -1,7 +1,8 @@
-//! An authority of a cluster's own: it makes the files that nodes and programs prove themselves with.
+//! The cluster's certificate authority (CA), which issues node, administrator and user certificates.
 //!
-//! It is replaced in two steps. First the old one vouches for its [successor](Authority::successor), and files carry that word and believe both:
-//! who has an old file and who has a new one take each other. When all have new ones, the old authority is [retired](Authority::retire).
+//! Rotation has two steps. First the old CA cross-signs its [successor](Authority::successor). Files issued then carry
+//! the cross-signed certificate and trust both CAs, so old and new files interoperate. Once every file is replaced, the
+//! old CA is [retired](Authority::retire).
 
 use std::ops::Range;
 use std::time::SystemTime;
@@ -16,48 +17,40 @@ use super::Holder;
 use super::certificate::parse;
 use super::files::Material;
 
-/// How a certificate ends in PEM.
 const END: &str = "-----END CERTIFICATE-----\n";
 
-/// An authority, in PEM.
+/// A CA. All fields are PEM.
 pub struct Authority {
-    /// What it signs with.
     pub key: String,
-    /// Whom to believe: its certificate, and that of its predecessor until that is retired.
+    /// The trusted roots: this CA's certificate, then its predecessor's until that is retired.
     pub believed: String,
-    /// Its certificate as its predecessor has signed it; empty if there is none.
+    /// This CA's certificate, cross-signed by its predecessor; empty if there is none.
     pub vouched: String,
 }
 
 impl Authority {
-    /// A new one.
-    ///
-    /// # Errors
-    /// If the system has no randomness.
+    /// Creates a self-signed CA. Fails if the system has no random source.
     pub fn new(valid: Range<SystemTime>) -> Result<Authority, Error> {
-        let key = draw()?;
-        let believed = of_authority(&key, valid).self_signed(&key)?.pem();
+        let key = generate_key()?;
+        let believed = ca_parameters(&key, valid).self_signed(&key)?.pem();
         Ok(Authority { key: key.serialize_pem(), believed, vouched: String::new() })
     }
 
-    /// A new one that all believe who believe this one.
-    ///
-    /// # Errors
-    /// If this one is damaged.
+    /// Creates a new CA, cross-signed by this one. Fails if this one is corrupt.
     pub fn successor(&self, valid: Range<SystemTime>) -> Result<Authority, Error> {
         let next = Authority::new(valid.clone())?;
         let key = KeyPair::from_pem(&next.key)?;
-        let vouched = of_authority(&key, valid).signed_by(&key, &self.issuer()?)?.pem();
+        let vouched = ca_parameters(&key, valid).signed_by(&key, &self.issuer()?)?.pem();
         Ok(Authority { key: next.key, believed: next.believed + &self.believed, vouched })
     }
 
-    /// Forgets its predecessor.
+    /// Stops trusting the predecessor.
     pub fn retire(&mut self) {
         self.believed = self.believed.split_inclusive(END).take(1).collect();
         self.vouched.clear();
     }
 
-    /// Whether the key is that of the first certificate: otherwise nobody would believe what it signs.
+    /// Whether the key matches the first certificate. If not, nothing that it signs would be trusted.
     pub fn has_its_key(&self) -> bool {
         let (Ok(key), Ok(believed)) = (KeyPair::from_pem(&self.key), Material::parse(&self.believed)) else {
             return false;
@@ -66,18 +59,15 @@ impl Authority {
         own.is_some_and(|own| own.public_key().subject_public_key.data == key.public_key_raw())
     }
 
-    /// A whole file, with a new key.
-    ///
-    /// # Errors
-    /// If a name cannot stand in a certificate, or the authority is damaged.
+    /// Issues a complete PEM file with a new key. Fails if a name is invalid in a certificate or the CA is corrupt.
     pub fn issue(&self, holder: &Holder, valid: Range<SystemTime>) -> Result<String, Error> {
-        let mut parameters = named(&holder.name, valid);
+        let mut parameters = base_parameters(&holder.name, valid);
         parameters.subject_alt_names = CertificateParams::new(holder.aliases.clone())?.subject_alt_names;
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         parameters.extended_key_usages.extend(holder.is_node(None).then_some(ExtendedKeyUsagePurpose::ServerAuth));
-        let key = draw()?;
+        let key = generate_key()?;
         let certificate = parameters.signed_by(&key, &self.issuer()?)?;
         Ok(certificate.pem() + &self.vouched + &key.serialize_pem() + &self.believed)
     }
@@ -87,21 +77,22 @@ impl Authority {
     }
 }
 
-/// On P-256, which every client knows. A signature on P-384, the default, costs many times as much, and any stranger can ask for one.
-fn draw() -> Result<KeyPair, Error> {
+/// Uses P-256, which every client supports. A P-384 signature, the default, costs many times as much, and any
+/// unauthenticated client can trigger one.
+fn generate_key() -> Result<KeyPair, Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
-fn of_authority(key: &KeyPair, valid: Range<SystemTime>) -> CertificateParams {
-    // Programs look for an authority by its name, so no two have the same.
-    let mut parameters = named(&format!("KV authority {:016x}", xxh3_64(key.public_key_raw())), valid);
-    // One may stand below it: its successor.
+fn ca_parameters(key: &KeyPair, valid: Range<SystemTime>) -> CertificateParams {
+    // Verifiers look up a CA by name, so each name must be unique.
+    let mut parameters = base_parameters(&format!("KV authority {:016x}", xxh3_64(key.public_key_raw())), valid);
+    // Allows one intermediate: the cross-signed successor.
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     parameters
 }
 
-fn named(name: &str, valid: Range<SystemTime>) -> CertificateParams {
+fn base_parameters(name: &str, valid: Range<SystemTime>) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, name);

@@ -1,4 +1,4 @@
-//! What a certificate says: whose it is, and until when.
+//! Reads the identity and expiry time from X.509 certificates.
 
 use std::net::IpAddr;
 
@@ -8,38 +8,36 @@ use x509_parser::extensions::GeneralName;
 use super::{Tls, admin_name, node_name};
 use crate::wire::net::{self, Stream};
 
-/// Whose a certificate is.
+/// The subject of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holder {
-    /// Its common name: that of a user.
+    /// The common name, which is the user name.
     pub name: String,
-    /// Its alternative names: hosts, addresses, and what makes it a node's or an administrator's.
+    /// Subject alternative names: hosts, IP addresses, and the names that mark a node or administrator.
     pub aliases: Vec<String>,
 }
 
 impl Holder {
-    /// A node of a cluster, which browsers and foreign clients reach by these names and addresses.
+    /// A node. `hosts` are the names and addresses that browsers and third-party clients verify.
     pub fn node(cluster: &str, hosts: &[String]) -> Holder {
         let own = node_name(Some(cluster));
         Holder { name: hosts.first().unwrap_or(&own).clone(), aliases: [&[node_name(None), own], hosts].concat() }
     }
 
-    /// Who may do everything in a cluster.
     pub fn admin(cluster: &str) -> Holder {
         Holder { name: "admin".into(), aliases: vec![admin_name(cluster)] }
     }
 
-    /// A user.
     pub fn user(name: &str) -> Holder {
         Holder { name: name.into(), aliases: vec![] }
     }
 
-    /// Whether it is a node of this cluster; of any, if none is named.
+    /// Whether the subject is a node of this cluster, or of any cluster for `None`.
     pub fn is_node(&self, cluster: Option<&str>) -> bool {
         self.aliases.contains(&node_name(cluster))
     }
 
-    /// Whether it may do everything in this cluster. A node may: its links reach all data anyway.
+    /// Whether the subject has every permission in this cluster. Nodes do, because their links reach all data anyway.
     pub fn is_admin(&self, cluster: &str) -> bool {
         self.aliases.contains(&admin_name(cluster)) || self.is_node(Some(cluster))
     }
@@ -64,7 +62,7 @@ pub(super) fn parse(certificate: &[u8]) -> Option<X509Certificate<'_>> {
 }
 
 impl Stream {
-    /// Who is at the other end, if it has shown a certificate. The handshake has verified that.
+    /// The subject of the peer's certificate, if it presented one. The TLS handshake has verified it.
     pub fn holder(&self) -> Option<Holder> {
         let Stream::Encrypted(encrypted) = self else { return None };
         Holder::of(encrypted.get_ref().1.peer_certificates()?.first()?)
@@ -72,19 +70,19 @@ impl Stream {
 }
 
 impl Tls {
-    /// Whose the file is, if it has a certificate of its own.
+    /// The subject of the file's own certificate, if it has one.
     pub fn holder(&self) -> Option<Holder> {
-        Holder::of(self.sides().ok()?.material.chain.first()?)
+        Holder::of(self.endpoints().ok()?.material.chain.first()?)
     }
 
-    /// Seconds until the certificate that was read last ends, or one that vouches for it; negative afterwards. Asks no disk.
+    /// Seconds until the loaded certificate or one of its issuers expires; negative afterwards. Does no I/O.
     pub fn left_s(&self) -> Option<i64> {
-        let sides = self.known().sides.clone()?;
+        let endpoints = self.state().endpoints.clone()?;
         let ends = |certificate: &X509Certificate| certificate.validity().not_after.timestamp();
-        let chain: Vec<_> = sides.material.chain.iter().filter_map(|certificate| parse(certificate)).collect();
-        let authorities = sides.material.authorities.iter().filter_map(|authority| parse(authority));
-        let vouching = authorities.filter(|authority| chain.iter().any(|own| own.issuer() == authority.subject()));
-        let end = chain.iter().map(ends).chain(vouching.map(|authority| ends(&authority)).max()).min()?;
+        let chain: Vec<_> = endpoints.material.chain.iter().filter_map(|certificate| parse(certificate)).collect();
+        let authorities = endpoints.material.authorities.iter().filter_map(|authority| parse(authority));
+        let issuers = authorities.filter(|authority| chain.iter().any(|own| own.issuer() == authority.subject()));
+        let end = chain.iter().map(ends).chain(issuers.map(|authority| ends(&authority)).max()).min()?;
         Some(end - net::wall().as_secs() as i64)
     }
 }

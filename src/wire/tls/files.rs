@@ -1,6 +1,6 @@
-//! The file that everything stands in: certificates, the key, and then the authorities to believe.
+//! Reads the PEM file: the certificate chain, the key, and then the trusted CAs.
 //!
-//! Or a folder with `tls.crt`, `tls.key` and `ca.crt`, as Kubernetes mounts a secret. Together they read like that file.
+//! A directory with `tls.crt`, `tls.key` and `ca.crt`, as Kubernetes mounts a secret, reads as their concatenation.
 
 use std::fs;
 use std::io;
@@ -9,36 +9,30 @@ use std::path::Path;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The parts of a folder, in the order of a file.
 const PARTS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
-/// Why a file of certificates cannot be used.
+/// Why a PEM file cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadFile {
-    /// It cannot be read.
     #[error("{0}")]
     Unreadable(String),
-    /// It holds no certificate at all.
     #[error("it has no certificate (-----BEGIN CERTIFICATE-----)")]
     Empty,
-    /// A key that only opens with a passphrase.
+    /// The key is encrypted with a passphrase.
     #[error(
-        "its key is locked by a passphrase, which nobody could type; write it without one: openssl pkey -in OLD -out NEW"
+        "its key is encrypted with a passphrase, which is not supported; decrypt it: openssl pkey -in OLD -out NEW"
     )]
     Locked,
-    /// A node must prove itself.
-    #[error("it has no key (-----BEGIN PRIVATE KEY-----), without which it proves nothing")]
+    #[error("it has no key (-----BEGIN PRIVATE KEY-----) for its certificate")]
     NoKey,
-    /// The order tells what a certificate is for.
-    #[error("no certificate stands before its key; the order is: own certificate, key, authorities to believe")]
+    #[error("no certificate precedes its key; the order is: certificate, key, trusted CAs")]
     NoCertificate,
-    /// Nobody could be believed.
-    #[error("no authority stands behind its key; the order is: own certificate, key, authorities to believe")]
+    #[error("no CA certificate follows its key; the order is: certificate, key, trusted CAs")]
     NoAuthority,
-    /// A certificate behind the key that is none of an authority.
-    #[error("an authority in it cannot be used: {0}")]
+    /// A CA certificate is invalid.
+    #[error("it has an invalid CA certificate: {0}")]
     Authority(String),
-    /// Certificate and key are of no use together.
+    /// The file is corrupt, or its certificate is unusable with its key or for its purpose.
     #[error("{0}")]
     Refused(String),
 }
@@ -50,7 +44,7 @@ impl BadFile {
 
     pub(super) fn refused(error: rustls::Error) -> BadFile {
         BadFile::Refused(match error {
-            rustls::Error::InconsistentKeys(_) => "its key belongs to another certificate than the first one".into(),
+            rustls::Error::InconsistentKeys(_) => "its key does not match its first certificate".into(),
             other => format!("certificate and key cannot be used: {other}"),
         })
     }
@@ -60,20 +54,18 @@ impl BadFile {
     }
 }
 
-/// What a file holds.
 #[derive(Debug)]
 pub(super) struct Material {
-    /// The own certificate, and those between it and its authority.
+    /// The file's own certificate, then any intermediates.
     pub chain: Vec<CertificateDer<'static>>,
-    /// None for an application that names itself otherwise.
+    /// `None` for a client that authenticates with a secret.
     pub key: Option<PrivateKeyDer<'static>>,
-    /// Whose certificates are believed.
     pub authorities: Vec<CertificateDer<'static>>,
 }
 
-/// Reads the file, or the parts of the folder.
+/// Reads the file, or concatenates the directory's files.
 pub fn read(path: &Path) -> Result<String, BadFile> {
-    let read = |path: &Path| fs::read(path).map(|bytes| plain(&bytes));
+    let read = |path: &Path| fs::read(path).map(|bytes| normalize(&bytes));
     let text = match path.is_dir() {
         true => PARTS.map(|part| read(&path.join(part)).map_err(|error| (part, error))).into_iter().collect(),
         false => read(path).map_err(|error| ("", error)),
@@ -85,20 +77,20 @@ pub fn read(path: &Path) -> Result<String, BadFile> {
     })
 }
 
-/// The lines of a file, however an editor saved them: what belongs there is ASCII, in UTF-16 with zeros between.
-fn plain(bytes: &[u8]) -> String {
+/// Normalizes line endings and whitespace. PEM is ASCII, so dropping other bytes and NULs also decodes UTF-16.
+fn normalize(bytes: &[u8]) -> String {
     let text: String = bytes.iter().filter(|byte| byte.is_ascii() && **byte != 0).copied().map(char::from).collect();
     text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect()
 }
 
 impl Material {
     pub(super) fn parse(text: &str) -> Result<Material, BadFile> {
-        let (mut before, mut key, mut behind) = (vec![], None, vec![]);
+        let (mut before, mut key, mut after) = (vec![], None, vec![]);
         for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
-            let (kind, der) = section.map_err(|error| BadFile::Refused(format!("it is damaged: {error}")))?;
+            let (kind, der) = section.map_err(|error| BadFile::Refused(format!("invalid PEM: {error}")))?;
             match kind {
                 SectionKind::Certificate if key.is_none() => before.push(CertificateDer::from(der)),
-                SectionKind::Certificate => behind.push(CertificateDer::from(der)),
+                SectionKind::Certificate => after.push(CertificateDer::from(der)),
                 kind => key = key.or(PrivateKeyDer::from_pem(kind, der)),
             }
         }
@@ -107,8 +99,8 @@ impl Material {
             None if before.is_empty() => Err(BadFile::Empty),
             None => Ok(Material { chain: vec![], key, authorities: before }),
             Some(_) if before.is_empty() => Err(BadFile::NoCertificate),
-            Some(_) if behind.is_empty() => Err(BadFile::NoAuthority),
-            Some(_) => Ok(Material { chain: before, key, authorities: behind }),
+            Some(_) if after.is_empty() => Err(BadFile::NoAuthority),
+            Some(_) => Ok(Material { chain: before, key, authorities: after }),
         }
     }
 }
@@ -126,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_tells_what_a_certificate_is_for() {
+    fn order_separates_chain_from_cas() {
         assert_eq!(counts(&[CERTIFICATE, CERTIFICATE, KEY, CERTIFICATE].concat()), Ok((2, true, 1)));
         assert_eq!(counts(CERTIFICATE), Ok((0, false, 1)));
         for (text, wrong) in [
@@ -141,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn editors_and_mail_change_nothing() {
+    fn encodings_and_line_endings_are_normalized() {
         let text = [CERTIFICATE, KEY, CERTIFICATE].concat();
         let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
         for saved in [
@@ -151,7 +143,7 @@ mod tests {
             text.replace('\n', " \n\n  ").into(),
             utf16(&format!("\u{feff}{text}")),
         ] {
-            assert_eq!(plain(&saved), text);
+            assert_eq!(normalize(&saved), text);
         }
     }
 

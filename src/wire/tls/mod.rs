@@ -1,20 +1,22 @@
-//! TLS: what a node or an application proves itself with, and whom it believes.
+//! TLS for nodes and clients.
 //!
-//! Both stand in one file (`files`), which is read again when it has changed: a certificate is renewed by replacing that file. A node is told by
-//! a name in its certificate that says which cluster it belongs to ([`node_name`]), not by its address, so nodes may move, and an application's
-//! certificate never passes for a node's. An administrator is told likewise ([`admin_name`]); any other certificate is that of the user whose name it has.
+//! One PEM file holds the certificate, its key and the trusted CAs. It is reloaded when it changes, so renewing a
+//! certificate means replacing the file. A node is identified by a name in its certificate ([`node_name`]) and not by
+//! its address: nodes can move, and a client certificate never passes for a node's. Administrators are identified
+//! likewise ([`admin_name`]). Any other certificate identifies the user in its common name.
 //!
-//! Certificates are judged by the clock of [`net`], so they end in a simulation's time. Who may come in is not decided here.
+//! Validity is checked against the clock of [`net`], so certificates expire in simulated time too. Authorization
+//! happens elsewhere.
 
 #[cfg(feature = "server")]
 mod authority;
 #[cfg(feature = "server")]
 mod certificate;
+mod errors;
 mod files;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 mod transport;
-mod words;
 
 use std::fmt;
 use std::io;
@@ -38,47 +40,47 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use authority::Authority;
 #[cfg(feature = "server")]
 pub use certificate::Holder;
+pub(super) use errors::explain;
 pub use files::{BadFile, read};
 pub use transport::Transport;
-pub(super) use words::explain;
 
 use files::Material;
 
 use super::net::{self, Socket, Stream};
 
-/// How old what was read may be before the file is looked at again.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// Bytes of a cluster's name that can stand in a certificate as they are.
+/// The minimum interval between checks of the file.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum length of a DNS label.
 const LABEL_BYTES_MAX: usize = 63;
 
-/// A file with a certificate, its key and the authorities to believe, as it is at the time. Clones are one.
+/// A handle to a PEM file that follows changes to the file. Clones share their state.
 #[derive(Clone)]
 pub struct Tls(Arc<Inner>);
 
 struct Inner {
     path: PathBuf,
-    known: Mutex<Known>,
+    state: Mutex<ReloadState>,
 }
 
 #[derive(Default)]
-struct Known {
-    /// When the file was looked at last, since 1970.
-    looked: Duration,
-    /// What it held when it was good last.
-    sides: Option<Arc<Sides>>,
-    /// What the log has said to be wrong with it since.
-    complaint: Option<BadFile>,
-    /// The name that its certificate must have, if it is a node's.
+struct ReloadState {
+    /// Time since 1970.
+    checked_at: Duration,
+    /// From the file's last valid contents.
+    endpoints: Option<Arc<Endpoints>>,
+    /// The error logged last, so that it is not logged again.
+    last_error: Option<BadFile>,
+    /// The name that the certificate must have, if this is a node's file.
     node: Option<String>,
 }
 
-/// Ready to take and to make connections.
-struct Sides {
-    /// What it was made of.
+/// The TLS server and client built from one version of the file.
+struct Endpoints {
+    /// The file's contents, to detect changes.
     text: String,
     material: Material,
     trusted: Arc<RootCertStore>,
-    /// None of a file without a key.
+    /// `None` if the file has no key.
     acceptor: Option<TlsAcceptor>,
     connector: TlsConnector,
 }
@@ -93,89 +95,85 @@ impl TimeProvider for Clock {
 }
 
 impl Tls {
-    /// Of this file, or folder. It is read when it is needed first.
+    /// `path` is a file or directory, which is read on first use.
     pub fn new(path: impl Into<PathBuf>) -> Tls {
-        Tls(Arc::new(Inner { path: path.into(), known: Mutex::default() }))
+        Tls(Arc::new(Inner { path: path.into(), state: Mutex::default() }))
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
 
-    /// Whether an application can use it now. It may do without a certificate of its own.
-    ///
-    /// # Errors
-    /// [`BadFile`].
+    /// Checks that a client can use the file. A client needs no certificate of its own.
     pub fn check(&self) -> Result<(), BadFile> {
-        self.sides().map(|_| ())
+        self.endpoints().map(|_| ())
     }
 
-    /// Whether a node of this cluster, or of any, can use it now. From now on a file that could not be used so changes nothing.
-    ///
-    /// # Errors
-    /// [`BadFile`].
+    /// Checks that a node of this cluster, or of any for `None`, can use the file. Later reloads must pass the same
+    /// check.
     pub fn check_node(&self, cluster: Option<&str>) -> Result<(), BadFile> {
         let name = node_name(cluster);
-        self.known().node = Some(name.clone());
-        self.sides()?.prove(&name)
+        self.state().node = Some(name.clone());
+        self.endpoints()?.verify_node(&name)
     }
 
-    /// What the file says now. One that went bad changes nothing.
-    fn sides(&self) -> Result<Arc<Sides>, BadFile> {
+    /// Reloads the file if a check is due. An invalid file leaves the previous contents in use.
+    fn endpoints(&self) -> Result<Arc<Endpoints>, BadFile> {
         let (before, node) = {
-            let (mut known, now) = (self.known(), net::wall());
-            if let Some(sides) = known.sides.as_ref().filter(|_| now.abs_diff(known.looked) < LOOK_AGAIN) {
-                return Ok(sides.clone());
+            let (mut state, now) = (self.state(), net::wall());
+            if let Some(endpoints) =
+                state.endpoints.as_ref().filter(|_| now.abs_diff(state.checked_at) < RELOAD_INTERVAL)
+            {
+                return Ok(endpoints.clone());
             }
-            known.looked = now;
-            (known.sides.clone(), known.node.clone())
+            state.checked_at = now;
+            (state.endpoints.clone(), state.node.clone())
         };
-        // Without the lock: nobody else waits for the disk.
+        // Read without the lock, so that other threads do not wait for the disk.
         let text = files::read(&self.0.path);
         let Some(before) = before else {
-            let sides = Arc::new(Sides::new(text?)?);
-            return Ok(self.known().sides.insert(sides).clone());
+            let endpoints = Arc::new(Endpoints::new(text?)?);
+            return Ok(self.state().endpoints.insert(endpoints).clone());
         };
-        let next = text.and_then(|text| before.successor(text, node.as_deref()));
-        let (mut known, path) = (self.known(), self.0.path.display());
-        let told = std::mem::replace(&mut known.complaint, next.as_ref().err().cloned());
+        let next = text.and_then(|text| before.reload(text, node.as_deref()));
+        let (mut state, path) = (self.state(), self.0.path.display());
+        let logged = std::mem::replace(&mut state.last_error, next.as_ref().err().cloned());
         match next {
             Ok(Some(next)) => {
-                log::info!("certificates were read again from {path}");
-                return Ok(known.sides.insert(Arc::new(next)).clone());
+                log::info!("reloaded TLS certificates from {path}");
+                return Ok(state.endpoints.insert(Arc::new(next)).clone());
             }
-            Err(error) if told.as_ref() != Some(&error) => {
-                log::error!("{path} has changed and cannot be used, what it held before goes on: {error}");
+            Err(error) if logged.as_ref() != Some(&error) => {
+                log::error!("cannot reload {path}, keeping the previous certificates: {error}");
             }
             _ => {}
         }
         Ok(before)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, ReloadState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes sure that a node of the cluster is at the other end, of any cluster if none is named, and encrypts what follows.
+    /// Runs the client handshake, verifying that the peer is a node of `cluster`, or of any cluster for `None`.
     async fn connect(&self, socket: Socket, cluster: Option<&str>) -> io::Result<Stream> {
         let (name, tls) = (ServerName::try_from(node_name(cluster)).map_err(io::Error::other)?, self.clone());
         let handshake = async move {
-            let sides = tls.sides().map_err(|error| error.of(tls.path()))?;
-            Ok(Stream::Encrypted(Box::new(sides.connector.connect(name, socket).await?.into())))
+            let endpoints = tls.endpoints().map_err(|error| error.of(tls.path()))?;
+            Ok(Stream::Encrypted(Box::new(endpoints.connector.connect(name, socket).await?.into())))
         };
-        let is_on_an_arbiter = self.known().node.is_some() && net::simulated().is_none();
-        if is_on_an_arbiter { aside(handshake).await } else { handshake.await }
+        let is_on_an_arbiter = self.state().node.is_some() && net::simulated().is_none();
+        if is_on_an_arbiter { off_event_loop(handshake).await } else { handshake.await }
     }
 
-    /// Encrypts what follows, and judges the caller's certificate, if there is one.
+    /// Runs the server handshake, verifying the client's certificate if it presents one.
     async fn accept(&self, socket: Socket) -> io::Result<Stream> {
-        let sides = self.sides().map_err(|error| error.of(&self.0.path))?;
-        let acceptor = sides.acceptor.as_ref().ok_or_else(|| BadFile::NoKey.of(&self.0.path))?;
+        let endpoints = self.endpoints().map_err(|error| error.of(&self.0.path))?;
+        let acceptor = endpoints.acceptor.as_ref().ok_or_else(|| BadFile::NoKey.of(&self.0.path))?;
         match acceptor.accept(socket).into_fallible().await {
             Ok(stream) => Ok(Stream::Encrypted(Box::new(stream.into()))),
             Err((error, mut socket)) => {
-                // The alert says why.
+                // Let the client read the alert.
                 net::hang_up(&mut socket).await;
                 Err(error)
             }
@@ -183,17 +181,17 @@ impl Tls {
     }
 }
 
-/// Shakes hands on another thread than the caller's, which has requests to serve. Dropping this gives the handshake up.
-async fn aside(handshake: impl Future<Output = io::Result<Stream>> + Send + 'static) -> io::Result<Stream> {
-    let (mut tell, told) = oneshot::channel();
-    let shaken = async move {
+/// Runs a handshake off the event loop, which has requests to serve. Dropping the future cancels it.
+async fn off_event_loop(handshake: impl Future<Output = io::Result<Stream>> + Send + 'static) -> io::Result<Stream> {
+    let (mut sender, receiver) = oneshot::channel();
+    let run = async move {
         tokio::select! {
-            stream = handshake => drop(tell.send(stream)),
-            () = tell.closed() => {}
+            stream = handshake => drop(sender.send(stream)),
+            () = sender.closed() => {}
         }
     };
-    tokio::task::spawn_blocking(|| tokio::runtime::Handle::current().block_on(shaken));
-    told.await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(|| tokio::runtime::Handle::current().block_on(run));
+    receiver.await.map_err(io::Error::other)?
 }
 
 impl PartialEq for Tls {
@@ -210,8 +208,8 @@ impl fmt::Debug for Tls {
     }
 }
 
-impl Sides {
-    fn new(text: String) -> Result<Sides, BadFile> {
+impl Endpoints {
+    fn new(text: String) -> Result<Endpoints, BadFile> {
         let material = Material::parse(&text)?;
         let Material { chain, key, authorities } = &material;
         let mut trusted = RootCertStore::empty();
@@ -227,75 +225,76 @@ impl Sides {
             Some(key) => {
                 let server = ServerConfig::builder_with_details(provider(), Arc::new(Clock));
                 let server = server.with_safe_default_protocol_versions().map_err(BadFile::refused)?;
-                let server = server.with_client_cert_verifier(callers(&trusted)?);
+                let server = server.with_client_cert_verifier(client_verifier(&trusted)?);
                 let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(BadFile::refused)?;
                 server.ignore_client_order = true;
-                // Who comes again proves himself again: his certificate may have ended since.
+                // No session resumption: the client's certificate may have expired since.
                 server.session_storage = Arc::new(NoServerSessionStorage {});
                 server.send_tls13_tickets = 0;
                 (client.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(BadFile::refused)?, Some(server))
             }
         };
         client.resumption = Resumption::disabled();
-        // The name is no host's: nobody on the way needs it.
+        // The name is not a host name, so nothing routes by it.
         client.enable_sni = false;
         let acceptor = server.map(|server| TlsAcceptor::from(Arc::new(server)));
-        Ok(Sides { text, material, trusted, acceptor, connector: TlsConnector::from(Arc::new(client)) })
+        Ok(Endpoints { text, material, trusted, acceptor, connector: TlsConnector::from(Arc::new(client)) })
     }
 
-    /// What is to take its place, if the file holds something else now.
-    fn successor(&self, text: String, node: Option<&str>) -> Result<Option<Sides>, BadFile> {
+    /// Validates new file contents; `None` if they are unchanged.
+    fn reload(&self, text: String, node: Option<&str>) -> Result<Option<Endpoints>, BadFile> {
         if text == self.text {
             return Ok(None);
         }
-        let next = Sides::new(text)?;
-        // A file that is half copied looks like one with nothing but authorities.
+        let next = Endpoints::new(text)?;
+        // A partly copied file looks like one that has only CA certificates.
         if self.acceptor.is_some() && next.acceptor.is_none() {
             return Err(BadFile::NoKey);
         }
-        node.map_or(Ok(()), |name| next.prove(name))?;
+        node.map_or(Ok(()), |name| next.verify_node(name))?;
         Ok(Some(next))
     }
 
-    /// Whether who believes the same authorities takes it for a node of this name now, when it calls and when it is called.
-    fn prove(&self, name: &str) -> Result<(), BadFile> {
-        let (own, between) = self.material.chain.split_first().ok_or(BadFile::NoKey)?;
+    /// Checks that a peer with the same CAs would accept this certificate as node `name`, as both server and client.
+    fn verify_node(&self, name: &str) -> Result<(), BadFile> {
+        let (own, intermediates) = self.material.chain.split_first().ok_or(BadFile::NoKey)?;
         let (name, now) =
             (ServerName::try_from(name).map_err(BadFile::authority)?, UnixTime::since_unix_epoch(net::wall()));
-        let called = WebPkiServerVerifier::builder_with_provider(self.trusted.clone(), provider());
-        let called = called.build().map_err(BadFile::authority)?.verify_server_cert(own, between, &name, &[], now);
-        let calling = callers(&self.trusted)?.verify_client_cert(own, between, now);
-        called.and(calling).map(drop).map_err(|error| BadFile::Refused(words::words(&error)))
+        let as_server = WebPkiServerVerifier::builder_with_provider(self.trusted.clone(), provider());
+        let as_server =
+            as_server.build().map_err(BadFile::authority)?.verify_server_cert(own, intermediates, &name, &[], now);
+        let as_client = client_verifier(&self.trusted)?.verify_client_cert(own, intermediates, now);
+        as_server.and(as_client).map(drop).map_err(|error| BadFile::Refused(errors::describe(&error)))
     }
 }
 
-/// Judges the certificates of callers, who need not show one.
-fn callers(trusted: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, BadFile> {
+/// Verifies client certificates, which are optional.
+fn client_verifier(trusted: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, BadFile> {
     let verifier = WebPkiClientVerifier::builder_with_provider(trusted.clone(), provider());
     verifier.allow_unauthenticated().build().map_err(BadFile::authority)
 }
 
-#[expect(deprecated, reason = "the other provider wants cmake and another compiler to be built")]
+#[expect(deprecated, reason = "building the other provider needs cmake and a second compiler")]
 fn provider() -> Arc<CryptoProvider> {
-    // Without P-384: the caller chooses, and with that one a handshake takes milliseconds.
+    // No P-384: the client chooses the group, and that one takes milliseconds per handshake.
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
     let mut provider = CryptoProvider { kx_groups, ..ring::default_provider() };
-    // As strong as those groups, and processors have instructions for its hash.
+    // Prefer AES-128 with SHA-256: it is as strong as those groups, and CPUs accelerate its hash.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 
-/// The name that certificates of a cluster's nodes have; without a cluster the one that those of all clusters have.
+/// The DNS name in the certificates of a cluster's nodes; for `None`, the name that all node certificates share.
 pub fn node_name(cluster: Option<&str>) -> String {
     cluster.map_or_else(|| "node.kv.internal".into(), |cluster| format!("node.{}.kv.internal", label(cluster)))
 }
 
-/// The name that certificates of a cluster's administrators have.
+/// The DNS name in the certificates of a cluster's administrators.
 pub fn admin_name(cluster: &str) -> String {
     format!("admin.{}.kv.internal", label(cluster))
 }
 
-/// A cluster's name as a part of a name of the internet. What cannot stand there is told by its digest.
+/// A cluster name as a DNS label. An unsuitable name is replaced by its hash.
 fn label(name: &str) -> String {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
     let is_label = is_plain

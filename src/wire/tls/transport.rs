@@ -1,19 +1,18 @@
-//! What a port takes, and how others are called: encrypted, plain, or as the other side can.
+//! Chooses between TLS and plaintext for incoming and outgoing connections.
 
 use std::io;
 
 use super::super::net::{self, Stream};
 use super::Tls;
 
-/// First byte of whoever speaks TLS.
+/// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
 
-/// How connections are made and taken.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transport {
     tls: Option<Tls>,
-    /// Whether it is done without TLS, too: there is no file, or the cluster is on its way to one.
-    takes_anybody: bool,
+    /// True without a certificate, and while the cluster migrates to TLS.
+    allows_plaintext: bool,
 }
 
 impl Default for Transport {
@@ -23,37 +22,31 @@ impl Default for Transport {
 }
 
 impl Transport {
-    /// For whom has this file, or none.
     pub fn new(tls: Option<Tls>, is_insecure: bool) -> Transport {
-        let takes_anybody = is_insecure || tls.is_none();
-        Transport { tls, takes_anybody }
+        let allows_plaintext = is_insecure || tls.is_none();
+        Transport { tls, allows_plaintext }
     }
 
-    /// Whether connections may be encrypted, which takes a moment of a processor each.
+    /// Whether connections may use TLS, whose handshakes cost CPU time.
     pub fn has_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// Connects to a node of the cluster at `host:port`, of any cluster if none is named.
-    ///
-    /// # Errors
-    /// If nobody answers, or not who should.
+    /// Connects to `host:port`. With TLS, verifies that the peer is a node of `cluster`, or of any cluster for `None`.
     pub async fn connect(&self, address: &str, cluster: Option<&str>) -> io::Result<Stream> {
         let (tls, socket) = match (&self.tls, net::connect(address).await?) {
             (Some(tls), Stream::Plain(socket)) => (tls, socket),
             (_, stream) => return Ok(stream),
         };
         match tls.connect(socket, cluster).await {
-            // It has no certificate yet.
-            Err(error) if self.takes_anybody && speaks_no_tls(&error) => net::connect(address).await,
+            // The peer has no certificate yet.
+            Err(error) if self.allows_plaintext && speaks_no_tls(&error) => net::connect(address).await,
             connected => connected.map_err(super::explain),
         }
     }
 
-    /// Takes a connection, encrypted if the caller begins so. Whether the caller is let in is to be asked next.
-    ///
-    /// # Errors
-    /// If it breaks, or the caller's certificate is none that counts.
+    /// Accepts a connection, with TLS if the client starts a handshake. Fails on an invalid client certificate, but
+    /// leaves authentication to the caller.
     pub async fn accept(&self, stream: Stream) -> io::Result<Stream> {
         match (&self.tls, stream) {
             (Some(tls), Stream::Plain(socket)) => match socket.peek().await? {

@@ -1,4 +1,4 @@
-//! What the coordination service, or the node that asked it, says instead of an answer.
+//! Errors of requests to the coordination service.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,80 +6,47 @@ use crate::core::access::Denied;
 use crate::core::id::NodeId;
 use crate::wire::change::ChangeFailure;
 
-/// Why it was not done. Unless it says otherwise, nothing was changed.
+/// Nothing was changed, except possibly after `OutcomeUnknown`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum TreeFailure {
-    /// The node asked has no session with the service. Another one may have.
+    /// This node has no session with the service. Another node may have one.
     #[error("node {node} is not connected to the coordination service: {reason}")]
-    NotConnected {
-        /// Which node.
-        node: NodeId,
-        /// Why not.
-        reason: String,
-    },
-    /// The service does not answer, or has no leader. The same request may succeed later.
-    #[error("the coordination service does not answer: {reason}; nothing was changed")]
-    Unavailable {
-        /// What was tried, and what came of it.
-        reason: String,
-    },
-    /// The write may have happened, or may yet happen.
+    NotConnected { node: NodeId, reason: String },
+    /// The service is unreachable or has no leader. A retry may succeed.
+    #[error("the coordination service is unavailable: {reason}; nothing was changed")]
+    Unavailable { reason: String },
+    /// The write may have happened, or may still happen.
     #[error("the outcome is unknown: {reason}")]
-    OutcomeUnknown {
-        /// What was tried, and what came of it.
-        reason: String,
-    },
-    /// A path, name or property that is none, or a combination that cannot be.
+    OutcomeUnknown { reason: String },
+    /// An invalid path, name, property or combination of them, or a permission error.
     #[error("{reason}")]
-    Invalid {
-        /// What is wrong.
-        reason: String,
-    },
-    /// A node that had to be there is not: the one asked for, or the parent of one to be made.
+    Invalid { reason: String },
+    /// The znode does not exist, or the parent of the znode to create does not.
     #[error("no such node: {path}")]
-    NoNode {
-        /// The node that is missing.
-        path: String,
-    },
-    /// The node to be made is there already.
-    #[error("{path} exists already")]
-    NodeExists {
-        /// Which.
-        path: String,
-    },
-    /// The node has another version than the one expected.
+    NoNode { path: String },
+    /// The znode to create exists.
+    #[error("{path} already exists")]
+    NodeExists { path: String },
+    /// The znode's version is not the expected one.
     #[error("{path} is not at version {expected}{}", present.map(|v| format!(" but at {v}")).unwrap_or_default())]
     BadVersion {
-        /// Which.
         path: String,
-        /// The version it should have had.
         expected: u64,
-        /// The one that it has, if it could be read.
+        /// `None` if the current version could not be read.
         present: Option<u64>,
     },
-    /// The node to be deleted has children.
+    /// The znode to delete has children.
     #[error("{path} has children")]
-    NotEmpty {
-        /// Which.
-        path: String,
-    },
-    /// The service refuses it for another reason.
-    #[error("the coordination service refuses: {reason}")]
-    Refused {
-        /// Why.
-        reason: String,
-    },
-    /// The ring is not changed so.
+    NotEmpty { path: String },
+    /// The service rejected the request for another reason.
+    #[error("the coordination service rejected the request: {reason}")]
+    Refused { reason: String },
+    /// A rebalance request was rejected.
     #[error(transparent)]
     Change(#[from] ChangeFailure),
-    /// A limit was reached.
+    /// A limit of this node was reached.
     #[error("{what}: the limit is {limit}")]
-    TooMany {
-        /// Of what.
-        what: String,
-        /// How many are allowed.
-        limit: u32,
-    },
+    TooMany { what: String, limit: u32 },
     /// The node is stopping.
     #[error("the node is stopping")]
     ShuttingDown,
@@ -92,17 +59,17 @@ impl From<Denied> for TreeFailure {
 }
 
 impl TreeFailure {
-    /// Whether the write may have happened all the same.
+    /// Whether the write may have happened despite the error.
     pub fn outcome_unknown(&self) -> bool {
         matches!(self, TreeFailure::OutcomeUnknown { .. })
     }
 
-    /// Whether the same request may succeed later, or through another node, without risk of taking effect twice.
+    /// Whether a retry may succeed, later or on another node, without the risk of taking effect twice.
     pub fn retryable(&self) -> bool {
         self.is_of_this_node() || matches!(self, TreeFailure::Unavailable { .. })
     }
 
-    /// Whether it lies in the node that was asked, so that another one should be.
+    /// Whether the cause is local to this node, so that the client should try another.
     pub fn is_of_this_node(&self) -> bool {
         matches!(self, TreeFailure::NotConnected { .. } | TreeFailure::TooMany { .. } | TreeFailure::ShuttingDown)
     }
