@@ -82,6 +82,7 @@ mod metrics;
 mod moved;
 mod moving_killed;
 mod moving_ring;
+mod native_client;
 mod not_mounted;
 mod not_ready;
 mod one_killed;
