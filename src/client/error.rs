@@ -8,6 +8,10 @@ use crate::core::id::NodeId;
 use crate::core::request::Failure;
 use crate::wire::tree::TreeFailure;
 
+/// Starts the reason for an address in [`ClientError::Connect`] when TLS was the cause. The reasons are public strings,
+/// so this prefix is what carries the cause from the connection task to [`ClientError::is_tls_failure`].
+pub(super) const TLS_FAILURE: &str = "TLS error: ";
+
 /// Why a request was not met.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
@@ -64,6 +68,13 @@ impl ClientError {
             ClientError::Connect { tried } => tried.iter().any(|(_, reason)| is_denial(reason)),
             _ => false,
         }
+    }
+
+    /// Whether connecting to some node failed because of TLS: the certificate file is unusable, one side rejected the
+    /// other's certificate, the node does not use TLS, or a secret would have been sent unencrypted. The request was
+    /// not sent to that node.
+    pub fn is_tls_failure(&self) -> bool {
+        matches!(self, ClientError::Connect { tried } if tried.iter().any(|(_, why)| why.starts_with(TLS_FAILURE)))
     }
 
     /// Whether the write may have taken effect all the same. Never send such a write again as a new one.

@@ -17,9 +17,10 @@ use tokio::time::{sleep, timeout};
 use super::flight::Flight;
 use super::health::Health;
 use super::{Ask, Queued, Told};
+use crate::client::error::TLS_FAILURE;
 use crate::core::id::NodeId;
 use crate::wire::access::Login;
-use crate::wire::frame::{self, FrameLimits, FrameReader, GREETING};
+use crate::wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
 use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_USERS, Welcome};
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::Stream;
@@ -125,25 +126,25 @@ async fn dial(address: &str, dialling: &Dialling) -> Result<Connection, String> 
 }
 
 async fn greet(address: &str, dialling: &Dialling) -> io::Result<Connection> {
-    let cluster = dialling.cluster.get().cloned();
-    let (stream, name) = (dialling.transport.connect(address, cluster.as_deref()).await?, dialling.name.clone());
+    let (cluster, name, transport) = (dialling.cluster.get().cloned(), dialling.name.clone(), &dialling.transport);
+    let classify = |error| if transport.has_tls() && is_from_tls(&error) { tls_failure(error) } else { error };
+    let stream = transport.connect(address, cluster.as_deref()).await.map_err(classify)?;
     let role = match dialling.login.clone() {
         None => Role::Client { name },
         Some(login) if stream.is_private() => Role::User { name, login },
         Some(_) => {
-            return Err(io::Error::other(
-                "a secret is sent to other machines only by TLS; name the authority's certificate",
-            ));
+            return Err(tls_failure("a secret is sent to other machines only by TLS; provide the CA certificate"));
         }
     };
     let ((read, mut writer), hello) = (tokio::io::split(stream), Hello::new(cluster, role));
     let mut out = BytesMut::new();
     frame::encode(&hello, GREETING.frame_bytes_max, &mut out);
-    writer.write_all(&out).await?;
-    writer.flush().await?;
+    writer.write_all(&out).await.map_err(classify)?;
+    writer.flush().await.map_err(classify)?;
     let flight = Arc::new(Flight::new());
     let mut reader = FrameReader::new(Listening { read, flight: flight.clone() }, GREETING);
-    match reader.read_one().await.map_err(|error| stranger::explain(error, reader.unread()))? {
+    // With TLS 1.3, the node's rejection of the client certificate arrives with the first read.
+    match reader.read_one().await.map_err(|error| stranger::explain(classify(error), reader.unread()))? {
         None => Err(io::Error::other("it closed the connection without a greeting")),
         Some(Welcome::Refused(Refusal::NotKv)) if dialling.login.is_some() => Err(io::Error::other(NO_USERS)),
         Some(Welcome::Refused(refusal)) => Err(io::Error::other(refusal)),
@@ -155,6 +156,17 @@ async fn greet(address: &str, dialling: &Dialling) -> io::Result<Connection> {
             Ok(Connection { reader, writer, flight, frame_bytes_max: frame_bytes_max.max(1), version, node })
         }
     }
+}
+
+/// Whether an error on a TLS transport comes from TLS itself, not from the socket or the framing. rustls reports
+/// `InvalidData`, and an unusable certificate file is `Other`.
+fn is_from_tls(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other)
+        && error.get_ref().is_some_and(|source| !source.is::<FrameError>())
+}
+
+fn tls_failure(reason: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{TLS_FAILURE}{reason}"))
 }
 
 impl Connection {
@@ -292,5 +304,23 @@ impl AsyncRead for Listening {
             self.flight.heard();
         }
         polled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::ClientError;
+
+    #[test]
+    fn tls_errors_are_told_apart_from_socket_and_frame_errors() {
+        let rejected = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        assert!(is_from_tls(&io::Error::new(io::ErrorKind::InvalidData, rejected)));
+        assert!(!is_from_tls(&io::ErrorKind::ConnectionRefused.into()));
+        assert!(!is_from_tls(&FrameError::Truncated.into()));
+
+        let connect = |reason: String| ClientError::Connect { tried: vec![("a:1".into(), reason)] };
+        assert!(connect(tls_failure("expired").to_string()).is_tls_failure());
+        assert!(!connect("this node belongs to cluster 'certificate'".into()).is_tls_failure());
     }
 }
