@@ -1,5 +1,4 @@
-//! The configuration as an operator meets it: the files that come with the project, and what `kv-server` says and
-//! answers with.
+//! The shipped configuration files, and the output and exit codes of `kv-server` for valid and invalid configurations.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -11,7 +10,7 @@ use kv::config::{ClusterConfig, Config, CoordinationConfig, Overrides};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// `kv-server`, with none of its variables set.
+/// `kv-server` with its environment variables cleared.
 fn server() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-server"));
     for variable in ["KV_CONFIG", "KV_ID", "KV_LISTEN", "KV_HTTP", "KV_RESP", "KV_DATA_DIR", "KV_JOIN", "RUST_LOG"] {
@@ -49,21 +48,23 @@ fn the_local_cluster_is_the_default_one() {
 }
 
 #[test]
-fn check_says_ok_and_what_it_means() {
+fn check_prints_ok_and_a_summary() {
     let (code, out, err) = outcome(server().args(["check", "--config", "config/node2.toml"]));
     assert_eq!((code, err.as_str()), (0, ""));
     assert_eq!(
         out,
         "ok\nNode 2 of cluster 'kv' listens on 127.0.0.1:8001 and keeps its data in config/../data/node2 (fjall, sync always). \
          Redis clients are served on 127.0.0.1:6381. The cluster has 3 nodes; each of its 256 partitions is on 3 nodes. It is coordinated by nodes 1, 2, 3, any 1 of which \
-         may be lost; this node helps to make the cluster if there is none. A node that is down for 30m is taken to be gone. \
-         By default n=3 r=2 w=2 pr=0 pw=0: a write is acknowledged when 2 of 3 replicas hold it, a read when 2 answered; no \
-         node is left to stand in for owners that are down; a read sees every write acknowledged before it (r + w > n); concurrent writes are all kept.\n"
+         may be lost; this node helps to create the cluster if none exists. A node that is down for 30m is removed \
+         automatically. \
+         By default n=3 r=2 w=2 pr=0 pw=0: a write is acknowledged when 2 of 3 replicas have stored it, and a read \
+         when 2 have answered; there are no spare nodes to act as fallbacks; a read sees every write acknowledged \
+         before it (r + w > n); concurrent writes with a causal context are kept as siblings.\n"
     );
 }
 
 #[test]
-fn check_refuses_with_file_line_key_and_what_is_right() {
+fn check_reports_errors_with_file_line_and_key() {
     let folder = tempfile::tempdir().unwrap();
     fs::copy(Path::new(ROOT).join("config/cluster.toml"), folder.path().join("cluster.toml")).unwrap();
     fs::write(folder.path().join("n.toml"), "cluster = \"cluster.toml\"\nid = 4\nlsiten = \"x\"\ndata_dir = \"d\"\n")
@@ -97,15 +98,16 @@ fn a_node_joins_without_a_file() {
     assert_eq!((code, err.as_str()), (0, ""));
     assert_eq!(
         out,
-        "ok\nA node that gets its number from the cluster listens on 127.0.0.1:9 and keeps its data in d (fjall, sync always). \
-         It joins the cluster of 10.0.0.1:8000 as 127.0.0.1:9 in zone 'default' with weight 100.\n"
+        "ok\nThis node (id assigned by the cluster) listens on 127.0.0.1:9 and keeps its data in d (fjall, sync \
+         always). \
+         It joins the cluster through 10.0.0.1:8000 as 127.0.0.1:9 in zone 'default' with weight 100.\n"
     );
     let (code, out, err) = outcome(server().args(join).env("KV_JOIN", "a:1,b"));
     assert_eq!((code, out.as_str()), (2, ""));
     assert_eq!(err, "--join (KV_JOIN): 'b' has no port; give host:port, for example 127.0.0.1:8000\n");
 }
 
-/// Starts a node in a folder of its own, and ends it when its log has a line with `last`. The log up to there.
+/// Runs a node in a temporary directory until a log line contains `last`, and returns the log.
 fn log_until(last: &str, command: &mut Command) -> Vec<String> {
     let folder = tempfile::tempdir().unwrap();
     command.current_dir(folder.path()).env("TMPDIR", folder.path());
@@ -144,7 +146,7 @@ fn a_dev_node_says_what_it_deletes_and_warns_only_of_what_is_insecure() {
 }
 
 #[test]
-fn wrong_use_exits_with_2() {
+fn usage_errors_exit_with_2() {
     for (arguments, message) in [
         (vec![], "nothing says what to run: give --config FILE, or ID LISTEN SERVERS, or --join HOST:PORT, or --dev"),
         (vec!["check"], "nothing says what to run: "),
@@ -177,7 +179,7 @@ fn help_shows_each_way_to_start() {
     }
 }
 
-/// A node that is killed while it drains leaves its clients without an answer.
+/// Killing a draining node would leave its clients without responses.
 #[test]
 fn systemd_waits_longer_than_a_node_drains() {
     let unit = fs::read_to_string(Path::new(ROOT).join("config/systemd/kv@.service")).unwrap();
@@ -187,7 +189,7 @@ fn systemd_waits_longer_than_a_node_drains() {
 }
 
 #[test]
-fn a_demo_writes_over_nobodys_files() {
+fn the_demo_does_not_overwrite_other_files() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("node1.toml");
     std::fs::write(&file, "id = 1 # mine").unwrap();

@@ -1,4 +1,4 @@
-//! How owners are kept equal, and how much of a node that may take.
+//! The `[anti_entropy]` section.
 
 use super::complaint::Complaint;
 use super::problem::Problems;
@@ -6,26 +6,24 @@ use super::source::Source;
 use super::table::Table;
 use crate::core::anti_entropy::QuietHours;
 
-/// Milliseconds of the longest interval: a year.
 const INTERVAL_MS_MAX: i64 = 365 * 86_400_000;
 
-/// When and how fast a node compares its partitions with their other owners (`[anti_entropy]`).
+/// When and how fast a node compares its partitions with the other primaries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AntiEntropyConfig {
-    /// Whether it does so by itself. It answers others and does what an operator asks for all the same.
+    /// When false, the node still answers other nodes and runs repairs that an operator requests.
     pub enabled: bool,
-    /// In what time it compares each partition that it leads with each other owner once, if nothing calls for it earlier.
+    /// Period in which each partition that the node leads is compared once with each other primary.
     pub interval_ms: u64,
-    /// In what time it reads everything once and looks whether it is what was written.
+    /// Period in which all local data is read and verified once.
     pub verify_interval_ms: u64,
-    /// Bytes a second that its exchanges move while the node is idle; down to a tenth while it is busy.
+    /// Rate limit while the node is idle. It drops to as little as a tenth under load.
     pub bytes_per_s_max: u64,
-    /// Keys a second whose versions its exchanges compare, likewise.
+    /// Rate limit of key comparisons, reduced in the same way.
     pub keys_per_s_max: u64,
-    /// Partitions that it compares at once. Each has one page under way.
+    /// Partitions compared concurrently, each with one page in flight.
     pub at_once_max: u16,
-    /// The part of the day, by UTC, in which it makes no rounds. What may miss something is repaired even then, and what an operator asks
-    /// for is done.
+    /// Daily UTC window without scheduled rounds. Partitions that need repair and requested repairs are exempt.
     pub quiet_hours: Option<QuietHours>,
 }
 
@@ -49,13 +47,13 @@ impl AntiEntropyConfig {
         table.flag("enabled", &mut self.enabled);
         table.number("interval_ms", &mut self.interval_ms, interval.clone(), "a number of milliseconds");
         table.number("verify_interval_ms", &mut self.verify_interval_ms, interval, "a number of milliseconds");
-        table.number("bytes_per_s_max", &mut self.bytes_per_s_max, 1..=1 << 40, "a number of bytes a second");
-        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=1 << 40, "a number of keys a second");
+        table.number("bytes_per_s_max", &mut self.bytes_per_s_max, 1..=1 << 40, "a number of bytes per second");
+        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=1 << 40, "a number of keys per second");
         table.number("at_once_max", &mut self.at_once_max, 1..=1024, "a number of partitions");
         table.value(
             "quiet_hours",
             &mut self.quiet_hours,
-            "\"none\" or a part of the day, as in \"22:00-06:00\"",
+            "\"none\" or a UTC time range, as in \"22:00-06:00\"",
             |value| match value.as_str()? {
                 "none" => Some(None),
                 hours => hours.parse().ok().map(Some),

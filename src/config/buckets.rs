@@ -1,7 +1,4 @@
-//! The tables `[buckets.NAME]`.
-//!
-//! `default` is the bucket of bare keys. Its table also holds for every bucket without one, and fills in what the table of
-//! another bucket leaves out.
+//! The `[buckets.NAME]` tables. Other buckets inherit the properties of `default` that they do not set.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +48,7 @@ fn read_size(table: &mut Table, key: &str, into: &mut QuorumSize) {
     });
 }
 
-/// What can be judged without a node's limits: whether each bucket's quorums can be met at all.
+/// Checks that each bucket's quorums can be met.
 pub(super) fn check(buckets: &BTreeMap<String, Bucket>, replication: u8, source: &Source, problems: &mut Problems) {
     if buckets.contains_key("") {
         problems.push(source.problem("buckets.", Complaint::BucketNameEmpty));

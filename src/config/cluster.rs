@@ -1,4 +1,4 @@
-//! What all nodes share: `cluster.toml`.
+//! The cluster file, `cluster.toml`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -16,48 +16,40 @@ use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-/// The largest weight.
 pub(super) const WEIGHT_MAX: i64 = 10_000;
-
-/// The zone of a node that names none.
 pub(super) const ZONE_DEFAULT: &str = "default";
-
-/// The share of a node that names none.
 pub(super) const WEIGHT_DEFAULT: u32 = 100;
 
-/// The cluster that a node belongs to, as it is when it is made. The same on every node.
+/// The initial state of a cluster, identical on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterConfig {
-    /// Its name. Each handshake checks it, so that two clusters never mix.
+    /// Checked in every handshake, so that two clusters never mix.
     pub name: String,
-    /// Q: into how many equal parts the token space is cut, a power of two up to 65,536. Fixed when the cluster is made;
-    /// some ten times the number of nodes that it may ever have.
+    /// A power of two up to 65,536, fixed when the cluster is created. About ten times the largest node count.
     pub partitions: u32,
-    /// Owners of each partition, and so the most replicas that a bucket may ask for.
+    /// Primary replicas per partition, and so the upper bound of a bucket's `n`.
     pub replication: u8,
-    /// All members, in the order in which they are listed.
+    /// In file order.
     pub nodes: Vec<NodeEntry>,
-    /// Properties of buckets by name; [`ClusterConfig::bucket`] knows what holds for those without.
+    /// Use [`ClusterConfig::bucket`] for lookups, which applies the defaults.
     pub buckets: BTreeMap<String, Bucket>,
-    /// What keeps all this once the cluster is made.
     pub coordination: CoordinationConfig,
 }
 
-/// A member, as all others know it.
+/// One `[[nodes]]` table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeEntry {
-    /// Its number, from 1.
     pub id: NodeId,
-    /// Where others reach it, `host:port`. A name is resolved again at each reconnect.
+    /// The `host:port` that others dial. A host name is resolved again on each reconnect.
     pub address: String,
-    /// Members of one zone fail together; the owners of a partition are spread over zones.
+    /// A failure domain. A partition's replicas are spread over zones.
     pub zone: String,
-    /// Its share of the partitions relative to the others'; 0 owns nothing.
+    /// Relative share of the partitions. With 0 the node is only a fallback.
     pub weight: u32,
 }
 
 impl NodeEntry {
-    /// A member like any other.
+    /// An entry with the default zone and weight.
     pub fn new(id: NodeId, address: impl Into<String>) -> NodeEntry {
         NodeEntry { id, address: address.into(), zone: ZONE_DEFAULT.into(), weight: WEIGHT_DEFAULT }
     }
@@ -78,29 +70,27 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// The cluster of a node that has still to ask which it is: without a name and without nodes.
+    /// The placeholder of a joining node: no name and no nodes.
     pub fn unknown() -> ClusterConfig {
         ClusterConfig { name: String::new(), nodes: Vec::new(), ..ClusterConfig::default() }
     }
 
-    /// What holds for a bucket: its own table; else that of `default`, which also serves bare keys; else the built-in
-    /// properties. (What a bucket's own table leaves out came from `default` when the file was read.)
+    /// A bucket's properties: its own, else those of `default`, else the built-in ones.
     pub fn bucket(&self, name: &[u8]) -> &Bucket {
         static BUILT_IN: LazyLock<Bucket> = LazyLock::new(Bucket::default);
         let own = std::str::from_utf8(name).ok().and_then(|name| self.buckets.get(name));
         own.or_else(|| self.buckets.get(DEFAULT_BUCKET)).unwrap_or(&BUILT_IN)
     }
 
-    /// The entry of a node.
     pub fn node(&self, id: NodeId) -> Option<&NodeEntry> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
     pub(super) fn read(&mut self, table: &mut Table) {
         table.text("name", &mut self.name);
-        table.require("name", "a name for the cluster, the same in every node's copy of this file");
+        table.require("name", "a cluster name, identical on every node");
         table.number("partitions", &mut self.partitions, 1..=PARTITIONS_MAX.into(), "a power of two");
-        table.number("replication", &mut self.replication, 1..=255, "a number of copies");
+        table.number("replication", &mut self.replication, 1..=255, "a number of replicas");
         self.nodes.clear();
         table.sections("nodes", |_, entry| self.nodes.push(read_node(entry)));
         table.section("buckets", |table| buckets::read(&mut self.buckets, table));
@@ -116,8 +106,8 @@ impl ClusterConfig {
         self.check_nodes(source, problems);
         let owners = self.nodes.iter().filter(|node| node.weight > 0).count();
         if self.nodes.is_empty() {
-            let right = "a [[nodes]] table with id and address for each node";
-            problems.push(source.problem("nodes", Complaint::Missing(right)));
+            let expected = "a [[nodes]] table with id and address for each node";
+            problems.push(source.problem("nodes", Complaint::Missing(expected)));
         } else if owners < usize::from(self.replication) {
             let complaint = Complaint::TooFewNodes { replication: self.replication, nodes: owners };
             problems.push(source.problem("replication", complaint));
@@ -150,10 +140,10 @@ impl ClusterConfig {
 
 fn read_node(table: &mut Table) -> NodeEntry {
     let mut node = NodeEntry::new(NodeId(0), "");
-    table.number("id", &mut node.id.0, 1..=u32::MAX.into(), "a node's number");
-    table.require("id", "the node's number, from 1");
+    table.number("id", &mut node.id.0, 1..=u32::MAX.into(), "a node id");
+    table.require("id", "a node id, 1 or higher");
     table.text("address", &mut node.address);
-    table.require("address", "host:port, where the other nodes reach it");
+    table.require("address", "the host:port that other nodes connect to");
     table.text("zone", &mut node.zone);
     table.number("weight", &mut node.weight, 0..=WEIGHT_MAX, "a weight");
     node

@@ -1,4 +1,4 @@
-//! What keeps the list of members: the section `[coordination]`.
+//! The `[coordination]` section.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,54 +13,44 @@ use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-/// Bytes of the text that lists ZooKeeper's servers.
 const SERVERS_BYTES_MAX: usize = 4096;
-
-/// Longer is never.
 const REPLACE_MS_MAX: u64 = 365 * 86_400_000;
-
-/// Shorter is a pause, longer is never.
 const AUTO_REMOVE_MS: RangeInclusive<u64> = 1000..=365 * 86_400_000;
-
-/// An hour: no election is sensibly slower.
 const MS_MAX: i64 = 3_600_000;
 
-/// The coordination service (`[coordination]`). It keeps the members, their liveness, the ring and the buckets, and is never
-/// waited for by requests that do not ask for strictness.
+/// Settings of the coordination service, which stores membership, liveness, the ring and bucket properties. Only strict
+/// requests depend on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CoordinationConfig {
-    /// What provides it.
     pub kind: CoordinationKind,
-    /// Whether a node that finds no cluster makes it. A cluster is made once; with this left out a node that lost its disk
-    /// cannot by mistake make a second one of the same name.
+    /// Whether to create the cluster if none exists. When false, a node that lost its disk cannot create a second
+    /// cluster of the same name by mistake.
     pub bootstrap: bool,
-    /// The nodes that vote, as written; [`ClusterConfig::voters`] knows who does if none are. Embedded only.
+    /// Embedded only. [`ClusterConfig::voters`] applies the default if this is empty.
     pub voters: Vec<NodeId>,
-    /// Where ZooKeeper is, each as `host:port`. ZooKeeper only, and required there.
+    /// ZooKeeper's `host:port` addresses; required with ZooKeeper.
     pub servers: Vec<String>,
-    /// Where in ZooKeeper the cluster's tree hangs, as written; [`ClusterConfig::coordination_root`] knows where if it is not.
-    /// ZooKeeper only.
+    /// ZooKeeper only. [`ClusterConfig::coordination_root`] applies the default.
     pub root: Option<String>,
-    /// Milliseconds for which a node may be silent until the service counts it as gone. Leases are a tenth shorter.
+    /// Silence after which a node's session expires. Leases are 10% shorter.
     pub session_timeout_ms: u64,
-    /// After how many milliseconds a node that is down is taken to be gone, so that others get what it owned; `None` leaves that to
-    /// operators. Written as `30m`, or `never`. As the rest of this file it counts when the cluster is made.
+    /// Downtime after which a node is removed and its partitions are reassigned; `None` for never.
     pub auto_remove_after_ms: Option<u64>,
-    /// For how many milliseconds a node that comes with an empty folder waits for the disk that the cluster knows of it; then it
-    /// counts as lost, and the node takes its own place with the new one. `None` leaves that to operators. Written as `10m`, or `never`.
+    /// How long a node with an empty data directory waits for its previous one before it declares it lost and replaces
+    /// it; `None` waits for an operator.
     pub replace_after_ms: Option<u64>,
-    /// Milliseconds between the leader's heartbeats. Embedded only, like the rest.
+    /// Raft heartbeat interval. This and the following keys are for the embedded service only.
     pub heartbeat_ms: u64,
-    /// A voter that has heard no leader for once to twice so many milliseconds, drawn at random, stands for election.
+    /// A voter starts an election after a random time between one and two of these without a heartbeat.
     pub election_timeout_ms: u64,
-    /// Log entries between two snapshots: how much a start may have to apply, and a straggler to be sent.
+    /// Raft log entries between snapshots, which bounds replay at startup and catch-up of a lagging node.
     pub snapshot_every: u64,
 }
 
-/// What provides the coordination service.
+/// The implementation of the coordination service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum CoordinationKind {
-    /// Nookeeper, in the nodes themselves.
+    /// Nookeeper, the Raft store embedded in the nodes.
     #[default]
     Embedded,
     /// An external ZooKeeper.
@@ -108,7 +98,7 @@ impl CoordinationConfig {
             let ids = value.as_array()?.iter().map(|item| item.get_ref().as_integer());
             ids.map(|id| id.and_then(|id| u32::from_str_radix(id.as_str(), id.radix()).ok()).map(NodeId)).collect()
         });
-        table.value("servers", &mut self.servers, "host:port, several separated by commas", |value| {
+        table.value("servers", &mut self.servers, "host:port addresses separated by commas", |value| {
             let text = value.as_str().filter(|text| (1..=SERVERS_BYTES_MAX).contains(&text.len()))?;
             Some(entries(text).map(String::from).collect())
         });
@@ -119,7 +109,7 @@ impl CoordinationConfig {
             "never" => Some(None),
             text => parse_ms(text).filter(|ms| AUTO_REMOVE_MS.contains(ms)).map(Some),
         });
-        let after = "\"never\" or a duration to 365d, as in \"10m\"";
+        let after = "\"never\" or a duration up to 365d, as in \"10m\"";
         table.value("replace_after", &mut self.replace_after_ms, after, |value| match value.as_str()? {
             "never" => Some(None),
             text => parse_ms(text).filter(|ms| *ms <= REPLACE_MS_MAX).map(Some),
@@ -129,20 +119,20 @@ impl CoordinationConfig {
         table.number("snapshot_every", &mut self.snapshot_every, 100..=10_000_000, "a number of log entries");
     }
 
-    /// A value of `auto_remove_after` as it is written.
+    /// Formats a value of `auto_remove_after` as in the file.
     pub fn written(auto_remove_after_ms: Option<u64>) -> String {
         auto_remove_after_ms.map_or("never".into(), show_ms)
     }
 
-    /// Refuses the keys that mean nothing to this kind of service, rather than let somebody believe that they do.
+    /// Rejects keys of the other kind of service, which would be silently ignored.
     fn check_kind(&self, source: &Source, problems: &mut Problems) {
-        let (idle, needs): (&[&str], _) = match self.kind {
+        let (unused, needs): (&[&str], _) = match self.kind {
             CoordinationKind::Embedded => (&["servers", "root"], "zookeeper"),
             CoordinationKind::ZooKeeper => {
                 (&["voters", "heartbeat_ms", "election_timeout_ms", "snapshot_every"], "embedded")
             }
         };
-        for key in idle {
+        for key in unused {
             let key = format!("coordination.{key}");
             if source.has(&key) {
                 problems.push(source.problem(key, Complaint::OtherCoordination { kind: self.kind, needs }));
@@ -165,8 +155,8 @@ impl CoordinationConfig {
 }
 
 impl ClusterConfig {
-    /// The nodes that vote when the cluster is made. If none are named: the three with the lowest numbers, or one alone
-    /// if there are fewer nodes, for two voters survive no more than one does. In whatever order a file lists its nodes, these are the same.
+    /// The initial voters. Defaults to the three lowest ids, or to the lowest one with fewer than three nodes, because
+    /// two voters tolerate no more failures than one. The order of nodes in the file does not matter.
     pub fn voters(&self) -> Vec<NodeId> {
         if !self.coordination.voters.is_empty() {
             return self.coordination.voters.clone();
@@ -178,12 +168,12 @@ impl ClusterConfig {
         ids
     }
 
-    /// The one node that makes the cluster: the voter with the lowest number. `None` if the nodes find one, or are to wait for it.
+    /// The node that creates the cluster: the lowest voter. `None` unless `bootstrap` is set.
     pub fn founder(&self) -> Option<NodeId> {
         self.voters().into_iter().min().filter(|_| self.coordination.bootstrap)
     }
 
-    /// Where in ZooKeeper the cluster's tree hangs: by default under the cluster's name.
+    /// The cluster's root znode in ZooKeeper; `/<name>` by default.
     pub fn coordination_root(&self) -> String {
         self.coordination.root.clone().unwrap_or_else(|| format!("/{}", self.name))
     }
@@ -217,7 +207,7 @@ impl ClusterConfig {
     fn check_zookeeper(&self, source: &Source, problems: &mut Problems) {
         let mut refuse = |key: &str, complaint| problems.push(source.problem(format!("coordination.{key}"), complaint));
         if self.coordination.servers.is_empty() {
-            refuse("servers", Complaint::Missing("where ZooKeeper is: host:port, several separated by commas"));
+            refuse("servers", Complaint::Missing("ZooKeeper's addresses as host:port, separated by commas"));
         }
         if let Some(bad) = self.coordination.servers.iter().find_map(|server| split_address(server).err()) {
             refuse("servers", bad.into());
@@ -229,7 +219,7 @@ impl ClusterConfig {
     }
 }
 
-/// Whether ZooKeeper takes it as a path below its root.
+/// Whether `path` is a valid znode path other than `/`.
 fn is_path(path: &str) -> bool {
     let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.chars().any(char::is_control);
     path.strip_prefix('/').is_some_and(|names| names.split('/').all(is_name))

@@ -1,4 +1,4 @@
-//! How much a node keeps for others that are down, and how fast it gives it back.
+//! The `[hints]` section.
 
 use super::complaint::Complaint;
 use super::problem::Problems;
@@ -8,13 +8,13 @@ use super::table::Table;
 /// Limits of hinted handoff (`[hints]`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HintsConfig {
-    /// Bytes of keys and records kept for one target. Beyond it a new copy for it is refused, and does not count as a replica.
+    /// Bytes of hints stored for one node. Further hints for it are refused and do not count towards W.
     pub target_bytes_max: u64,
-    /// The same for all targets together.
+    /// The same limit for all nodes together.
     pub bytes_max: u64,
-    /// Bytes a second that this node delivers to targets that are back.
+    /// Rate limit of hint delivery.
     pub bytes_per_s_max: u64,
-    /// A target that does not take what it is sent is tried again after a second, then after two, and so on up to this.
+    /// Upper bound of the delivery backoff, which starts at one second and doubles.
     pub retry_max_ms: u64,
 }
 
@@ -28,7 +28,7 @@ impl HintsConfig {
     pub(super) fn read(&mut self, table: &mut Table) {
         table.number("target_bytes_max", &mut self.target_bytes_max, 0..=1 << 50, "a number of bytes");
         table.number("bytes_max", &mut self.bytes_max, 0..=1 << 50, "a number of bytes");
-        table.number("bytes_per_s_max", &mut self.bytes_per_s_max, 1..=1 << 40, "a number of bytes a second");
+        table.number("bytes_per_s_max", &mut self.bytes_per_s_max, 1..=1 << 40, "a number of bytes per second");
         table.number("retry_max_ms", &mut self.retry_max_ms, 1..=86_400_000, "a number of milliseconds");
     }
 

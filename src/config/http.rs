@@ -1,16 +1,15 @@
-//! How a node speaks HTTP.
+//! The `[http]` section.
 
 use super::table::Table;
 
-/// The HTTP interface (`[http]`). What it takes on is bounded by `[limits]`, like everything else.
+/// Settings of the HTTP API. `[limits]` applies to it too.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HttpConfig {
-    /// Where it listens, `host:port`. `None`: the node speaks no HTTP.
+    /// `host:port`; `None` disables HTTP.
     pub listen: Option<String>,
-    /// Threads that serve it, with an event loop each. 0 is as many as there are arbiters.
+    /// Worker threads. 0 means as many as `arbiters`.
     pub workers: u16,
-    /// Origins, such as `https://shop.example`, whose pages may ask from within a browser (CORS); `*` is all of them. A request that a
-    /// page of another origin makes is refused.
+    /// Origins allowed by CORS, such as `https://shop.example` or `*`. Requests from other origins are rejected.
     pub cors_origins: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! How much a node takes on before it says no.
+//! The `[limits]` section.
 
 use crate::core::limits::Limits;
 use crate::wire::frame::FrameLimits;
@@ -8,40 +8,39 @@ use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-/// The largest number of bytes that a limit may have: lengths travel in 31 bits.
+/// Lengths are encoded in 31 bits.
 const BYTES_MAX: i64 = i32::MAX as i64;
 
-/// Limits of a node (`[limits]`). Each has a gauge, and none is ever passed: what happens instead is said here.
+/// A node's resource limits. Each field says what happens when its limit is reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeLimits {
-    /// What a key may carry. Its fields stand in `[limits]` beside the others. Beyond: the request is refused as *too large* or *too many*.
+    /// Limits on keys and values, written directly in `[limits]`. Requests over them fail.
     pub object: Limits,
-    /// Connections open at once, peers' included. Beyond: a new one is told so and closed.
+    /// Open connections, including those of peers. Further clients get an error and are disconnected.
     pub connections_max: u32,
-    /// Operations in flight in the whole node. Beyond: *overloaded*, with the time after which to try again.
+    /// Requests in flight on the node. Further requests fail as overloaded, with a retry delay.
     pub calls_in_flight_max: u32,
-    /// Bytes of requests and answers in flight in the whole node. Beyond: *overloaded*, as before.
+    /// Bytes of requests and responses in flight on the node; handled like `calls_in_flight_max`.
     pub calls_bytes_max: u64,
-    /// Milliseconds that work may wait for its turn in an arbiter. Beyond: so many of the requests that arrive are refused, as
-    /// *overloaded*, that it stays at that.
+    /// Queueing delay of an event loop. The node sheds enough requests, as overloaded, to hold the delay at this value.
     pub turn_delay_ms_max: u64,
-    /// Operations in flight of one connection. Beyond: the node stops reading from it until some are answered.
+    /// Requests in flight on one connection. The node stops reading from it until some complete.
     pub connection_calls_max: u32,
-    /// Pages of listings that the node gathers at once, each of up to a mebibyte from every owner asked. Beyond: *overloaded*.
+    /// Concurrent listing pages, each up to 1 MiB per replica. Further listings fail as overloaded.
     pub listings_max: u32,
-    /// Messages waiting to be sent to one peer. Beyond: the peer counts as not answering for what would come next.
+    /// Messages queued for one peer. Further messages fail as if the peer had not answered.
     pub link_queue_max: u32,
-    /// Bytes waiting to be sent on one link. Beyond: as for `link_queue_max`; a client that does not read its answers is not listened to.
+    /// Bytes queued on one connection. Peers: like `link_queue_max`. Clients: the node stops reading requests.
     pub link_queue_bytes_max: u64,
-    /// Bytes waiting to be written to the disk. Beyond: the replica refuses, and the write goes to others if it may.
+    /// Bytes queued for the disk. The replica refuses further writes, which go to fallbacks if allowed.
     pub disk_queue_bytes_max: u64,
-    /// Bytes of one frame. Beyond: the connection is closed; a longer message travels in several frames.
+    /// Longer messages are split into frames. Receiving a larger frame closes the connection.
     pub frame_bytes_max: u32,
-    /// Bytes of one message over all its frames: what a connection can make a node hold. Beyond: the connection is closed.
+    /// Bounds the memory that one connection can use. Receiving a larger message closes the connection.
     pub message_bytes_max: u32,
-    /// Milliseconds after which a client's connection that carries nothing is closed.
+    /// Idle client connections are closed after this time.
     pub idle_timeout_ms: u64,
-    /// Milliseconds in which a new connection must have greeted. Beyond: it is closed.
+    /// New connections are closed if their handshake takes longer.
     pub handshake_timeout_ms: u64,
 }
 
@@ -68,7 +67,6 @@ impl Default for NodeLimits {
 }
 
 impl NodeLimits {
-    /// How large frames and messages may get on this node's connections.
     pub fn frames(&self) -> FrameLimits {
         FrameLimits { frame_bytes_max: self.frame_bytes_max, message_bytes_max: self.message_bytes_max }
     }
@@ -76,7 +74,7 @@ impl NodeLimits {
     pub(super) fn read(&mut self, table: &mut Table) {
         let object = &mut self.object;
         let bytes = "a number of bytes";
-        // A stored key has its bucket before it and must stay under the 65,535 bytes that storage engines take.
+        // A stored key includes its bucket and must fit the engine's limit of 65,535 bytes.
         table.number("bucket_bytes_max", &mut object.bucket_bytes_max, 1..=1024, bytes);
         table.number("key_bytes_max", &mut object.key_bytes_max, 1..=32_768, bytes);
         table.number("value_bytes_max", &mut object.value_bytes_max, 1..=BYTES_MAX, bytes);
@@ -89,7 +87,7 @@ impl NodeLimits {
         table.number("disk_queue_bytes_max", &mut self.disk_queue_bytes_max, 1024..=1 << 40, bytes);
 
         table.number("siblings_max", &mut object.siblings_max, 1..=1_000_000, "a number of siblings");
-        table.number("context_entries_max", &mut object.context_entries_max, 1..=1_000_000, "a number of actors");
+        table.number("context_entries_max", &mut object.context_entries_max, 1..=1_000_000, "a number of entries");
         table.number("connections_max", &mut self.connections_max, 1..=1_000_000, "a number of connections");
         table.number("calls_in_flight_max", &mut self.calls_in_flight_max, 1..=10_000_000, "a number of operations");
         table.number("connection_calls_max", &mut self.connection_calls_max, 1..=10_000_000, "a number of operations");

@@ -1,25 +1,18 @@
-//! Configuration: what an operator decides, read once at the start.
+//! Configuration files and their validation. A node reads its configuration once, at startup.
 //!
-//! There are two files. `cluster.toml` says what all nodes share ([`ClusterConfig`]): the name, how the token space is cut, who
-//! the nodes are, what the buckets promise. `node1.toml` and the like say what is one node's own ([`NodeConfig`]), and name the
-//! cluster's file. Flags and environment may override the values that differ between machines ([`Overrides`]). A
-//! node can also be started from a server list, or from nothing at all.
+//! `cluster.toml` holds what all nodes share ([`ClusterConfig`]). A node's own file ([`NodeConfig`]) refers to it, and
+//! flags and environment variables override the values that differ between machines ([`Overrides`]).
 //!
-//! The cluster's file only makes the cluster. Afterwards the coordination service rules, and where it differs the log says so.
-//! So a node that joins a running cluster has no such file: it names a node to ask instead ([`NodeConfig::join`]), and its
-//! [`Config::cluster`] is [`ClusterConfig::unknown`] until that one has answered.
+//! The cluster file only seeds a new cluster. Afterwards the coordination service is authoritative, and differences are
+//! logged. A joining node therefore has no cluster file: it names seed nodes ([`NodeConfig::join`]), and its
+//! [`Config::cluster`] is [`ClusterConfig::unknown`] until one of them answers.
 //!
-//! The `Default` of each type is the one place where defaults are written; `config/reference.toml` shows them all, and a test
-//! proves that it is right and that it is complete.
+//! Each type's `Default` defines the defaults. `config/reference.toml` documents them, and a test compares the two.
 //!
-//! What is refused, and why it is refused here: a mistake found at the start costs a minute, one found under load an
-//! outage. So unknown keys, wrong types, values out of range and values that contradict each other all keep a node from
-//! starting, and are all reported together, each with file, line, key and what would be right ([`ConfigError`]). A file is
-//! read as text, however it was saved (`text`), then as a tree of spans (`table`), each key with its name, type, range and unit on one line; then what the keys say
-//! together is checked. `kv-server check` does this and nothing else.
-//!
-//! Not decided here: whether an address resolves, a port is free or a folder can be written. These may change between one start
-//! and the next, and whoever uses them says so.
+//! Unknown keys, wrong types, values out of range and contradictory values all prevent startup, because a mistake found
+//! under load is an outage. They are reported together, each with its file, line and key ([`ConfigError`]). `kv-server
+//! check` runs only this validation. Whether an address resolves, a port is free or a directory is writable can change
+//! between starts, so the code that uses them reports it.
 
 mod anti_entropy;
 mod buckets;
@@ -65,11 +58,9 @@ pub use text::read as read_text;
 pub use timing::Timing;
 pub use transfer::TransferConfig;
 
-/// All that a node needs to know to start. The default is node 1 of the local cluster.
+/// Everything a node needs to start. The default is node 1 of the local cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Config {
-    /// What all nodes share.
     pub cluster: ClusterConfig,
-    /// What is this node's own.
     pub node: NodeConfig,
 }

@@ -1,4 +1,4 @@
-//! Where a node may listen, and what it says if it cannot.
+//! Listen addresses and bind errors.
 
 use std::fmt;
 use std::io;
@@ -6,8 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::wire::servers::{is_same_place, split_address};
 
-/// Whether only this machine reaches `host`, judged by its form alone: `localhost` and the loopback addresses. Any other
-/// name counts as reachable, for what it resolves to may change.
+/// Whether `host` is `localhost` or a loopback address. Other names count as remote, because DNS can change.
 pub(super) fn is_loopback(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     host.eq_ignore_ascii_case("localhost")
@@ -15,14 +14,14 @@ pub(super) fn is_loopback(host: &str) -> bool {
         || bare.parse::<Ipv6Addr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whether `host` stands for all addresses of a machine, which is a place to listen and none to be reached at.
+/// Whether `host` is a wildcard address, which can be bound but not dialled.
 pub(super) fn is_unspecified(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     bare.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_unspecified())
         || bare.parse::<Ipv6Addr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
-/// Whether a machine cannot listen at both addresses: they are the same, or one of them is all that it has.
+/// Whether binding both addresses would conflict.
 pub(super) fn is_same_port(one: &str, other: &str) -> bool {
     let (Ok((host, port)), Ok((other_host, other_port))) = (split_address(one), split_address(other)) else {
         return false;
@@ -30,19 +29,17 @@ pub(super) fn is_same_port(one: &str, other: &str) -> bool {
     port == other_port && (is_unspecified(host) || is_unspecified(other_host) || is_same_place(one, other))
 }
 
-/// A port that a node opens, by the key that says where.
+/// One of a node's listening ports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Port {
-    /// `listen`: for applications, `kv-cli` and other nodes.
+    /// The native protocol, for client libraries, `kv-cli` and other nodes.
     Native,
-    /// `http.listen`.
     Http,
-    /// `resp.listen`: for Redis's clients.
     Resp,
 }
 
 impl Port {
-    /// The key in the node's file.
+    /// The configuration key that sets this port.
     pub fn key(self) -> &'static str {
         match self {
             Port::Native => "listen",
@@ -53,7 +50,7 @@ impl Port {
 }
 
 impl fmt::Display for Port {
-    /// The key, and the flag that does the same.
+    /// The key and its flag.
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         f.write_str(match self {
             Port::Native => "listen (--listen)",
@@ -63,19 +60,16 @@ impl fmt::Display for Port {
     }
 }
 
-/// Why a node cannot listen. Names the key to change.
+/// A failure to bind a port. The message names the key to change.
 #[derive(Debug, thiserror::Error)]
 #[error("{} = \"{listen}\": {}", port.key(), self.reason())]
 pub struct ListenError {
     port: Port,
-    /// The configured address.
     listen: String,
-    /// The system's words.
     source: io::Error,
 }
 
 impl ListenError {
-    /// What a failure to listen at the configured address means.
     pub fn new(port: Port, listen: &str, source: io::Error) -> ListenError {
         ListenError { port, listen: listen.into(), source }
     }
@@ -86,15 +80,15 @@ impl ListenError {
             io::ErrorKind::AddrInUse => {
                 let number = self.listen.rsplit(':').next().unwrap_or_default();
                 format!(
-                    "the port is in use, perhaps by this node already; `ss -ltnp sport = :{number}` shows by whom. Stop that, or \
-                     change {port}"
+                    "the port is in use, possibly by another instance of this node; `ss -ltnp sport = :{number}` \
+                     shows the process. Stop it, or change {port}"
                 )
             }
             io::ErrorKind::AddrNotAvailable => {
-                format!("this machine has no such address; give one of its own, or 127.0.0.1, as {port}")
+                format!("this machine has no such address; use a local address or 127.0.0.1 for {port}")
             }
             io::ErrorKind::PermissionDenied => {
-                format!("not permitted; ports below 1024 are the system's, give a higher one as {port}")
+                format!("permission denied; ports below 1024 are privileged, so use a higher one for {port}")
             }
             _ => self.source.to_string(),
         }
@@ -106,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_loopback_is_loopback() {
+    fn only_localhost_and_loopback_addresses_are_local() {
         for host in ["localhost", "LOCALHOST", "127.0.0.1", "127.1.2.3", "[::1]"] {
             assert!(is_loopback(host), "{host}");
         }
@@ -122,7 +116,8 @@ mod tests {
         let error = ListenError::new(Port::Http, &listen, std::net::TcpListener::bind(&listen).unwrap_err());
         let number = taken.local_addr().unwrap().port();
         let message = format!(
-            "the port is in use, perhaps by this node already; `ss -ltnp sport = :{number}` shows by whom. Stop that, or change \
+            "the port is in use, possibly by another instance of this node; `ss -ltnp sport = :{number}` shows the \
+             process. Stop it, or change \
              http.listen (--http)"
         );
         assert_eq!(error.to_string(), format!("http.listen = \"{listen}\": {message}"));
@@ -133,11 +128,11 @@ mod tests {
         for (kind, message) in [
             (
                 io::ErrorKind::AddrNotAvailable,
-                "this machine has no such address; give one of its own, or 127.0.0.1, as listen (--listen)",
+                "this machine has no such address; use a local address or 127.0.0.1 for listen (--listen)",
             ),
             (
                 io::ErrorKind::PermissionDenied,
-                "not permitted; ports below 1024 are the system's, give a higher one as listen (--listen)",
+                "permission denied; ports below 1024 are privileged, so use a higher one for listen (--listen)",
             ),
             (io::ErrorKind::TimedOut, "timed out"),
         ] {
@@ -147,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_have_each_port() {
+    fn a_wildcard_address_conflicts_with_any_host() {
         assert!(is_same_port("0.0.0.0:8000", "127.0.0.1:8000") && is_same_port("localhost:8000", "127.0.0.1:8000"));
         assert!(!is_same_port("0.0.0.0:8000", "0.0.0.0:8001") && !is_same_port("10.0.0.1:8000", "127.0.0.1:8000"));
     }

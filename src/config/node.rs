@@ -1,4 +1,4 @@
-//! What is one node's own: `node1.toml` and the like.
+//! The node file, such as `node1.toml`.
 
 use std::path::PathBuf;
 
@@ -22,49 +22,39 @@ use super::table::Table;
 use super::timing::Timing;
 use super::transfer::TransferConfig;
 
-/// One node.
+/// One node's settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeConfig {
-    /// Its number in the node list. 0 of a node that joins and leaves it to the cluster to give it one.
+    /// 0 for a joining node that lets the cluster assign its id.
     pub id: NodeId,
-    /// Nodes of a running cluster, `host:port`, to ask one after the other for its membership. Empty: this node is listed
-    /// in the cluster's file.
+    /// Seed nodes (`host:port`), tried in order. Empty if this node is listed in the cluster file.
     pub join: Vec<String>,
-    /// The zone in which it joins. Of a listed node it stands in the list.
+    /// Only for a joining node; a listed node's zone is in the cluster file.
     pub zone: String,
-    /// The weight with which it joins. Of a listed node it stands in the list.
+    /// Only for a joining node, like `zone`.
     pub weight: u32,
-    /// Where it listens, `host:port`. A node that cannot listen there does not start ([`super::ListenError`]).
+    /// The `host:port` of the native protocol.
     pub listen: String,
-    /// Where the others reach it: its address in the node list; of a node that joins by default where it listens.
+    /// The address that others dial. Defaults to the node's entry in the cluster file, or to `listen` when joining.
     pub advertise: String,
-    /// Where its bytes are. Made if it is not there; a relative path in a file is relative to that file.
+    /// Created if missing. In a file, a relative path is relative to that file.
     pub data_dir: PathBuf,
-    /// Whether its empty folder is on a new disk, by an operator's word: the old one is not waited for.
+    /// The operator confirms that an empty data directory is a new disk, so the node does not wait for the old one.
     pub new_disk: bool,
-    /// Its certificate, key and the authorities that it believes: all its ports speak TLS and let in only users.
+    /// The node's certificate, key and trusted CAs. Enables TLS and authentication on all ports.
     pub tls: Option<Tls>,
-    /// Whether it lets in whoever reaches it, plain and nameless, also from other machines.
+    /// Accepts unencrypted and anonymous clients, also from other machines.
     pub insecure: bool,
-    /// Threads with an event loop each, over which partitions and connections are spread. 0 is one per core.
+    /// Event-loop threads that share the partitions and connections. 0 means one per core.
     pub arbiters: u16,
-    /// How it speaks HTTP.
     pub http: HttpConfig,
-    /// How its bytes are kept.
     pub storage: StorageConfig,
-    /// How much it takes on.
     pub limits: NodeLimits,
-    /// How long things take.
     pub timing: Timing,
-    /// How much the moving of partitions may take.
     pub transfer: TransferConfig,
-    /// How much it keeps for others that are down.
     pub hints: HintsConfig,
-    /// When what was deleted may be forgotten.
     pub reap: ReapConfig,
-    /// When it compares its partitions with other owners.
     pub anti_entropy: AntiEntropyConfig,
-    /// Where it serves Redis's clients.
     pub resp: RespConfig,
 }
 
@@ -97,17 +87,16 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether it is to ask a running cluster for its membership.
+    /// Whether the node joins through seed nodes instead of reading a cluster file.
     pub fn joins(&self) -> bool {
         !self.join.is_empty()
     }
 
-    /// What a node that joins says of itself.
+    /// The entry that a joining node submits.
     pub fn entry(&self) -> NodeEntry {
         NodeEntry { id: self.id, address: self.advertise.clone(), zone: self.zone.clone(), weight: self.weight }
     }
 
-    /// How it takes connections, and calls others.
     pub fn transport(&self) -> Transport {
         Transport::new(self.tls.clone(), self.insecure)
     }
@@ -118,7 +107,7 @@ impl NodeConfig {
             let seeds = value.as_array().filter(|seeds| !seeds.is_empty())?.iter();
             seeds.map(|seed| seed.get_ref().as_str().map(String::from)).collect()
         });
-        table.number("id", &mut self.id.0, 1..=u32::MAX.into(), "a node's number");
+        table.number("id", &mut self.id.0, 1..=u32::MAX.into(), "a node id");
         table.text("listen", &mut self.listen);
         table.text("advertise", &mut self.advertise);
         table.path("data_dir", &mut self.data_dir);
@@ -127,7 +116,7 @@ impl NodeConfig {
         table.value(
             "tls",
             &mut self.tls,
-            "\"none\" or the path of a file with certificate, key and authorities",
+            "\"none\" or the path of a file with the certificate, key and CA certificates",
             |value| {
                 let path = value.as_str().filter(|path| !path.is_empty())?;
                 Some((path != "none").then(|| Tls::new(path)))
@@ -146,8 +135,7 @@ impl NodeConfig {
         table.section("resp", |table| self.resp.read(table));
     }
 
-    /// What was left out and follows from the rest. A listed node is reached, and listens, at its address in the list; one
-    /// that joins is reached where it listens, and has no number yet.
+    /// Fills in the omitted values that depend on other values.
     pub(super) fn complete(&mut self, cluster: &ClusterConfig, source: &Source) {
         if self.joins() {
             if !source.has("advertise") {
@@ -165,17 +153,17 @@ impl NodeConfig {
         }
     }
 
-    /// What can be judged without the node list.
+    /// The checks that need no node list.
     pub(super) fn check(&self, source: &Source, problems: &mut Problems) {
         let joins = source.has("join");
-        for (key, needed, right) in [
+        for (key, needed, expected) in [
             ("cluster", !joins, "the path of cluster.toml, relative to this file; or join, to join a running cluster"),
-            ("id", !joins, "the node's number in the node list (or --id)"),
+            ("id", !joins, "this node's id in the cluster file (or --id)"),
             ("listen", joins && !source.has("cluster"), "host:port to listen on (or --listen)"),
-            ("data_dir", true, "the folder for this node's data, relative to this file (or --data-dir)"),
+            ("data_dir", true, "this node's data directory, relative to this file (or --data-dir)"),
         ] {
             if needed && !source.has(key) {
-                problems.push(source.problem(key, Complaint::Missing(right)));
+                problems.push(source.problem(key, Complaint::Missing(expected)));
             }
         }
         if joins && source.has("cluster") {
@@ -190,10 +178,10 @@ impl NodeConfig {
         self.timing.check(source, problems);
         self.hints.check(source, problems);
         self.anti_entropy.check(source, problems);
-        self.resp.check(self.is_guarded(), source, problems);
+        self.resp.check(self.allows_remote_clients(), source, problems);
     }
 
-    /// What a node that joins says of where it is, after [`NodeConfig::complete`].
+    /// Checks a joining node's addresses. Call after [`NodeConfig::complete`].
     pub(super) fn check_joining(&self, source: &Source, problems: &mut Problems) {
         if let Some(bad) = self.join.iter().find_map(|seed| split_address(seed).err()) {
             problems.push(source.problem("join", bad.into()));
@@ -209,8 +197,8 @@ impl NodeConfig {
         }
     }
 
-    /// What the node list decides, after [`NodeConfig::complete`].
-    pub(super) fn check_place(&self, cluster: &ClusterConfig, source: &Source, problems: &mut Problems) {
+    /// Checks the node against the cluster file. Call after [`NodeConfig::complete`].
+    pub(super) fn check_membership(&self, cluster: &ClusterConfig, source: &Source, problems: &mut Problems) {
         let Some(entry) = cluster.node(self.id) else {
             let listed: Vec<String> = cluster.nodes.iter().map(|node| node.id.to_string()).collect();
             let complaint = Complaint::NotListed { id: self.id, listed: listed.join(", ") };
@@ -229,13 +217,12 @@ impl NodeConfig {
         }
     }
 
-    /// Whether it takes only TLS, and only users.
+    /// Whether TLS and authentication are required.
     pub fn is_locked(&self) -> bool {
         self.tls.is_some() && !self.insecure
     }
 
-    /// Whether somebody has thought of who may reach it from other machines.
-    fn is_guarded(&self) -> bool {
+    fn allows_remote_clients(&self) -> bool {
         self.insecure || self.tls.is_some()
     }
 
@@ -250,7 +237,7 @@ impl NodeConfig {
         for (key, listen) in [("listen", &self.listen)].into_iter().chain(http) {
             match split_address(listen) {
                 Err(bad) => problems.push(source.problem(key, bad.into())),
-                Ok((host, _)) if !self.is_guarded() && !is_loopback(host) => {
+                Ok((host, _)) if !self.allows_remote_clients() && !is_loopback(host) => {
                     problems.push(source.problem(key, Complaint::BeyondLoopback(listen.clone())));
                 }
                 Ok(_) => {}

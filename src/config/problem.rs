@@ -1,15 +1,13 @@
-//! What is wrong with a configuration, and where.
-//!
-//! A configuration is read to its end before it is refused, so that whoever wrote it mends all of it in one go.
+//! Collects configuration errors with their locations, so that all of them can be fixed in one pass.
 
 use std::fmt;
 
 use super::complaint::Complaint;
 
-/// A configuration that cannot be used, with everything that is wrong with it. Shown one problem a line.
+/// An invalid configuration. Displays one problem per line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigError {
-    /// In the order of files and lines; never empty.
+    /// Sorted by file and line; never empty.
     pub problems: Vec<Problem>,
 }
 
@@ -22,14 +20,12 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// One thing that is wrong.
+/// One error and its location.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
-    /// Where it was written.
     pub place: Place,
-    /// The key with its tables, as in `limits.key_bytes_max`; empty if the whole file is meant.
+    /// The key's full path, such as `limits.key_bytes_max`; empty if the problem concerns the whole file.
     pub key: String,
-    /// What is wrong, and what would be right.
     pub complaint: Complaint,
 }
 
@@ -45,11 +41,11 @@ impl fmt::Display for Problem {
 /// Where a value came from.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Place {
-    /// A flag or an environment variable, by its name.
+    /// A flag or an environment variable.
     Argument(&'static str),
-    /// A file as a whole: the key is not in it.
+    /// A whole file, or a key that is absent from it.
     File(String),
-    /// A line of a file, counted from 1.
+    /// A file and a 1-based line.
     Line(String, usize),
 }
 
@@ -72,7 +68,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Collects problems; of several about one key it keeps the first, which usually caused the others.
+/// Keeps only the first problem of each key, which usually caused the later ones.
 #[derive(Default, Debug)]
 pub(super) struct Problems(Vec<Problem>);
 
@@ -88,7 +84,7 @@ impl Problems {
         self.0.extend(others.0);
     }
 
-    /// Whether `key` of any file is wrong.
+    /// Whether `key` has a problem in any file.
     pub fn about(&self, key: &str) -> bool {
         self.0.iter().any(|problem| problem.key == key)
     }
@@ -97,7 +93,6 @@ impl Problems {
         self.0.is_empty()
     }
 
-    /// `value` if nothing was wrong.
     pub fn into_result<T>(mut self, value: T) -> Result<T, ConfigError> {
         if self.0.is_empty() {
             return Ok(value);

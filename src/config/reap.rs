@@ -1,4 +1,4 @@
-//! When what was deleted may be forgotten.
+//! The `[reap]` section.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use super::table::Table;
 use super::timing::Timing;
 use crate::core::reap::Grace;
 
-/// A year, as for everything that is written with a unit; less than a second leaves no time to be applied in to any message.
+/// Messages expire after a tenth of the grace period, so less than a second would leave them no time to arrive.
 const GRACE_MS: std::ops::RangeInclusive<u64> = 1000..=365 * 86_400_000;
 
-/// What keeps deleted keys from coming back, and how fast they are forgotten (`[reap]`).
+/// When and how fast tombstones are purged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReapConfig {
-    /// How long all owners hold a tombstone before it may be reaped, in milliseconds. If nodes differ in it the longest counts.
+    /// How long every primary must hold a tombstone before it is purged. If nodes differ, the longest applies.
     pub grace_ms: u64,
-    /// How often each partition is looked through for what is due.
+    /// Time between scans of each partition.
     pub interval_ms: u64,
-    /// Keys asked about at once.
+    /// Keys per request to the other primaries.
     pub batch: u16,
-    /// Keys a second that this node asks the owners about. Beyond it the next batch waits.
+    /// Rate limit of those requests.
     pub keys_per_s_max: u32,
-    /// A key's context is pruned when so many of its entries are of actors without a live value; fewer are not worth a write.
+    /// A context is pruned once this many of its entries have no live value. Fewer are not worth a write.
     pub context_entries_min: u16,
 }
 
@@ -44,23 +44,21 @@ impl ReapConfig {
         });
         table.number("interval_ms", &mut self.interval_ms, 1..=86_400_000, "a number of milliseconds");
         table.number("batch", &mut self.batch, 1..=4096, "a number of keys");
-        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=1_000_000, "a number of keys a second");
+        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=1_000_000, "a number of keys per second");
         table.number("context_entries_min", &mut self.context_entries_min, 1..=10_000, "a number of entries");
     }
 
-    /// The grace.
     pub fn grace(&self) -> Grace {
         Grace(Duration::from_millis(self.grace_ms))
     }
 
-    /// How long a request, or any message that carries a version, may live that is asked to live `wanted_ms`: a version must not be
-    /// applied later than a tenth of the grace after it was read.
+    /// Caps the timeout of a request or of any message that carries a version. A version must not be applied later than
+    /// a tenth of the grace period after it was read, or it could resurrect a deleted key.
     pub fn cut(&self, wanted: Duration) -> Duration {
         wanted.min(self.grace().version_age_max())
     }
 
-    /// How long a version that was read here may be under way: until it is too old, and then for as long as a link may be silent until the
-    /// other end gives it up.
+    /// How long a version read on this node can remain in flight: its maximum age plus the receiver's link timeout.
     pub fn version_lasts(&self, timing: &Timing) -> Duration {
         self.grace().version_age_max() + timing.link_silence()
     }

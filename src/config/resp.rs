@@ -1,4 +1,4 @@
-//! Redis's protocol: where its clients are served.
+//! The `[resp]` section.
 
 use std::fmt;
 
@@ -10,17 +10,17 @@ use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-/// Bytes of an address or a password.
+/// For the address and the password.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// A door for Redis's clients (`[resp]`).
+/// Settings of the Redis protocol listener.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RespConfig {
-    /// Where it listens, `host:port`; `None`: there is none.
+    /// `host:port`; `None` disables the listener.
     pub listen: Option<String>,
-    /// What clients must send with AUTH before anything else; `None`: nothing.
+    /// The password that clients must send with `AUTH`, if any.
     pub password: Option<String>,
-    /// How many databases clients may select, each a bucket of its own.
+    /// Databases available to `SELECT`. Each is a bucket.
     pub databases: u32,
 }
 
@@ -31,7 +31,7 @@ impl Default for RespConfig {
 }
 
 impl fmt::Debug for RespConfig {
-    /// Without the password: configurations are logged.
+    /// Omits the password, because configurations are logged.
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let has_password = self.password.is_some();
         f.debug_struct("RespConfig")
@@ -43,7 +43,7 @@ impl fmt::Debug for RespConfig {
 }
 
 impl RespConfig {
-    /// Whether other machines reach it.
+    /// Whether it listens on an address other than loopback.
     pub(super) fn is_exposed(&self) -> bool {
         let host = self.listen.as_ref().and_then(|listen| split_address(listen).ok()).map(|(host, _)| host);
         host.is_some_and(|host| !is_loopback(host))
@@ -55,17 +55,17 @@ impl RespConfig {
         table.value("listen", &mut self.listen, "\"none\" or host:port, as in \"127.0.0.1:6380\"", |value| {
             text(value).filter(|listen| !listen.is_empty()).map(|listen| (listen != "none").then_some(listen))
         });
-        table.value("password", &mut self.password, "a text of up to 255 bytes, empty for none", |value| {
+        table.value("password", &mut self.password, "a string of up to 255 bytes, empty for none", |value| {
             text(value).map(|password| (!password.is_empty()).then_some(password))
         });
         table.number("databases", &mut self.databases, 1..=10_000, "a number");
     }
 
-    pub(super) fn check(&self, is_guarded: bool, source: &Source, problems: &mut Problems) {
+    pub(super) fn check(&self, allows_remote_clients: bool, source: &Source, problems: &mut Problems) {
         let Some(listen) = &self.listen else { return };
         if let Err(bad) = split_address(listen) {
             problems.push(source.problem("resp.listen", bad.into()));
-        } else if !is_guarded && self.is_exposed() {
+        } else if !allows_remote_clients && self.is_exposed() {
             problems.push(source.problem("resp.listen", Complaint::BeyondLoopback(listen.clone())));
         }
     }

@@ -1,11 +1,11 @@
-//! Where each key of a configuration was written: the one place that knows lines.
+//! Tracks the line or flag that set each configuration key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::complaint::Complaint;
 use super::problem::{Place, Problem};
 
-/// Where a configuration came from. Keys are written with their tables, as in `nodes[1].address`.
+/// The origin of a configuration's keys, by full path, such as `nodes[1].address`.
 #[derive(Default, Debug)]
 pub(super) struct Source {
     file: String,
@@ -15,43 +15,40 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// A file by the name that its reader knows it under, or `command line`.
+    /// `file` is the name to show in errors, or `command line`.
     pub fn new(file: impl Into<String>) -> Source {
         Source { file: file.into(), ..Source::default() }
     }
 
-    /// `key` stands on `line`.
     pub fn found(&mut self, key: &str, line: usize) {
         self.lines.insert(key.into(), line);
     }
 
-    /// `key` could stand in the file and does not.
+    /// Records a known key that the file omits.
     pub fn absent(&mut self, key: &str) {
         self.absent.insert(key.into());
     }
 
-    /// `key` was given by `argument` instead.
     pub fn overridden(&mut self, key: &'static str, argument: &'static str) {
         self.arguments.insert(key, argument);
     }
 
-    /// Whether somebody chose the value of `key`.
+    /// Whether `key` was set explicitly.
     pub fn has(&self, key: &str) -> bool {
         self.lines.contains_key(key) || self.arguments.contains_key(key)
     }
 
-    /// All keys that were left to their defaults.
     #[cfg(test)]
     pub fn defaulted(&self) -> &BTreeSet<String> {
         &self.absent
     }
 
-    /// All keys of the file.
+    /// Keys in the file, and known keys that it omits.
     pub fn keys(&self) -> impl Iterator<Item = &String> {
         self.lines.keys().chain(&self.absent)
     }
 
-    /// The line of `key`, or of the innermost table around it that was written down.
+    /// The line of `key`, or else of the innermost enclosing table in the file.
     pub fn line(&self, key: &str) -> Option<usize> {
         let mut path = key;
         loop {
@@ -62,7 +59,6 @@ impl Source {
         }
     }
 
-    /// A problem with `key`, at its place.
     pub fn problem(&self, key: impl Into<String>, complaint: Complaint) -> Problem {
         let key = key.into();
         let place = match (self.arguments.get(key.as_str()), self.line(&key)) {
@@ -74,7 +70,7 @@ impl Source {
     }
 }
 
-/// The line of a byte of `text`, counted from 1.
+/// The 1-based line number of a byte offset.
 pub(super) fn line_of(text: &str, byte: usize) -> usize {
     1 + text.as_bytes()[..byte.min(text.len())].iter().filter(|b| **b == b'\n').count()
 }
@@ -92,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_not_there_is_placed_at_its_table() {
+    fn an_absent_key_is_reported_at_its_table() {
         let mut source = Source::new("f");
         source.found("nodes[0]", 3);
         source.found("nodes[0].id", 4);
@@ -105,6 +101,6 @@ mod tests {
         let mut source = Source::new("f");
         source.found("listen", 3);
         source.overridden("listen", "--listen");
-        assert_eq!(source.problem("listen", Complaint::Missing("one")).to_string(), "--listen: is missing; give one");
+        assert_eq!(source.problem("listen", Complaint::Missing("one")).to_string(), "--listen: is missing; expected one");
     }
 }

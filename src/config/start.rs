@@ -1,4 +1,4 @@
-//! The ways to a configuration: files, a server list, a node of a running cluster, or nothing at all.
+//! Builds a [`Config`] from files, a server list, `--join` or `--dev`.
 
 use std::env;
 use std::io;
@@ -20,33 +20,31 @@ use super::source::Source;
 use super::table::read_file;
 use super::text;
 
-/// Where a node listens that was given nothing at all.
 const DEV_LISTEN: &str = "127.0.0.1:8000";
-/// The same for HTTP.
 const DEV_HTTP: &str = "127.0.0.1:8098";
-/// The same for Redis's protocol: next to the port that a Redis has.
+/// Next to Redis's 6379, which may be in use.
 const DEV_RESP: &str = "127.0.0.1:6380";
 
-/// What flags and environment say instead of the file. Paths are relative to the current folder.
+/// Flags and environment variables that override the file. Paths are relative to the working directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Overrides {
     /// `--id`, `KV_ID`.
     pub id: Option<NodeId>,
     /// `--listen`, `KV_LISTEN`.
     pub listen: Option<String>,
-    /// `--http`, `KV_HTTP`: where to speak HTTP, or `none`.
+    /// `--http`, `KV_HTTP`: an address or `none`.
     pub http: Option<String>,
-    /// `--resp`, `KV_RESP`: where to speak Redis's protocol, or `none`.
+    /// `--resp`, `KV_RESP`: an address or `none`.
     pub resp: Option<String>,
     /// `--data-dir`, `KV_DATA_DIR`.
     pub data_dir: Option<PathBuf>,
     /// `--tls`.
     pub tls: Option<PathBuf>,
-    /// `--insecure`: can only add to the file's.
+    /// `--insecure`. False leaves the file's value in place.
     pub insecure: bool,
-    /// `--new-disk`: takes the place of the store that the node had before at once.
+    /// `--new-disk`: replaces the node's previous data directory without waiting for it.
     pub new_disk: bool,
-    /// `--join`, `KV_JOIN`: nodes of a running cluster, instead of the file's `join`.
+    /// `--join`, `KV_JOIN`.
     pub join: Vec<String>,
 }
 
@@ -86,7 +84,7 @@ impl Overrides {
 }
 
 impl Config {
-    /// Reads a node's file, and the cluster's if it names one.
+    /// Reads a node file and the cluster file that it names, if any.
     pub fn load(path: &Path, overrides: &Overrides) -> Result<Config, ConfigError> {
         let mut problems = Problems::default();
         let file = path.display().to_string();
@@ -119,23 +117,23 @@ impl Config {
         }
         let usable =
             source.has("cluster") && config.read_cluster(&resolve(folder, &cluster_file), &source, &mut problems);
-        // A node that is not known cannot be compared with its entry.
+        // An invalid id has no entry to compare with.
         if usable && !problems.about("id") {
             config.node.complete(&config.cluster, &source);
-            config.node.check_place(&config.cluster, &source, &mut problems);
+            config.node.check_membership(&config.cluster, &source, &mut problems);
         }
         problems.into_result(config)
     }
 
     fn check_joining(&mut self, source: &Source, problems: &mut Problems) {
         self.node.complete(&self.cluster, source);
-        // What is missing cannot be judged, nor can what follows from it.
+        // A missing `listen` is already reported, and the other checks depend on it.
         if source.has("listen") {
             self.node.check_joining(source, problems);
         }
     }
 
-    /// Reads the cluster's file; whether a node can be judged by it.
+    /// Returns whether the cluster file is valid.
     fn read_cluster(&mut self, path: &Path, named_by: &Source, problems: &mut Problems) -> bool {
         let text = match text::read(path) {
             Ok(text) => text,
@@ -155,9 +153,10 @@ impl Config {
         usable
     }
 
-    /// The short form: node `id` listens at `listen` in the cluster that `servers` lists as `1|host:port,2|host:port`.
-    /// The nodes make the cluster if there is none. Replication is 3, or the number of nodes if they are fewer. Data is in `data/node1` (by id) under the current folder. Of
-    /// `overrides`, id, listen address and whom to join do not count.
+    /// The short form `ID LISTEN SERVERS`, where `servers` is `1|host:port,2|host:port`.
+    ///
+    /// The nodes create the cluster if it does not exist. Replication is 3, or the node count if that is lower. The
+    /// data directory defaults to `data/node<ID>`. `overrides.id`, `listen` and `join` are ignored.
     pub fn from_servers(id: NodeId, listen: &str, servers: &str, overrides: &Overrides) -> Result<Config, ConfigError> {
         let mut problems = Problems::default();
         let mut source = Source::default();
@@ -184,12 +183,12 @@ impl Config {
             config.node.data_dir = format!("data/node{}", config.node.id).into();
         }
         config.node.complete(&config.cluster, &source);
-        config.node.check_place(&config.cluster, &source, &mut problems);
+        config.node.check_membership(&config.cluster, &source, &mut problems);
         problems.into_result(config)
     }
 
-    /// A node that joins a running cluster by asking one of `overrides.join`, without a file. Where it listens and where its
-    /// data is must be given too; it is reached where it listens.
+    /// A node without a file that joins through `overrides.join`. The listen address, which is also advertised, and the
+    /// data directory are required.
     pub fn join(overrides: &Overrides) -> Result<Config, ConfigError> {
         let mut problems = Problems::default();
         let mut source = Source::new("command line");
@@ -200,8 +199,8 @@ impl Config {
         problems.into_result(config)
     }
 
-    /// A single node for trying things out, with its data in `data_dir` unless `overrides` says otherwise. It listens on
-    /// port 8000, for HTTP on port 8098 and for Redis's clients on port 6380; asked for another port, it opens the others only if it is told where.
+    /// A single-node development cluster on ports 8000 (native), 8098 (HTTP) and 6380 (Redis). If `overrides.listen` is
+    /// set, HTTP and Redis are off unless they are overridden too.
     pub fn dev(data_dir: &Path, overrides: &Overrides) -> Result<Config, ConfigError> {
         let mut config = Config::default();
         let mut source = Source::default();
@@ -221,17 +220,17 @@ impl Config {
         config.cluster = ClusterConfig { name, replication: 1, nodes, coordination, ..ClusterConfig::default() };
         config.node.advertise.clone_from(&config.node.listen);
         let mut problems = Problems::default();
-        config.node.check_place(&config.cluster, &source, &mut problems);
+        config.node.check_membership(&config.cluster, &source, &mut problems);
         problems.into_result(config)
     }
 }
 
-/// A port that is free now. Whoever is quicker may take it before the node does, and then the node says so.
+/// A currently free port. If another process takes it first, the node fails to start with a bind error.
 fn free_port(host: &str) -> io::Result<u16> {
     Ok(TcpListener::bind((host.trim_matches(['[', ']']), 0))?.local_addr()?.port())
 }
 
-/// A path as it was written. `~` is the home of whoever starts the node, as in a shell, unless there is something of that name.
+/// Resolves `written` against `folder`. A leading `~` is the home directory, unless the literal path exists.
 pub fn resolve(folder: &Path, written: &Path) -> PathBuf {
     let literal = folder.join(written);
     match (written.strip_prefix("~"), env::home_dir()) {

@@ -1,55 +1,51 @@
-//! How a node keeps its bytes.
+//! The `[storage]` section.
 
 use std::fmt;
 
 use super::table::Table;
 
-/// How a node keeps its bytes (`[storage]`).
+/// Storage settings (`[storage]`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StorageConfig {
-    /// What keeps them.
     pub engine: EngineKind,
-    /// When a write counts as durable.
     pub sync: SyncPolicy,
-    /// Milliseconds between syncs with [`SyncPolicy::Interval`]; means nothing otherwise.
+    /// Time between fsyncs; used only with [`SyncPolicy::Interval`].
     pub sync_interval_ms: u64,
-    /// Bytes of memory for what was read or written lately: half of it for records, half for blocks of the engine's files.
+    /// Split evenly between the record cache and the engine's block cache.
     pub cache_bytes: u64,
-    /// With fewer bytes free on its disk the replica takes only what makes room, and fallbacks the rest; reads go on.
+    /// With less free space the replica accepts only deletes, and other writes go to fallbacks. Reads continue.
     pub disk_free_bytes_min: u64,
 }
 
 impl StorageConfig {
-    /// The part of `cache_bytes` that is for records.
     pub fn records_bytes(&self) -> u64 {
         self.cache_bytes / 2
     }
 
-    /// The part of `cache_bytes` that is for blocks.
     pub fn blocks_bytes(&self) -> u64 {
         self.cache_bytes - self.records_bytes()
     }
 }
 
-/// What keeps a node's bytes.
+/// The storage engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum EngineKind {
     /// A log-structured merge tree on disk.
     #[default]
     Fjall,
-    /// Memory: everything is gone when the node stops.
+    /// All data is lost when the node stops.
     Memory,
 }
 
-/// When a write counts as durable and is acknowledged.
+/// When a replica acknowledges a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SyncPolicy {
-    /// When it is on stable storage. One sync serves all writes that wait for one.
+    /// After fsync. Concurrent writes share one fsync (group commit).
     #[default]
     Always,
-    /// When the operating system has it; it is synced within `sync_interval_ms`. A power loss takes what was acknowledged since.
+    /// Before fsync, which runs every `sync_interval_ms`. A power loss can lose the writes since the last one.
     Interval,
-    /// When the operating system has it; that decides when it is synced. A power loss may take any acknowledged write.
+    /// Without fsync. A power loss can lose any acknowledged write.
     Never,
 }
 

@@ -1,4 +1,4 @@
-//! A configuration in words: what it means, and what in it an operator should not overlook.
+//! The summary and warnings that `kv-server` prints for a valid configuration.
 
 use crate::core::bucket::{Bucket, Conflict};
 use crate::core::id::NodeId;
@@ -8,7 +8,7 @@ use super::duration::show_ms;
 use super::{ClusterConfig, Config, CoordinationKind, EngineKind, SyncPolicy};
 
 impl Config {
-    /// One paragraph: who this node is, and what the cluster promises.
+    /// One paragraph about this node and the cluster's default guarantees.
     pub fn summary(&self) -> String {
         let (cluster, node) = (&self.cluster, &self.node);
         let place = format!(
@@ -24,11 +24,11 @@ impl Config {
         };
         if node.joins() {
             let who = match node.id {
-                NodeId(0) => "A node that gets its number from the cluster".into(),
+                NodeId(0) => "This node (id assigned by the cluster)".into(),
                 id => format!("Node {id}"),
             };
             return format!(
-                "{who} {place} It joins the cluster of {} as {} in zone '{}' with weight {}.",
+                "{who} {place} It joins the cluster through {} as {} in zone '{}' with weight {}.",
                 node.join.join(" or "),
                 node.advertise,
                 node.zone,
@@ -38,8 +38,8 @@ impl Config {
         let named = cluster.buckets.keys().filter(|name| *name != DEFAULT_BUCKET).count();
         let others = match named {
             0 => String::new(),
-            1 => " One other bucket has properties of its own.".into(),
-            many => format!(" {many} other buckets have properties of their own."),
+            1 => " One other bucket has its own properties.".into(),
+            many => format!(" {many} other buckets have their own properties."),
         };
         format!(
             "Node {} of cluster '{}' {place} The cluster has {}; each of its {} partitions is on {}. {} {}{others}",
@@ -49,58 +49,57 @@ impl Config {
             cluster.partitions,
             count(cluster.replication.into(), "node"),
             coordination(cluster),
-            promise(cluster.bucket(DEFAULT_BUCKET.as_bytes()), cluster.replication, cluster.nodes.len()),
+            guarantees(cluster.bucket(DEFAULT_BUCKET.as_bytes()), cluster.replication, cluster.nodes.len()),
         )
     }
 
-    /// What in this configuration may cost data or let strangers in. To be logged at each start.
+    /// Settings that risk data loss or unauthenticated access. Logged at every start.
     pub fn warnings(&self) -> Vec<String> {
         let node = &self.node;
         let mut warnings = Vec::new();
         if node.insecure {
             let how = match node.tls {
-                None => "links are neither encrypted nor authenticated",
-                Some(_) => "who comes plain or nameless may do everything, until this line goes",
+                None => "connections are neither encrypted nor authenticated",
+                Some(_) => "unencrypted and anonymous clients have full access",
             };
-            warnings.push(format!("INSECURE: {} accepts whoever reaches it; {how} (insecure = true)", node.listen));
+            warnings.push(format!("INSECURE: {} accepts any client; {how} (insecure = true)", node.listen));
         }
         if let Some(listen) = node.http.listen.as_ref().filter(|_| node.insecure) {
-            warnings.push(format!("INSECURE: {listen} serves HTTP to whoever reaches it (http.listen)"));
+            warnings.push(format!("INSECURE: {listen} serves HTTP without authentication (http.listen)"));
         }
         if let (Some(listen), true, None) =
             (&node.resp.listen, node.insecure && node.resp.is_exposed(), &node.resp.password)
         {
-            warnings.push(format!("INSECURE: {listen} serves every Redis client that reaches it (resp.password)"));
+            warnings.push(format!("INSECURE: {listen} serves Redis clients without a password (resp.password)"));
         }
         if node.is_locked() && node.resp.password.is_some() {
-            warnings.push("UNUSED: with tls only users come in (kv-cli user add), and nobody by resp.password".into());
+            warnings.push("UNUSED: resp.password is ignored with tls; create users with kv-cli user add".into());
         }
         if node.storage.engine == EngineKind::Memory {
-            warnings.push("VOLATILE: everything is lost when this node stops (storage.engine = \"memory\")".into());
+            warnings.push("VOLATILE: all data is lost when this node stops (storage.engine = \"memory\")".into());
         }
         let (voters, nodes) = (self.cluster.voters(), self.cluster.nodes.len());
         if let ([voter], true, CoordinationKind::Embedded) = (&voters[..], nodes > 1, self.cluster.coordination.kind) {
             warnings.push(format!(
-                "SINGLE VOTER: while node {voter} is down the other nodes serve, but nothing strict, and nobody joins or leaves; \
-                 if its disk is lost only a forced recovery helps (coordination.voters)"
+                "SINGLE VOTER: while node {voter} is down strict requests and membership changes fail; losing its \
+                 disk requires a forced recovery (coordination.voters)"
             ));
         }
         match node.storage.sync {
             SyncPolicy::Always => {}
             SyncPolicy::Interval => warnings.push(format!(
-                "UNSYNCED: a power loss takes acknowledged writes of the last {} ms (storage.sync = \"interval\")",
+                "UNSYNCED: a power loss can lose acknowledged writes of the last {} ms (storage.sync = \"interval\")",
                 node.storage.sync_interval_ms
             )),
             SyncPolicy::Never => {
                 warnings
-                    .push("UNSYNCED: a power loss may take any acknowledged write (storage.sync = \"never\")".into());
+                    .push("UNSYNCED: a power loss can lose any acknowledged write (storage.sync = \"never\")".into());
             }
         }
         warnings
     }
 }
 
-/// Who coordinates, and what of it may be lost.
 fn coordination(cluster: &ClusterConfig) -> String {
     let who = match cluster.coordination.kind {
         CoordinationKind::ZooKeeper => format!(
@@ -117,18 +116,17 @@ fn coordination(cluster: &ClusterConfig) -> String {
         },
     };
     let bootstrap = match cluster.coordination.bootstrap {
-        true => "this node helps to make the cluster if there is none",
-        false => "this node waits for a cluster that was made elsewhere (bootstrap = false)",
+        true => "this node helps to create the cluster if none exists",
+        false => "this node waits for an existing cluster (bootstrap = false)",
     };
     let removal = match cluster.coordination.auto_remove_after_ms {
-        Some(after_ms) => format!("A node that is down for {} is taken to be gone", show_ms(after_ms)),
-        None => "A node that is down is taken to be gone only when an operator says so".into(),
+        Some(after_ms) => format!("A node that is down for {} is removed automatically", show_ms(after_ms)),
+        None => "A node that is down is removed only by an operator".into(),
     };
     format!("{who}; {bootstrap}. {removal}.")
 }
 
-/// What a bucket's defaults promise, in a sentence or two.
-fn promise(bucket: &Bucket, replication: u8, nodes: usize) -> String {
+fn guarantees(bucket: &Bucket, replication: u8, nodes: usize) -> String {
     let n = bucket.n.unwrap_or(replication);
     let (r, w, pr, pw) = (bucket.r.of(n), bucket.w.of(n), bucket.pr.of(n), bucket.pw.of(n));
     let fallbacks = bucket.sloppy && nodes > usize::from(n);
@@ -137,22 +135,22 @@ fn promise(bucket: &Bucket, replication: u8, nodes: usize) -> String {
     } else if r + w > n && !fallbacks {
         "a read sees every write acknowledged before it (r + w > n)"
     } else if r + w > n {
-        "a read sees every write acknowledged before it (r + w > n), unless fallbacks stood in for owners"
+        "a read sees every write acknowledged before it (r + w > n), unless fallbacks were used"
     } else {
         "a read may miss a recent write (r + w <= n)"
     };
-    let standing_in = match (fallbacks, bucket.sloppy) {
-        (true, _) => "fallbacks stand in for owners that are down",
-        (_, true) => "no node is left to stand in for owners that are down",
-        (_, false) => "nobody stands in for owners that are down",
+    let failover = match (fallbacks, bucket.sloppy) {
+        (true, _) => "fallbacks replace primaries that are down",
+        (_, true) => "there are no spare nodes to act as fallbacks",
+        (_, false) => "fallbacks are disabled",
     };
     let conflicts = match bucket.conflict {
-        Conflict::Siblings => "concurrent writes are all kept",
-        Conflict::Lww => "of concurrent writes the newest survives",
+        Conflict::Siblings => "concurrent writes with a causal context are kept as siblings",
+        Conflict::Lww => "the last write wins among concurrent writes",
     };
     format!(
-        "By default n={n} r={r} w={w} pr={pr} pw={pw}: a write is acknowledged when {w} of {n} replicas hold it, a read \
-         when {r} answered; {standing_in}; {recency}; {conflicts}."
+        "By default n={n} r={r} w={w} pr={pr} pw={pw}: a write is acknowledged when {w} of {n} replicas have stored \
+         it, and a read when {r} have answered; {failover}; {recency}; {conflicts}."
     )
 }
 

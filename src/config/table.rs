@@ -1,8 +1,7 @@
-//! Reading a TOML file into values that already hold their defaults.
+//! Reads TOML tables into values that already hold their defaults.
 //!
-//! A file is a tree of [`Table`]s. Whoever reads one asks for each key that it knows; what is written replaces the
-//! default, what is wrong is noted and leaves the default in place, and what nobody asked for is an unknown key. So
-//! one line per key says its name, type, range and unit, and one pass finds everything that is wrong.
+//! The caller requests each key that it knows from a [`Table`]. A valid value replaces the default, an invalid one is
+//! recorded as a problem, and keys that were never requested are reported as unknown. One pass finds every error.
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
@@ -17,10 +16,10 @@ use super::problem::{Place, Problem, Problems};
 use super::source::{Source, line_of};
 use super::text::hint;
 
-/// Bytes of a name or an address: the greeting of a connection must hold it.
+/// Names and addresses must fit in a handshake frame.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// Reads `text`, known as `file`, by `read`; notes what is wrong. `None`: it is no TOML, and nothing was read.
+/// Parses `text` and passes its root table to `read`. Returns `None` on a syntax error.
 pub(super) fn read_file(
     file: &str,
     text: &str,
@@ -31,7 +30,7 @@ pub(super) fn read_file(
     let mut lines = BTreeSet::new();
     for error in &errors {
         let line = line_of(text, error.span().map_or(0, |span| span.start));
-        // What follows on a line follows from the first mistake.
+        // Later errors on a line are consequences of the first.
         if !lines.insert(line) {
             continue;
         }
@@ -62,14 +61,13 @@ pub(super) fn read_file(
     Some(source)
 }
 
-/// A key that nobody asked for.
-struct Unknown {
+struct UnknownKey {
     path: String,
     key: String,
     known: Vec<String>,
 }
 
-impl Unknown {
+impl UnknownKey {
     fn hint(&self, source: &Source) -> KeyHint {
         if let Some(near) = nearest(&self.key, self.known.iter().map(String::as_str)) {
             return KeyHint::Nearest(near.into());
@@ -83,19 +81,18 @@ impl Unknown {
     }
 }
 
-/// A table being read.
 pub(super) struct Table<'f, 't> {
     text: &'t str,
     source: &'f mut Source,
     problems: &'f mut Problems,
-    unknown: &'f mut Vec<Unknown>,
+    unknown: &'f mut Vec<UnknownKey>,
     path: String,
     entries: DeTable<'t>,
     known: Vec<String>,
 }
 
 impl<'t> Table<'_, 't> {
-    /// A number; `what` names it with its unit, as in `a number of bytes`.
+    /// `what` describes the number in errors, such as `a number of bytes`.
     pub fn number<N: TryFrom<i64>>(&mut self, key: &str, into: &mut N, range: RangeInclusive<i64>, what: &str) {
         self.value(key, into, &format!("{what} from {} to {}", range.start(), range.end()), |value| match value {
             DeValue::Integer(digits) => i64::from_str_radix(digits.as_str(), digits.radix())
@@ -106,24 +103,21 @@ impl<'t> Table<'_, 't> {
         });
     }
 
-    /// True or false.
     pub fn flag(&mut self, key: &str, into: &mut bool) {
         self.value(key, into, "true or false", |value| value.as_bool());
     }
 
-    /// A text of 1 to 255 bytes.
     pub fn text(&mut self, key: &str, into: &mut String) {
-        self.value(key, into, "a text of 1 to 255 bytes", |value| {
+        self.value(key, into, "a string of 1 to 255 bytes", |value| {
             value.as_str().filter(|text| (1..=TEXT_BYTES_MAX).contains(&text.len())).map(String::from)
         });
     }
 
-    /// A path.
     pub fn path(&mut self, key: &str, into: &mut PathBuf) {
         self.value(key, into, "a path", |value| value.as_str().filter(|path| !path.is_empty()).map(PathBuf::from));
     }
 
-    /// One of a few words.
+    /// A string from a fixed set.
     pub fn word<W: Copy>(&mut self, key: &str, into: &mut W, words: &[(&str, W)]) {
         let quoted: Vec<String> = words.iter().map(|(word, _)| format!("\"{word}\"")).collect();
         self.value(key, into, &quoted.join(" or "), |value| {
@@ -132,7 +126,7 @@ impl<'t> Table<'_, 't> {
         });
     }
 
-    /// A value that `read` understands; `expected` says which it does.
+    /// A value that `read` parses; `expected` describes the valid values in errors.
     pub fn value<V>(&mut self, key: &str, into: &mut V, expected: &str, read: impl FnOnce(&DeValue) -> Option<V>) {
         if let Some(value) = self.take(key) {
             match read(value.get_ref()) {
@@ -142,17 +136,17 @@ impl<'t> Table<'_, 't> {
         }
     }
 
-    /// Notes that `key` is missing if it was not there; `right` says what to give. To be called after reading it.
-    pub fn require(&mut self, key: &str, right: &'static str) {
+    /// Reports `key` if it is absent. Call after reading it.
+    pub fn require(&mut self, key: &str, expected: &'static str) {
         let path = self.path_of(key);
         if !self.source.has(&path) {
-            let mut problem = self.source.problem(self.path.clone(), Complaint::Missing(right));
+            let mut problem = self.source.problem(self.path.clone(), Complaint::Missing(expected));
             problem.key = path;
             self.problems.push(problem);
         }
     }
 
-    /// The table under `key`, an empty one if there is none.
+    /// Reads the table under `key`, or an empty one if it is absent.
     pub fn section(&mut self, key: &str, read: impl FnOnce(&mut Table<'_, 't>)) {
         let entries = match self.take(key) {
             None => DeTable::new(),
@@ -164,13 +158,13 @@ impl<'t> Table<'_, 't> {
         self.inner(self.path_of(key), entries, read);
     }
 
-    /// Each of the tables `[[key]]`, with its position.
+    /// Reads each `[[key]]` table, with its index.
     pub fn sections(&mut self, key: &str, mut read: impl FnMut(usize, &mut Table<'_, 't>)) {
         let Some(value) = self.take(key) else { return };
         let span = value.span();
         let items = match value.into_inner() {
             DeValue::Array(items) => items,
-            other => return self.unexpected(key, span, &other, &format!("one [[{key}]] table for each")),
+            other => return self.unexpected(key, span, &other, &format!("one [[{key}]] table per entry")),
         };
         for (i, item) in items.into_iter().enumerate() {
             let item_key = format!("{key}[{i}]");
@@ -181,7 +175,7 @@ impl<'t> Table<'_, 't> {
         }
     }
 
-    /// Keys that nobody asked for yet, in order.
+    /// Keys that have not been requested yet.
     pub fn keys_left(&self) -> Vec<String> {
         self.entries.keys().map(|key| key.get_ref().to_string()).collect()
     }
@@ -204,7 +198,7 @@ impl<'t> Table<'_, 't> {
         for (key, _) in std::mem::take(&mut self.entries) {
             let path = self.path_of(key.get_ref());
             self.source.found(&path, line_of(self.text, key.span().start));
-            self.unknown.push(Unknown { path, key: key.get_ref().to_string(), known: self.known.clone() });
+            self.unknown.push(UnknownKey { path, key: key.get_ref().to_string(), known: self.known.clone() });
         }
     }
 

@@ -1,16 +1,12 @@
-//! Files as text, however an editor saved them, and what in a line is there because somebody copied or typed it so.
+//! Decodes text files, and explains common copy-and-paste mistakes in TOML.
 
 use std::fs;
 use std::path::Path;
 
-/// Reads a file. UTF-16 is told by its first bytes; what else is not UTF-8 could be any code page, and is refused with its line.
-///
-/// # Errors
-/// Why not, in words.
+/// Reads a UTF-8 or UTF-16 file. Other encodings cannot be detected reliably, so they are an error.
 pub fn read(path: &Path) -> Result<String, String> {
     let bytes = fs::read(path).map_err(|error| {
         let text = error.to_string();
-        // The system's words without its error number.
         text.split(" (os error").next().unwrap_or_default().to_lowercase()
     })?;
     let text = match &bytes[..] {
@@ -21,7 +17,7 @@ pub fn read(path: &Path) -> Result<String, String> {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest)?,
         all => utf8(all)?,
     };
-    // Old Macs end lines so.
+    // Classic Mac OS line endings.
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
 
@@ -29,24 +25,24 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
     str::from_utf8(bytes).map(String::from).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-        format!("line {line} is not UTF-8, but maybe Windows-1252 or another code page; save the file as UTF-8")
+        format!("line {line} is not UTF-8 (it may be Windows-1252); save the file as UTF-8")
     })
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (units, rest) = bytes.as_chunks();
     let text = String::from_utf16(&Vec::from_iter(units.iter().copied().map(unit)));
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| "neither UTF-8 nor whole UTF-16; save it as UTF-8".into())
+    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| "invalid UTF-16; save the file as UTF-8".into())
 }
 
-/// What somebody may have meant by a line that is no TOML.
+/// Advice for a line with a TOML syntax error.
 pub(super) fn hint(line: &str) -> Option<String> {
     let odd = line.chars().find_map(|c| match c {
         '\u{201c}'..='\u{201f}' | '\u{2018}'..='\u{201b}' | '«' | '»' => {
-            Some(format!("{c} is a quote of word processors, type \" instead"))
+            Some(format!("{c} is a typographic quote, use \" instead"))
         }
         '\u{a0}' | '\u{2000}'..='\u{200f}' | '\u{202f}' | '\u{2060}' | '\u{3000}' | '\u{feff}' => {
-            Some(format!("it has an invisible character, U+{:04X}, type a blank instead", u32::from(c)))
+            Some(format!("replace the invisible character U+{:04X} with a space", u32::from(c)))
         }
         _ => None,
     });
@@ -54,10 +50,10 @@ pub(super) fn hint(line: &str) -> Option<String> {
     let is_table = |name: &str| line == format!("[{name}]");
     odd.or_else(|| {
         let words = match line {
-            _ if line.starts_with("```") => "it belongs to the page that the file was copied from, delete it",
-            _ if is_table("nodes") => "each node has a table of its own, [[nodes]] in two brackets",
-            _ if line.contains('\\') => "a backslash needs a second one between \"...\", and none between '...'",
-            _ if !line.contains('=') && line.contains(':') => "a key and its value have = between them",
+            _ if line.starts_with("```") => "delete this Markdown code fence",
+            _ if is_table("nodes") => "write [[nodes]] with double brackets, once per node",
+            _ if line.contains('\\') => "double each backslash inside \"...\", or use '...'",
+            _ if !line.contains('=') && line.contains(':') => "separate the key and its value with =",
             _ => return None,
         };
         Some(words.into())
@@ -76,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_text_however_it_was_saved() {
+    fn utf8_and_utf16_are_decoded() {
         let text = "name = \"Zürich\"\nid = 1\n";
         let units = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> { text.encode_utf16().flat_map(bytes).collect() };
         let (little, big) = (units(u16::to_le_bytes), units(u16::to_be_bytes));

@@ -1,4 +1,4 @@
-//! How long things take, and how long they are waited for.
+//! The `[timing]` section.
 
 use std::time::Duration;
 
@@ -7,35 +7,34 @@ use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-/// A day: nothing here is sensibly longer, and no sum of such times overflows.
+/// One day, so that sums of timeouts cannot overflow.
 const MS_MAX: i64 = 86_400_000;
 
-/// Times of a node. All in milliseconds, at least one.
+/// A node's timeouts and intervals.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// How long a request is tried that brings no timeout of its own. Then it fails as *timeout*; a write's outcome may be unknown.
+    /// For requests without their own timeout. The outcome of a write that times out may be unknown.
     pub request_timeout_ms: u64,
-    /// How often a quiet link is pinged.
+    /// Time between pings on an idle link.
     pub ping_interval_ms: u64,
-    /// A peer not heard for so long counts as down: its link is closed and fallbacks stand in.
+    /// Silence after which a peer is marked down, its link is closed and fallbacks are used.
     pub peer_timeout_ms: u64,
-    /// How long dialling a peer may take, name resolution included, before it counts as failed.
+    /// For dialling a peer, including name resolution.
     pub connect_timeout_ms: u64,
-    /// The pause before the first attempt to reconnect. It doubles with each failure, and each is drawn at random from its upper half.
+    /// Initial reconnect backoff. It doubles on each failure, and the actual delay is 50% to 100% of it.
     pub reconnect_min_ms: u64,
-    /// The pause stops growing here.
     pub reconnect_max_ms: u64,
-    /// A read asks one more replica when one is slower than its recent 95th percentile, but never earlier than this.
+    /// A read is hedged to another replica after the slow one's recent 95th percentile, but no earlier than this.
     pub hedge_min_ms: u64,
-    /// Nor later than this; also what is waited for a replica that has no history.
+    /// Upper bound of the hedge delay, also used for a replica without latency history.
     pub hedge_max_ms: u64,
-    /// Bytes a second that read repair may send from this node. Beyond it stale replicas are left to later reads.
+    /// Repairs over this rate are skipped and left to later reads.
     pub read_repair_bytes_per_s_max: u64,
-    /// How often the hints for a peer that is up are looked through and delivered.
+    /// Time between attempts to deliver hints to live peers.
     pub handoff_interval_ms: u64,
-    /// A request that takes longer is logged, with where its time went.
+    /// Slower requests are logged with a breakdown of their latency.
     pub slow_request_ms: u64,
-    /// After SIGTERM no request is taken, and those in flight have so long to end before they are dropped.
+    /// How long requests in flight may run after SIGTERM.
     pub drain_timeout_ms: u64,
 }
 
@@ -59,17 +58,16 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// How long the called end of a link hears nothing until it gives the link up. Its caller has given it up long before.
+    /// Silence after which the accepting end closes a link. The dialling end has closed it long before.
     pub fn link_silence(&self) -> Duration {
         Duration::from_millis(self.peer_timeout_ms * 3)
     }
 
-    /// After so long without a word requests pass a peer by, as long as others can do what it would.
+    /// Silence after which requests avoid a peer, provided that other nodes can serve them.
     pub fn silence(&self) -> Duration {
         Duration::from_millis(self.peer_timeout_ms) / 2
     }
 
-    /// How long a request is tried that brings no timeout of its own.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.request_timeout_ms)
     }
@@ -88,7 +86,7 @@ impl Timing {
         ms("slow_request_ms", &mut self.slow_request_ms);
         ms("drain_timeout_ms", &mut self.drain_timeout_ms);
         let repair = &mut self.read_repair_bytes_per_s_max;
-        table.number("read_repair_bytes_per_s_max", repair, 1..=1 << 40, "a number of bytes a second");
+        table.number("read_repair_bytes_per_s_max", repair, 1..=1 << 40, "a number of bytes per second");
     }
 
     pub(super) fn check(&self, source: &Source, problems: &mut Problems) {

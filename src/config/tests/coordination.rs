@@ -1,8 +1,8 @@
-//! What the section `[coordination]` may say.
+//! The `[coordination]` section.
 
 use super::*;
 
-/// The cluster of [`CLUSTER`] with keys in its section, which begins at line 11.
+/// Loads [`CLUSTER`] with `keys` in its coordination section, which starts on line 11.
 fn with(keys: &str) -> Result<Config, Vec<String>> {
     load(NODE, &format!("{CLUSTER}[coordination]\n{keys}\n"))
 }
@@ -15,19 +15,19 @@ fn voters(nodes: u32, keys: &str) -> Vec<u32> {
 }
 
 #[test]
-fn an_odd_number_votes() {
+fn the_number_of_voters_is_odd() {
     let by_default = [1, 2, 3, 4].map(|nodes| voters(nodes, ""));
     assert_eq!(by_default, [vec![1], vec![1], vec![1, 2, 3], vec![1, 2, 3]]);
     assert_eq!(voters(4, "voters = [2, 4, 3]"), [2, 4, 3]);
     assert_eq!(voters(5, "voters = [1, 2, 3, 4, 5]").len(), 5);
     for (keys, message) in [
-        ("voters = [1, 2]", "found 2 voters; name 1, 3 or 5: they survive the loss of 0, 1 or 2"),
-        ("voters = []", "found 0 voters; name 1, 3 or 5: they survive the loss of 0, 1 or 2"),
+        ("voters = [1, 2]", "found 2 voters; list 1, 3 or 5, which tolerate 0, 1 or 2 failures"),
+        ("voters = []", "found 0 voters; list 1, 3 or 5, which tolerate 0, 1 or 2 failures"),
         (
             "voters = [1, 2, 4]",
             "node 4 is not in the node list, which has 1, 2, 3; correct the id or add the node to the list",
         ),
-        ("voters = [1, 2, 1]", "node 1 is named twice; each votes once"),
+        ("voters = [1, 2, 1]", "node 1 is listed twice; remove the duplicate"),
         ("voters = [1, \"2\", 3]", "found an array, expected a list of node ids, as in [1, 2, 3]"),
         ("voters = 1", "found 1, expected a list of node ids, as in [1, 2, 3]"),
     ] {
@@ -35,9 +35,8 @@ fn an_odd_number_votes() {
     }
 }
 
-/// Files as people save them: each with its own node first.
 #[test]
-fn the_order_of_the_nodes_decides_nothing() {
+fn voters_do_not_depend_on_node_order() {
     let of = |ids: [u32; 4]| {
         let node = |id: u32| format!("[[nodes]]\nid = {id}\naddress = \"127.0.0.1:{}\"\n", 7000 + id);
         let nodes: String = ids.into_iter().map(node).collect();
@@ -52,29 +51,29 @@ fn the_order_of_the_nodes_decides_nothing() {
 }
 
 #[test]
-fn an_empty_folder_is_waited_with_as_the_operator_says() {
+fn replace_after_is_a_duration_or_never() {
     let after = |keys: &str| with(keys).map(|config| config.cluster.coordination.replace_after_ms);
     assert_eq!(after("").unwrap(), Some(600_000));
     assert_eq!(after("replace_after = \"0s\"").unwrap(), Some(0));
     assert_eq!(after("replace_after = \"never\"").unwrap(), None);
-    let expected = "found \"366d\", expected \"never\" or a duration to 365d, as in \"10m\"";
+    let expected = "found \"366d\", expected \"never\" or a duration up to 365d, as in \"10m\"";
     assert_eq!(one(with("replace_after = \"366d\"")), format!("c.toml:12: coordination.replace_after: {expected}"));
 }
 
 #[test]
-fn times_follow_each_other() {
+fn timeouts_must_be_consistent() {
     with("heartbeat_ms = 100\nelection_timeout_ms = 500\nsession_timeout_ms = 1000").unwrap();
     with("heartbeat_ms = 10\nelection_timeout_ms = 30").unwrap();
     for (keys, message) in [
         (
             "election_timeout_ms = 599",
             "election_timeout_ms: 599 is less than three times coordination.heartbeat_ms = 200: \
-             a late heartbeat would depose a leader",
+             a late heartbeat would start an election",
         ),
         (
             "session_timeout_ms = 1999",
             "session_timeout_ms: 1999 is less than twice coordination.election_timeout_ms = 1000: \
-             all nodes would count as gone whenever a leader is elected",
+             every leader election would expire all sessions",
         ),
         (
             "session_timeout_ms = 999",
@@ -97,7 +96,7 @@ fn zookeeper_needs_servers_and_a_path() {
     assert_eq!(cluster.coordination_root(), "/apps/kv");
     assert_eq!(
         one(zookeeper("")),
-        "c.toml:11: coordination.servers: is missing; give where ZooKeeper is: host:port, several separated by commas"
+        "c.toml:11: coordination.servers: is missing; expected ZooKeeper's addresses as host:port, separated by commas"
     );
     assert_eq!(
         one(zookeeper("servers = \"a:1,b\"")),
@@ -107,26 +106,26 @@ fn zookeeper_needs_servers_and_a_path() {
         assert_eq!(
             one(zookeeper(&format!("servers = \"a:1\"\nroot = \"{root}\""))),
             format!(
-                "c.toml:14: coordination.root: '{root}' is no path; \
-                 give one such as /kv, with names between its slashes and none at its end"
+                "c.toml:14: coordination.root: '{root}' is not a valid path; use an absolute path without a trailing \
+                 slash, such as /kv"
             )
         );
     }
     // The default follows from the name, and may not be one.
     let named = CLUSTER.replace("\"t\"", "\"a/\"");
     let refused = load(NODE, &format!("{named}[coordination]\nkind = \"zookeeper\"\nservers = \"a:1\"\n"));
-    assert!(one(refused).starts_with("c.toml:11: coordination.root: '/a/' is no path; "));
+    assert!(one(refused).starts_with("c.toml:11: coordination.root: '/a/' is not a valid path; "));
 }
 
 #[test]
 fn keys_of_the_other_service_are_refused() {
     for key in ["servers = \"a:1\"", "root = \"/kv\""] {
-        let message = "means nothing with kind = \"embedded\"; leave it out, or set coordination.kind = \"zookeeper\"";
+        let message = "has no effect with kind = \"embedded\"; remove it, or set coordination.kind = \"zookeeper\"";
         let name = key.split(' ').next().unwrap();
         assert_eq!(one(with(key)), format!("c.toml:12: coordination.{name}: {message}"));
     }
     for key in ["voters = [1]", "heartbeat_ms = 1", "election_timeout_ms = 1", "snapshot_every = 100"] {
-        let message = "means nothing with kind = \"zookeeper\"; leave it out, or set coordination.kind = \"embedded\"";
+        let message = "has no effect with kind = \"zookeeper\"; remove it, or set coordination.kind = \"embedded\"";
         let name = key.split(' ').next().unwrap();
         let refused = with(&format!("kind = \"zookeeper\"\nservers = \"a:1\"\n{key}"));
         assert_eq!(one(refused), format!("c.toml:14: coordination.{name}: {message}"));
@@ -134,7 +133,7 @@ fn keys_of_the_other_service_are_refused() {
 }
 
 #[test]
-fn only_files_have_to_ask_for_a_new_cluster() {
+fn bootstrap_is_implied_without_a_file() {
     assert!(!load(NODE, CLUSTER).unwrap().cluster.coordination.bootstrap);
     assert!(with("bootstrap = true").unwrap().cluster.coordination.bootstrap);
     let none = Overrides::default();
@@ -144,10 +143,10 @@ fn only_files_have_to_ask_for_a_new_cluster() {
 }
 
 #[test]
-fn the_summary_says_who_coordinates() {
+fn the_summary_describes_the_coordination_service() {
     for (keys, words) in [
-        ("", "by nodes 1, 2, 3, any 1 of which may be lost; this node waits for a cluster that was made elsewhere"),
-        ("voters = [2]\nbootstrap = true", "by node 2 alone; this node helps to make the cluster if there is none."),
+        ("", "by nodes 1, 2, 3, any 1 of which may be lost; this node waits for an existing cluster"),
+        ("voters = [2]\nbootstrap = true", "by node 2 alone; this node helps to create the cluster if none exists."),
         ("kind = \"zookeeper\"\nservers = \"a:1,b:2\"", "by ZooKeeper at a:1, b:2 under /t; "),
     ] {
         let summary = with(keys).unwrap().summary();
@@ -156,7 +155,7 @@ fn the_summary_says_who_coordinates() {
 }
 
 #[test]
-fn a_node_that_is_down_is_removed_when_the_operator_says() {
+fn auto_remove_after_is_a_duration_or_never() {
     let after = |keys: &str| with(keys).map(|config| config.cluster.coordination.auto_remove_after_ms);
     assert_eq!(after("").unwrap(), Some(1_800_000));
     assert_eq!(after("auto_remove_after = \"90s\"").unwrap(), Some(90_000));
@@ -164,16 +163,16 @@ fn a_node_that_is_down_is_removed_when_the_operator_says() {
     assert_eq!(after("kind = \"zookeeper\"\nservers = \"a:1\"\nauto_remove_after = \"2h\"").unwrap(), Some(7_200_000));
     for bad in ["\"30\"", "\"999ms\"", "\"366d\"", "\"0s\"", "30"] {
         let expected = "expected \"never\" or a duration from 1s to 365d, as in \"30m\"";
-        let told = format!("c.toml:12: coordination.auto_remove_after: found {bad}, {expected}");
-        assert_eq!(one(with(&format!("auto_remove_after = {bad}"))), told);
+        let message = format!("c.toml:12: coordination.auto_remove_after: found {bad}, {expected}");
+        assert_eq!(one(with(&format!("auto_remove_after = {bad}"))), message);
     }
     let summary = |keys: &str| with(keys).unwrap().summary();
-    assert!(summary("").contains(" A node that is down for 30m is taken to be gone. "));
-    assert!(summary("auto_remove_after = \"never\"").contains(" is taken to be gone only when an operator says so. "));
+    assert!(summary("").contains(" A node that is down for 30m is removed automatically. "));
+    assert!(summary("auto_remove_after = \"never\"").contains(" is removed only by an operator. "));
 }
 
 #[test]
-fn a_single_voter_among_several_nodes_is_warned_of() {
+fn a_single_voter_among_several_nodes_causes_a_warning() {
     let warnings = with("voters = [2]").unwrap().warnings();
     assert!(warnings.len() == 1 && warnings[0].starts_with("SINGLE VOTER: while node 2 is down "), "{warnings:?}");
     assert!(with("kind = \"zookeeper\"\nservers = \"a:1\"").unwrap().warnings().is_empty());

@@ -1,4 +1,4 @@
-//! A node that asks a running cluster instead of reading its file.
+//! Nodes that join a running cluster.
 
 use super::*;
 
@@ -25,8 +25,8 @@ fn listen_and_data_are_required() {
     assert_eq!(
         load("join = [\"a:1\"]\n", CLUSTER).unwrap_err(),
         [
-            "n.toml: data_dir: is missing; give the folder for this node's data, relative to this file (or --data-dir)",
-            "n.toml: listen: is missing; give host:port to listen on (or --listen)",
+            "n.toml: data_dir: is missing; expected this node's data directory, relative to this file (or --data-dir)",
+            "n.toml: listen: is missing; expected host:port to listen on (or --listen)",
         ]
     );
 }
@@ -35,10 +35,10 @@ fn listen_and_data_are_required() {
 fn a_node_is_listed_or_joins() {
     assert_eq!(
         one(joining("cluster = \"c.toml\"\n")),
-        "n.toml:1: join: a node that joins learns its cluster from the node it asks; leave out either this or cluster"
+        "n.toml:1: join: join and cluster are mutually exclusive; remove one of them"
     );
     for key in ["zone = \"z\"", "weight = 1"] {
-        let message = "is for a node that joins; of this one it stands in the node list, which its cluster's file has";
+        let message = "applies only with join; set it in this node's [[nodes]] table in the cluster file";
         let name = key.split(' ').next().unwrap();
         assert_eq!(node_refusal(key), format!("n.toml:4: {name}: {message}"));
     }
@@ -60,8 +60,8 @@ fn addresses_can_be_dialled() {
         assert_eq!(
             one(load(&node, CLUSTER)),
             format!(
-                "n.toml: advertise: {everywhere} is where the node listens, on all its addresses; \
-                 give the one at which the others reach it"
+                "n.toml: advertise: {everywhere} is a wildcard address; set advertise to an address that other nodes \
+                 can reach"
             )
         );
         load(&format!("{node}advertise = \"db:7004\"\n"), CLUSTER).unwrap();
@@ -76,26 +76,27 @@ fn arguments_join_with_or_without_a_file() {
     let config = load_with("listen = \"localhost:1\"\ndata_dir = \"d\"\n", CLUSTER, &join).unwrap();
     assert_eq!(config.node.join, ["a:1", "b:2"]);
     let refused = one(load_with(NODE, CLUSTER, &join));
-    assert!(refused.starts_with("--join (KV_JOIN): a node that joins learns its cluster"), "{refused}");
+    assert!(refused.starts_with("--join (KV_JOIN): join and cluster are mutually exclusive"), "{refused}");
 
     let whole = Overrides { listen: Some("localhost:4".into()), data_dir: Some("d".into()), ..join.clone() };
     let config = Config::join(&whole).unwrap();
     assert_eq!((config.node.id, config.node.entry().address), (NodeId(0), "localhost:4".into()));
     assert_eq!(
         Config::join(&join).unwrap_err().to_string(),
-        "command line: data_dir: is missing; give the folder for this node's data, relative to this file (or --data-dir)\n\
-         command line: listen: is missing; give host:port to listen on (or --listen)"
+        "command line: data_dir: is missing; expected this node's data directory, relative to this file (or \
+         --data-dir)\n\
+         command line: listen: is missing; expected host:port to listen on (or --listen)"
     );
 }
 
 #[test]
-fn the_summary_says_whom_it_asks() {
+fn the_summary_names_the_seed_nodes() {
     let summary = joining("zone = \"z\"\n").unwrap().summary();
     assert!(
-        summary.starts_with("A node that gets its number from the cluster listens on 127.0.0.1:7004 "),
+        summary.starts_with("This node (id assigned by the cluster) listens on 127.0.0.1:7004 "),
         "{summary}"
     );
-    let words = " It joins the cluster of 10.0.0.1:8000 as 127.0.0.1:7004 in zone 'z' with weight 100.";
+    let words = " It joins the cluster through 10.0.0.1:8000 as 127.0.0.1:7004 in zone 'z' with weight 100.";
     assert!(summary.ends_with(words), "{summary}");
     assert!(joining("id = 9\n").unwrap().summary().starts_with("Node 9 listens on "));
     assert!(joining("").unwrap().warnings().is_empty());

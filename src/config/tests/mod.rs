@@ -1,4 +1,4 @@
-//! Every refusal by its exact words, and the reference page against the built-in defaults.
+//! Checks the exact text of every configuration error, and the reference file against the defaults.
 
 mod cluster;
 mod coordination;
@@ -14,7 +14,7 @@ use super::*;
 use crate::core::bucket::Bucket;
 use crate::core::id::NodeId;
 
-/// A cluster file that nothing is wrong with; tests put their mistake behind it or in its place.
+/// A valid cluster file.
 const CLUSTER: &str = r#"name = "t"
 [[nodes]]
 id = 1
@@ -27,10 +27,10 @@ id = 3
 address = "127.0.0.1:7003"
 "#;
 
-/// A node file that nothing is wrong with.
+/// A valid node file.
 const NODE: &str = "cluster = \"c.toml\"\nid = 1\ndata_dir = \"d\"\n";
 
-/// Reads two files `n.toml` and `c.toml` of a fresh folder, whose name is cut from all messages.
+/// Loads `n.toml` and `c.toml` from a temporary directory, whose path is removed from the messages.
 fn load_with(node: &str, cluster: &str, overrides: &Overrides) -> Result<Config, Vec<String>> {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("n.toml"), node).unwrap();
@@ -48,12 +48,12 @@ fn load(node: &str, cluster: &str) -> Result<Config, Vec<String>> {
     load_with(node, cluster, &Overrides::default())
 }
 
-/// The one refusal of a node's file with `rest` behind [`NODE`], so from line 4 on.
+/// The single error for [`NODE`] followed by `rest`, which starts on line 4.
 fn node_refusal(rest: &str) -> String {
     one(load(&format!("{NODE}{rest}"), CLUSTER))
 }
 
-/// The one refusal of a cluster's file with `rest` behind [`CLUSTER`], so from line 11 on.
+/// The single error for [`CLUSTER`] followed by `rest`, which starts on line 11.
 fn cluster_refusal(rest: &str) -> String {
     one(load(NODE, &format!("{CLUSTER}{rest}")))
 }

@@ -1,4 +1,4 @@
-//! What a node's file may say, and what overrides it.
+//! The node file and its overrides.
 
 use super::*;
 
@@ -16,10 +16,10 @@ fn cluster_id_and_data_dir_are_required() {
     assert_eq!(
         load("", CLUSTER).unwrap_err(),
         [
-            "n.toml: cluster: is missing; give the path of cluster.toml, relative to this file; \
+            "n.toml: cluster: is missing; expected the path of cluster.toml, relative to this file; \
              or join, to join a running cluster",
-            "n.toml: data_dir: is missing; give the folder for this node's data, relative to this file (or --data-dir)",
-            "n.toml: id: is missing; give the node's number in the node list (or --id)",
+            "n.toml: data_dir: is missing; expected this node's data directory, relative to this file (or --data-dir)",
+            "n.toml: id: is missing; expected this node's id in the cluster file (or --id)",
         ]
     );
 }
@@ -27,7 +27,7 @@ fn cluster_id_and_data_dir_are_required() {
 #[test]
 fn a_wrong_id_is_not_compared_with_the_list() {
     let node = NODE.replace("id = 1", "id = 0\nadvertise = \"127.0.0.1:7002\"");
-    assert_eq!(one(load(&node, CLUSTER)), "n.toml:2: id: found 0, expected a node's number from 1 to 4294967295");
+    assert_eq!(one(load(&node, CLUSTER)), "n.toml:2: id: found 0, expected a node id from 1 to 4294967295");
 }
 
 #[test]
@@ -46,12 +46,12 @@ fn arguments_override_the_file() {
     let node = load_with("cluster = \"c.toml\"\nlisten = \"x\"\n", CLUSTER, &overrides).unwrap().node;
     assert_eq!((node.id, node.listen.as_str(), node.advertise.as_str()), (NodeId(2), "0.0.0.0:9000", "127.0.0.1:7002"));
     assert_eq!((node.data_dir, node.insecure, node.new_disk), ("elsewhere".into(), true, true));
-    let doors = [node.http.listen.as_deref(), node.resp.listen.as_deref()];
-    assert_eq!(doors, [Some("0.0.0.0:9098"), Some("0.0.0.0:9380")]);
+    let ports = [node.http.listen.as_deref(), node.resp.listen.as_deref()];
+    assert_eq!(ports, [Some("0.0.0.0:9098"), Some("0.0.0.0:9380")]);
 }
 
 #[test]
-fn http_is_spoken_where_somebody_says_so() {
+fn http_is_disabled_by_default() {
     assert_eq!(load(NODE, CLUSTER).unwrap().node.http.listen, None);
     let http = "[http]\nlisten = \"localhost:1\"\nworkers = 2\ncors_origins = [\"*\"]\n";
     let HttpConfig { listen, workers, cors_origins } = load(&format!("{NODE}{http}"), CLUSTER).unwrap().node.http;
@@ -63,19 +63,19 @@ fn http_is_spoken_where_somebody_says_so() {
 }
 
 #[test]
-fn each_port_is_one_of_its_own() {
+fn ports_must_differ() {
     let refused = node_refusal("[http]\nlisten = \"localhost:7001\"\n");
     assert_eq!(
         refused,
-        "n.toml:5: http.listen: localhost:7001 is taken by listen already; give each a port of its own"
+        "n.toml:5: http.listen: localhost:7001 is already used by listen; choose another port"
     );
     let refused = node_refusal("http.listen = \"127.0.0.1:1\"\n[resp]\nlisten = \"127.0.0.1:1\"\n");
-    assert!(refused.starts_with("n.toml:6: resp.listen: 127.0.0.1:1 is taken by http.listen already"), "{refused}");
+    assert!(refused.starts_with("n.toml:6: resp.listen: 127.0.0.1:1 is already used by http.listen"), "{refused}");
 }
 
 #[test]
 fn a_tilde_is_home() {
-    let home = std::env::home_dir().expect("whoever tests has one");
+    let home = std::env::home_dir().expect("a home directory");
     let node = NODE.replace("\"d\"", "\"~/kv-none/d\"");
     assert_eq!(load(&node, CLUSTER).unwrap().node.data_dir, home.join("kv-none/d"));
     let overrides = Overrides { data_dir: Some("~/kv-none/e".into()), ..Overrides::default() };
@@ -105,13 +105,13 @@ fn a_node_is_in_the_list_under_its_address() {
     assert_eq!(
         node_refusal("advertise = \"db:7001\""),
         "n.toml:4: advertise: db:7001 is not node 1's address in the node list, 127.0.0.1:7001; \
-         make them equal or leave this out"
+         make them equal or remove advertise"
     );
 }
 
 #[test]
-fn beyond_loopback_needs_consent() {
-    let message = "can be reached from other machines; give tls = \"tls.pem\" (kv-cli certs makes it), listen on \
+fn a_remote_address_needs_tls_or_insecure() {
+    let message = "can be reached from other machines; set tls = \"tls.pem\" (create it with kv-cli certs), listen on \
                    127.0.0.1, or set insecure = true (--insecure) on a network you trust";
     assert_eq!(node_refusal("listen = \"0.0.0.0:7001\""), format!("n.toml:4: listen: 0.0.0.0:7001 {message}"));
     let beyond = CLUSTER.replace("127.0.0.1:7001", "db1:7001");
@@ -121,7 +121,7 @@ fn beyond_loopback_needs_consent() {
 }
 
 #[test]
-fn certificates_that_cannot_be_used_are_told_at_the_start() {
+fn an_unusable_tls_file_is_reported() {
     let refusal = node_refusal("tls = \"none.pem\"");
     assert!(
         refusal.starts_with("n.toml:4: tls: ")
@@ -131,10 +131,10 @@ fn certificates_that_cannot_be_used_are_told_at_the_start() {
 }
 
 #[test]
-fn wrong_values_are_named_with_what_would_be_right() {
+fn invalid_values_are_reported_with_the_expected_ones() {
     for (key, message) in [
         ("listen = \"a\"", "listen: 'a' has no port; give host:port, for example 127.0.0.1:8000"),
-        ("listen = 8000", "listen: found 8000, expected a text of 1 to 255 bytes"),
+        ("listen = 8000", "listen: found 8000, expected a string of 1 to 255 bytes"),
         ("insecure = \"yes\"", "insecure: found \"yes\", expected true or false"),
         ("arbiters = -1", "arbiters: found -1, expected a number of threads from 0 to 1024"),
         ("storage = [1]", "storage: found an array, expected a table"),
@@ -205,7 +205,7 @@ fn values_that_contradict_each_other_are_refused() {
         (
             "timing.ping_interval_ms = 501",
             "timing.ping_interval_ms: 501 is more than half of timing.peer_timeout_ms = 1000: \
-             one late ping would take a peer down",
+             one late ping would mark a peer as down",
         ),
     ] {
         assert_eq!(node_refusal(keys).split_once(": ").unwrap().1, message, "{keys}");
@@ -261,22 +261,23 @@ fn the_summary_promises_no_more_than_the_quorums() {
     for (keys, words) in [
         (
             "",
-            "fallbacks stand in for owners that are down; a read sees every write acknowledged before it (r + w > n), \
-             unless fallbacks stood in for owners; concurrent writes are all kept.",
+            "fallbacks replace primaries that are down; a read sees every write acknowledged before it (r + w > n), \
+             unless fallbacks were used; concurrent writes with a causal context are kept as siblings.",
         ),
         (
             "sloppy = false",
-            "nobody stands in for owners that are down; \
-             a read sees every write acknowledged before it (r + w > n); concurrent writes are all kept.",
+            "fallbacks are disabled; \
+             a read sees every write acknowledged before it (r + w > n); concurrent writes with a causal context are \
+             kept as siblings.",
         ),
         (
             "pr = 2\npw = 2\nconflict = \"lww\"",
             "a read sees every write acknowledged before it (pr + pw > n); \
-             of concurrent writes the newest survives.",
+             the last write wins among concurrent writes.",
         ),
-        ("r = 1", "a read may miss a recent write (r + w <= n); concurrent writes are all kept."),
-        ("[buckets.b]", "concurrent writes are all kept. One other bucket has properties of its own."),
-        ("[buckets.b]\n[buckets.c]", "concurrent writes are all kept. 2 other buckets have properties of their own."),
+        ("r = 1", "a read may miss a recent write (r + w <= n); concurrent writes with a causal context are kept as siblings."),
+        ("[buckets.b]", "concurrent writes with a causal context are kept as siblings. One other bucket has its own properties."),
+        ("[buckets.b]\n[buckets.c]", "concurrent writes with a causal context are kept as siblings. 2 other buckets have their own properties."),
     ] {
         let summary = load(NODE, &format!("{CLUSTER}{fourth}{keys}\n")).unwrap().summary();
         assert!(summary.ends_with(words), "{summary}");
@@ -284,19 +285,19 @@ fn the_summary_promises_no_more_than_the_quorums() {
 }
 
 #[test]
-fn risky_choices_are_warned_of() {
+fn risky_settings_cause_warnings() {
     assert!(load(NODE, CLUSTER).unwrap().warnings().is_empty());
     let risky = "insecure = true\nstorage.engine = \"memory\"\nstorage.sync = \"interval\"\n";
     assert_eq!(
         load(&format!("{NODE}{risky}"), CLUSTER).unwrap().warnings(),
         [
-            "INSECURE: 127.0.0.1:7001 accepts whoever reaches it; links are neither encrypted nor authenticated \
+            "INSECURE: 127.0.0.1:7001 accepts any client; connections are neither encrypted nor authenticated \
              (insecure = true)",
-            "VOLATILE: everything is lost when this node stops (storage.engine = \"memory\")",
-            "UNSYNCED: a power loss takes acknowledged writes of the last 1000 ms (storage.sync = \"interval\")",
+            "VOLATILE: all data is lost when this node stops (storage.engine = \"memory\")",
+            "UNSYNCED: a power loss can lose acknowledged writes of the last 1000 ms (storage.sync = \"interval\")",
         ]
     );
     let never = load(&format!("{NODE}storage.sync = \"never\"\n"), CLUSTER).unwrap();
-    let message = "UNSYNCED: a power loss may take any acknowledged write (storage.sync = \"never\")";
+    let message = "UNSYNCED: a power loss can lose any acknowledged write (storage.sync = \"never\")";
     assert_eq!(never.warnings(), [message]);
 }

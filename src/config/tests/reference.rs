@@ -1,4 +1,4 @@
-//! `config/reference.toml` against the built-in defaults: equal, complete, and each key explained.
+//! Checks that `config/reference.toml` shows and explains every key with its default.
 
 use super::super::problem::Problems;
 use super::super::table::read_file;
@@ -6,13 +6,13 @@ use super::*;
 
 const REFERENCE: &str = include_str!("../../../config/reference.toml");
 
-/// The two files that the page shows.
+/// The cluster file and the node file.
 fn halves() -> (&'static str, &'static str) {
     let middle = REFERENCE.find("# ===== node1.toml").expect("the second half has its heading");
     REFERENCE.split_at(middle)
 }
 
-/// A half with what its comments offer instead of a section in that section's place.
+/// Replaces a section with the commented-out alternative that follows it.
 fn with_alternative(half: &str) -> String {
     let (before, rest) = half.split_once("# ----- or").expect("an alternative");
     let (block, after) = rest.split_once("# -----\n").expect("its end");
@@ -21,7 +21,7 @@ fn with_alternative(half: &str) -> String {
     [&before[..section], &lines.collect::<Vec<_>>().join("\n"), "\n", after].concat()
 }
 
-/// Both halves read without their checks, and the keys that they leave out.
+/// Reads both files without cross-key checks. Also returns the keys that they omit.
 fn read(cluster: &str, node: &str) -> (Config, Vec<String>) {
     let (mut config, mut problems, mut path) = (Config::default(), Problems::default(), Default::default());
     let read_cluster = read_file("cluster", cluster, &mut problems, |table| config.cluster.read(table));
@@ -51,7 +51,7 @@ fn the_reference_leaves_no_key_out() {
     assert_eq!(left_out, [""; 0]);
 }
 
-/// The first node shows all keys of a node, the others what they must.
+/// Only the first `[[nodes]]` table shows the optional keys.
 fn repeats(key: &str) -> bool {
     key.starts_with("nodes[1].") || key.starts_with("nodes[2].")
 }
@@ -86,17 +86,20 @@ fn the_alternatives_can_be_copied() {
 
 #[test]
 fn each_key_is_explained() {
-    let mut nodes = 0;
     let (cluster, node) = halves();
-    let pages = [REFERENCE, &with_alternative(cluster), &with_alternative(node)];
-    for line in pages.iter().flat_map(|page| page.lines()) {
-        nodes += usize::from(line == "[[nodes]]");
-        let is_key = line.contains(" = ") && !line.starts_with('#');
-        assert!(!is_key || line.contains(" # ") || nodes > 1 && line.starts_with(['i', 'a']), "no comment: {line}");
+    for page in [REFERENCE, &with_alternative(cluster), &with_alternative(node)] {
+        let (mut nodes, mut previous) = (0, "");
+        for line in page.lines() {
+            nodes += usize::from(line == "[[nodes]]");
+            let is_key = line.contains(" = ") && !line.starts_with('#');
+            let is_explained = line.contains(" # ") || previous.starts_with('#');
+            assert!(!is_key || is_explained || nodes > 1 && line.starts_with(['i', 'a']), "no comment: {line}");
+            previous = line;
+        }
     }
 }
 
-/// A key that is read into the wrong field, or into none, would pass for a default.
+/// A key that is read into the wrong field, or not at all, would still compare equal to the defaults.
 #[test]
 fn each_number_is_read_into_its_own_field() {
     let (cluster, node) = halves();
