@@ -1,4 +1,4 @@
-//! What a request can fail with, and what its caller may do then.
+//! Request errors, and whether a failed request took effect or may be retried.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,166 +6,152 @@ use super::Kind;
 use crate::core::access::is_denial;
 use crate::core::id::{Epoch, NodeId, Partition};
 
-/// Why a request was not met.
+/// Why a request failed.
+///
+/// Unless [`Failure::outcome_unknown`] is true, the request had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
-    /// The request can never be met as it stands, or not for who asks ([`Failure::is_denied`]); nothing was sent.
+    /// The request is invalid, or the caller lacks permission ([`Failure::is_denied`]).
     #[error("{0}")]
     Invalid(String),
-    /// The context is not one that this cluster gave out; nothing was sent.
-    #[error("bad context: {0}; read the key again and use the context of that answer")]
+    /// The causal context is malformed or was not issued for this key.
+    #[error("bad context: {0}; read the key again and use the context that the read returns")]
     BadContext(String),
-    /// Something is over its limit; nothing was stored.
+    /// A size limit is exceeded.
     #[error("{what} has {bytes} bytes, the limit is {limit}")]
     TooLarge {
-        /// bucket, key, value or object.
+        /// `bucket`, `key`, `value`, `metadata` or `object`.
         what: String,
-        /// Its bytes.
         bytes: u64,
-        /// Bytes allowed.
         limit: u64,
     },
-    /// The write would leave more siblings, or context entries, than allowed; nothing was stored.
+    /// The write would exceed the limit on siblings or on context entries.
     #[error(
-        "the key would have {have} {what}, the limit is {limit}; read it and write the resolved value with the context of that read"
+        "the key would have {have} {what}, the limit is {limit}; read it and write the resolved value with the context \
+         of that read"
     )]
     TooMany {
-        /// siblings or context entries.
+        /// `siblings` or `context entries`.
         what: String,
-        /// How many there would be.
         have: u32,
-        /// How many are allowed.
         limit: u32,
     },
-    /// The object to be merged was held so long ago that what was deleted since may be forgotten, and would come back. Nothing was done.
+    /// The backup to merge is so old that tombstones written since may have been reaped.
     #[error(
-        "it was held {} ago, and what was deleted may be forgotten after {}: deleted keys would come back",
-        length(*age_ms),
-        length(*age_ms_max)
+        "this data is {} old and tombstones may be purged after {}; restoring it could resurrect deleted keys",
+        rough_duration(*age_ms),
+        rough_duration(*age_ms_max)
     )]
-    Outdated {
-        /// Milliseconds since it was held.
-        age_ms: u64,
-        /// The oldest that is merged.
-        age_ms_max: u64,
-    },
-    /// The request is for a key with one value, and this one has several; nothing was done.
+    Outdated { age_ms: u64, age_ms_max: u64 },
+    /// The request needs a single value, but the key has siblings.
     #[error("the key has {count} siblings; read it and write the resolved value with the context of that read")]
-    Siblings {
-        /// How many.
-        count: u32,
-    },
-    /// Too few replicas can answer.
+    Siblings { count: u32 },
+    /// Too few replicas are available. This is reported as soon as it is certain, often before anything is sent.
     #[error(
-        "{} quorum not met, {}{}{}",
+        "{} quorum not met, {}, but {}{}",
         kind_word(*kind),
-        size_clause(kind.letter(), (*needed, *got), (*primaries_needed, *primaries_got), unleased),
-        absence_clause(missing, unleased),
+        quorum_clause(kind.letter(), (*needed, *got), (*primaries_needed, *primaries_got)),
+        cause_clause(missing, unleased, *kind == Kind::Write && !*applied),
         outcome_clause(*kind, *applied)
     )]
     QuorumNotMet {
-        /// Read or write.
         kind: Kind,
-        /// r or w.
+        /// R or W.
         needed: u8,
-        /// Replicas that answered.
+        /// Replicas that had answered. Zero if the request was refused before it was sent.
         got: u8,
-        /// pr or pw.
+        /// PR or PW.
         primaries_needed: u8,
-        /// Owners that answered with a lease.
+        /// Primaries that had answered with a lease.
         primaries_got: u8,
-        /// Owners that cannot answer.
+        /// Primaries that are unreachable or failed the request.
         missing: Vec<NodeId>,
-        /// Owners that answered and count in no pr or pw: their sessions with the coordination service are not confirmed.
+        /// Primaries that answered without a lease, and so do not count towards PR or PW.
         unleased: Vec<NodeId>,
-        /// Whether a replica may hold the write all the same.
+        /// Whether a replica may have stored the write anyway.
         applied: bool,
     },
-    /// Time ran out.
-    #[error("{} timed out after {after_ms} ms with {got} of {}={needed} answers (waiting for node {}){}", kind_word(*kind), kind.letter(), node_list(waiting_for), outcome_clause(*kind, *applied))]
-    Timeout {
-        /// Read or write.
-        kind: Kind,
-        /// r or w.
-        needed: u8,
-        /// Replicas that answered.
-        got: u8,
-        /// Who had not answered.
-        waiting_for: Vec<NodeId>,
-        /// Milliseconds waited.
-        after_ms: u32,
-        /// Whether a replica may hold the write all the same.
-        applied: bool,
-    },
-    /// The request asks for owners, and the node that coordinates it has no lease: the coordination service may have ended its
-    /// session, and changed the ring since. Another node may have one; so may this one later.
+    /// The deadline passed.
     #[error(
-        "node {node} cannot promise this {}: its session with the coordination service is not confirmed, so its ring may \
-         be stale; sloppy requests go on{}",
-        strict_word(*kind),
+        "{} timed out after {after_ms} ms with {got} of {}={needed} answers{}{}",
+        kind_word(*kind),
+        kind.letter(),
+        waiting_clause(waiting_for),
+        outcome_clause(*kind, *applied)
+    )]
+    Timeout {
+        kind: Kind,
+        /// R or W.
+        needed: u8,
+        /// Replicas that had answered.
+        got: u8,
+        waiting_for: Vec<NodeId>,
+        after_ms: u32,
+        /// Whether a replica may have stored the write anyway.
+        applied: bool,
+    },
+    /// The request needs primaries (PR or PW above zero), but the coordinating node has no lease, so the ring may have
+    /// changed without its knowledge. Another node may have a lease, and this one may regain it.
+    #[error(
+        "node {node} cannot serve a strict {}: it has no lease from the coordination service, so its ring may be \
+         stale{}",
+        kind_word(*kind),
         outcome_clause(*kind, *applied)
     )]
     RingMayBeStale {
-        /// Read or write.
         kind: Kind,
-        /// Which.
         node: NodeId,
-        /// Whether replicas hold the write all the same: the lease ended while they were asked.
+        /// Whether the write was stored anyway, because the lease expired while it was in flight.
         applied: bool,
     },
-    /// The connection that carried a forwarded write broke: nobody can tell what came of it.
+    /// The write may or may not have taken effect, for example because the link that forwarded it broke.
     #[error("the outcome is unknown: {0}")]
     OutcomeUnknown(String),
-    /// A limit of the node was reached; nothing was done.
+    /// The node reached one of its load limits.
     #[error("overloaded: {limit} reached; try again in {retry_after_ms} ms")]
     Overloaded {
-        /// Which limit, by its configuration key; or the request's timeout, which would be over before its turn comes.
+        /// Usually the configuration key of the limit.
         limit: String,
-        /// When to try again, in milliseconds.
         retry_after_ms: u32,
     },
-    /// The node that should have begun the write cannot write or read its own disk; nothing was done.
-    #[error("node {node} cannot serve this: {reason}; nothing was written")]
-    Unavailable {
-        /// Which.
-        node: NodeId,
-        /// Why.
-        reason: String,
-    },
-    /// The sender's ring is older than the receiver's; nothing was done. Learn the ring again.
-    #[error("the key has moved: the ring is at epoch {epoch}")]
+    /// The node that had to start the write cannot, for example because its disk has failed.
+    #[error("node {node} cannot serve this request: {reason}; nothing was written")]
+    Unavailable { node: NodeId, reason: String },
+    /// The sender's ring is older than the receiver's. Reload the ring and retry.
+    #[error("the key's partition moved at ring epoch {epoch}; retry the request")]
     Moved {
         /// The receiver's epoch.
         epoch: Epoch,
     },
-    /// A page of a listing: too few owners of a partition can tell what they hold. The listing can go on from the same place later,
-    /// or through another node.
+    /// Too few primaries of a partition answered a listing. The listing can resume from the same position later, or
+    /// through another node.
     #[error(
-        "partition {partition} cannot be listed: {needed} of its {owners} owners must answer{}",
+        "partition {partition} cannot be listed: {needed} of its {owners} primaries must answer{}",
         reason_clause(missing)
     )]
     NotCovered {
-        /// The partition that was to be listed.
         partition: Partition,
-        /// r of the bucket.
+        /// The bucket's R.
         needed: u8,
-        /// Owners that there are.
+        /// The number of primaries.
         owners: u8,
-        /// Owners that did not answer, and why. There may be more: it ends as soon as too few are left.
+        /// Primaries that did not answer, with the reasons. There may be more: the listing fails as soon as too few
+        /// remain.
         missing: Vec<(NodeId, String)>,
     },
-    /// The node is stopping; nothing was done.
+    /// The node is shutting down.
     #[error("the node is stopping")]
     ShuttingDown,
 }
 
 impl Failure {
-    /// Whether who asks is no user any more, or lacks a grant.
+    /// Whether the caller's user was removed or lacks a permission. The wire format has no variant for this, so a
+    /// denial is an [`Failure::Invalid`] with a fixed prefix.
     pub fn is_denied(&self) -> bool {
         matches!(self, Failure::Invalid(reason) if is_denial(reason))
     }
 
-    /// Whether the operation may have taken effect all the same. Never send such a write again as a new one.
+    /// Whether the operation may have taken effect despite the error. Do not resend such a write as a new one.
     pub fn outcome_unknown(&self) -> bool {
         match self {
             Failure::QuorumNotMet { applied, .. }
@@ -190,8 +176,8 @@ impl Failure {
         transient && !self.outcome_unknown()
     }
 
-    /// Whether another node may do at once what this one refused: nothing was done, and the reason is this node's own. It may have lost
-    /// replicas that others see, its lease, or its disk.
+    /// Whether another node may succeed immediately: the request had no effect, and the cause may be local to this node
+    /// (its links, its lease or its disk).
     pub fn may_succeed_elsewhere(&self) -> bool {
         matches!(
             self,
@@ -211,18 +197,24 @@ fn kind_word(kind: Kind) -> &'static str {
     }
 }
 
-/// A length of time in the largest unit that it has two of.
-fn length(ms: u64) -> String {
+/// Formats a duration in the largest unit that fits at least twice.
+fn rough_duration(ms: u64) -> String {
     const UNITS: [(u64, &str); 3] = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
     let unit = UNITS.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms);
     unit.map_or_else(|| format!("{} seconds", ms / 1000), |(unit_ms, name)| format!("{} {name}", ms / unit_ms))
 }
 
+fn plural<'a>(count: usize, one: &'a str, several: &'a str) -> &'a str {
+    if count == 1 { one } else { several }
+}
+
 fn node_list(nodes: &[NodeId]) -> String {
-    match nodes {
-        [] => "nobody".into(),
-        nodes => nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "),
-    }
+    let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    format!("{} {}", plural(ids.len(), "node", "nodes"), ids.join(", "))
+}
+
+fn waiting_clause(nodes: &[NodeId]) -> String {
+    if nodes.is_empty() { String::new() } else { format!(" (waiting for {})", node_list(nodes)) }
 }
 
 fn reason_clause(missing: &[(NodeId, String)]) -> String {
@@ -238,37 +230,31 @@ fn outcome_clause(kind: Kind, applied: bool) -> &'static str {
     }
 }
 
-fn strict_word(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Read => "strict read",
-        Kind::Write => "strict write",
-    }
+/// Names the threshold that was missed. A count of zero answers is left out: it means that the request failed before
+/// any replica could answer, not that all are down.
+fn quorum_clause(letter: char, (needed, got): (u8, u8), (primaries_needed, primaries_got): (u8, u8)) -> String {
+    let replicas = format!("{needed} {}", plural(needed.into(), "replica", "replicas"));
+    let primaries = format!("{primaries_needed} {}", plural(primaries_needed.into(), "primary", "primaries"));
+    let (clause, counted) = match primaries_needed {
+        0 => (format!("{letter}={needed}: needs {replicas}"), got),
+        _ if got >= needed => (format!("P{letter}={primaries_needed}: needs {primaries}"), primaries_got),
+        _ if primaries_needed >= needed => (format!("{letter}={needed}: needs {primaries}"), primaries_got),
+        _ => (format!("{letter}={needed}: needs {replicas} including {primaries}"), got),
+    };
+    if counted == 0 { clause } else { format!("{clause} (got {counted})") }
 }
 
-/// The threshold that was missed, and how far: the one for all replicas, or else the one for owners.
-fn size_clause(
-    letter: char,
-    (needed, got): (u8, u8),
-    (primaries_needed, primaries_got): (u8, u8),
-    unleased: &[NodeId],
-) -> String {
-    if got < needed || primaries_needed == 0 {
-        return format!("{letter}={needed}: {got} answered");
+/// Names the primaries that do not count. If the request `is_unsent`, none of them can have failed it.
+fn cause_clause(missing: &[NodeId], unleased: &[NodeId], is_unsent: bool) -> String {
+    let mut causes = vec![];
+    if !missing.is_empty() {
+        let or_failed = if is_unsent { "" } else { " or failed" };
+        causes.push(format!("{} {} unreachable{or_failed}", node_list(missing), plural(missing.len(), "is", "are")));
     }
-    let verb = if unleased.is_empty() { "answered" } else { "counted" };
-    format!("P{letter}={primaries_needed}: {primaries_got} owners {verb}")
-}
-
-/// Who did not answer, and whose answer does not count as an owner's.
-fn absence_clause(missing: &[NodeId], unleased: &[NodeId]) -> String {
-    let mut clause = String::new();
     if !unleased.is_empty() {
-        clause += &format!(", node {} answered without a lease", node_list(unleased));
+        causes.push(format!("{} {} no lease", node_list(unleased), plural(unleased.len(), "has", "have")));
     }
-    if !missing.is_empty() || unleased.is_empty() {
-        clause += &format!(", node {} missing", node_list(missing));
-    }
-    clause
+    if causes.is_empty() { "too few are available to this node".into() } else { causes.join(" and ") }
 }
 
 #[cfg(test)]
@@ -290,13 +276,18 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_short_and_whose_fault_it_is() {
+    fn a_failed_quorum_names_the_threshold_and_the_nodes() {
         let sentences = [
-            (not_met(1, (0, 1), &[2, 3], &[]), "W=2: 1 answered, node 2, 3 missing"),
-            (not_met(2, (2, 1), &[3], &[]), "PW=2: 1 owners answered, node 3 missing"),
-            (not_met(2, (2, 1), &[3], &[2]), "PW=2: 1 owners counted, node 2 answered without a lease, node 3 missing"),
-            (not_met(3, (2, 1), &[], &[2, 3]), "PW=2: 1 owners counted, node 2, 3 answered without a lease"),
-            (not_met(1, (2, 0), &[3], &[2]), "W=2: 1 answered, node 2 answered without a lease, node 3 missing"),
+            (
+                not_met(1, (0, 1), &[2, 3], &[]),
+                "W=2: needs 2 replicas (got 1), but nodes 2, 3 are unreachable or failed",
+            ),
+            (not_met(2, (2, 1), &[3], &[]), "PW=2: needs 2 primaries (got 1), but node 3 is unreachable or failed"),
+            (not_met(3, (2, 1), &[], &[2, 3]), "PW=2: needs 2 primaries (got 1), but nodes 2, 3 have no lease"),
+            (
+                not_met(1, (2, 0), &[3], &[2]),
+                "W=2: needs 2 primaries, but node 3 is unreachable or failed and node 2 has no lease",
+            ),
         ];
         for (failure, sentence) in sentences {
             assert_eq!(failure.to_string(), format!("write quorum not met, {sentence}; the outcome is unknown"));
@@ -304,22 +295,43 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_a_listing_is_named() {
+    fn a_request_refused_before_sending_reports_no_answer_count() {
+        let refused = |kind, primaries_needed, missing: &[NodeId]| {
+            let (needed, got, primaries_got, missing, unleased, applied) = (3, 0, 0, missing.to_vec(), vec![], false);
+            Failure::QuorumNotMet { kind, needed, got, primaries_needed, primaries_got, missing, unleased, applied }
+                .to_string()
+        };
+        assert_eq!(
+            refused(Kind::Write, 0, &[NodeId(3)]),
+            "write quorum not met, W=3: needs 3 replicas, but node 3 is unreachable; nothing was written"
+        );
+        assert_eq!(
+            refused(Kind::Read, 1, &[NodeId(3)]),
+            "read quorum not met, R=3: needs 3 replicas including 1 primary, but node 3 is unreachable or failed"
+        );
+        assert_eq!(
+            refused(Kind::Write, 3, &[]),
+            "write quorum not met, W=3: needs 3 primaries, but too few are available to this node; nothing was written"
+        );
+    }
+
+    #[test]
+    fn a_failed_listing_names_the_missing_primaries() {
         let missing = vec![(NodeId(2), "unreachable".into()), (NodeId(3), "late".into())];
         let failure = Failure::NotCovered { partition: Partition(17), needed: 2, owners: 3, missing };
-        let sentence = "partition 17 cannot be listed: 2 of its 3 owners must answer, and there is no answer from node 2 \
-                        (unreachable), node 3 (late)";
+        let sentence = "partition 17 cannot be listed: 2 of its 3 primaries must answer, and there is no answer from \
+                        node 2 (unreachable), node 3 (late)";
         assert_eq!(failure.to_string(), sentence);
         assert!(failure.retryable());
     }
 
     #[test]
-    fn a_stale_ring_is_retried_unless_the_write_may_hold() {
+    fn a_stale_ring_is_retried_unless_the_write_was_applied() {
         let stale = |kind, applied| Failure::RingMayBeStale { kind, node: NodeId(2), applied };
         assert_eq!(
             stale(Kind::Write, false).to_string(),
-            "node 2 cannot promise this strict write: its session with the coordination service is not confirmed, so its \
-             ring may be stale; sloppy requests go on; nothing was written"
+            "node 2 cannot serve a strict write: it has no lease from the coordination service, so its ring may be \
+             stale; nothing was written"
         );
         assert!(stale(Kind::Read, false).retryable() && stale(Kind::Write, false).retryable());
         let applied = stale(Kind::Write, true);
