@@ -1,4 +1,4 @@
-//! What a bucket promises by default, and how its conflicts are resolved.
+//! Bucket properties: default quorums and conflict handling.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,21 +6,18 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A quorum size as people write it: a number, or a word that follows n.
+/// A quorum size as configured: a number, or a name whose value depends on N.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuorumSize {
-    /// Exactly so many replicas.
     Count(u8),
-    /// One replica.
     One,
-    /// A majority of n.
+    /// A majority of N.
     Quorum,
-    /// All n.
     All,
 }
 
 impl QuorumSize {
-    /// How many of `n` replicas that is.
+    /// The number of replicas out of `n`.
     pub fn of(self, n: u8) -> u8 {
         match self {
             QuorumSize::Count(count) => count,
@@ -48,9 +45,8 @@ impl fmt::Display for QuorumSize {
     }
 }
 
-/// What is wrong with a quorum size.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{0}' is no quorum size: give a number from 0 to 255, or one, quorum or all")]
+#[error("'{0}' is not a quorum size: use a number from 0 to 255, or one, quorum or all")]
 pub struct BadQuorumSize(pub String);
 
 impl FromStr for QuorumSize {
@@ -66,7 +62,7 @@ impl FromStr for QuorumSize {
     }
 }
 
-/// A number or a word, in frames as in TOML.
+/// A number or a name, both on the wire and in TOML.
 impl Serialize for QuorumSize {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -102,32 +98,32 @@ impl<'de> Deserialize<'de> for QuorumSize {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Conflict {
-    /// All are kept, and handed to the reader to resolve.
+    /// Keep all of them for the reader to resolve.
     #[default]
     Siblings,
-    /// The newest by hybrid logical clock survives; the others are lost. Ties break by dot.
+    /// Last write wins, by hybrid logical clock and then by dot. The other writes are lost.
     Lww,
 }
 
-/// What a write without a context covers.
+/// What a write without a causal context replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BlindWrite {
-    /// What the coordinating replica holds, and all older writes of its kind, as SET does elsewhere.
+    /// The coordinating replica's values and all older writes without a context, like Redis `SET`.
     #[default]
     Supersede,
-    /// Nothing: it becomes a sibling of whatever is there.
+    /// Nothing: the write becomes a sibling of the existing values.
     Sibling,
 }
 
-/// What a command that knows only one value of a key does about several.
+/// What a command that expects a single value does if the key has siblings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnSiblings {
-    /// Refuses, and says how to see and resolve them.
+    /// Fail with an error that explains how to resolve them.
     #[default]
     Error,
-    /// Takes the newest.
+    /// Use the newest.
     Newest,
 }
 
@@ -135,28 +131,26 @@ pub enum OnSiblings {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Bucket {
-    /// Replicas of each key; `None` is the cluster's replication, and it may not be more.
+    /// Replicas of each key. The default and maximum is the cluster's replication factor.
     pub n: Option<u8>,
     /// Replicas that must answer a read.
     pub r: QuorumSize,
-    /// Replicas, or fallbacks, that must hold a write durably.
+    /// Replicas, including fallbacks, that must persist a write.
     pub w: QuorumSize,
-    /// How many of `r` must be owners.
+    /// How many of `r` must be primaries.
     pub pr: QuorumSize,
-    /// How many of `w` must be owners.
+    /// How many of `w` must be primaries.
     pub pw: QuorumSize,
-    /// Whether fallbacks stand in for owners that are down.
+    /// Whether fallbacks replace primaries that are down.
     pub sloppy: bool,
-    /// Whether a replica that does not know the key has answered a read. If not, the read asks on until `r` replicas have found
-    /// something, or all have answered: a key is then not missed because some of its owners have yet to hear of it.
+    /// Whether a "not found" reply counts towards `r`. If not, a read continues until `r` replicas have the key or all
+    /// have replied, so it does not miss a key that only some primaries have.
     pub notfound_ok: bool,
-    /// Where `notfound_ok` is false: whether a majority that does not know the key ends the read.
+    /// If `notfound_ok` is false: whether a majority of "not found" replies ends the read.
     pub basic_quorum: bool,
-    /// What happens to concurrent writes.
     pub conflict: Conflict,
-    /// What a write without a context covers.
     pub blind_write: BlindWrite,
-    /// What Redis's commands do about siblings.
+    /// How Redis commands treat siblings.
     pub resp_siblings: OnSiblings,
 }
 
@@ -178,7 +172,7 @@ impl Default for Bucket {
     }
 }
 
-/// All buckets: those with properties of their own, and what the others have. Stored as a map of the former.
+/// The configured buckets and the defaults for all others. Serialized as a map of the configured ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, Bucket>", into = "BTreeMap<String, Bucket>")]
 pub struct Buckets {
@@ -187,14 +181,13 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    /// From configured tables; the one named `default` holds for bare keys and for every bucket without a table.
+    /// The table named `default` applies to bare keys and to every bucket without a table.
     pub fn new<'a>(tables: impl IntoIterator<Item = (&'a String, &'a Bucket)>) -> Buckets {
         let named: BTreeMap<_, _> = tables.into_iter().map(|(n, b)| (n.clone().into_bytes(), b.clone())).collect();
         let default = named.get(super::key::DEFAULT_BUCKET.as_bytes()).cloned().unwrap_or_default();
         Buckets { default, named }
     }
 
-    /// The properties of a bucket.
     pub fn get(&self, name: &[u8]) -> &Bucket {
         self.named.get(name).unwrap_or(&self.default)
     }
@@ -207,7 +200,7 @@ impl From<BTreeMap<String, Bucket>> for Buckets {
 }
 
 impl From<Buckets> for BTreeMap<String, Bucket> {
-    /// The names were text when the buckets were made.
+    /// Lossless, because the names came from strings.
     fn from(buckets: Buckets) -> BTreeMap<String, Bucket> {
         let text = |name: Vec<u8>| String::from_utf8_lossy(&name).into_owned();
         buckets.named.into_iter().map(|(name, bucket)| (text(name), bucket)).collect()

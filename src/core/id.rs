@@ -1,4 +1,4 @@
-//! Names of things: nodes, stores, partitions, epochs.
+//! Identifiers of nodes, stores, clusters, partitions and ring epochs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A node as its operator names it: the number in its configuration. It survives a change of disk.
+/// The node number from the configuration. It survives a disk replacement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u32);
@@ -23,20 +23,17 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A store: one data directory from its making to its loss. The ring names stores, not nodes, because a
-/// node whose disk was replaced remembers nothing of what the old one promised.
-///
-/// In text (JSON, TOML) it is its hexadecimal form: numbers of 128 bits are more than these hold.
+/// The random ID of one data directory. The ring refers to stores, not nodes, because a node with a new disk has none
+/// of the writes that it acknowledged before.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct StoreId(pub u128);
 
-/// A cluster: drawn at random when it is made, kept by every store, checked at every greeting, so that two clusters of one
-/// name never mix.
+/// The random ID of a cluster. Every store records it and every handshake checks it, so two clusters with the same name
+/// cannot mix.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClusterId(pub u128);
 
-/// What identifiers of 128 random bits have in common: hexadecimal in text, where numbers of 128 bits are more than JSON and
-/// TOML hold, and a number in frames.
+/// Implements a 128-bit ID: a number on the wire, and hexadecimal in JSON and TOML, whose numbers are too small.
 macro_rules! random_id {
     ($name:ident, $letter:literal) => {
         impl fmt::Display for $name {
@@ -79,20 +76,18 @@ macro_rules! random_id {
 random_id!(StoreId, 's');
 random_id!(ClusterId, 'c');
 
-/// One start of a store. Stores are kept apart by their id; a copy of one is told from it by its starts: whoever shows an
-/// older number than one that was seen was rolled back, and whoever shows a number that was seen with another nonce is a
-/// second process on a copy of the same bytes.
+/// One start of a store, used to detect copies of a data directory. A lower number than one seen before means a
+/// rollback. The same number with another nonce means a second process on a clone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Start {
-    /// The store.
     pub store: StoreId,
-    /// How often it was started, this time included. Durable before anything else happens.
+    /// The number of starts, including this one. Persisted before the node does anything else.
     pub number: u64,
-    /// Drawn at random for this start.
+    /// Random for each start.
     pub nonce: u64,
 }
 
-/// One of the Q equal slices of the token space.
+/// One of the equal ranges of the token space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Partition(pub u16);
@@ -109,11 +104,11 @@ impl fmt::Debug for Partition {
     }
 }
 
-/// The age of a ring. Epochs never decrease; a forced recovery of the coordination service raises the
-/// generation, so that nothing made before it can pass for newer.
+/// The version of a ring. Epochs never decrease: a forced recovery of the coordination service raises the generation,
+/// so that no earlier ring can appear newer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Epoch {
-    /// Raised by forced recovery alone.
+    /// Raised only by a forced recovery.
     pub generation: u32,
     /// Raised by every change of the ring.
     pub counter: u64,
@@ -125,9 +120,8 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// Why a text is no epoch.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("an epoch is a generation and a counter, such as 0.7")]
+#[error("expected an epoch as GENERATION.COUNTER, such as 0.7")]
 pub struct BadEpoch;
 
 impl FromStr for Epoch {

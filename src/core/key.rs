@@ -11,29 +11,27 @@ use super::id::Partition;
 /// The bucket of a bare key.
 pub const DEFAULT_BUCKET: &str = "default";
 
-/// A bucket and a name in it; any bytes. Lengths are checked at the edge ([`super::limits::Limits::check_key`]).
+/// A bucket and a name, both arbitrary bytes. [`super::limits::Limits::check_key`] checks their lengths.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
-    /// Where it lives; [`DEFAULT_BUCKET`] for a bare key.
+    /// [`DEFAULT_BUCKET`] for a bare key.
     #[serde(with = "crate::core::blob")]
     pub bucket: Bytes,
-    /// Its name in the bucket.
     #[serde(with = "crate::core::blob")]
     pub name: Bytes,
 }
 
 impl Key {
-    /// A key of a named bucket.
     pub fn new(bucket: impl Into<Bytes>, name: impl Into<Bytes>) -> Key {
         Key { bucket: bucket.into(), name: name.into() }
     }
 
-    /// A bare key: it lives in [`DEFAULT_BUCKET`].
+    /// A key in [`DEFAULT_BUCKET`].
     pub fn bare(name: impl Into<Bytes>) -> Key {
         Key::new(DEFAULT_BUCKET, name)
     }
 
-    /// Where the key lies in the token space: xxh3-64 of the length-prefixed bucket and the name.
+    /// The key's position in the token space: xxh3-64 of the length-prefixed bucket and the name.
     pub fn token(&self) -> Token {
         let mut hash = Pieces::new();
         hash.add(&(self.bucket.len() as u32).to_be_bytes());
@@ -42,15 +40,15 @@ impl Key {
         Token(hash.digest())
     }
 
-    /// The bytes under which a store keeps the key: partition first, so that a partition is one range; then
-    /// the bucket, so that a bucket is one range in it.
+    /// The key in the storage engine: partition, bucket length, bucket, name. Each partition is thus one key range, and
+    /// each bucket one range within it.
     pub fn stored(&self, partition: Partition) -> Bytes {
         let mut bytes = BytesMut::with_capacity(4 + self.bucket.len() + self.name.len());
         self.store_in(partition, &mut bytes);
         bytes.freeze()
     }
 
-    /// Appends those bytes to others.
+    /// Appends [`Key::stored`] to `bytes`.
     pub fn store_in(&self, partition: Partition, bytes: &mut impl BufMut) {
         bytes.put_u16(partition.0);
         bytes.put_u16(self.bucket.len() as u16);
@@ -79,7 +77,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// A point of the token space, the 64-bit circle that partitions cut into equal arcs.
+/// A point in the 64-bit hash space, which is divided into equal partitions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Token(pub u64);
 
@@ -111,7 +109,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_no_key(bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
+        fn arbitrary_bytes_round_trip_or_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
             if let Some((p, key)) = Key::from_stored(&bytes.clone().into()) {
                 prop_assert_eq!(key.stored(p), bytes);
             }
@@ -123,9 +121,9 @@ mod tests {
         assert_ne!(Key::new("ab", "c").token(), Key::new("a", "bc").token());
     }
 
-    /// A change of this value would scatter every cluster's keys.
+    /// Changing this value would misplace the keys of every existing cluster.
     #[test]
-    fn token_is_fixed_for_ever() {
+    fn the_token_function_is_stable() {
         assert_eq!(Key::bare("foo").token(), Key::new("default", "foo").token());
         assert_eq!(format!("{:016x}", Key::bare("foo").token().0), "824a1000e2665c04");
     }

@@ -1,27 +1,25 @@
-//! Limits on what a single key may carry. Each binds at the edge or at minting; a merge is never refused.
+//! Size limits for a single key. They apply when a request arrives or a write is minted; a merge is never refused.
 
 use serde::{Deserialize, Serialize};
 
 use super::key::Key;
 use super::request::Failure;
 
-/// Limits on keys, values and objects. Configured per node (`[limits]`), the same everywhere in a sane cluster.
+/// Configured per node under `[limits]`. All nodes should use the same values.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Bytes of a bucket's name.
+    /// The length of a bucket's name.
     pub bucket_bytes_max: u32,
-    /// Bytes of a key's name.
     pub key_bytes_max: u32,
-    /// Bytes of one value.
     pub value_bytes_max: u32,
-    /// Bytes of what an interface keeps with one value.
+    /// The metadata of one value.
     pub metadata_bytes_max: u32,
-    /// Live siblings of a key; a write that would pass it is refused, one that lowers the count never.
+    /// Live siblings of a key. A write that lowers the count is always accepted.
     pub siblings_max: u32,
-    /// Bytes of all siblings of a key together; binds like `siblings_max`.
+    /// All siblings of a key together; enforced like `siblings_max`.
     pub object_bytes_max: u32,
-    /// Actors in a key's causal context; binds like `siblings_max`.
+    /// Entries in a key's version vector; enforced like `siblings_max`.
     pub context_entries_max: u32,
 }
 
@@ -44,22 +42,21 @@ impl Limits {
     pub fn check_key(&self, key: &Key) -> Result<(), Failure> {
         self.check_prefix(&key.bucket, &key.name)?;
         if key.name.is_empty() {
-            return Err(Failure::Invalid("the key is empty; give at least one byte".into()));
+            return Err(Failure::Invalid("the key is empty; it must have at least one byte".into()));
         }
         Ok(())
     }
 
-    /// Refuses an empty or overlong bucket, and what no key can begin with.
+    /// Refuses an empty or overlong bucket, and a prefix that is longer than any key.
     pub fn check_prefix(&self, bucket: &[u8], prefix: &[u8]) -> Result<(), Failure> {
         within("bucket", bucket.len(), self.bucket_bytes_max)?;
         within("key", prefix.len(), self.key_bytes_max)?;
         if bucket.is_empty() {
-            return Err(Failure::Invalid("the bucket is empty; leave it out for 'default'".into()));
+            return Err(Failure::Invalid("the bucket name is empty; omit it to use 'default'".into()));
         }
         Ok(())
     }
 
-    /// Refuses an overlong value, and too much that is to be kept with it.
     pub fn check_value(&self, value: &[u8], metadata: Option<&[u8]>) -> Result<(), Failure> {
         within("value", value.len(), self.value_bytes_max)?;
         within("metadata", metadata.map_or(0, <[u8]>::len), self.metadata_bytes_max)

@@ -1,61 +1,58 @@
-//! How much of what arrives is refused, so that what is accepted is answered in time.
+//! The load shedding controller: what fraction of requests to refuse so that the rest are answered in time.
 //!
-//! A node that takes all that is offered when more is offered than it can do answers everything too late, and so nothing. It has to
-//! refuse some, early, when that costs next to nothing. How much cannot be told from the number of requests in flight, because that
-//! depends on what they ask and on how fast the machine is; it can be told from how long work waits for its turn.
+//! An overloaded node that accepts everything answers everything too late. It must refuse some requests on arrival,
+//! when that is cheap. The number of requests in flight is a poor signal, because it depends on the workload and the
+//! machine, so the controller uses queueing delay.
 //!
-//! The rule is that of PIE (*proportional integral controller enhanced*, RFC 8033), which does the same for packets in a router: the
-//! share that is refused rises while the delay is above its target, and rises with the delay, so that it stops rising
-//! once the queue does. A burst that is worked off cancels itself out. Refusals are spread evenly over what arrives, not drawn at random.
+//! The algorithm is PIE (RFC 8033). The refused fraction rises while the delay is above its target and while the delay
+//! grows, so a burst that drains cancels itself out. Refusals are spread evenly over arrivals, not drawn at random.
 
 use std::time::Duration;
 
-/// How often the delay is to be measured.
+/// The interval between delay measurements.
 pub const MEASURE_EVERY: Duration = Duration::from_millis(15);
-/// By how much the refused share rises for each second of delay above the target, at each measurement,
-const FOR_EXCESS: f64 = 0.125;
-/// and for each second by which the delay has grown since the last one. Both as in RFC 8033, section 4.2.
-const FOR_GROWTH: f64 = 1.25;
-/// What is left of it after a measurement at which hardly anything waits.
-const LEFT_WHEN_IDLE: f64 = 0.95;
-/// A share that is as good as none.
+/// PIE's alpha (RFC 8033, section 4.2): the fraction's increase per measurement and second of delay above the target.
+const ALPHA: f64 = 0.125;
+/// PIE's beta: its increase per second by which the delay has grown since the last measurement.
+const BETA: f64 = 1.25;
+/// The factor by which the fraction decays while the delay is well below the target.
+const IDLE_DECAY: f64 = 0.95;
+/// A fraction below this counts as zero.
 const IDLE: f64 = 0.001;
 
-/// The share that is refused, and whose turn it is.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Shedding {
-    /// The delay that is aimed at.
     target: Duration,
-    /// Of all that arrives, from 0 to 1.
+    /// The fraction of arrivals to refuse, from 0 to 1.
     refused: f64,
     delay: Duration,
-    /// Rises with each arrival by the share; at one, somebody is refused.
+    /// Grows by `refused` with each arrival. A request is refused when it reaches 1.
     due: f64,
 }
 
 impl Shedding {
-    /// Refuses nothing as long as work waits for less than `target`.
+    /// Refuses nothing while the queueing delay stays below `target`.
     pub fn new(target: Duration) -> Shedding {
         Shedding { target, refused: 0.0, delay: Duration::ZERO, due: 0.0 }
     }
 
-    /// Work waits so long for its turn now. To be told every [`MEASURE_EVERY`], and so much later as it waits: whoever measures waits too.
+    /// Records the queueing delay. Call it from a timer of [`MEASURE_EVERY`], which itself fires late by `delay`.
     pub fn on_delay(&mut self, delay: Duration) {
         let before = std::mem::replace(&mut self.delay, delay);
-        // This measurement stands for all that would have been made meanwhile, if there was a delay before it as well. Without that
-        // it would take longest to refuse enough when most is to be refused.
+        // A lasting delay also accounts for the measurements that it displaced. Otherwise the controller would react
+        // most slowly when the overload is worst.
         let missed = delay.as_secs_f64() / MEASURE_EVERY.as_secs_f64();
         let lasting = delay.min(before).saturating_sub(self.target).as_secs_f64();
         let excess = delay.as_secs_f64() - self.target.as_secs_f64() + lasting * missed;
-        // A long delay that is gone says no more than a short one: what is offered is as much as before.
+        // Limit the credit for a delay that has vanished: the offered load may be unchanged.
         let growth = (delay.as_secs_f64() - before.as_secs_f64()).max(-self.target.as_secs_f64());
-        self.refused = (self.refused + FOR_EXCESS * excess + FOR_GROWTH * growth).clamp(0.0, 1.0);
+        self.refused = (self.refused + ALPHA * excess + BETA * growth).clamp(0.0, 1.0);
         if delay.max(before) < self.target / 2 {
-            self.refused *= LEFT_WHEN_IDLE;
+            self.refused *= IDLE_DECAY;
         }
     }
 
-    /// Whether the next one that arrives is refused.
+    /// Whether to refuse the next arrival.
     pub fn refuses(&mut self) -> bool {
         self.due += self.refused;
         let is_due = self.due >= 1.0;
@@ -63,17 +60,17 @@ impl Shedding {
         is_due
     }
 
-    /// Whether hardly anything is refused: the delay need not be measured.
+    /// Whether almost nothing is refused, so that measuring may stop.
     pub fn is_idle(&self) -> bool {
         self.refused < IDLE
     }
 
-    /// The share of what arrives that is refused now.
+    /// The fraction of arrivals that is refused.
     pub fn refused(&self) -> f64 {
         self.refused
     }
 
-    /// How long work waited at the last measurement.
+    /// The last measured delay.
     pub fn delay(&self) -> Duration {
         self.delay
     }
@@ -83,7 +80,7 @@ impl Shedding {
 mod tests {
     use super::*;
 
-    /// A server that does so many requests a millisecond, and whoever waits for it.
+    /// A queue in front of a server that handles [`PER_MS`] requests per millisecond.
     struct Server {
         shedding: Shedding,
         waiting: f64,
@@ -97,7 +94,7 @@ mod tests {
             Server { shedding: Shedding::new(TARGET), waiting: 0.0 }
         }
 
-        /// So much is offered, as a multiple of what it can do. Its use, and the longest delay.
+        /// Offers a multiple of the capacity. Returns the utilization and the longest delay.
         fn run(&mut self, offered: f64, time: Duration) -> (f64, Duration) {
             let (mut done, mut longest, mut delay) = (0.0, Duration::ZERO, Duration::ZERO);
             let (time_ms, mut now_ms) = (time.as_secs_f64() * 1_000.0, 0.0);
@@ -118,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_refused_of_what_can_be_done() {
+    fn nothing_is_refused_below_capacity() {
         let mut server = Server::idle();
         server.run(0.9, Duration::from_secs(10));
         assert_eq!(server.shedding.refused(), 0.0);
     }
 
     #[test]
-    fn whatever_is_offered_it_stays_busy_and_quick() {
+    fn overload_keeps_utilization_high_and_delay_low() {
         for offered in [1.2, 2.0, 10.0] {
             let mut server = Server::idle();
             let (_, longest) = server.run(offered, Duration::from_secs(3));
@@ -136,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_over_soon_after_the_overload() {
+    fn shedding_ends_soon_after_the_overload() {
         let mut server = Server::idle();
         server.run(2.0, Duration::from_secs(10));
         server.run(0.5, Duration::from_secs(2));
@@ -144,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_long_turn_refuses_nobody_for_long() {
+    fn a_single_long_delay_has_a_brief_effect() {
         let mut shedding = Shedding::new(TARGET);
         shedding.on_delay(Duration::from_millis(100));
         assert!(shedding.refused() < 0.2, "{shedding:?}");

@@ -1,8 +1,7 @@
-//! Permits for work in flight: the edge of the node, where too much is refused before it costs anything.
+//! Admission control: bounds the requests in flight by number and by bytes.
 //!
-//! What is in flight is bounded by number and by bytes, since ten thousand requests may be a megabyte or ten thousand. A write brings its
-//! bytes with it; a read is counted with what reads brought on average lately. How long all that takes is not looked at here but
-//! by `coordinator::shedding`.
+//! A write is charged for its payload, and a read for the average size of recent results. Requests over a limit are
+//! refused on arrival. Queueing delay is handled separately, by `coordinator::shedding`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -10,35 +9,35 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use crate::config::NodeLimits;
 use crate::core::request::{Failure, Request};
 
-/// When to try again if too much is in flight: what there is takes about as long.
+/// The retry delay in an overload error: roughly the time that the requests in flight need.
 const RETRY_AFTER_MS: u32 = 100;
-/// What a call takes beside its keys and values, roughly.
+/// The approximate memory of a request without its key and value.
 const OVERHEAD_BYTES: u64 = 512;
-/// How many reads make up the average of what they bring.
+/// The window of the moving average of read sizes.
 const READS: u64 = 64;
 
-/// A number of permits, and of bytes.
+/// A pool of permits and bytes.
 #[derive(Debug)]
 pub struct Admission {
     limit: u32,
     taken: AtomicU32,
     bytes_max: u64,
     bytes: AtomicU64,
-    /// What a read brings.
+    /// The moving average of read sizes.
     read_bytes: AtomicU64,
 }
 
-/// One call in flight; dropped with its answer.
+/// Held by one request until it is answered.
 #[derive(Debug)]
 pub struct Permit {
-    _place: Place,
+    _slot: Slot,
     room: Room,
 }
 
 #[derive(Debug)]
-struct Place(Arc<Admission>);
+struct Slot(Arc<Admission>);
 
-/// The memory that a call holds on to, maybe for longer than somebody waits for it.
+/// A request's memory reservation. It outlives the answer if the operation continues in the background.
 #[derive(Debug)]
 pub struct Room {
     of: Arc<Admission>,
@@ -46,12 +45,12 @@ pub struct Room {
 }
 
 impl Admission {
-    /// `limit` permits for what takes no memory to speak of.
+    /// `limit` permits with no byte limit.
     pub fn new(limit: u32) -> Arc<Admission> {
         Admission::of(limit, u64::MAX)
     }
 
-    /// For the calls of a node.
+    /// The node's limits on client requests.
     pub fn of_calls(limits: &NodeLimits) -> Arc<Admission> {
         Admission::of(limits.calls_in_flight_max, limits.calls_bytes_max)
     }
@@ -63,15 +62,15 @@ impl Admission {
 
     /// A permit, if one is left.
     pub fn admit(self: &Arc<Self>) -> Option<Permit> {
-        self.place().map(|_place| Permit { _place, room: Room { of: self.clone(), bytes: 0 } })
+        self.slot().map(|_slot| Permit { _slot, room: Room { of: self.clone(), bytes: 0 } })
     }
 
-    /// A permit for a request, or the answer that there is none.
+    /// A permit for a request, or [`Failure::Overloaded`].
     pub fn admit_call(self: &Arc<Self>, request: &Request) -> Result<Permit, Failure> {
         let room = self.room(self.expected_bytes(request));
         let room = room.ok_or_else(|| overloaded("limits.calls_bytes_max"))?;
-        let _place = self.place().ok_or_else(|| overloaded("limits.calls_in_flight_max"))?;
-        Ok(Permit { _place, room })
+        let _slot = self.slot().ok_or_else(|| overloaded("limits.calls_in_flight_max"))?;
+        Ok(Permit { _slot, room })
     }
 
     /// The memory that a request is charged for, including the likely size of its answer.
@@ -80,27 +79,27 @@ impl Admission {
         OVERHEAD_BYTES + request.weight() as u64 + answer
     }
 
-    /// A read has brought so much.
+    /// Records the size of a read's result.
     pub fn on_read(&self, bytes: u64) {
-        // Two at once may lose one of them, which an average can bear.
+        // A race may lose a sample, which is harmless in an average.
         let average = self.read_bytes.load(Ordering::Relaxed);
         self.read_bytes.store((average * (READS - 1) + bytes).div_ceil(READS), Ordering::Relaxed);
     }
 
-    /// How many are out.
+    /// The number of permits in use.
     pub fn taken(&self) -> u32 {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Bytes that calls hold on to.
+    /// The number of bytes reserved.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn place(self: &Arc<Self>) -> Option<Place> {
+    fn slot(self: &Arc<Self>) -> Option<Slot> {
         let one_more = |taken: u32| (taken < self.limit).then_some(taken + 1);
         let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
-        taken.is_ok().then(|| Place(self.clone()))
+        taken.is_ok().then(|| Slot(self.clone()))
     }
 
     /// One call always fits: an object may be larger than the limit.
@@ -112,20 +111,19 @@ impl Admission {
 }
 
 impl Permit {
-    /// Somebody was answered; what is left goes on in the background.
+    /// Releases the permit but keeps its memory reservation.
     pub fn answered(self) -> Room {
         self.room
     }
 }
 
 impl Room {
-    /// How much it is.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.0.taken.fetch_sub(1, Ordering::Relaxed);
     }
@@ -137,7 +135,7 @@ impl Drop for Room {
     }
 }
 
-/// The answer when a limit is reached, before anything was done.
+/// The error for a request that was refused because of `limit`.
 pub fn overloaded(limit: &str) -> Failure {
     Failure::Overloaded { limit: limit.into(), retry_after_ms: RETRY_AFTER_MS }
 }
@@ -168,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn permits_come_back() {
+    fn a_dropped_permit_is_released() {
         let admission = Admission::new(1);
         let permit = admission.admit().unwrap();
         assert!(admission.admit().is_none());
@@ -178,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn few_large_requests_are_as_much_as_many_small_ones() {
+    fn both_the_byte_and_the_count_limit_apply() {
         let limits = NodeLimits { calls_in_flight_max: 3, calls_bytes_max: 10_000, ..NodeLimits::default() };
         let admission = Admission::of_calls(&limits);
         let large = admission.admit_call(&put(20_000)).expect("alone, anything fits");
@@ -193,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_counts_with_what_reads_bring() {
+    fn a_read_is_charged_the_average_result_size() {
         let limits = NodeLimits { calls_bytes_max: 10_000, ..NodeLimits::default() };
         let admission = Admission::of_calls(&limits);
         (0..1_000).for_each(|_| admission.on_read(4_000));

@@ -1,23 +1,24 @@
-//! The clock by which this node's writes are ordered.
+//! The hybrid clock that timestamps this node's writes.
 //!
-//! Of two plain writes the newer one remains, whichever nodes took them, so a node must not stamp a write with less than another node has
-//! stamped one that was answered before. Wall clocks differ by more than an answer takes. So every node follows the one that is ahead of all:
-//! each answer to a heartbeat tells it. What is left is how long the quickest of these took, and no application is quicker.
+//! Among writes without a causal context the last one wins, so a write must not get a lower timestamp than one that
+//! another node has already acknowledged. Wall clocks differ by more than a request takes. Each node therefore follows
+//! the clock that is furthest ahead, which it learns from heartbeat replies. The remaining error is the latency of the
+//! fastest heartbeat, which no client can beat.
 //!
-//! A clock that is far ahead is wrong, and not followed.
+//! A clock that is more than a minute ahead is considered wrong and is not followed.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use crate::core::version::{Timestamp, from_wall_us};
 
-/// How far ahead others may be.
+/// How far ahead of the local wall clock a followed clock may be.
 pub(super) const AHEAD_MAX: Duration = Duration::from_secs(60);
 
-/// Follows the clocks of others. Time is told by how long the machine has been on, which nobody sets.
+/// An offset from the time since boot, which cannot be set.
 #[derive(Debug)]
 pub struct HybridClock {
-    /// Microseconds from the machine's start to 1970 by the clock that is followed; below zero.
+    /// The time of boot in Unix microseconds, by the clock that is followed.
     offset_us: AtomicI64,
 }
 
@@ -28,20 +29,20 @@ impl Default for HybridClock {
 }
 
 impl HybridClock {
-    /// Now: by this node's wall clock, or by that of another node that is ahead.
+    /// The later of this node's wall clock and the followed clock.
     pub fn now(&self, wall_us: u64, since_boot: Duration) -> Timestamp {
         let since_boot_us = since_boot.as_micros() as i64;
         let own = wall_us as i64 - since_boot_us;
         let mut offset = self.offset_us.fetch_max(own, Ordering::Relaxed).max(own);
         if offset - own > AHEAD_MAX.as_micros() as i64 {
-            // It was set back by as much, and was wrong before.
+            // The wall clock was set back by more than the limit, so its earlier readings were wrong.
             self.offset_us.store(own, Ordering::Relaxed);
             offset = own;
         }
         from_wall_us((offset + since_boot_us).max(0) as u64)
     }
 
-    /// Another node has told its time.
+    /// Records a peer's wall clock.
     pub fn hear(&self, theirs_us: u64, wall_us: u64, since_boot: Duration) {
         if theirs_us.saturating_sub(wall_us) <= AHEAD_MAX.as_micros() as u64 {
             self.offset_us.fetch_max(theirs_us as i64 - since_boot.as_micros() as i64, Ordering::Relaxed);
@@ -60,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn follows_whoever_is_ahead() {
+    fn follows_the_clock_that_is_ahead() {
         let clock = HybridClock::default();
         assert_eq!(clock.now(100 * SECOND_US, boot(1)), from_wall_us(100 * SECOND_US));
         clock.hear(105 * SECOND_US, 100 * SECOND_US, boot(1));
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn is_not_led_astray() {
+    fn ignores_a_clock_that_is_far_ahead() {
         let clock = HybridClock::default();
         clock.now(100 * SECOND_US, boot(1));
         clock.hear(86_500 * SECOND_US, 100 * SECOND_US, boot(1));
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn set_back_a_little_it_goes_on_and_by_much_it_obeys() {
+    fn ignores_a_small_step_back_and_follows_a_large_one() {
         let clock = HybridClock::default();
         clock.now(1000 * SECOND_US, boot(1));
         assert_eq!(clock.now(995 * SECOND_US, boot(2)), from_wall_us(1001 * SECOND_US));

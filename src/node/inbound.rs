@@ -1,7 +1,7 @@
-//! A link from another node, at its called end.
+//! Serves an incoming link from another node.
 //!
-//! Everything that one read brings is handed on as one batch for each actor; heartbeats are answered here, without one. How much
-//! another node can have in flight here is bounded by what it admits itself.
+//! The messages from one socket read are passed on as one batch per actor. Heartbeats are answered here, without an
+//! actor. The peer's own admission control bounds how many requests it has in flight.
 
 use std::io;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stre
     serve_peer(node, arbiter, from, VERSIONS.0, stream).await
 }
 
-/// Serves the link of a peer that speaks this version of the frames, until it breaks.
+/// Serves the link of a peer with this protocol `version` until it breaks.
 pub(crate) async fn serve_peer(
     node: NodeHandle,
     arbiter: usize,
@@ -47,7 +47,7 @@ pub(crate) async fn serve_peer(
     let limits = &node.config.node.limits;
     let outbox = Arc::new(Outbox::new(OutboxLimits::UNBOUNDED));
     let reader = FrameReader::new(read, limits.frames());
-    // A live caller is heard once in each heartbeat; it has given this link up long before.
+    // A live peer sends heartbeats. After this much silence it has long since dropped the link.
     let silence = node.config.node.timing.link_silence();
     node.pools.iter().for_each(|pool| pool.do_send(Called(from)));
     let link =
@@ -90,9 +90,9 @@ impl Inbound {
         let answers: Arc<dyn Answers> = Arc::new(LinkAnswers(self.outbox.clone()));
         let mut frames = vec![];
         loop {
-            // Who asks faster than he listens is not listened to.
+            // Backpressure: stop reading from a peer that does not read its replies.
             self.outbox.below(self.node.config.node.limits.link_queue_bytes_max as usize).await;
-            let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "silent");
+            let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "no heartbeat from the peer");
             if !timeout(self.silence, reader.read(&mut frames)).await.map_err(silent)?? {
                 return Ok(());
             }
@@ -167,7 +167,7 @@ impl Inbound {
         }
     }
 
-    /// A write that this node is to coordinate, if there is room for it.
+    /// Admits a forwarded request, or answers it as overloaded.
     fn admit(
         &self,
         id: u64,
@@ -190,7 +190,7 @@ impl Inbound {
     }
 }
 
-/// Sends a Replica's answers back over the link. A link that is gone has told its caller already.
+/// Sends a Replica's replies over the link. If the link is closed, the peer has already failed the requests.
 struct LinkSink {
     outbox: Arc<Outbox<ToCoordinator>>,
     from: StoreId,

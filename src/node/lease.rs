@@ -1,17 +1,16 @@
-//! The lease: how long this node may act as a member without having heard from the coordination service again.
+//! The lease: how long this node can be sure that its ring is current.
 //!
-//! A node that is cut off goes on serving by the ring it knows, which the others may have changed since. That is fine for sloppy
-//! requests, which promise nothing about who answered. A *strict* request (pr or pw more than zero) promises owners. So the
-//! node times its session by its own clock: the service keeps a session for its timeout from the moment at which it heard
-//! the last sign of life, which is not before that was *sent*; until then, less a tenth because clocks do not run equally
-//! fast, the session has surely not ended and nobody has changed the ring behind this node's back.
+//! A node that is cut off from the coordination service keeps serving with its last ring, which the others may have
+//! changed. That is safe for sloppy requests, but a *strict* request (PR or PW above zero) depends on which nodes are
+//! primaries. The service keeps a session for its timeout after receiving a renewal, which is no earlier than the
+//! renewal was *sent*. Until then, less a tenth for clock drift, the session is certainly alive and no rebalance has
+//! proceeded without this node.
 //!
-//! Two look at it. The Coordinator refuses a strict request without a lease, and looks again before it answers with success. The
-//! Replica says with every answer whether it holds one: without, it counts in no pr and no pw, whatever ring the asker goes by.
-//! Both read one atomic number; nobody locks or sends a message for it.
+//! The Coordinator checks the lease before it starts a strict request and again before it reports success. The Replica
+//! reports its lease in every reply, and without one does not count towards PR or PW. Both read a single atomic.
 //!
-//! The membership watcher alone extends it and ends it. It publishes a ring before it extends the lease that vouches for that
-//! ring: who reads the [`Term`] first and the ring after it has a ring that is new enough.
+//! Only the membership watcher extends or ends the lease. It publishes a ring before it extends the lease for that
+//! ring, so a reader that loads the [`Term`] first and the ring second gets a ring that is new enough.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,50 +19,48 @@ use std::time::Duration;
 use super::env::{BootTime, Env};
 use crate::mutant;
 
-/// Part of a session's timeout that is not relied upon: two clocks may differ in speed by a tenth.
+/// One part in this many of the session timeout is reserved for clock drift.
 const MARGIN: u32 = 10;
 
-/// Until when this node surely has a session. Cheap to clone; all clones are one lease.
+/// The time until which this node certainly has a session. Clones share one lease.
 #[derive(Clone, Debug)]
 pub struct Lease(Arc<AtomicU64>);
 
-/// What the lease was at one moment.
+/// A snapshot of a lease's expiry time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Term(u64);
 
 impl Term {
-    /// Never.
     const NONE: Term = Term(0);
 
-    /// Whether it is not over yet.
     pub fn is_held(self, now: BootTime) -> bool {
         now.nanos() < self.0
     }
 
-    /// How long it is still held: zero if it is not.
+    /// Zero if the lease has expired.
     pub fn left(self, now: BootTime) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(now.nanos()))
     }
 }
 
 impl Lease {
-    /// None yet: what a node starts with.
+    /// The expired lease that a node starts with.
     pub fn none() -> Lease {
         Lease(Arc::new(AtomicU64::new(Term::NONE.0)))
     }
 
-    /// The service has confirmed a sign of life that was sent at `sent`, of a session that lives for `timeout` without one: the lease
-    /// is held until nine tenths of that have passed since. A confirmation of an older sending changes nothing.
+    /// Extends the lease to nine tenths of the session `timeout` after `sent`, the time at which a confirmed renewal
+    /// was sent. Never shortens it.
     ///
-    /// Only for the session by which the present ring was loaded and acknowledged; see [`Lease::end`].
+    /// Call this only for the session that loaded and acknowledged the current ring; see [`Lease::end`].
     pub fn extend(&self, sent: BootTime, timeout: Duration) {
         let until = sent + (timeout - timeout / MARGIN);
-        // Whoever sees this sees the ring that was published before it.
+        // Release ordering: a reader of this value also sees the ring that was published before it.
         self.0.fetch_max(until.nanos(), Ordering::Release);
     }
 
-    /// Sends a sign of life, waits for it to be confirmed, and extends the lease from the moment of sending. The lease stays as it
-    /// is on an error, and if this is dropped; it must be dropped before [`Lease::end`], or it could revive what has ended.
+    /// Awaits `renewal` and extends the lease from the time at which it was sent. An error or cancellation leaves the
+    /// lease unchanged. Drop this future before calling [`Lease::end`], or it could revive the lease.
     ///
     /// `renewal` must do nothing until it is polled, as [`Session::renew`](crate::coordination::api::Session::renew) promises.
     ///
@@ -82,18 +79,17 @@ impl Lease {
         Ok(confirmed)
     }
 
-    /// The session has ended, or is given up: from now on nothing strict is served, until a new session has loaded and acknowledged
-    /// the ring.
+    /// Ends the lease with its session. Strict requests are refused until a new session has loaded and acknowledged the
+    /// ring.
     pub fn end(&self) {
         self.0.store(Term::NONE.0, Ordering::Release);
     }
 
-    /// What it is now. Read it before the ring that it is to vouch for.
+    /// Read this before the ring that it must cover.
     pub fn term(&self) -> Term {
         Term(self.0.load(Ordering::Acquire))
     }
 
-    /// Whether it is held.
     pub fn is_held(&self, now: BootTime) -> bool {
         self.term().is_held(now)
     }
@@ -121,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_confirmation_takes_nothing_away() {
+    fn an_older_confirmation_does_not_shorten_it() {
         let lease = Lease::none();
         lease.extend(at(100), TIMEOUT);
         lease.extend(at(95), TIMEOUT);
@@ -131,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_at_once_for_all_and_may_begin_anew() {
+    fn ends_for_all_clones_and_can_be_renewed() {
         let lease = Lease::none();
         let seen_elsewhere = lease.clone();
         lease.extend(at(100), TIMEOUT);
@@ -144,7 +140,7 @@ mod tests {
 
     const SLOW: Duration = Duration::from_millis(20);
 
-    /// What a lease has left at the moment of a confirmation that took [`SLOW`].
+    /// The lease time that remains when a renewal that took [`SLOW`] is confirmed.
     fn left_at_a_slow_confirmation() -> Duration {
         actix_rt::System::new().block_on(async {
             let (lease, env) = (Lease::none(), Env::real(1));
@@ -165,7 +161,7 @@ mod tests {
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn the_planted_fault_counts_from_the_reply() {
+    fn the_injected_bug_counts_from_the_reply() {
         use crate::mutants::{Mutant, activate};
         activate(Some(Mutant::LeaseFromReply));
         let left = left_at_a_slow_confirmation();

@@ -1,8 +1,8 @@
-//! Messages on their way to one connection.
+//! The outgoing message queue of one connection.
 //!
-//! Whoever has something to say appends it, from any arbiter, and never waits. The connection's writer takes all that is
-//! there at once: one frame, one system call, however many messages gathered while it was busy. What an outbox may hold is
-//! bounded, by its own limits or by those on what it answers.
+//! Senders on any thread append without waiting. The connection's writer takes the whole queue at once, so messages
+//! that accumulate while it is busy share a frame and a system call. A queue of requests has its own limits. A queue of
+//! replies is bounded by the limits on the requests.
 
 use std::io;
 use std::sync::Mutex;
@@ -17,44 +17,39 @@ use tokio::time::timeout;
 use super::env::{Moment, now};
 use crate::wire::frame;
 
-/// Bytes of messages that go into one frame, unless a single one is larger.
+/// The target size of a frame in bytes. A single message may exceed it.
 const FRAME_TARGET: usize = 256 << 10;
 
-/// How many bytes a message holds on to, roughly.
+/// A message that an [`Outbox`] can queue.
 pub trait Weigh {
-    /// Bytes.
+    /// Its approximate size in bytes.
     fn weight(&self) -> usize;
 
-    /// It has waited for so long before it is written: what it says of the time that is left is so much less.
+    /// Called with the time spent in the queue, so that the message can shorten the timeout that it carries.
     fn waited(&mut self, _waited: Duration) {}
 }
 
-/// How much an outbox holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OutboxLimits {
-    /// Messages.
     pub messages: usize,
-    /// Bytes.
     pub bytes: usize,
 }
 
 impl OutboxLimits {
-    /// For answers: their number is bounded by that of the calls in flight.
+    /// For replies, whose number is bounded by the requests in flight.
     pub const UNBOUNDED: OutboxLimits = OutboxLimits { messages: usize::MAX, bytes: usize::MAX };
 }
 
-/// Why a message was not taken.
+/// Why an outbox rejected a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotTaken {
-    /// The connection is gone.
     Closed,
-    /// The limit is reached.
     Full,
 }
 
 #[derive(Debug)]
 struct Queue<M> {
-    /// Each with when it came.
+    /// Each with the time at which it was queued.
     messages: Vec<(Moment, M)>,
     bytes: usize,
     closed: bool,
@@ -70,20 +65,18 @@ pub struct Outbox<M> {
 }
 
 impl<M: Weigh> Outbox<M> {
-    /// An empty one.
     pub fn new(limits: OutboxLimits) -> Outbox<M> {
         let queue = Mutex::new(Queue { messages: vec![], bytes: 0, closed: false });
         Outbox { queue, wake: Notify::new(), drained: Notify::new(), limits }
     }
 
-    /// Appends a message.
     pub fn push(&self, message: M) -> Result<(), NotTaken> {
         self.push_all([message]).map_err(|(_, reason)| reason)
     }
 
-    /// Appends messages that came together. Gives back what is not taken.
+    /// Appends messages in order, and returns those that it rejects.
     pub fn push_all(&self, messages: impl IntoIterator<Item = M>) -> Result<(), (Vec<M>, NotTaken)> {
-        let (mut messages, came) = (messages.into_iter(), now());
+        let (mut messages, queued) = (messages.into_iter(), now());
         let mut queue = self.lock();
         if queue.closed {
             return Err((messages.collect(), NotTaken::Closed));
@@ -99,7 +92,7 @@ impl<M: Weigh> Outbox<M> {
                 break;
             }
             queue.bytes = bytes;
-            queue.messages.push((came, message));
+            queue.messages.push((queued, message));
         }
         let wakes = was_empty && !queue.messages.is_empty();
         drop(queue);
@@ -109,23 +102,21 @@ impl<M: Weigh> Outbox<M> {
         taken
     }
 
-    /// Takes nothing more; the writer finishes what is there and ends.
+    /// Rejects further messages. The writer sends what is queued and ends.
     pub fn close(&self) {
         self.lock().closed = true;
         self.wake.notify_one();
     }
 
-    /// How many messages wait.
     pub fn len(&self) -> usize {
         self.lock().messages.len()
     }
 
-    /// Whether none waits.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Waits until less than `bytes` wait to be written: who asks faster than he listens is not listened to.
+    /// Waits until fewer than `bytes` are queued. Readers use this as backpressure on a peer that does not read.
     pub async fn below(&self, bytes: usize) {
         while self.lock().bytes >= bytes {
             self.drained.notified().await;
@@ -157,8 +148,8 @@ impl<M: Weigh> Outbox<M> {
 }
 
 impl<M: Weigh + Serialize> Outbox<M> {
-    /// Writes all that is appended to `io`, until the outbox is closed and empty, or the connection breaks or takes nothing
-    /// for `stall`.
+    /// Writes messages to `io` until the outbox is closed and empty, the connection breaks, or a write blocks for
+    /// `stall`.
     pub async fn write_to(
         &self,
         io: &mut (impl AsyncWrite + Unpin),
@@ -175,11 +166,11 @@ impl<M: Weigh + Serialize> Outbox<M> {
             }
             while !buffer.is_empty() {
                 let written = timeout(stall, io.write_buf(&mut buffer)).await;
-                if written.map_err(|_| unread())?? == 0 {
+                if written.map_err(|_| stalled())?? == 0 {
                     return Err(io::ErrorKind::WriteZero.into());
                 }
             }
-            timeout(stall, io.flush()).await.map_err(|_| unread())??;
+            timeout(stall, io.flush()).await.map_err(|_| stalled())??;
             self.drained.notify_one();
             if buffer.capacity() > 4 * FRAME_TARGET {
                 buffer = BytesMut::new();
@@ -189,14 +180,14 @@ impl<M: Weigh + Serialize> Outbox<M> {
     }
 }
 
-fn unread() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the other side does not read")
+fn stalled() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading")
 }
 
-/// A message as it is at `now`, having come at some moment.
+/// Applies [`Weigh::waited`] to a queued message.
 fn aged<M: Weigh>(now: Moment) -> impl Fn((Moment, M)) -> M {
-    move |(came, mut message)| {
-        message.waited(now.saturating_duration_since(came));
+    move |(queued, mut message)| {
+        message.waited(now.saturating_duration_since(queued));
         message
     }
 }
@@ -222,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_bind_but_for_the_first() {
+    fn limits_apply_except_to_the_first_message() {
         let outbox = Outbox::new(OutboxLimits { messages: 2, bytes: 4 });
         assert!(outbox.push("a large one".to_string()).is_ok());
         assert_eq!(outbox.push("x".into()).unwrap_err(), NotTaken::Full);
@@ -231,7 +222,7 @@ mod tests {
         assert_eq!(outbox.push("x".into()).unwrap_err(), NotTaken::Closed);
     }
 
-    /// Says how long it has waited.
+    /// Records its time in the queue.
     #[derive(Serialize)]
     struct Aging(u64);
 
@@ -246,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_message_is_told_how_long_it_has_waited() {
+    async fn each_message_gets_its_queueing_time() {
         let outbox = Outbox::new(OutboxLimits::UNBOUNDED);
         assert!(outbox.push(Aging(0)).is_ok());
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -256,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_that_waits_is_one_frame() {
+    async fn queued_messages_share_a_frame() {
         let outbox = Outbox::new(OutboxLimits::UNBOUNDED);
         (0..3).for_each(|i| outbox.push(i.to_string()).unwrap());
         outbox.close();

@@ -1,8 +1,9 @@
-//! Asking stores: that of this node as any other.
+//! Batches an actor's requests to local and remote replicas.
 //!
-//! The question is the same whoever is asked ([`ToReplica`]), and so is the answer ([`ToCoordinator`]). What goes to another store travels
-//! through the [pool](super::connection_pool); what goes to this one is handed to the [`Replica`] of the arbiter to which the partition is
-//! pinned. The answers come back as [`StoreEvent`]s. What only this node may ask of its own store is an [`OwnQuestion`].
+//! Every store takes a [`ToReplica`] and replies with a [`ToCoordinator`]. Requests to other stores go through the
+//! [pool](super::connection_pool). Requests to the local store go to the [`Replica`] on the arbiter (event-loop thread)
+//! that the partition is pinned to; only the local store also takes an [`OwnQuestion`]. Replies arrive as
+//! [`StoreEvent`]s.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,22 +18,15 @@ use crate::core::id::{Partition, StoreId};
 use crate::core::transfer::Whom;
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
-/// Who numbered a question. The highest byte of its number says so, and the answer goes back there.
+/// The actor that sent a request. It is encoded in the top byte of the request ID, which routes the reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Origin {
-    /// An operation.
     Coordinator = 0,
-    /// The delivery of a hint.
     Handoff = 1,
-    /// An operator's question.
     Inspector = 2,
-    /// A page of a listing.
     Lister = 3,
-    /// The moving of partitions.
     Transfer = 4,
-    /// The reaping of what was deleted.
     Reaper = 6,
-    /// The comparison of owners.
     AntiEntropy = 5,
     /// A lookup in, or a flush of, the script caches of peers.
     Scripts = 7,
@@ -41,12 +35,11 @@ pub enum Origin {
 const ORIGIN_SHIFT: u32 = 56;
 
 impl Origin {
-    /// The number of this origin's `sequence`-th question.
+    /// The ID of this origin's `sequence`-th request.
     pub fn number(self, sequence: u64) -> u64 {
         ((self as u64) << ORIGIN_SHIFT) | sequence & ((1 << ORIGIN_SHIFT) - 1)
     }
 
-    /// Who numbered this question.
     pub fn of(id: u64) -> Option<Origin> {
         const ALL: [Origin; 8] = [
             Origin::Coordinator,
@@ -61,77 +54,59 @@ impl Origin {
         ALL.into_iter().find(|origin| *origin as u64 == id >> ORIGIN_SHIFT)
     }
 
-    /// Whether nobody waits for it: it is put off until requests need not wait for it.
+    /// Whether this is background work, which yields to client requests.
     pub fn is_background(self) -> bool {
         matches!(self, Origin::Handoff | Origin::Transfer | Origin::Reaper | Origin::AntiEntropy)
     }
 }
 
-/// Send these to another store, in order. What cannot be sent comes back as [`StoreEvent::Refused`].
+/// Sends messages to another store, in order. Those that cannot be sent come back as [`StoreEvent::Refused`].
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct PeerSend {
-    /// To whom.
     pub to: StoreId,
-    /// What.
     pub messages: Vec<ToReplica>,
 }
 
-/// What came of questions.
+/// Replies from a store, or a change in its link.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub enum StoreEvent {
-    /// Answers that arrived together.
-    Answers {
-        /// Who answers.
-        from: StoreId,
-        /// The answers.
-        answers: Vec<ToCoordinator>,
-    },
-    /// What only the own store is asked, and answers.
+    /// Replies that arrived together.
+    Answers { from: StoreId, answers: Vec<ToCoordinator> },
+    /// Replies to [`OwnQuestion`]s.
     Own(Vec<OwnAnswer>),
-    /// Questions that were never sent.
-    Refused {
-        /// Who was to get them.
-        from: StoreId,
-        /// Their numbers, and why not.
-        refused: Vec<(u64, ReplicaError)>,
-    },
-    /// Nothing was heard for a while. What was sent may still be answered, but who need not wait should not.
-    Silent {
-        /// Who says nothing.
-        from: StoreId,
-    },
-    /// The link broke: nothing that was sent before will be answered.
-    Lost {
-        /// Who is gone.
-        from: StoreId,
-    },
+    /// The IDs of requests that were never sent, with the reasons.
+    Refused { from: StoreId, refused: Vec<(u64, ReplicaError)> },
+    /// The peer has stopped responding. Replies may still arrive, but an operation with alternatives should not wait.
+    Silent { from: StoreId },
+    /// The link broke. No outstanding request will be answered.
+    Lost { from: StoreId },
 }
 
-/// From now on other stores can be asked through this. Told to everybody in the background, since pools start after them.
+/// Gives a background actor its connection pool, which starts later than the actor.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AskThrough(pub Recipient<PeerSend>);
 
-/// All stores, as one actor asks them.
+/// One actor's outgoing requests to all stores.
 pub struct Stores {
     origin: Origin,
     own: StoreId,
     replicas: Arc<Vec<Addr<Replica>>>,
-    post: Option<Post>,
-    /// What was asked and has not left yet, by arbiter and by store.
-    here: Vec<Vec<Envelope>>,
-    there: BTreeMap<StoreId, Vec<ToReplica>>,
+    connection: Option<Connection>,
+    /// Unsent requests: local ones by arbiter, remote ones by store.
+    local: Vec<Vec<Envelope>>,
+    remote: BTreeMap<StoreId, Vec<ToReplica>>,
     last: u64,
 }
 
-struct Post {
+struct Connection {
     pool: Recipient<PeerSend>,
     sink: Arc<dyn ReplicaSink>,
 }
 
-/// Brings the answers of this node's own Replicas back.
+/// Delivers the replies of the local Replicas.
 struct OwnSink {
     own: StoreId,
     asker: Recipient<StoreEvent>,
@@ -152,23 +127,22 @@ impl ReplicaSink for OwnSink {
 }
 
 impl Stores {
-    /// Of a node with this store, which these Replicas hold. Nobody can be asked yet.
+    /// Nothing is sent before [`Stores::connect`].
     pub fn new(origin: Origin, own: StoreId, replicas: Arc<Vec<Addr<Replica>>>) -> Stores {
-        let here = replicas.iter().map(|_| vec![]).collect();
-        Stores { origin, own, replicas, post: None, here, there: BTreeMap::new(), last: 0 }
+        let local = replicas.iter().map(|_| vec![]).collect();
+        Stores { origin, own, replicas, connection: None, local, remote: BTreeMap::new(), last: 0 }
     }
 
-    /// Others are asked through this pool, and `asker` hears what all answer.
+    /// Sets the pool that reaches other stores and the recipient of all replies.
     pub fn connect(&mut self, pool: Recipient<PeerSend>, asker: Recipient<StoreEvent>) {
-        self.post = Some(Post { pool, sink: Arc::new(OwnSink { own: self.own, asker }) });
+        self.connection = Some(Connection { pool, sink: Arc::new(OwnSink { own: self.own, asker }) });
     }
 
-    /// Whether anybody can be asked.
+    /// Whether [`Stores::connect`] has been called.
     pub fn can_ask(&self) -> bool {
-        self.post.is_some()
+        self.connection.is_some()
     }
 
-    /// Who is meant.
     pub fn of(&self, whom: Whom) -> StoreId {
         match whom {
             Whom::Own => self.own,
@@ -181,47 +155,46 @@ impl Stores {
         if store == self.own { Whom::Own } else { Whom::Peer(store) }
     }
 
-    /// How many Replicas hold this node's store.
+    /// The number of local Replica actors.
     pub fn arbiters(&self) -> usize {
         self.replicas.len()
     }
 
-    /// A number that no question of this actor has had.
+    /// A new request ID.
     pub fn number(&mut self) -> u64 {
         self.last += 1;
         self.origin.number(self.last)
     }
 
-    /// Asks a store something about a partition.
+    /// Queues a request until the next [`Stores::send`].
     pub fn ask(&mut self, store: StoreId, partition: Partition, question: ToReplica) {
         if store == self.own {
-            self.hand_over(Envelope::new(partition, now(), question));
+            self.push_local(Envelope::new(partition, now(), question));
         } else {
-            self.there.entry(store).or_default().push(question);
+            self.remote.entry(store).or_default().push(question);
         }
     }
 
-    /// Asks this node's store what nobody else may.
+    /// Queues a request that only the local store accepts.
     pub fn ask_own(&mut self, partition: Partition, question: OwnQuestion) {
-        self.hand_over(Envelope::own(partition, question));
+        self.push_local(Envelope::own(partition, question));
     }
 
-    fn hand_over(&mut self, envelope: Envelope) {
-        self.here[arbiter_of(envelope.partition, self.replicas.len())].push(envelope);
+    fn push_local(&mut self, envelope: Envelope) {
+        self.local[arbiter_of(envelope.partition, self.replicas.len())].push(envelope);
     }
 
-    /// Whether nothing waits to be sent.
     pub fn is_empty(&self) -> bool {
-        self.there.is_empty() && self.here.iter().all(Vec::is_empty)
+        self.remote.is_empty() && self.local.iter().all(Vec::is_empty)
     }
 
-    /// Sends what was asked since the last time: one message for each store.
+    /// Sends the queued requests, as one message per peer and per local Replica.
     pub fn send(&mut self) {
-        let Some(Post { pool, sink }) = &self.post else { return };
-        while let Some((to, messages)) = self.there.pop_first() {
+        let Some(Connection { pool, sink }) = &self.connection else { return };
+        while let Some((to, messages)) = self.remote.pop_first() {
             pool.do_send(PeerSend { to, messages });
         }
-        for (replica, questions) in self.replicas.iter().zip(&mut self.here) {
+        for (replica, questions) in self.replicas.iter().zip(&mut self.local) {
             if !questions.is_empty() {
                 let questions = std::mem::take(questions);
                 replica.do_send(ReplicaBatch { questions, sink: sink.clone() });
@@ -235,12 +208,12 @@ pub fn arbiter_of(partition: Partition, arbiters: usize) -> usize {
     partition.0 as usize % arbiters
 }
 
-/// What travels instead of a deadline.
+/// The time until `deadline`. Messages carry this because monotonic clocks are not comparable between nodes.
 pub fn millis_left(deadline: Moment) -> u32 {
     millis(deadline.saturating_duration_since(now()))
 }
 
-/// The same of a time that is left.
+/// Saturates at `u32::MAX`.
 pub fn millis(left: Duration) -> u32 {
     u32::try_from(left.as_millis()).unwrap_or(u32::MAX)
 }

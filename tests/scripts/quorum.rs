@@ -1,25 +1,25 @@
-//! Commands of the quorum scripts: one write or read at a time, as its coordinator sees it.
+//! Commands of the quorum traces: one write or read at a time, as its coordinator sees it.
 //!
-//! Stores are capital letters. Three owners and two fallbacks, all up, unless told: `owners=A,B,C`, `fallbacks=D,E`, `down=C`.
-//! While a partition changes hands it has other owners beside those who are read from: `others=A,B,D`.
-//! The bucket is the default one; `n=`, `pw=`, `pr=`, `sloppy=` and the word `strict` are the request's own.
+//! Stores are capital letters. The default is three primaries and two fallbacks, all up; `owners=A,B,C`,
+//! `fallbacks=D,E` and `down=C` change that. `others=A,B,D` adds the second set of primaries of a rebalance. The bucket
+//! is the default one, and `n=`, `pw=`, `pr=`, `sloppy=` and `strict` are request options.
 //!
-//! A small letter is the store without a lease: `stored b` is B's answer, which counts in no pw.
+//! A lowercase letter is the same store without a lease: `stored b` is a reply from B that does not count towards PW.
 //!
-//! - `write w=2 [coordinator=A]`: a write begins. Then what happens to it:
-//!   - `minted`: the coordinator has a dot
-//!   - `stored B …`: these have it on stable storage
-//!   - `failed B …`: these do not, and will not
-//!   - `deadline`: time is up
-//!   - `ring owners=A,B,C others=A,B,D`: a newer ring has these owners; the write goes on by that one
-//! - `object NAME seen=a:2,b:1 live=a:2`: an object for the reads that follow; the value of a live write is its dot's name
-//! - `read r=2`: a read begins; owners are asked in their order. Then what happens to it:
-//!   - `fetched A NAME`: what A holds; also `nothing`, or `garbage`
-//!   - `slow`: somebody takes longer than usual
+//! - `write w=2 [coordinator=A]` starts a write. Its events are:
+//!   - `minted`: the coordinator's replica has assigned the dot
+//!   - `stored B …`: these stores have persisted it
+//!   - `failed B …`: these stores have failed
+//!   - `deadline`: the deadline passes
+//!   - `ring owners=A,B,C others=A,B,D`: the ring changes
+//! - `object NAME seen=a:2,b:1 live=a:2` defines an object for later reads. Each live value is the name of its dot.
+//! - `read r=2` starts a read, which contacts the primaries in order. Its events are:
+//!   - `fetched A NAME`: A replies with an object, `nothing` or `garbage`
+//!   - `slow`: the hedge timer fires
 //!   - `failed A …`, `deadline`: as above
-//! - `down D`, `up D`: what the coordinator learns of a node meanwhile
+//! - `down D`, `up D` change the coordinator's view of a node.
 //!
-//! The answers are the actions that the coordinator takes, in their order, and `done` when nothing is waited for.
+//! The output lists the coordinator's actions in order, and `done` once no reply is outstanding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,7 +125,7 @@ struct Cluster {
 type SizesOf = fn(&Options, &Bucket, u8) -> Result<QuorumSizes, kv::core::request::Failure>;
 
 impl Cluster {
-    /// Of the stores D and E those that are not owners are the fallbacks, unless told.
+    /// By default, the fallbacks are those of D and E that are not primaries.
     fn of(command: &Command) -> Result<Cluster, String> {
         let owners = stores(&command.option("owners", "A,B,C".to_string())?)?;
         let others = stores(&command.option("others", String::new())?)?;
@@ -228,7 +228,7 @@ fn read_actions(machine: &ReadMachine, actions: &[ReadAction]) -> String {
     told
 }
 
-/// What a read merged: its values.
+/// The values of a read's merged object.
 fn found(object: Option<&Object>) -> String {
     let values = object.map_or(vec![], |object| object.values(0));
     let text = |sibling: &&Sibling| match &sibling.payload {
@@ -280,7 +280,7 @@ fn object(command: &Command) -> Result<Object, String> {
 
 /// `a:2`: the second event of the actor a, a hexadecimal digit.
 fn dot(text: &str) -> Result<Dot, String> {
-    let (actor, counter) = text.split_once(':').ok_or_else(|| format!("'{text}' is no dot"))?;
+    let (actor, counter) = text.split_once(':').ok_or_else(|| format!("'{text}' is not a dot"))?;
     let incarnation = u64::from_str_radix(actor, 16).map_err(|e| format!("actor {actor}: {e}"))?;
     let counter = counter.parse().map_err(|e| format!("counter {counter}: {e}"))?;
     Ok(Dot { actor: Actor { incarnation, birth: 1 }, counter })
@@ -298,7 +298,7 @@ fn answerer(letter: char) -> Result<(StoreId, bool), String> {
 }
 
 fn store(letter: char) -> Result<StoreId, String> {
-    if letter.is_ascii_uppercase() { Ok(StoreId(letter as u128)) } else { Err(format!("'{letter}' is no store")) }
+    if letter.is_ascii_uppercase() { Ok(StoreId(letter as u128)) } else { Err(format!("'{letter}' is not a store")) }
 }
 
 fn stores(letters: &str) -> Result<Vec<StoreId>, String> {
@@ -311,5 +311,5 @@ fn name(store: StoreId) -> char {
 
 fn list(stores: impl Iterator<Item = StoreId>) -> String {
     let names: Vec<String> = stores.map(|store| name(store).to_string()).collect();
-    if names.is_empty() { "nobody".into() } else { names.join(" ") }
+    if names.is_empty() { "none".into() } else { names.join(" ") }
 }

@@ -1,92 +1,92 @@
-//! May a replica serve this, when asker and replica go by rings of different ages?
+//! Decides whether a replica may serve a request that was routed with a different ring.
 //!
-//! A request carries the age of its partition (the epoch at which owners or motion of it last changed) as its coordinator knows it. The
-//! replica compares it with the age that it knows itself:
+//! A request carries its partition's epoch as the coordinator knows it: the epoch at which the partition's primaries or
+//! rebalance state last changed. The replica compares it with its own.
 //!
-//! - *The same*: served, except that a store without a place holds a copy only as a hint, and that one that drains takes no writes.
-//! - *The request is older*: its coordinator may count on owners that do not matter any more. In motion an owner refuses what the
-//!   promises rest on, writes and strict reads; at rest it serves them, since whoever is an owner both then and now counts in both. A
-//!   store without a place refuses whatever is asked of it as an owner. The refusal names the newer age, and the coordinator starts
-//!   again by that ring, with the same dot.
-//! - *The request is newer*: the replica waits for that ring before it does what might be wrong by it: hold what it knows no place for
-//!   (its own ring would have it dropped), or vouch for it in a strict read. What is right by any ring is served at once, so that a
-//!   node that cannot hear of rings still serves sloppy requests.
+//! - *Equal*: the request is served, except that a non-primary stores only hints and a draining store takes no writes.
+//! - *The request is older*: its coordinator may be counting former primaries. During a rebalance a primary refuses
+//!   writes and strict reads. Otherwise it serves them, because it is a primary in both rings. A non-primary refuses
+//!   whatever addresses it as a primary. The refusal names the newer epoch, and the coordinator continues with that
+//!   ring and the same dot.
+//! - *The request is newer*: the replica waits for that ring before it mints, answers a strict read, or stores an
+//!   object that its own ring would have it drop. Anything that is safe under either ring is served immediately, so a
+//!   node that is cut off from the coordination service still serves sloppy requests.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::Epoch;
 
-/// What a store is to a partition.
+/// A store's role in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// An owner, on either side if the partition changes hands.
+    /// A primary, old or new if the partition is being rebalanced.
     Owner,
-    /// No owner any more: it delivers and drops what it holds.
+    /// A former primary that is handing over and dropping its data.
     Draining,
-    /// Neither: it holds hints at most.
+    /// Any other store. It holds only hints.
     Stranger,
 }
 
-/// On what a read relies.
+/// The role in which a read addresses a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Reading {
-    /// An owner that counts in pr.
+    /// As a primary that counts towards PR.
     Strict,
-    /// An owner.
+    /// As a primary.
     Sloppy,
-    /// A fallback in place of an owner.
+    /// As a fallback.
     StandIn,
 }
 
-/// What is asked of a replica.
+/// The kind of a request to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asked {
-    /// To give a write its dot. Only its own node asks for that.
+    /// Assign a write its dot. Only the local coordinator requests this.
     Mint,
-    /// To hold an object as its owner: a write, a repair, a hint that is delivered.
+    /// Store an object as a primary: a write, a repair or a delivered hint.
     Store,
-    /// To hold it in place of an owner.
+    /// Store an object as a fallback.
     Hint,
-    /// To tell what it holds.
     Fetch(Reading),
 }
 
-/// What a store knows of a partition.
+/// A partition as one store's ring describes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Known {
-    /// The partition's age.
+pub struct PartitionState {
+    /// The epoch of the partition's last change.
     pub since: Epoch,
-    /// Whether it changes hands.
+    /// Whether the partition is being rebalanced.
     pub in_motion: bool,
-    /// What the store is to it.
     pub role: Role,
 }
+
+#[doc(hidden)]
+pub use PartitionState as Known;
 
 /// What a replica does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Judgement {
-    /// What is asked.
     Serve,
-    /// Refuse it: the partition is of this age.
+    /// Refuse it: the partition changed at this epoch.
     Moved(Epoch),
     /// Wait for a newer ring.
     Park,
 }
 
-impl Known {
-    /// Judges a request of the age `epoch`.
+impl PartitionState {
+    /// Decides on a request that carries `epoch`.
     pub fn judge(&self, epoch: Epoch, asked: Asked) -> Judgement {
         let serves = if epoch > self.since {
-            return if self.may_be_ahead(asked) { Judgement::Serve } else { Judgement::Park };
+            return if self.serves_newer(asked) { Judgement::Serve } else { Judgement::Park };
         } else if epoch == self.since {
-            self.is_up_to_date(asked)
+            self.serves_equal(asked)
         } else {
-            self.may_be_behind(asked)
+            self.serves_older(asked)
         };
         if serves { Judgement::Serve } else { Judgement::Moved(self.since) }
     }
 
-    fn is_up_to_date(&self, asked: Asked) -> bool {
+    fn serves_equal(&self, asked: Asked) -> bool {
         match self.role {
             Role::Owner => true,
             Role::Stranger => asked != Asked::Store,
@@ -94,7 +94,7 @@ impl Known {
         }
     }
 
-    fn may_be_behind(&self, asked: Asked) -> bool {
+    fn serves_older(&self, asked: Asked) -> bool {
         match (self.role, asked) {
             (Role::Owner, Asked::Fetch(Reading::Sloppy | Reading::StandIn)) => true,
             (Role::Owner, _) => !self.in_motion,
@@ -103,7 +103,7 @@ impl Known {
         }
     }
 
-    fn may_be_ahead(&self, asked: Asked) -> bool {
+    fn serves_newer(&self, asked: Asked) -> bool {
         match asked {
             Asked::Store => self.role == Role::Owner,
             Asked::Hint => self.role != Role::Draining,
@@ -126,14 +126,14 @@ mod tests {
         Epoch { generation: 0, counter }
     }
 
-    /// One line for each age of a request (older, the same, newer); s serves, m refuses as moved, p parks, in the order of [`ASKED`].
+    /// One string each for an older, equal and newer request, with a letter per entry of [`ASKED`]: serve, moved, park.
     fn judgements(role: Role, in_motion: bool) -> [String; 3] {
-        let known = Known { since: epoch(5), in_motion, role };
+        let state = PartitionState { since: epoch(5), in_motion, role };
         [4, 5, 6].map(|age| {
-            let letter = |asked| match known.judge(epoch(age), asked) {
+            let letter = |asked| match state.judge(epoch(age), asked) {
                 Serve => 's',
                 Moved(since) => {
-                    assert_eq!(since, known.since);
+                    assert_eq!(since, state.since);
                     'm'
                 }
                 Park => 'p',
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn by_role_and_age() {
+    fn the_decision_depends_on_role_and_epoch() {
         assert_eq!(judgements(Role::Owner, false), ["ssssss", "ssssss", "psspss"]);
         assert_eq!(judgements(Role::Owner, true), ["mmmmss", "ssssss", "psspss"]);
         for in_motion in [false, true] {
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_forced_recovery_is_newer_than_all_before_it() {
-        let known = Known { since: epoch(5), in_motion: false, role: Role::Stranger };
-        assert_eq!(known.judge(Epoch { generation: 1, counter: 0 }, Store), Park);
+        let state = PartitionState { since: epoch(5), in_motion: false, role: Role::Stranger };
+        assert_eq!(state.judge(Epoch { generation: 1, counter: 0 }, Store), Park);
     }
 }

@@ -1,16 +1,18 @@
-//! Counting who holds it.
+//! Quorum logic: which replicas a request contacts, and when it has succeeded or failed.
 //!
-//! A request's options and its bucket give its [`size`]: n, r or w, pr or pw, sloppy or not. What can never be met is refused
-//! there. Then one small machine per request: [`write::WriteMachine`], [`read::ReadMachine`]. A machine is told what happened
-//! (`on_stored`, `on_failed`, `on_deadline` …) and answers with actions; it never acts and never looks at a clock, so that a
-//! whole quorum can be read as a trace (`tests/scripts/quorum`). Both count with one [`tally::Tally`].
+//! [`size`] resolves a request's options and bucket to N, R or W, and PR or PW, and rejects impossible combinations.
+//! Each request then runs one state machine, [`write::WriteMachine`] or [`read::ReadMachine`], which counts replies
+//! with a [`tally::Tally`]. A machine takes events (`on_stored`, `on_failed`, `on_deadline`) and returns actions. It
+//! does no I/O and reads no clock, so its behaviour can be written as a trace: see `tests/scripts/quorum`.
 //!
-//! A ring may change while an operation is in flight. Every message carries the age of its partition, and whoever gets one of another
-//! age than its own decides by [`age`] whether it may be served.
+//! The ring may change while a request is in flight. Every message carries its partition's epoch, and [`age`] decides
+//! whether a replica with a different epoch may serve it.
 //!
-//! Every answer says whether its replica held a *lease* when it gave it: whether its node was then surely a member, with a
-//! session that the coordination service had not ended. Only such a replica surely knows who owns the key. An owner that
-//! answers without a lease holds the data and counts in r or w like any other, but in no pr or pw.
+//! Every reply says whether the replica held a *lease*, that is, a confirmed session with the coordination service.
+//! Only such a replica is certain that it is still a primary. A primary without a lease counts towards R and W, but not
+//! towards PR or PW.
+//!
+//! The code calls a primary replica an *owner*.
 
 pub mod age;
 #[cfg(feature = "server")]
@@ -24,23 +26,23 @@ pub(crate) mod write_back;
 
 use super::id::StoreId;
 
-/// Why an operation cannot reach its quorum; the coordinator names the nodes.
+/// Why an operation missed its quorum. The coordinator turns it into a failure that names nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shortfall {
-    /// r or w.
+    /// R or W.
     pub needed: u8,
     /// Replicas that answered.
     pub got: u8,
-    /// pr or pw.
+    /// PR or PW.
     pub primaries_needed: u8,
-    /// Owners that answered with a lease.
+    /// Primaries that answered with a lease.
     pub primaries_got: u8,
-    /// Owners that have not answered.
+    /// Primaries that did not answer.
     pub missing: Vec<StoreId>,
-    /// Owners that answered without a lease, where pr or pw asked for owners.
+    /// Primaries that answered without a lease, if PR or PW is above zero.
     pub unleased: Vec<StoreId>,
-    /// Whether a replica may hold the write all the same.
+    /// Whether a replica may have stored the write anyway.
     pub applied: bool,
-    /// Time ran out, rather than replicas.
+    /// Whether the deadline passed while the quorum was still possible.
     pub timed_out: bool,
 }

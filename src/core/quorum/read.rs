@@ -1,10 +1,9 @@
-//! One read, from the coordinator's point of view.
+//! The coordinator's state machine for one quorum read.
 //!
-//! As many owners are asked as must answer, the nearest and healthiest first. One that fails, or is slower than it usually is, is
-//! made up for by asking the next, and so is an owner without a lease that pr would need: a hedge adds an answer, it never
-//! lowers r or pr. Fallbacks fill the places of owners that are down, if the read is sloppy. `not found` is an answer, unless the
-//! request wants it otherwise ([`NotFound`]). What was read is merged; when everybody asked has answered, whoever was behind is
-//! repaired.
+//! The read contacts R primaries, fastest first. It contacts one more for each that fails, is unusually slow, or lacks
+//! the lease that PR requires. Such a *hedge* never lowers R or PR. In a sloppy read, fallbacks replace primaries that
+//! are down. "Not found" counts as a reply unless the request says otherwise ([`NotFound`]). The replies are merged,
+//! and once all have arrived, stale primaries are repaired.
 
 use std::collections::VecDeque;
 
@@ -21,35 +20,32 @@ use crate::core::version::{Malformed, Object};
 /// What the coordinator does next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadAction {
-    /// Ask this replica.
     Fetch {
-        /// Whom.
         from: StoreId,
     },
     /// Answer the client with [`ReadMachine::merged`], or with the failure.
     Answer(Result<(), Shortfall>),
-    /// This owner was behind: send it [`ReadMachine::merged`].
+    /// Read repair: send [`ReadMachine::merged`] to this stale primary.
     Repair {
-        /// Whom.
         to: StoreId,
     },
 }
 
-/// What it is worth that a replica does not know the key.
+/// How a read treats a replica that does not know the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum NotFound {
-    /// It is an answer.
+    /// The reply counts towards R.
     #[default]
     Counts,
-    /// It is none: the next owner is asked. Only when nobody is left who could have it, and everybody has answered, is the key not found.
+    /// The read tries the next primary, and reports "not found" only once every candidate has replied.
     Ignored {
-        /// It need not be everybody: more than half of n are enough.
+        /// Whether a majority of N such replies is enough.
         basic: bool,
     },
 }
 
 impl NotFound {
-    /// What a request says, or else its bucket.
+    /// The request's setting, or else the bucket's.
     pub fn of(options: &Options, bucket: &Bucket) -> NotFound {
         match options.notfound_ok.unwrap_or(bucket.notfound_ok) {
             true => NotFound::Counts,
@@ -66,28 +62,28 @@ enum State {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Asked {
+struct Contact {
     store: StoreId,
     primary: bool,
     state: State,
 }
 
-impl Asked {
+impl Contact {
     fn has_answered(&self) -> bool {
         matches!(self.state, State::Answered { .. })
     }
 
-    fn knows_nothing(&self) -> bool {
+    fn is_not_found(&self) -> bool {
         matches!(self.state, State::Answered { object: None, .. })
     }
 }
 
-/// Whom a read may ask, in order.
+/// The stores that a read may contact, in order of preference.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Candidates {
-    /// Live owners, the best first.
+    /// Live primaries.
     pub live: Vec<StoreId>,
-    /// Owners that are down.
+    /// Primaries that are down.
     pub down: Vec<StoreId>,
     /// Live fallbacks.
     pub fallbacks: Vec<StoreId>,
@@ -99,23 +95,23 @@ pub struct ReadMachine {
     sizes: QuorumSizes,
     conflict: Conflict,
     not_found: NotFound,
-    /// Whether fallbacks are asked only if too few primaries can answer. Otherwise a fallback also replaces a slow
+    /// Whether fallbacks are contacts only if too few primaries can answer. Otherwise a fallback also replaces a slow
     /// primary, which may be the only live one that has the latest write.
     pub(crate) prefers_primaries: bool,
-    asked: Vec<Asked>,
-    /// Live owners not asked yet.
+    contacts: Vec<Contact>,
+    /// Live primaries that have not been contacted yet.
     next: VecDeque<StoreId>,
-    /// Owners without an answer to hope for: each lets one fallback in.
+    /// Primaries that are down or have failed. Each allows one fallback.
     down: Vec<StoreId>,
     spare: VecDeque<StoreId>,
-    /// The first answer as it came, and the merge of all.
+    /// The first reply, still encoded.
     first: Option<Option<Bytes>>,
     merged: Option<Object>,
     answered: bool,
 }
 
 impl ReadMachine {
-    /// Plans a read. Refused if too few can answer; nobody is asked then.
+    /// Plans a read. Fails without sending anything if too few replicas are live.
     pub fn start(
         sizes: QuorumSizes,
         conflict: Conflict,
@@ -127,7 +123,7 @@ impl ReadMachine {
             conflict,
             not_found: NotFound::default(),
             prefers_primaries: false,
-            asked: vec![],
+            contacts: vec![],
             next: live.into(),
             spare: if sizes.sloppy { fallbacks.into() } else { VecDeque::new() },
             down,
@@ -142,19 +138,19 @@ impl ReadMachine {
         Ok((machine, actions))
     }
 
-    /// The same read, to which *not found* is worth this.
+    /// Sets how the read treats "not found".
     pub fn valuing(self, not_found: NotFound) -> ReadMachine {
         ReadMachine { not_found, ..self }
     }
 
-    /// The same read from its beginning, asking others. What was answered before is forgotten: it was asked of owners by an older ring.
+    /// Starts the read again after a ring change. Replies from the old primaries are discarded.
     pub fn restart(&self, candidates: Candidates) -> Result<(ReadMachine, Vec<ReadAction>), Shortfall> {
         let (machine, actions) = ReadMachine::start(self.sizes, self.conflict, candidates)?;
         Ok((ReadMachine { not_found: self.not_found, prefers_primaries: self.prefers_primaries, ..machine }, actions))
     }
 
-    /// `from` answered with the object that it holds, encoded; `leased` if it held a lease when it did. An object that cannot be
-    /// read counts as a failure.
+    /// `from` replied with its encoded object; `leased` if it held a lease. If the object is malformed, the caller must
+    /// report the replica as failed.
     pub fn on_fetched(
         &mut self,
         from: StoreId,
@@ -162,11 +158,11 @@ impl ReadMachine {
         leased: bool,
     ) -> Result<Vec<ReadAction>, Malformed> {
         let Some(i) = self.waiting(from) else { return Ok(vec![]) };
-        self.take_in(&object)?;
-        self.asked[i].state = State::Answered { object, leased };
-        let is_ignored = self.not_found != NotFound::Counts && self.asked[i].knows_nothing();
+        self.merge_reply(&object)?;
+        self.contacts[i].state = State::Answered { object, leased };
+        let is_ignored = self.not_found != NotFound::Counts && self.contacts[i].is_not_found();
         let mut actions = self.settle();
-        // Only another owner makes up for one that does not count in pr.
+        // Only another primary can replace one that does not count towards PR.
         if is_ignored || !self.next.is_empty() && self.owners_to_count() < self.sizes.primaries as usize {
             actions.append(&mut self.on_slow());
         }
@@ -176,8 +172,8 @@ impl ReadMachine {
     /// `from` will not answer.
     pub fn on_failed(&mut self, from: StoreId) -> Vec<ReadAction> {
         let Some(i) = self.waiting(from) else { return vec![] };
-        self.asked[i].state = State::Failed;
-        if self.asked[i].primary {
+        self.contacts[i].state = State::Failed;
+        if self.contacts[i].primary {
             self.down.push(from);
         }
         let mut actions = self.settle();
@@ -185,33 +181,30 @@ impl ReadMachine {
         actions
     }
 
-    /// Somebody is slower than usual: ask one more, unless the client has its answer.
+    /// Hedges: contacts one more replica, unless the client is already answered.
     pub fn on_slow(&mut self) -> Vec<ReadAction> {
         if self.answered { vec![] } else { self.ask_next().into_iter().collect() }
     }
 
-    /// Time is up.
     pub fn on_deadline(&mut self) -> Vec<ReadAction> {
         let mut actions = vec![];
         if !std::mem::replace(&mut self.answered, true) {
             actions.push(ReadAction::Answer(Err(self.shortfall(true))));
         }
-        self.asked.iter_mut().filter(|a| a.state == State::Waiting).for_each(|a| a.state = State::Failed);
+        self.contacts.iter_mut().filter(|a| a.state == State::Waiting).for_each(|a| a.state = State::Failed);
         actions.append(&mut self.repairs());
         actions
     }
 
-    /// Whether nothing is left to wait for.
+    /// Whether the client is answered and no reply is outstanding.
     pub fn is_done(&self) -> bool {
-        self.answered && self.asked.iter().all(|a| a.state != State::Waiting)
+        self.answered && self.contacts.iter().all(|a| a.state != State::Waiting)
     }
 
-    /// How many must answer.
     pub fn sizes(&self) -> QuorumSizes {
         self.sizes
     }
 
-    /// Whether the client has its answer.
     pub fn is_answered(&self) -> bool {
         self.answered
     }
@@ -221,46 +214,47 @@ impl ReadMachine {
         self.merged.as_ref()
     }
 
-    /// Who answered.
+    /// The stores that have replied.
     pub fn answerers(&self) -> impl Iterator<Item = StoreId> {
-        self.asked.iter().filter(|a| a.has_answered()).map(|a| a.store)
+        self.contacts.iter().filter(|a| a.has_answered()).map(|a| a.store)
     }
 
     /// The replicas that answered, each with its encoded object.
     #[cfg(feature = "server")]
     pub(crate) fn objects(&self) -> impl Iterator<Item = (StoreId, &Option<Bytes>)> + Clone {
-        self.asked.iter().filter_map(|asked| match &asked.state {
-            State::Answered { object, .. } => Some((asked.store, object)),
+        self.contacts.iter().filter_map(|contact| match &contact.state {
+            State::Answered { object, .. } => Some((contact.store, object)),
             _ => None,
         })
     }
 
     fn ask_next(&mut self) -> Option<ReadAction> {
-        let stand_ins = self.asked.iter().filter(|a| !a.primary && a.state != State::Failed).count();
+        let fallbacks = self.contacts.iter().filter(|a| !a.primary && a.state != State::Failed).count();
         let (from, primary) = match self.next.pop_front() {
             Some(owner) => (owner, true),
-            None if stand_ins < self.down.len() && !self.awaits_primaries() => (self.spare.pop_front()?, false),
+            None if fallbacks < self.down.len() && !self.awaits_primaries() => (self.spare.pop_front()?, false),
             None => return None,
         };
-        self.asked.push(Asked { store: from, primary, state: State::Waiting });
+        self.contacts.push(Contact { store: from, primary, state: State::Waiting });
         Some(ReadAction::Fetch { from })
     }
 
     fn awaits_primaries(&self) -> bool {
-        let mut primaries = self.asked.iter().filter(|asked| asked.primary && asked.state != State::Failed);
+        let mut primaries = self.contacts.iter().filter(|contact| contact.primary && contact.state != State::Failed);
         self.prefers_primaries
             && primaries.clone().count() >= usize::from(self.sizes.needed)
-            && primaries.any(|asked| asked.state == State::Waiting)
+            && primaries.any(|contact| contact.state == State::Waiting)
     }
 
-    /// Owners among those asked that count in pr, or may.
+    /// Contacted primaries that count towards PR or still may.
     fn owners_to_count(&self) -> usize {
-        let counts = |a: &&Asked| a.primary && matches!(a.state, State::Waiting | State::Answered { leased: true, .. });
-        self.asked.iter().filter(counts).count()
+        let counts =
+            |a: &&Contact| a.primary && matches!(a.state, State::Waiting | State::Answered { leased: true, .. });
+        self.contacts.iter().filter(counts).count()
     }
 
-    /// Replicas mostly agree, and equal objects are equal bytes: only what differs is read and merged.
-    fn take_in(&mut self, object: &Option<Bytes>) -> Result<(), Malformed> {
+    /// Replicas usually agree, and equal objects have equal encodings, so only a differing reply is decoded and merged.
+    fn merge_reply(&mut self, object: &Option<Bytes>) -> Result<(), Malformed> {
         if self.first.as_ref() == Some(object) {
             return Ok(());
         }
@@ -271,7 +265,7 @@ impl ReadMachine {
                     merged.merge(&theirs, self.conflict);
                 }
                 None => {
-                    // It may have been written when the bucket was another.
+                    // The bucket's conflict policy may have changed since the object was written.
                     theirs.settle(self.conflict);
                     self.merged = Some(theirs);
                 }
@@ -282,14 +276,14 @@ impl ReadMachine {
     }
 
     fn waiting(&self, store: StoreId) -> Option<usize> {
-        self.asked.iter().position(|a| a.store == store && a.state == State::Waiting)
+        self.contacts.iter().position(|a| a.store == store && a.state == State::Waiting)
     }
 
     fn settle(&mut self) -> Vec<ReadAction> {
         let mut actions = vec![];
         let result = match self.verdict() {
             Verdict::Met => Some(Ok(())),
-            verdict if self.is_nowhere(verdict) => Some(Ok(())),
+            verdict if self.is_absent(verdict) => Some(Ok(())),
             Verdict::Lost => Some(Err(self.shortfall(false))),
             Verdict::Open => None,
         };
@@ -305,7 +299,7 @@ impl ReadMachine {
 
     fn repairs(&self) -> Vec<ReadAction> {
         let Some(merged) = &self.merged else { return vec![] };
-        let unanimous = self.asked.iter().all(|a| match &a.state {
+        let unanimous = self.contacts.iter().all(|a| match &a.state {
             State::Answered { object, .. } => Some(object) == self.first.as_ref(),
             _ => true,
         });
@@ -313,18 +307,18 @@ impl ReadMachine {
             return vec![];
         }
         let whole = merged.encode();
-        let behind = self.asked.iter().filter(|a| {
+        let behind = self.contacts.iter().filter(|a| {
             a.primary && matches!(&a.state, State::Answered { object, .. } if object.as_ref() != Some(&whole))
         });
         behind.map(|a| ReadAction::Repair { to: a.store }).collect()
     }
 
-    /// Whether the key is surely not found, where such answers do not count: nobody knows it, nobody failed, and as many have answered
-    /// as it takes when they do count.
-    fn is_nowhere(&self, verdict: Verdict) -> bool {
+    /// With [`NotFound::Ignored`]: whether the key is certainly absent. No replica has it, every failed primary is
+    /// replaced by a fallback, and the "not found" replies would make a quorum.
+    fn is_absent(&self, verdict: Verdict) -> bool {
         let NotFound::Ignored { basic } = self.not_found else { return false };
-        let nothing = self.asked.iter().filter(|asked| asked.knows_nothing()).count();
-        let found = self.asked.iter().filter(|asked| asked.has_answered()).count() - nothing;
+        let nothing = self.contacts.iter().filter(|contact| contact.is_not_found()).count();
+        let found = self.contacts.iter().filter(|contact| contact.has_answered()).count() - nothing;
         let is_majority = basic && nothing > self.sizes.n as usize / 2;
         let all = self.count(|_| true);
         (verdict == Verdict::Lost || is_majority)
@@ -333,21 +327,21 @@ impl ReadMachine {
             && all.verdict(0, 0) == Verdict::Met
     }
 
-    /// Owners that are down, and for which no fallback was asked that may answer.
+    /// Primaries that are down and have no working fallback.
     fn unreplaced(&self) -> usize {
-        let stand_ins = self.asked.iter().filter(|a| !a.primary && a.state != State::Failed).count();
-        self.down.len().saturating_sub(stand_ins)
+        let fallbacks = self.contacts.iter().filter(|a| !a.primary && a.state != State::Failed).count();
+        self.down.len().saturating_sub(fallbacks)
     }
 
     fn tally(&self) -> Tally {
-        self.count(|asked| self.not_found == NotFound::Counts || !asked.knows_nothing())
+        self.count(|contact| self.not_found == NotFound::Counts || !contact.is_not_found())
     }
 
-    fn count(&self, counts: impl Fn(&Asked) -> bool) -> Tally {
+    fn count(&self, counts: impl Fn(&Contact) -> bool) -> Tally {
         let mut tally = Tally::new(self.sizes.needed, self.sizes.primaries);
-        for asked in self.asked.iter().filter(|asked| counts(asked)) {
-            if let State::Answered { leased, .. } = asked.state {
-                tally.count(leased && asked.primary);
+        for contact in self.contacts.iter().filter(|contact| counts(contact)) {
+            if let State::Answered { leased, .. } = contact.state {
+                tally.count(leased && contact.primary);
             }
         }
         tally
@@ -355,17 +349,17 @@ impl ReadMachine {
 
     fn verdict(&self) -> Verdict {
         let waiting =
-            |primary: bool| self.asked.iter().filter(|a| a.primary == primary && a.state == State::Waiting).count();
-        let stand_ins = self.asked.iter().filter(|a| !a.primary && a.state != State::Failed).count();
+            |primary: bool| self.contacts.iter().filter(|a| a.primary == primary && a.state == State::Waiting).count();
+        let fallbacks = self.contacts.iter().filter(|a| !a.primary && a.state != State::Failed).count();
         let primaries_open = waiting(true) + self.next.len();
-        let more_stand_ins = self.spare.len().min(self.down.len().saturating_sub(stand_ins));
-        self.tally().verdict((primaries_open + waiting(false) + more_stand_ins) as u8, primaries_open as u8)
+        let more_fallbacks = self.spare.len().min(self.down.len().saturating_sub(fallbacks));
+        self.tally().verdict((primaries_open + waiting(false) + more_fallbacks) as u8, primaries_open as u8)
     }
 
     fn shortfall(&self, timed_out: bool) -> Shortfall {
         let tally = self.tally();
-        let waiting = self.asked.iter().filter(|a| a.primary && a.state == State::Waiting).map(|a| a.store);
-        let without_lease = |a: &&Asked| {
+        let waiting = self.contacts.iter().filter(|a| a.primary && a.state == State::Waiting).map(|a| a.store);
+        let without_lease = |a: &&Contact| {
             self.sizes.is_strict() && a.primary && matches!(a.state, State::Answered { leased: false, .. })
         };
         Shortfall {
@@ -374,7 +368,7 @@ impl ReadMachine {
             primaries_needed: tally.primaries_needed,
             primaries_got: tally.primaries_got,
             missing: self.down.iter().copied().chain(waiting).collect(),
-            unleased: self.asked.iter().filter(without_lease).map(|a| a.store).collect(),
+            unleased: self.contacts.iter().filter(without_lease).map(|a| a.store).collect(),
             applied: false,
             timed_out,
         }

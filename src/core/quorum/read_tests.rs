@@ -1,5 +1,4 @@
-//! Random reads against what can be seen from outside: who was asked, who answered what, with a lease or without, who
-//! failed.
+//! Property tests of reads against a model that sees only requests, replies, leases and failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +13,7 @@ struct Setting {
     candidates: Candidates,
 }
 
-/// What happens next; the number picks to whom.
+/// The next event. The number selects a replica.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     /// `true` is with a lease.
@@ -83,13 +82,13 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A read and all that its surroundings know of it.
+/// A read machine with its model.
 struct Observed {
     setting: Setting,
     machine: ReadMachine,
     asked: BTreeSet<StoreId>,
     found: BTreeMap<StoreId, Option<Bytes>>,
-    /// Who answered without a lease.
+    /// The replicas that replied without a lease.
     unleased: BTreeSet<StoreId>,
     failed: BTreeSet<StoreId>,
     answer: Option<Result<(), Shortfall>>,
@@ -119,7 +118,7 @@ impl Observed {
         self.asked.iter().filter(|store| !settled(store)).copied().collect()
     }
 
-    /// Nothing happens to a read that is done: whoever runs it has let go of it.
+    /// A read that is done gets no more events, because the coordinator has dropped it.
     fn happen(&mut self, event: Event) {
         if self.machine.is_done() {
             return;
@@ -198,7 +197,7 @@ impl Observed {
         }
     }
 
-    /// Everything found is in the merge, and exactly the owners that hold less are repaired.
+    /// The merge contains every reply, and exactly the stale primaries are repaired.
     fn check_repairs(&self, repaired: &BTreeSet<StoreId>) {
         let mut merged: Option<Object> = None;
         for object in self.found.values().flatten().map(|bytes| Object::decode(bytes).expect("well formed")) {
@@ -215,12 +214,12 @@ impl Observed {
         assert_eq!(*repaired, behind.map(|(&store, _)| store).collect());
     }
 
-    /// Owners that answered with a lease.
+    /// Primaries that replied with a lease.
     fn owners_found(&self) -> usize {
         self.found.keys().filter(|store| store.0 < 100 && !self.unleased.contains(store)).count()
     }
 
-    /// The verdict from first principles: who answered, and the most that ever could; as owners, only with a lease.
+    /// The model's verdict, from the replies so far and those that are still possible.
     fn verdict(&self) -> Verdict {
         let Setting { sizes, candidates } = &self.setting;
         let able = |stores: &[StoreId]| stores.iter().filter(|store| !self.failed.contains(store)).count();
@@ -241,7 +240,7 @@ impl Observed {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// Answers once, at the first moment at which the outcome is certain, and repairs exactly who was behind.
+    /// A read answers once, as soon as the outcome is certain, and repairs exactly the stale primaries.
     #[test]
     fn answers_once_at_once_and_repairs(setting in setting(), events in proptest::collection::vec(event(), 0..30)) {
         let Ok(mut read) = Observed::start(setting) else { return Ok(()) };
@@ -255,7 +254,6 @@ proptest! {
         prop_assert!(read.answer.is_some() && read.repaired.is_some());
     }
 
-    /// What is refused at the start could not have been met.
     #[test]
     fn refuses_only_the_impossible(setting in setting()) {
         let Setting { sizes, candidates: Candidates { live, down, fallbacks } } = &setting;
@@ -265,9 +263,9 @@ proptest! {
     }
 }
 
-/// A hedged replica that fails after the answer is not made up for: nobody waits for it, and repair need not either.
+/// A replica that fails after the answer is not replaced: neither the client nor read repair needs it.
 #[test]
-fn a_failure_after_the_answer_asks_nobody() {
+fn a_failure_after_the_answer_contacts_no_other_replica() {
     let stores: Vec<StoreId> = (1..=4).map(StoreId).collect();
     let candidates = Candidates { live: stores[..3].to_vec(), down: vec![], fallbacks: stores[3..].to_vec() };
     let sizes = QuorumSizes { n: 3, needed: 2, primaries: 0, sloppy: true };
@@ -280,7 +278,7 @@ fn a_failure_after_the_answer_asks_nobody() {
     assert!(read.is_done());
 }
 
-/// Three owners, of which the first so many know nothing of the key, are read with r = 1; who was asked and what came of it.
+/// Reads three primaries with R=1, of which the first few lack the key. Returns the contacts and the result.
 fn read_ignoring(not_found: NotFound, unknown: usize, down: usize) -> (usize, Option<Result<(), Shortfall>>) {
     let sizes = QuorumSizes { n: 3, needed: 1, primaries: 0, sloppy: true };
     let owners: Vec<StoreId> = (1..=3).map(StoreId).collect();
@@ -303,7 +301,7 @@ fn read_ignoring(not_found: NotFound, unknown: usize, down: usize) -> (usize, Op
 }
 
 #[test]
-fn not_found_may_be_no_answer() {
+fn not_found_can_be_ignored() {
     let (all, basic) = (NotFound::Ignored { basic: false }, NotFound::Ignored { basic: true });
     assert_eq!(read_ignoring(NotFound::Counts, 2, 0), (1, Some(Ok(()))));
     assert_eq!(read_ignoring(all, 2, 0), (3, Some(Ok(()))), "the third knows it");

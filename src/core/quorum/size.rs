@@ -1,37 +1,36 @@
-//! From options and bucket to numbers.
+//! Resolves a request's options and its bucket's defaults to quorum sizes.
 
 use crate::core::bucket::Bucket;
 use crate::core::request::{Failure, Options};
 
-/// How many must answer a request, of how many.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuorumSizes {
-    /// Owners asked.
+    /// The number of primaries to use.
     pub n: u8,
-    /// Replicas that must answer: r or w.
+    /// R or W.
     pub needed: u8,
-    /// Owners among them: pr or pw.
+    /// PR or PW.
     pub primaries: u8,
-    /// Whether fallbacks stand in for owners that are down.
+    /// Whether fallbacks replace primaries that are down.
     pub sloppy: bool,
 }
 
 impl QuorumSizes {
-    /// Whether the request asks for owners, pr or pw being more than zero. Such a request is *strict*: who owns the key is then
-    /// part of what its answer promises, so those who coordinate it and those who are counted need a lease.
+    /// Whether PR or PW is above zero. The result of such a request depends on which nodes are primaries, so its
+    /// coordinator and the primaries that it counts need a lease.
     pub fn is_strict(&self) -> bool {
         self.primaries > 0
     }
 }
 
-/// The sizes of a read in a cluster with this replication, or why they can never be met.
+/// Fails if the sizes are impossible with this replication factor.
 pub fn read_sizes(options: &Options, bucket: &Bucket, replication: u8) -> Result<QuorumSizes, Failure> {
     let n = replicas(options, bucket, replication)?;
     let (r, pr) = (options.r.unwrap_or(bucket.r).of(n), options.pr.unwrap_or(bucket.pr).of(n));
     sizes(options, bucket, n, ("r", r), ("pr", pr))
 }
 
-/// The sizes of a write in a cluster with this replication, or why they can never be met.
+/// Fails if the sizes are impossible with this replication factor.
 pub fn write_sizes(options: &Options, bucket: &Bucket, replication: u8) -> Result<QuorumSizes, Failure> {
     let n = replicas(options, bucket, replication)?;
     let (w, pw) = (options.w.unwrap_or(bucket.w).of(n), options.pw.unwrap_or(bucket.pw).of(n));
@@ -41,7 +40,7 @@ pub fn write_sizes(options: &Options, bucket: &Bucket, replication: u8) -> Resul
 fn replicas(options: &Options, bucket: &Bucket, replication: u8) -> Result<u8, Failure> {
     let most = bucket.n.unwrap_or(replication).min(replication);
     match options.n {
-        Some(0) => Err(Failure::Invalid("n=0: at least one replica must be asked".into())),
+        Some(0) => Err(Failure::Invalid("n=0: at least one replica must be used".into())),
         Some(n) if n > most => {
             Err(Failure::Invalid(format!("n={n}, but the bucket keeps {most} replicas; a request may only lower n")))
         }
@@ -61,15 +60,15 @@ fn sizes(
     }
     for (name, size) in [(name, needed), (primary_name, primaries)] {
         if size > n {
-            return Err(Failure::Invalid(format!("{name}={size}, but only n={n} replicas are asked")));
+            return Err(Failure::Invalid(format!("{name}={size}, but only n={n} replicas are used")));
         }
     }
     if options.strict && options.sloppy == Some(true) {
-        return Err(Failure::Invalid("strict and sloppy exclude each other".into()));
+        return Err(Failure::Invalid("strict and sloppy cannot be combined".into()));
     }
     let primaries = if options.strict { needed.max(primaries) } else { primaries };
     let sloppy = !options.strict && options.sloppy.unwrap_or(bucket.sloppy);
-    // So many owners are that many replicas.
+    // PR and PW also raise R and W.
     Ok(QuorumSizes { n, needed: needed.max(primaries), primaries, sloppy })
 }
 
@@ -83,28 +82,25 @@ mod tests {
     }
 
     #[test]
-    fn words_follow_n() {
+    fn named_sizes_depend_on_n() {
         let options = Options { n: Some(2), r: Some(All), ..Options::default() };
         let sizes = read_sizes(&options, &Bucket::default(), 3).unwrap();
         assert_eq!(sizes, QuorumSizes { n: 2, needed: 2, primaries: 0, sloppy: true });
     }
 
     #[test]
-    fn strict_means_owners_only() {
+    fn strict_means_primaries_only() {
         let options = Options { w: Some(Count(3)), strict: true, ..Options::default() };
         let sizes = write_sizes(&options, &Bucket::default(), 3).unwrap();
         assert_eq!(sizes, QuorumSizes { n: 3, needed: 3, primaries: 3, sloppy: false });
     }
 
     #[test]
-    fn the_impossible_is_refused() {
-        assert_eq!(
-            refused(Options { w: Some(Count(4)), ..Options::default() }),
-            "w=4, but only n=3 replicas are asked"
-        );
+    fn impossible_sizes_are_refused() {
+        assert_eq!(refused(Options { w: Some(Count(4)), ..Options::default() }), "w=4, but only n=3 replicas are used");
         assert_eq!(
             refused(Options { pw: Some(Count(3)), n: Some(2), ..Options::default() }),
-            "pw=3, but only n=2 replicas are asked"
+            "pw=3, but only n=2 replicas are used"
         );
         assert_eq!(
             refused(Options { w: Some(Count(0)), ..Options::default() }),

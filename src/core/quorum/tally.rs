@@ -1,42 +1,38 @@
-//! Enough, still possible, or lost.
+//! Counts replies against a quorum.
 
-/// Counts answers against two thresholds at once: so many in all, so many of them from owners that hold a lease.
+/// Counts replies against two thresholds: all replicas, and primaries that hold a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tally {
-    /// r or w.
+    /// R or W.
     pub needed: u8,
-    /// pr or pw.
+    /// PR or PW.
     pub primaries_needed: u8,
-    /// Answers.
     pub got: u8,
-    /// Answers from owners with a lease.
     pub primaries_got: u8,
 }
 
-/// Where a tally stands, given what may still come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// Both thresholds are reached.
     Met,
-    /// They are not, and may be.
+    /// Outstanding replies can still reach them.
     Open,
-    /// They cannot be reached any more.
+    /// They can no longer be reached.
     Lost,
 }
 
 impl Tally {
-    /// Nothing counted yet.
     pub fn new(needed: u8, primaries_needed: u8) -> Tally {
         Tally { needed, primaries_needed, got: 0, primaries_got: 0 }
     }
 
-    /// One more answer; `as_owner` if it is that of an owner with a lease.
+    /// Counts a reply; `as_owner` if it came from a primary with a lease.
     pub fn count(&mut self, as_owner: bool) {
         self.got += 1;
         self.primaries_got += as_owner as u8;
     }
 
-    /// The verdict if up to `open` more answers may come, `primaries_open` of them from owners, whose leases are not known yet.
+    /// The verdict with `open` replies outstanding, `primaries_open` of them from primaries that may hold a lease.
     pub fn verdict(&self, open: u8, primaries_open: u8) -> Verdict {
         if self.got >= self.needed && self.primaries_got >= self.primaries_needed {
             Verdict::Met

@@ -1,16 +1,16 @@
-//! One write, from the coordinator's point of view.
+//! The coordinator's state machine for one quorum write.
 //!
-//! Each owner has a *share*: a copy that somebody must hold for it. The share of an owner that is down, or fails, passes
-//! to the next live fallback if the write is sloppy; one fallback stands for one owner. The coordinator's own
-//! share is the minting: nothing is sent before there is a dot, and then to all the others at once. A share counts when its
-//! holder has the object on stable storage, and in pw if the holder is the owner and has a lease. At w (and pw) the client is
-//! answered; the rest is still collected, and still passed on.
+//! Each primary has a *share*: one copy of the write that some node must store for it. In a sloppy write, the share of
+//! a primary that is down or fails passes to the next live fallback, at most one share per fallback. The coordinator's
+//! own replica first *mints* the write, which assigns its dot; the object then goes to all other holders at once. A
+//! persisted share counts towards W, and towards PW if its holder is the primary and has a lease. The client is
+//! answered at W and PW. The remaining shares are still collected and passed on.
 //!
-//! While its partition changes hands a key has two *sets* of n owners: those who are read from, and the others. Both need their
-//! w and their pw, so that whoever is read from afterwards has it. Who is in both sets has one share that counts in each, and so has
-//! the fallback that stands in for it.
+//! During a rebalance a key has two sets of primaries: the one that serves reads, and the other one. The write needs W
+//! and PW in both, so that later reads see it whichever set they use. A primary in both sets has one share that counts
+//! in each, also when a fallback holds it.
 //!
-//! If the ring changes while a write is in flight, its shares are planned anew ([`WriteMachine::rebase`]) for the same dot.
+//! If the ring changes in flight, [`WriteMachine::rebase`] reassigns the shares and keeps the dot.
 
 use std::sync::Arc;
 
@@ -24,23 +24,22 @@ use crate::mutant;
 /// What the coordinator does next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteAction {
-    /// Mint the dot here and store the result; a copy for `hint` if that is not this store's own share.
+    /// Mint the write on the local replica and store it there.
     Mint {
-        /// The owner that this store stands in for.
+        /// The primary that the local replica is a fallback for.
         hint: Option<StoreId>,
     },
     /// Send the merged object.
     Send {
-        /// To whom.
         to: StoreId,
-        /// The owner that it stands in for.
+        /// The primary that the receiver is a fallback for.
         hint: Option<StoreId>,
     },
     /// Answer the client.
     Answer(Result<(), Shortfall>),
 }
 
-/// Those who are read from, or the owners that are not.
+/// The primaries that serve reads, or the other set during a rebalance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Set {
     Owners,
@@ -50,7 +49,7 @@ enum Set {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Waiting,
-    Held { leased: bool },
+    Stored { leased: bool },
     Failed,
 }
 
@@ -66,8 +65,8 @@ impl Share {
         (self.holder != self.owner).then_some(self.owner)
     }
 
-    fn is_held(&self) -> bool {
-        matches!(self.state, State::Held { .. })
+    fn is_stored(&self) -> bool {
+        matches!(self.state, State::Stored { .. })
     }
 
     fn send(&self) -> WriteAction {
@@ -75,7 +74,7 @@ impl Share {
     }
 }
 
-/// Who can be reached, as the coordinator sees it at this moment.
+/// Whether the coordinator can currently reach a store.
 pub type Live<'a> = &'a dyn Fn(StoreId) -> bool;
 
 /// One write in flight.
@@ -85,7 +84,7 @@ pub struct WriteMachine {
     route: Arc<Route>,
     coordinator: StoreId,
     shares: Vec<Share>,
-    /// Where among the route's fallbacks the next one is looked for.
+    /// The position in the route's fallbacks at which the next search starts.
     next_fallback: usize,
     minted: bool,
     answered: bool,
@@ -95,9 +94,8 @@ pub struct WriteMachine {
 }
 
 impl WriteMachine {
-    /// Plans a write along `route`. `coordinator` is an owner, or, if the write is sloppy, a fallback that was asked to
-    /// coordinate because no owner could be. Refused if too few of the nodes that are `live` could ever hold it; nothing is sent
-    /// then.
+    /// Plans a write along `route`. `coordinator` is a primary or, in a sloppy write with no reachable primary, a
+    /// fallback. Fails without sending anything if too few nodes are `live`.
     pub fn start(
         sizes: QuorumSizes,
         route: Arc<Route>,
@@ -129,9 +127,8 @@ impl WriteMachine {
         }
     }
 
-    /// Goes on along a newer route with the dot that it has. What an owner of that route holds already counts, and so does the copy of
-    /// a fallback that stands in for one; everybody else is sent the object again. Whoever runs the machine must not pass on
-    /// anything more that comes of what was sent before.
+    /// Continues along a newer route with the same dot. Copies on the new primaries or their fallbacks still count, and
+    /// the other holders are sent the object again. The caller must discard replies to earlier sends.
     pub fn rebase(&mut self, route: Arc<Route>, live: Live) -> Vec<WriteAction> {
         let n = self.sizes.n;
         let before = std::mem::replace(&mut self.shares, shares(&route, n));
@@ -140,9 +137,9 @@ impl WriteMachine {
             let owner = share.owner;
             let stands_in = |s: &&Share| s.owner == owner && !self.route.is_owner(s.holder, n);
             let is_able = |s: &&Share| s.state == State::Waiting && (s.holder == self.coordinator || live(s.holder));
-            let own = before.iter().find(|s| s.holder == owner && s.is_held());
-            if let Some(held) = own.or(before.iter().filter(|s| s.is_held()).find(stands_in)) {
-                (share.holder, share.state) = (held.holder, held.state);
+            let own = before.iter().find(|s| s.holder == owner && s.is_stored());
+            if let Some(stored) = own.or(before.iter().filter(|s| s.is_stored()).find(stands_in)) {
+                (share.holder, share.state) = (stored.holder, stored.state);
             } else if owner != self.coordinator && !live(owner) {
                 share.holder = before.iter().filter(is_able).find(stands_in).map_or(owner, |s| s.holder);
             }
@@ -159,7 +156,7 @@ impl WriteMachine {
         actions
     }
 
-    /// A coordinator that is no owner stands in for the first owner that is down; if it finds them all up, for the last.
+    /// A coordinating fallback takes the share of the first primary that is down, or of the last one if all are up.
     fn take_a_share(&mut self, live: Live) {
         if !self.sizes.sloppy || self.route.is_owner(self.coordinator, self.sizes.n) {
             return;
@@ -171,24 +168,24 @@ impl WriteMachine {
         }
     }
 
-    /// The dot is minted, the object merged: everybody else gets it.
+    /// The local replica has minted the write. Sends it to the other holders.
     pub fn on_minted(&mut self) -> Vec<WriteAction> {
         self.minted = true;
         let others = self.shares.iter().filter(|s| s.state == State::Waiting && s.holder != self.coordinator);
         others.map(Share::send).collect()
     }
 
-    /// `holder` has the object on stable storage; `leased` if it held a lease when it said so.
+    /// `holder` has persisted the object; `leased` if it held a lease when it replied.
     pub fn on_stored(&mut self, holder: StoreId, leased: bool) -> Vec<WriteAction> {
         match self.waiting(holder) {
-            Some(i) => self.shares[i].state = State::Held { leased },
+            Some(i) => self.shares[i].state = State::Stored { leased },
             None => return vec![],
         }
         self.settle()
     }
 
-    /// `holder` does not have it and will not: it is down, refused, or failed. (A coordinator that cannot mint is no case for
-    /// this: there is nothing to hold, and whoever runs the machine ends the write.)
+    /// `holder` is down or failed to store the object. If the coordinator fails to mint, the caller must end the write
+    /// instead.
     pub fn on_failed(&mut self, holder: StoreId, live: Live) -> Vec<WriteAction> {
         let Some(i) = self.waiting(holder) else { return vec![] };
         self.pass_on(i, live);
@@ -201,7 +198,6 @@ impl WriteMachine {
         actions
     }
 
-    /// Time is up: who has not answered is not waited for.
     pub fn on_deadline(&mut self) -> Vec<WriteAction> {
         if std::mem::replace(&mut self.answered, true) {
             return vec![];
@@ -209,38 +205,37 @@ impl WriteMachine {
         vec![WriteAction::Answer(if self.verdict() == Verdict::Met { Ok(()) } else { Err(self.shortfall(true)) })]
     }
 
-    /// The client was not told of a refusal, because there is hope yet: the write goes on, by [`WriteMachine::rebase`] or until its
-    /// deadline.
+    /// Retracts a failure that the caller has withheld from the client. The write continues with
+    /// [`WriteMachine::rebase`] or ends at its deadline.
     pub fn take_back(&mut self) {
         self.answered = false;
     }
 
-    /// Whether nothing is left to wait for.
+    /// Whether the client is answered and no reply is outstanding.
     pub fn is_done(&self) -> bool {
         self.answered && self.shares.iter().all(|s| s.state != State::Waiting)
     }
 
-    /// Whether a dot exists: from then on the write may take effect whatever the client is told.
+    /// Whether the write has a dot. From then on it may take effect even if the client gets an error.
     pub fn is_minted(&self) -> bool {
         self.minted
     }
 
-    /// Whether pw asks for owners.
+    /// Whether PW is above zero.
     pub fn is_strict(&self) -> bool {
         self.sizes.is_strict()
     }
 
-    /// How many must hold it.
     pub fn sizes(&self) -> QuorumSizes {
         self.sizes
     }
 
-    /// Who holds it on stable storage.
+    /// The stores that have persisted the write.
     pub fn holders(&self) -> impl Iterator<Item = StoreId> {
-        self.shares.iter().filter(|s| s.is_held()).map(|s| s.holder)
+        self.shares.iter().filter(|s| s.is_stored()).map(|s| s.holder)
     }
 
-    /// Gives the share to the next live fallback that holds none yet, or up.
+    /// Passes share `i` to the next live fallback that has none, or marks it as failed.
     fn pass_on(&mut self, i: usize, live: Live) {
         let is_free = |store: StoreId| store != self.coordinator && self.shares.iter().all(|s| s.holder != store);
         let mut rest = self.route.fallbacks(self.sizes.n).enumerate().skip(self.next_fallback);
@@ -271,7 +266,7 @@ impl WriteMachine {
         let half = usize::from(self.sizes.n / 2);
         self.sets().any(|set| {
             let primaries = || self.shares_of(set).filter(|s| s.hint().is_none() && s.state != State::Failed);
-            primaries().count() > half && primaries().filter(|s| s.is_held()).count() <= half
+            primaries().count() > half && primaries().filter(|s| s.is_stored()).count() <= half
         })
     }
 
@@ -293,7 +288,7 @@ impl WriteMachine {
     fn tally(&self, set: Set) -> Tally {
         let mut tally = Tally::new(self.sizes.needed, self.sizes.primaries);
         for share in self.shares_of(set) {
-            if let State::Held { leased } = share.state {
+            if let State::Stored { leased } = share.state {
                 tally.count(leased && share.hint().is_none());
             }
         }
@@ -315,14 +310,14 @@ impl WriteMachine {
         }
     }
 
-    /// What is short, in the set that is.
+    /// The shortfall of the set that missed its quorum.
     fn shortfall(&self, timed_out: bool) -> Shortfall {
         let is_short = |&set: &Set| self.verdict_of(set) != Verdict::Met;
         let is_lost = |&set: &Set| self.verdict_of(set) == Verdict::Lost;
         let set = self.sets().find(is_lost).or(self.sets().find(is_short)).unwrap_or(Set::Owners);
         let tally = self.tally(set);
-        let missing = self.shares_of(set).filter(|s| !s.is_held() || s.hint().is_some());
-        let without_lease = |s: &&Share| s.state == State::Held { leased: false } && s.hint().is_none();
+        let missing = self.shares_of(set).filter(|s| !s.is_stored() || s.hint().is_some());
+        let without_lease = |s: &&Share| s.state == State::Stored { leased: false } && s.hint().is_none();
         let unleased = self.shares_of(set).filter(|_| self.is_strict()).filter(without_lease);
         Shortfall {
             needed: tally.needed,
@@ -334,14 +329,14 @@ impl WriteMachine {
                 .map(|s| s.owner)
                 .collect(),
             unleased: unleased.map(|s| s.owner).collect(),
-            // The minting was ordered and cannot be called back, even if nobody has heard of it yet.
+            // The mint request cannot be cancelled, even if its reply has not arrived yet.
             applied: true,
             timed_out,
         }
     }
 }
 
-/// One share for each of the first `n` owners of either set, held by nobody yet.
+/// One waiting share for each of the first `n` primaries of either set.
 fn shares(route: &Route, n: u8) -> Vec<Share> {
     let (owners, others) = (route.owners(n), route.others(n));
     let new = others.iter().filter(|store| !owners.contains(store));

@@ -1,5 +1,4 @@
-//! Random writes against what can be seen from outside: who was sent a copy, who stored it with a lease or without, who
-//! failed.
+//! Property tests of writes against a model that sees only sends, replies, leases and failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,7 @@ use crate::core::id::{Epoch, Partition};
 struct Setting {
     sizes: QuorumSizes,
     route: Arc<Route>,
-    /// The two sets; the second is empty at rest.
+    /// The two sets of primaries. The second is empty except during a rebalance.
     sets: [BTreeSet<StoreId>; 2],
     coordinator: StoreId,
     live: BTreeSet<StoreId>,
@@ -37,19 +36,19 @@ impl Setting {
     }
 }
 
-/// What happens next; the number picks to whom.
+/// The next event. The number selects a replica.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Minted,
     /// `true` is with a lease.
     Stored(usize, bool),
     Failed(usize),
-    /// An answer of somebody who was not asked, or has answered before.
+    /// An unsolicited or duplicate reply.
     Stray(usize),
     Deadline,
 }
 
-/// A partition at rest, or one of whose n owners so many are replaced, at places and by an order of any kind.
+/// A stable partition, or one in which some primaries are being replaced, at any positions and in any order.
 fn a_route(n: u8, fallbacks: u128) -> impl Strategy<Value = Route> {
     let stores = |from: u128, to: u128| (from..to).map(StoreId).collect::<Vec<_>>();
     let n = u128::from(n);
@@ -100,10 +99,10 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// The fallbacks that are left, and the owners for whom there was none.
+/// The unused fallbacks, and the primaries for which none was left.
 #[derive(Clone, Debug)]
 struct Stock {
-    /// The owner whose place a coordinator that is none takes.
+    /// The primary whose share a coordinating fallback takes.
     displaced: Option<StoreId>,
     left: usize,
     given_up: BTreeSet<StoreId>,
@@ -124,7 +123,7 @@ impl Stock {
         stock
     }
 
-    /// Somebody is needed in place of `owner`, or of who stood in for it.
+    /// Takes a fallback for `owner`.
     fn take(&mut self, owner: StoreId) {
         match self.left {
             0 => _ = self.given_up.insert(owner),
@@ -133,14 +132,14 @@ impl Stock {
     }
 }
 
-/// A write and all that its surroundings know of it.
+/// A write machine with its model.
 struct Observed {
     setting: Setting,
     machine: WriteMachine,
     minted: bool,
-    /// Who was sent a copy, with its hint.
+    /// The stores that were sent a copy, with its hint.
     sent: BTreeMap<StoreId, Option<StoreId>>,
-    /// Who stored it, and whether with a lease.
+    /// The stores that persisted it, and whether they had a lease.
     held: BTreeMap<StoreId, bool>,
     failed: BTreeSet<StoreId>,
     stock: Stock,
@@ -159,7 +158,7 @@ impl Observed {
         Ok(Observed { setting, machine, minted: false, sent, held, failed, stock, answer: None })
     }
 
-    /// Who may still answer. Nobody answers what was not sent, but a link can break before.
+    /// The stores that may still reply. A link can fail before anything is sent on it.
     fn pending(&self, storing: bool) -> Vec<StoreId> {
         let settled = |store: &&StoreId| self.held.contains_key(store) || self.failed.contains(store);
         let displaced = self.sent[&self.setting.coordinator];
@@ -244,7 +243,7 @@ impl Observed {
         assert_eq!(short.timed_out, deadline);
         assert!(short.applied, "the minting was ordered: the write may take effect");
         assert!(short.missing.iter().all(|owner| !self.held.contains_key(owner)));
-        // It is told of a set that is short.
+        // The shortfall must describe a set that missed its quorum.
         let strict = self.setting.sizes.primaries > 0;
         let is_told_of = |set: &&BTreeSet<StoreId>| {
             let unleased = if strict { self.owners_that_hold(set, false) } else { BTreeSet::new() };
@@ -256,7 +255,7 @@ impl Observed {
         assert!(self.setting.in_use().any(|set| is_told_of(&set)), "{short:?} is true of neither set");
     }
 
-    /// How many of a set's shares somebody holds.
+    /// The number of a set's shares that are persisted.
     fn shares_held(&self, set: &BTreeSet<StoreId>) -> usize {
         self.held.keys().filter(|holder| set.contains(&self.sent[holder].unwrap_or(**holder))).count()
     }
@@ -266,7 +265,7 @@ impl Observed {
         held.map(|(&store, _)| store).collect()
     }
 
-    /// Whether an owner can hold its own share.
+    /// Whether a primary can store its own share.
     fn is_able(&self, owner: StoreId) -> bool {
         let displaced = self.sent[&self.setting.coordinator];
         self.setting.live.contains(&owner) && !self.failed.contains(&owner) && displaced != Some(owner)
@@ -283,7 +282,7 @@ impl Observed {
         }
     }
 
-    /// The verdict from first principles: who holds it, and the most that could ever hold it; as owners, only with a lease.
+    /// The model's verdict, from the replies so far and those that are still possible.
     fn verdict_of(&self, set: &BTreeSet<StoreId>) -> Verdict {
         let Setting { sizes, .. } = &self.setting;
         let able_to_count =
@@ -302,7 +301,7 @@ impl Observed {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// Answers once, at the first moment at which the outcome is certain, and honestly.
+    /// A write answers once, as soon as the outcome is certain, and reports the right counts.
     #[test]
     fn answers_once_at_once_and_honestly(setting in setting(), events in proptest::collection::vec(event(), 0..40)) {
         let Ok(mut write) = Observed::start(setting.clone()) else { return Ok(()) };
@@ -320,7 +319,6 @@ proptest! {
         prop_assert!(write.machine.is_done());
     }
 
-    /// What is refused at the start could not have been met, and nothing was sent for it.
     #[test]
     fn refuses_only_the_impossible(setting in setting()) {
         let live = |store| setting.live.contains(&store);
@@ -346,9 +344,9 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
-    /// Of two writes with the same answers, that in which some lack a lease never succeeds where the other does not.
+    /// Taking leases away never turns a failure into a success.
     #[test]
-    fn a_lease_less_never_helps(setting in setting(), stored in proptest::collection::vec(any::<(usize, bool)>(), 0..10)) {
+    fn losing_a_lease_never_helps(setting in setting(), stored in proptest::collection::vec(any::<(usize, bool)>(), 0..10)) {
         let run = |all_leased: bool| {
             let mut write = Observed::start(setting.clone()).ok()?;
             write.happen(Event::Minted);
@@ -369,10 +367,10 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
-    /// Carried over to another ring, a write is held by who held it as an owner or for one; whoever is to hold it and does not is sent
-    /// it again, and it succeeds once both sets of that ring have their quorum, no sooner.
+    /// After a ring change, copies on the new primaries and their fallbacks still count and the other holders are sent
+    /// the write again. It succeeds exactly when both sets of the new ring have a quorum.
     #[test]
-    fn goes_on_by_a_newer_ring(
+    fn continues_on_a_newer_ring(
         setting in setting(), events in proptest::collection::vec(event(), 0..20), newer in setting(), shift in 0u128..3,
     ) {
         let Ok(mut write) = Observed::start(setting.clone()) else { return Ok(()) };
@@ -414,7 +412,7 @@ proptest! {
         }
         prop_assert_eq!(before.is_minted(), write.machine.is_minted());
 
-        // All that were sent it store it: then it has succeeded, unless it was lost at once.
+        // Once every recipient has stored it, the write has succeeded, unless it failed immediately.
         let mut answers: Vec<_> = actions.into_iter().filter(|action| matches!(action, WriteAction::Answer(_))).collect();
         for (store, _) in sent {
             answers.extend(write.machine.on_stored(store, true));
@@ -442,7 +440,7 @@ fn at_rest() -> Route {
     Route { partition, since, owners: OWNERS.to_vec(), others: vec![], strangers: vec![] }
 }
 
-/// The client must not be told that nothing was written while the order to mint is on its way.
+/// The client must not get "nothing was written" while the mint request is in flight.
 #[test]
 fn may_be_applied_from_the_order_to_mint() {
     let lost = strict_all().on_failed(OWNERS[1], &|_| true);
@@ -453,7 +451,7 @@ fn may_be_applied_from_the_order_to_mint() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn the_planted_fault_needs_no_quorum_of_those_who_are_read_from() {
+fn the_injected_bug_skips_the_quorum_of_the_old_primaries() {
     use crate::mutants::{Mutant, activate};
     let route = Arc::new(Route { others: [4, 5, 3].map(StoreId).to_vec(), ..at_rest() });
     let answered = || {

@@ -1,8 +1,7 @@
-//! Changes that depend on what is there: increments and appends, and writes only if a key has a value, has none, or was not written since a
-//! read.
+//! Edits: atomic read-modify-write operations on one key, such as increments, appends and conditional writes.
 //!
-//! Whoever executes them reads the key, applies all edits that wait for it to what it [`Held`], one after the other, and writes the outcome
-//! once, with the context of that read. What this promises, and what not, is said where it is done: `node::coordinator::ordering`.
+//! The coordinator reads the key into a [`KeyState`], applies a batch of edits to it in order, and writes the result
+//! once, with the context of the read. `node::coordinator::ordering` makes this atomic across replicas.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,122 +13,110 @@ use crate::core::limits::Limits;
 use crate::core::version::Context;
 use crate::mutant;
 
-/// A change, and when it is made.
+/// A conditional change of one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Edit {
-    /// Only then.
     pub condition: Condition,
-    /// What.
     pub change: Change,
-    /// Whether the value that was there before is wanted.
+    /// Whether to return the previous value.
     pub fetch: bool,
-    /// What to do about several values, if it matters what is there.
+    /// Applies only if the edit depends on the current value.
     pub on_siblings: OnSiblings,
 }
 
-/// When a change is made.
+/// The precondition of an edit.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Condition {
-    /// Whatever is there.
     Always,
-    /// If the key has no value.
+    /// The key has no value.
     Absent,
-    /// If it has one.
+    /// The key has a value.
     Present,
-    /// If nothing was written since a read: whoever asks has judged by himself what that found.
+    /// The key has not been written since an earlier read (compare-and-set).
     Unchanged {
-        /// The context of the read; `None` if no replica knew the key.
+        /// The context of that read; `None` if no replica knew the key.
         #[serde(with = "crate::core::blob::option")]
         since: Option<Bytes>,
     },
 }
 
-/// What is made of a value.
+/// What an edit does to the value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Change {
-    /// Another value.
+    /// Replaces the value.
     Put {
-        /// The bytes.
         #[serde(with = "crate::core::blob")]
         value: Bytes,
-        /// What to keep with it, as for a plain write. Changes of a value in place leave this alone.
+        /// As in [`Operation::Put`]. The changes that modify a value in place keep its metadata.
         #[serde(with = "crate::core::blob::option")]
         metadata: Option<Bytes>,
-        /// How long it lives.
         lifetime: Lifetime,
     },
-    /// No value.
     Delete,
-    /// The value with these bytes at its end; of no value these bytes.
+    /// Appends to the value. A missing value counts as empty.
     Append {
-        /// Which.
         #[serde(with = "crate::core::blob")]
         bytes: Bytes,
     },
-    /// The value, a decimal number, and this; no value is 0.
+    /// Adds to the value, which must be a decimal integer. A missing value counts as 0.
     Add {
-        /// How much.
         number: i64,
     },
-    /// The same value with another lifetime.
+    /// Changes only the TTL.
     Expire {
-        /// Which.
         lifetime: Lifetime,
     },
-    /// What a program makes of it that may look at it first. Nodes that speak the first version of the frames know none.
+    /// Runs a program that can read and change the value. Needs protocol version 2.
     Run {
-        /// For the [`Interpret`] of whoever executes it.
+        /// Input for the executing node's [`Interpret`].
         #[serde(with = "crate::core::blob")]
         program: Bytes,
     },
 }
 
-/// Runs a program: it looks at what a key holds, makes edits of its own, and answers. One that fails has done nothing.
-pub type Interpret = fn(&Bytes, &mut Held, &Setting) -> Result<Bytes, Failure>;
+/// Runs a program against a key's state and returns its reply. If it fails, its changes are discarded.
+pub type Interpret = fn(&Bytes, &mut KeyState, &Setting) -> Result<Bytes, Failure>;
 
-/// What edits are applied by.
+/// The environment of a program.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting<'a> {
-    /// How large values may be.
     pub limits: &'a Limits,
-    /// The wall clock.
+    /// Unix milliseconds.
     pub now_ms: u64,
-    /// What to do about several values.
     pub on_siblings: OnSiblings,
 }
 
-/// How long a changed value lives.
+/// The TTL of a changed value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Lifetime {
-    /// As long as the one before.
+    /// Keep the current expiry time.
     Same,
-    /// For ever.
     Unlimited,
-    /// So many milliseconds from now.
+    /// Milliseconds from now.
     Ms(u64),
 }
 
-/// What came of an edit.
+/// The result of an edit.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Edited {
-    /// Whether something was changed. If not, the condition did not hold, or there was nothing to change.
+    /// False if the condition did not hold or there was nothing to change.
     pub done: bool,
-    /// What was there before, if that was wanted; what a program answers.
+    /// The previous value if [`Edit::fetch`] was set, or the reply of a program.
     #[serde(with = "crate::core::blob::option")]
     pub before: Option<Bytes>,
     /// The sum after an `Add`; the length of the value after any other change.
     pub number: i64,
-    /// The write, and all that it covered: to follow one's own change. `None` if nothing was changed, or if others were made after it
-    /// in the same write, which would be covered unseen.
+    /// The causal context of the write. `None` if nothing changed, or if later edits share the write: the context would
+    /// cover changes that the caller has not seen.
     #[serde(with = "crate::core::blob::option")]
     pub context: Option<Bytes>,
 }
 
-/// What a key holds while edits are applied to it.
+/// The state of a key while a batch of edits is applied to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct KeyState {
     key: Key,
-    /// Of the read; `None` if no replica knew the key.
+    /// The context of the read; `None` if no replica knew the key.
     context: Option<Bytes>,
     siblings: usize,
     value: Option<Bytes>,
@@ -138,19 +125,19 @@ pub struct Held {
     is_changed: bool,
 }
 
-impl Held {
-    /// As a read found it: every sibling, newest first, and the context.
-    pub fn new(key: Key, values: Vec<Value>, context: Option<Bytes>) -> Held {
+impl KeyState {
+    /// Builds the state from a read. `values` are the siblings, newest first.
+    pub fn new(key: Key, values: Vec<Value>, context: Option<Bytes>) -> KeyState {
         let (siblings, newest) = (values.len(), values.into_iter().next());
         let (value, metadata, expires_ms) =
             newest.map_or((None, None, None), |newest| (Some(newest.bytes), newest.metadata, newest.expires_ms));
-        Held { key, context, siblings, value, metadata, expires_ms, is_changed: false }
+        KeyState { key, context, siblings, value, metadata, expires_ms, is_changed: false }
     }
 
-    /// The value; of siblings the newest.
+    /// The value, or the newest sibling.
     ///
     /// # Errors
-    /// [`Failure::Siblings`] if there are several, and that is not wanted.
+    /// [`Failure::Siblings`] if there are several and `on_siblings` is [`OnSiblings::Error`].
     pub fn value(&self, on_siblings: OnSiblings) -> Result<Option<&Bytes>, Failure> {
         match self.siblings {
             count @ 2.. if on_siblings == OnSiblings::Error => Err(Failure::Siblings { count: count as u32 }),
@@ -158,20 +145,19 @@ impl Held {
         }
     }
 
-    /// What is kept with the value.
     pub fn metadata(&self) -> Option<&Bytes> {
         self.metadata.as_ref()
     }
 
-    /// When the value counts as deleted, in milliseconds since 1970.
+    /// Unix milliseconds.
     pub fn expires_ms(&self) -> Option<u64> {
         self.expires_ms
     }
 
-    /// Applies an edit that may be a program, whose own edits are made all or none.
+    /// Applies an edit that may be a program. A program's changes are applied all or none.
     ///
     /// # Errors
-    /// Those of [`Held::apply`], and what the program fails with.
+    /// Those of [`KeyState::apply`] and of the program.
     pub fn execute(
         &mut self,
         edit: &Edit,
@@ -188,26 +174,26 @@ impl Held {
         if is_behind || !self.meets(&edit.condition)? {
             return Ok(Edited { done: false, before: None, number: 0, context: None });
         }
-        let mut held = Held { is_changed: false, ..self.clone() };
-        held.value.take_if(|_| self.is_changed && mutant!(JudgeByTheRead));
-        let answer = interpret(program, &mut held, &Setting { limits, now_ms, on_siblings: edit.on_siblings })?;
-        let done = held.is_changed;
+        let mut state = KeyState { is_changed: false, ..self.clone() };
+        state.value.take_if(|_| self.is_changed && mutant!(JudgeByTheRead));
+        let answer = interpret(program, &mut state, &Setting { limits, now_ms, on_siblings: edit.on_siblings })?;
+        let done = state.is_changed;
         if done {
-            *self = held;
+            *self = state;
         }
         Ok(Edited { done, before: Some(answer), number: 0, context: None })
     }
 
-    /// Whether any edit has changed it: what later ones answer then rests on a write that is still to come.
+    /// Whether any edit has changed the state. Later results then depend on a write that is still to be made.
     pub fn is_changed(&self) -> bool {
         self.is_changed
     }
 
-    /// Applies an edit at this time by the wall clock. One that fails changes nothing.
+    /// Applies an edit. An edit that fails changes nothing.
     ///
     /// # Errors
-    /// [`Failure::Siblings`] if it needs one value and there are several; [`Failure::TooLarge`]; [`Failure::Invalid`] if the
-    /// value is no number, or the sum none that fits; [`Failure::BadContext`].
+    /// [`Failure::Siblings`] if it needs one value and there are several; [`Failure::Invalid`] if the value is not an
+    /// integer or the sum overflows; [`Failure::TooLarge`]; [`Failure::BadContext`].
     pub fn apply(&mut self, edit: &Edit, limits: &Limits, now_ms: u64) -> Result<Edited, Failure> {
         if self.siblings > 1 && edit.on_siblings == OnSiblings::Error && edit.needs_value() {
             return Err(Failure::Siblings { count: self.siblings as u32 });
@@ -220,7 +206,7 @@ impl Held {
             _ if !holds => return undone(before),
             Change::Delete | Change::Expire { .. } if !is_present => return undone(before),
             Change::Expire { lifetime: Lifetime::Unlimited } if self.expires_ms.is_none() => return undone(before),
-            // What has no time to live is gone for the next edit too.
+            // A TTL of zero deletes immediately, so that the next edit of the batch sees no value.
             Change::Delete
             | Change::Put { lifetime: Lifetime::Ms(0), .. }
             | Change::Expire { lifetime: Lifetime::Ms(0) } => (None, Lifetime::Unlimited),
@@ -232,7 +218,7 @@ impl Held {
             }
             Change::Add { number } => (Some(self.sum(*number)?.to_string().into()), Lifetime::Same),
             Change::Expire { lifetime } => (self.value.clone(), *lifetime),
-            Change::Run { .. } => return Err(Failure::Invalid("a program within a program".into())),
+            Change::Run { .. } => return Err(Failure::Invalid("programs cannot be nested".into())),
         };
         let metadata = match &edit.change {
             Change::Put { metadata, .. } => metadata.clone(),
@@ -249,16 +235,16 @@ impl Held {
             Lifetime::Unlimited => None,
             Lifetime::Ms(ms) => Some(now_ms.saturating_add(ms)),
         };
-        self.follow(&edit.condition);
+        self.adopt_context(&edit.condition);
         (self.siblings, self.is_changed) = (usize::from(value.is_some()), true);
         (self.value, self.metadata) = (value, metadata);
         Ok(Edited { done: true, before, number, context: None })
     }
 
-    /// The write that makes it so. It covers exactly what was read.
+    /// The write that stores this state. It replaces exactly the versions that were read.
     pub fn write(self, now_ms: u64) -> Operation {
-        let Held { key, context, value, metadata, expires_ms, .. } = self;
-        // Of an unknown key one that covers nothing: without any the write would cover what came since the read.
+        let KeyState { key, context, value, metadata, expires_ms, .. } = self;
+        // An unknown key gets an empty context. A write without one would replace values written since the read.
         let context = Some(context.unwrap_or_else(|| Context::default().encode(&key)));
         match value {
             Some(value) => {
@@ -280,10 +266,10 @@ impl Held {
         })
     }
 
-    /// A change was made under this condition.
-    fn follow(&mut self, condition: &Condition) {
+    /// Adopts the context of a compare-and-set that succeeded.
+    fn adopt_context(&mut self, condition: &Condition) {
         if let Condition::Unchanged { since: Some(since) } = condition {
-            // Its read may have found more than this one did. That was judged, and is replaced too.
+            // The caller's read may have seen more versions than this one. The write must replace those too.
             self.context = Some(since.clone());
         }
     }
@@ -298,17 +284,17 @@ impl Held {
     }
 
     fn sum(&self, number: i64) -> Result<i64, Failure> {
-        let held = self.value.as_deref().unwrap_or(b"0");
-        let parsed = str::from_utf8(held).ok().and_then(|text| text.parse::<i64>().ok());
-        // Only as it would be written: neither +1 nor 01.
-        let parsed = parsed.filter(|parsed| parsed.to_string().as_bytes() == held);
-        let held = parsed.ok_or_else(|| Failure::Invalid("value is not an integer or out of range".into()))?;
-        held.checked_add(number).ok_or_else(|| Failure::Invalid("increment or decrement would overflow".into()))
+        let current = self.value.as_deref().unwrap_or(b"0");
+        let parsed = str::from_utf8(current).ok().and_then(|text| text.parse::<i64>().ok());
+        // Accept only the canonical form: not `+1` or `01`.
+        let parsed = parsed.filter(|parsed| parsed.to_string().as_bytes() == current);
+        let current = parsed.ok_or_else(|| Failure::Invalid("value is not an integer or out of range".into()))?;
+        current.checked_add(number).ok_or_else(|| Failure::Invalid("increment or decrement would overflow".into()))
     }
 }
 
 impl Edit {
-    /// Bytes that it carries.
+    /// The size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match &self.change {
             Change::Put { value, metadata, .. } => value.len() + metadata.as_ref().map_or(0, Bytes::len),
@@ -317,7 +303,7 @@ impl Edit {
         }
     }
 
-    /// Whether it matters what is there, beyond whether there is something.
+    /// Whether the edit depends on the value, and not only on its presence.
     fn needs_value(&self) -> bool {
         let is_blind = matches!(&self.change, Change::Put { lifetime, .. } if *lifetime != Lifetime::Same)
             || self.change == Change::Delete;
@@ -332,8 +318,7 @@ mod tests {
     use proptest::prelude::*;
 
     const NOW_MS: u64 = 1000;
-    /// What is kept with a value.
-    const KEPT: &[u8] = b"text/plain";
+    const METADATA: &[u8] = b"text/plain";
 
     fn edit(change: Change) -> Edit {
         Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Error }
@@ -343,30 +328,30 @@ mod tests {
         Change::Put { value: Bytes::from(value.to_string()), metadata: None, lifetime: Lifetime::Unlimited }
     }
 
-    fn held(values: &[(&str, Option<u64>)]) -> Held {
+    fn state(values: &[(&str, Option<u64>)]) -> KeyState {
         let value = |(value, expires_ms): &(&str, Option<u64>)| Value {
             bytes: Bytes::from(value.to_string()),
-            metadata: Some(Bytes::from_static(KEPT)),
+            metadata: Some(Bytes::from_static(METADATA)),
             written_ms: 0,
             expires_ms: *expires_ms,
         };
-        Held::new(Key::bare("k"), values.iter().map(value).collect(), None)
+        KeyState::new(Key::bare("k"), values.iter().map(value).collect(), None)
     }
 
-    /// Applies an edit; what came of it in few words, and what is there then.
-    fn told(held: &mut Held, edit: &Edit) -> String {
-        let came = held.apply(edit, &Limits::default(), NOW_MS);
-        let came = came.map_or_else(|failure| failure.to_string(), |e| format!("{} {}", e.done, e.number));
-        let value = held.value.as_ref().map_or("nothing".into(), |value| value.escape_ascii().to_string());
-        format!("{came}, then {value}{}", held.expires_ms.map_or(String::new(), |at| format!(" until {at}")))
+    /// Applies an edit and summarizes its result and the new state.
+    fn summary(state: &mut KeyState, edit: &Edit) -> String {
+        let result = state.apply(edit, &Limits::default(), NOW_MS);
+        let result = result.map_or_else(|failure| failure.to_string(), |e| format!("{} {}", e.done, e.number));
+        let value = state.value.as_ref().map_or("nothing".into(), |value| value.escape_ascii().to_string());
+        format!("{result}, then {value}{}", state.expires_ms.map_or(String::new(), |at| format!(" until {at}")))
     }
 
     #[test]
-    fn each_change_does_what_it_says() {
+    fn each_change_has_its_documented_effect() {
         let append = |text: &'static str| Change::Append { bytes: Bytes::from_static(text.as_bytes()) };
         let expire = |lifetime| Change::Expire { lifetime };
         let add = |number| Change::Add { number };
-        let mut key = held(&[]);
+        let mut key = state(&[]);
         for (change, outcome) in [
             (expire(Lifetime::Ms(5)), "false 0, then nothing"),
             (Change::Delete, "false 0, then nothing"),
@@ -383,15 +368,16 @@ mod tests {
             (add(1), "value is not an integer or out of range, then +1"),
             (expire(Lifetime::Ms(0)), "true 0, then nothing"),
         ] {
-            assert_eq!(told(&mut key, &edit(change.clone())), outcome, "{change:?}");
+            assert_eq!(summary(&mut key, &edit(change.clone())), outcome, "{change:?}");
         }
     }
 
     #[test]
-    fn conditions_are_about_whether_there_is_a_value() {
+    fn absent_and_present_test_for_a_value() {
         let with = |condition| Edit { condition, fetch: true, ..edit(put("new")) };
-        let apply = |held: &mut Held, condition| held.apply(&with(condition), &Limits::default(), NOW_MS).unwrap();
-        let (mut absent, mut present) = (held(&[]), held(&[("old", None)]));
+        let apply =
+            |state: &mut KeyState, condition| state.apply(&with(condition), &Limits::default(), NOW_MS).unwrap();
+        let (mut absent, mut present) = (state(&[]), state(&[("old", None)]));
         assert!(!apply(&mut absent, Condition::Present).done && !absent.is_changed());
         assert!(apply(&mut absent, Condition::Absent).done && absent.is_changed());
         let refused = apply(&mut present, Condition::Absent);
@@ -401,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_seen_everything_finds_it_unchanged() {
+    fn unchanged_needs_a_context_that_covers_the_read() {
         let (key, actor) = (Key::bare("k"), |incarnation| Actor { incarnation, birth: 1 });
         let context = |dots: &[(u64, u64)]| {
             let mut context = Context::default();
@@ -410,7 +396,7 @@ mod tests {
         };
         let (older, newer) = (context(&[(1, 1)]), context(&[(1, 1), (1, 2)]));
         let other = context(&[(1, 1), (2, 1)]);
-        for (held, since, holds) in [
+        for (state, since, holds) in [
             (&None, &None, true),
             (&None, &older, true),
             (&older, &None, false),
@@ -420,22 +406,22 @@ mod tests {
             (&newer, &other, false),
         ] {
             let edit = Edit { condition: Condition::Unchanged { since: since.clone() }, ..edit(put("new")) };
-            let mut held = Held::new(key.clone(), vec![], held.clone());
-            let mut apply = || held.apply(&edit, &Limits::default(), NOW_MS).unwrap().done;
-            // Of two that have read the same only one succeeds.
-            assert_eq!([apply(), apply()], [holds, false], "{held:?}");
+            let mut state = KeyState::new(key.clone(), vec![], state.clone());
+            let mut apply = || state.apply(&edit, &Limits::default(), NOW_MS).unwrap().done;
+            // Of two edits with the same context, only the first succeeds.
+            assert_eq!([apply(), apply()], [holds, false], "{state:?}");
         }
-        let strange = Edit { condition: Condition::Unchanged { since: Some(Bytes::new()) }, ..edit(put("new")) };
-        let refused = held(&[]).apply(&strange, &Limits::default(), NOW_MS);
+        let malformed = Edit { condition: Condition::Unchanged { since: Some(Bytes::new()) }, ..edit(put("new")) };
+        let refused = state(&[]).apply(&malformed, &Limits::default(), NOW_MS);
         assert!(matches!(refused, Err(Failure::BadContext(_))));
     }
 
     #[test]
-    fn what_is_kept_with_a_value_stays_while_it_is_changed_in_place() {
+    fn changes_in_place_keep_the_metadata() {
         let append = Change::Append { bytes: Bytes::from_static(b"0") };
         let expire = Change::Expire { lifetime: Lifetime::Ms(5) };
-        let kept = |changes: &[Change]| {
-            let mut key = held(&[("1", None)]);
+        let metadata_after = |changes: &[Change]| {
+            let mut key = state(&[("1", None)]);
             for change in changes {
                 key.apply(&edit(change.clone()), &Limits::default(), NOW_MS).unwrap();
             }
@@ -444,25 +430,25 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
-        assert_eq!(kept(&[append.clone(), Change::Add { number: 1 }, expire]).as_deref(), Some(KEPT));
-        assert_eq!(kept(&[put("2")]), None);
-        assert_eq!(kept(&[Change::Delete, append]), None);
+        assert_eq!(metadata_after(&[append.clone(), Change::Add { number: 1 }, expire]).as_deref(), Some(METADATA));
+        assert_eq!(metadata_after(&[put("2")]), None);
+        assert_eq!(metadata_after(&[Change::Delete, append]), None);
     }
 
     #[test]
     fn a_program_does_all_or_nothing() {
-        /// Appends what it is, looks, and fails if that is too long.
-        fn interpret(program: &Bytes, held: &mut Held, setting: &Setting) -> Result<Bytes, Failure> {
+        /// Appends the program text, and fails if the value becomes too long.
+        fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Result<Bytes, Failure> {
             let append = edit(Change::Append { bytes: program.clone() });
-            held.apply(&append, setting.limits, setting.now_ms)?;
-            let value = held.value(setting.on_siblings)?.cloned().unwrap_or_default();
+            state.apply(&append, setting.limits, setting.now_ms)?;
+            let value = state.value(setting.on_siblings)?.cloned().unwrap_or_default();
             if value.len() > 3 { Err(Failure::Invalid("long".into())) } else { Ok(value) }
         }
-        let run = |held: &mut Held, program: &'static str, condition| {
+        let run = |state: &mut KeyState, program: &'static str, condition| {
             let change = Change::Run { program: Bytes::from_static(program.as_bytes()) };
-            held.execute(&Edit { condition, ..edit(change) }, interpret, &Limits::default(), NOW_MS)
+            state.execute(&Edit { condition, ..edit(change) }, interpret, &Limits::default(), NOW_MS)
         };
-        let mut key = held(&[("a", None)]);
+        let mut key = state(&[("a", None)]);
         let mut newer = Context::default();
         newer.add(Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: 1 }, 0);
         let since = Some(newer.encode(&key.key));
@@ -476,29 +462,29 @@ mod tests {
     }
 
     #[test]
-    fn siblings_stop_who_needs_one_value() {
-        let two = || held(&[("2", None), ("1", None)]);
+    fn siblings_fail_an_edit_that_needs_one_value() {
+        let two = || state(&[("2", None), ("1", None)]);
         let add = edit(Change::Add { number: 1 });
         assert!(matches!(two().apply(&add, &Limits::default(), 0), Err(Failure::Siblings { count: 2 })));
-        assert_eq!(told(&mut two(), &Edit { on_siblings: OnSiblings::Newest, ..add.clone() }), "true 3, then 3");
+        assert_eq!(summary(&mut two(), &Edit { on_siblings: OnSiblings::Newest, ..add.clone() }), "true 3, then 3");
         let mut replaced = two();
-        assert_eq!(told(&mut replaced, &edit(put("5"))), "true 1, then 5");
-        assert_eq!(told(&mut replaced, &add), "true 6, then 6");
+        assert_eq!(summary(&mut replaced, &edit(put("5"))), "true 1, then 5");
+        assert_eq!(summary(&mut replaced, &add), "true 6, then 6");
     }
 
     #[test]
-    fn what_would_be_too_large_is_not_done() {
+    fn an_oversized_result_is_refused() {
         let limits = Limits { value_bytes_max: 3, ..Limits::default() };
-        let mut key = held(&[("abc", None)]);
+        let mut key = state(&[("abc", None)]);
         let append = edit(Change::Append { bytes: Bytes::from_static(b"d") });
         assert!(matches!(key.apply(&append, &limits, 0), Err(Failure::TooLarge { bytes: 4, .. })) && !key.is_changed());
     }
 
     proptest! {
-        /// One round with many edits is as good as a round for each.
+        /// A batch gives the same results as one round per edit.
         #[test]
         fn sums_do_not_depend_on_rounds(numbers in proptest::collection::vec(-100i64..100, 1..20)) {
-            let mut key = held(&[]);
+            let mut key = state(&[]);
             let mut sum = 0;
             for number in numbers {
                 sum += number;

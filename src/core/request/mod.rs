@@ -1,6 +1,6 @@
-//! What the store is asked and what it answers, whichever interface carries it.
+//! Requests and their results, independent of the API that carries them.
 //!
-//! Native frames, HTTP and RESP all make the same [`Request`] and get the same `Result<`[`Answer`]`, `[`Failure`]`>`.
+//! The native protocol, HTTP and RESP all build a [`Request`] and receive an [`Answer`] or a [`Failure`].
 
 mod edit;
 mod failure;
@@ -13,95 +13,83 @@ use super::id::NodeId;
 use super::key::Key;
 use super::version::{Object, Payload, Sibling};
 
-pub use edit::{Change, Condition, Edit, Edited, Held, Interpret, Lifetime, Setting};
+#[doc(hidden)]
+pub use edit::KeyState as Held;
+pub use edit::{Change, Condition, Edit, Edited, Interpret, KeyState, Lifetime, Setting};
 pub use failure::Failure;
 
-/// How sure one request wants to be. What is `None` comes from the key's bucket.
+/// A request's consistency level and timeout. `None` selects the bucket's setting.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// Ask only the first so many owners; never more than the bucket's n.
+    /// Use only the first `n` primaries. At most the bucket's `n`.
     pub n: Option<u8>,
     /// Replicas that must answer a read.
     pub r: Option<QuorumSize>,
-    /// Replicas that must hold a write durably.
+    /// Replicas that must persist a write.
     pub w: Option<QuorumSize>,
-    /// How many of `r` must be owners.
+    /// How many of `r` must be primaries.
     pub pr: Option<QuorumSize>,
-    /// How many of `w` must be owners.
+    /// How many of `w` must be primaries.
     pub pw: Option<QuorumSize>,
-    /// Whether fallbacks may stand in for owners that are down.
+    /// Whether fallbacks may replace primaries that are down.
     pub sloppy: Option<bool>,
-    /// Not sloppy, pr = r and pw = w. Recency then follows from `r + w > n`.
+    /// Shorthand for a non-sloppy quorum with `pr = r` and `pw = w`. With `r + w > n`, a read then sees every
+    /// acknowledged write.
     pub strict: bool,
-    /// Whether a replica that does not know the key has answered a read.
+    /// Whether a "not found" reply counts towards `r`.
     pub notfound_ok: Option<bool>,
-    /// Where it has not: whether a majority of such answers ends the read.
+    /// If `notfound_ok` is false: whether a majority of "not found" replies ends the read.
     pub basic_quorum: Option<bool>,
-    /// A write with a context that must meet no other: if one who is to hold it holds something that the context does not name, its
-    /// outcome counts as unknown.
+    /// For a write with a context: report an unknown outcome if a replica has a version that the context does not
+    /// cover.
     pub alone: bool,
-    /// How long to try, in milliseconds; `None` is the node's `request_timeout_ms`.
+    /// `None` selects the node's `request_timeout_ms`.
     pub timeout_ms: Option<u32>,
 }
 
-/// What to do.
+/// An operation on one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Operation {
-    /// Every surviving sibling of a key, and the context that covers them.
-    Get {
-        /// Whose.
-        key: Key,
-    },
-    /// A new value.
+    /// Reads all live siblings and the causal context that covers them.
+    Get { key: Key },
+    /// Writes a value.
     Put {
-        /// Whose.
         key: Key,
-        /// The bytes.
         #[serde(with = "crate::core::blob")]
         value: Bytes,
-        /// What to keep with it for readers of the same interface: opaque, and `None` for most.
+        /// Opaque bytes that an API stores with the value, such as HTTP headers.
         #[serde(with = "crate::core::blob::option")]
         metadata: Option<Bytes>,
-        /// What the writer had read: the new value covers exactly that. `None` is a blind write.
+        /// The causal context of an earlier read. The value replaces exactly the versions that it covers.
         #[serde(with = "crate::core::blob::option")]
         context: Option<Bytes>,
-        /// Milliseconds from now after which the value counts as deleted.
         ttl_ms: Option<u64>,
-        /// What a blind write covers; `None` is the bucket's choice.
+        /// What the write replaces if it has no context. `None` selects the bucket's `blind_write`.
         blind: Option<BlindWrite>,
     },
-    /// A write of a tombstone.
+    /// Writes a tombstone.
     Delete {
-        /// Whose.
         key: Key,
-        /// What the deleter had read; `None` deletes what the coordinating replica holds.
+        /// The causal context of an earlier read. `None` deletes what the coordinating replica has.
         #[serde(with = "crate::core::blob::option")]
         context: Option<Bytes>,
     },
-    /// What a store held once, to be merged into what is held now: from a backup. Covers what that version covered and nothing newer;
-    /// done twice it is the same as once.
+    /// Merges an object from a backup into the current one. Idempotent, and never replaces a newer version.
     Merge {
-        /// Whose.
         key: Key,
         /// The whole object, encoded.
         #[serde(with = "crate::core::blob")]
         object: Bytes,
-        /// When it was held, in milliseconds since 1970. Refused if what was deleted since may be forgotten by now, so that it would
-        /// come back. `None`: whoever asks has made sure, or wants it back.
+        /// When the backup was taken, in Unix milliseconds. The merge is refused if tombstones written since may have
+        /// been reaped. `None` skips the check.
         held_ms: Option<u64>,
     },
-    /// A change that depends on what is there. Needs a majority of the owners, whatever the options say.
-    Edit {
-        /// Whose.
-        key: Key,
-        /// Which.
-        edit: Edit,
-    },
+    /// An atomic read-modify-write. It needs a majority of primaries regardless of the options.
+    Edit { key: Key, edit: Edit },
 }
 
 impl Operation {
-    /// The key it is about.
     pub fn key(&self) -> &Key {
         match self {
             Operation::Get { key }
@@ -112,33 +100,30 @@ impl Operation {
         }
     }
 
-    /// Whether it may change anything.
     pub fn is_write(&self) -> bool {
         !matches!(self, Operation::Get { .. })
     }
 
-    /// Whether only nodes that speak the second version of the frames know it.
+    /// Whether this runs a program, which needs protocol version 2.
     pub fn is_program(&self) -> bool {
         matches!(self, Operation::Edit { edit: Edit { change: Change::Run { .. }, .. }, .. })
     }
 
-    /// Whether it may be sent again when nobody knows what came of it: twice is the same as once.
+    /// Whether the operation is idempotent, and so may be resent after an unknown outcome.
     pub fn is_repeatable(&self) -> bool {
         matches!(self, Operation::Get { .. } | Operation::Merge { .. })
     }
 }
 
-/// One operation with its quorums.
+/// An operation with its options.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// What to do.
     pub operation: Operation,
-    /// How sure to be.
     pub options: Options,
 }
 
 impl Request {
-    /// Bytes of its key and value.
+    /// The size of the key and the value in bytes.
     pub fn weight(&self) -> usize {
         let value = match &self.operation {
             Operation::Put { value, metadata, .. } => value.len() + metadata.as_ref().map_or(0, Bytes::len),
@@ -150,74 +135,70 @@ impl Request {
     }
 }
 
-/// One of the values that a read found.
+/// One sibling, as a read returns it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Value {
-    /// The bytes.
     #[serde(with = "crate::core::blob")]
     pub bytes: Bytes,
-    /// What was kept with it.
+    /// See [`Operation::Put`].
     #[serde(with = "crate::core::blob::option")]
     pub metadata: Option<Bytes>,
-    /// When it was written, in milliseconds since 1970 by its coordinator's hybrid clock.
+    /// Unix milliseconds, by the hybrid clock of the write's coordinator.
     pub written_ms: u64,
-    /// When it counts as deleted, in milliseconds since 1970.
+    /// Unix milliseconds.
     pub expires_ms: Option<u64>,
 }
 
 impl Value {
-    /// What a reader gets of a sibling; `None` of a tombstone.
+    /// `None` for a tombstone.
     pub fn of(sibling: &Sibling) -> Option<Value> {
         let Payload::Value(bytes) = &sibling.payload else { return None };
         let (written_ms, expires_ms) = (sibling.written_ms(), sibling.expires_ms);
         Some(Value { bytes: bytes.clone(), metadata: sibling.metadata.clone(), written_ms, expires_ms })
     }
 
-    /// The values that a reader of `object` gets at this time, newest first.
+    /// The live values of `object` at `now_ms`, newest first.
     pub fn all(object: &Object, now_ms: u64) -> Vec<Value> {
         let value = |sibling| Some(Value { written_ms: object.written_ms(sibling), ..Value::of(sibling)? });
         object.values(now_ms).into_iter().filter_map(value).collect()
     }
 
-    /// Bytes of it and of what is kept with it.
+    /// The size of the value and its metadata in bytes.
     pub fn weight(&self) -> usize {
         self.bytes.len() + self.metadata.as_ref().map_or(0, Bytes::len)
     }
 }
 
-/// A request that was met.
+/// The result of a successful request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
-    /// What a read found. No value is *not found*; its context still counts if the key was deleted.
+    /// An empty `values` means "not found". A deleted key still has a context.
     Read {
-        /// Every surviving sibling, newest first.
+        /// Newest first.
         values: Vec<Value>,
-        /// What was read, to be given back with the write that follows. `None` if no replica knows the key.
+        /// The causal context to pass to the next write. `None` if no replica knows the key.
         #[serde(with = "crate::core::blob::option")]
         context: Option<Bytes>,
-        /// Who answered.
+        /// The nodes that answered.
         replicas: Vec<NodeId>,
     },
-    /// A write that so many hold.
+    /// A quorum has persisted the write.
     Written {
-        /// The write, and all that it covered: give it back to follow one's own write.
+        /// Covers this write and all that it replaced. Pass it to the next write to replace this one.
         #[serde(with = "crate::core::blob")]
         context: Bytes,
-        /// How many values the key has now, none after a delete; more than one means that a concurrent write was kept beside this one.
+        /// The number of live values: zero after a delete, more than one after concurrent writes.
         siblings: u32,
-        /// Who holds it durably.
+        /// The nodes that have persisted the write.
         replicas: Vec<NodeId>,
     },
-    /// What came of an edit.
     Edited(Edited),
 }
 
-/// Read or write, for messages.
+/// Whether a request is a read or a write, for errors and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Kind {
-    /// A read; its size is r.
     Read,
-    /// A write; its size is w.
     Write,
 }
 

@@ -1,4 +1,4 @@
-//! One link: dial, greet, carry, notice when it is dead, dial again.
+//! One outgoing link: connecting, sending, receiving, failure detection and reconnecting.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,21 +28,21 @@ use crate::wire::heartbeat;
 use crate::wire::message::{ToCoordinator, ToReplica};
 use crate::wire::net::Stream;
 
-/// Looks at a peer that owes an answer, in the time between two pings.
-const LOOKS: u32 = 5;
-/// With each word a peer's longest silence is forgotten by this part: after some ten seconds half of it is left.
-const FORGETTING: u32 = 64;
+/// Checks per ping interval while a reply is overdue.
+const OVERDUE_CHECKS: u32 = 5;
+/// A peer's longest recent silence decays by one part in this many per reply, which halves it in about ten seconds.
+const SILENCE_DECAY: u32 = 64;
 
-/// When the other side was last heard, in microseconds since the pool began plus one; zero for never.
+/// The time of the peer's last message: microseconds since the pool started plus one, or zero for never.
 #[derive(Debug, Default)]
-pub(super) struct Heard(AtomicU64);
+pub(super) struct LastSeen(AtomicU64);
 
-impl Heard {
+impl LastSeen {
     fn touch(&self, since: Moment) {
         self.0.store(since.elapsed().as_micros() as u64 + 1, Ordering::Relaxed);
     }
 
-    /// How long ago; `None` if never.
+    /// `None` if no message has arrived yet.
     pub(super) fn ago(&self, since: Moment) -> Option<Duration> {
         match self.0.load(Ordering::Relaxed) {
             0 => None,
@@ -51,14 +51,14 @@ impl Heard {
     }
 }
 
-/// Keeps one link.
+/// Maintains the link to one peer.
 pub(super) struct Dialer {
     pub callee: Member,
     pub parts: PoolParts,
     pub routes: Arc<Routes>,
     pub pool: Recipient<LinkEvent>,
-    pub heard: Arc<Heard>,
-    /// The callee has dialled this node: it is there.
+    pub last_seen: Arc<LastSeen>,
+    /// Notified when the peer connects to this node.
     pub called: Arc<Notify>,
     pub started: Moment,
     pub rng: StdRng,
@@ -79,19 +79,20 @@ impl Dialer {
             let error = match self.dial().await {
                 Ok(wire) => {
                     pause_ms = timing.reconnect_min_ms;
-                    self.carry(wire).await
+                    self.exchange(wire).await
                 }
                 Err(error) => error,
             };
             self.pool.do_send(LinkEvent::Down { store: self.callee.store, reason: error.to_string() });
             let jittered = self.rng.random_range(pause_ms / 2..=pause_ms);
             let is_called = timeout(Duration::from_millis(jittered), self.called.notified()).await.is_ok();
-            // Its door may open a moment after it calls.
+            // The peer's listener may open slightly after its outgoing connections.
             pause_ms = if is_called { timing.reconnect_min_ms } else { (pause_ms * 2).min(timing.reconnect_max_ms) };
         }
     }
 
-    /// Where the ring says that it is, else where the configuration does: it may have moved while nobody could be told.
+    /// Tries the address in the ring, then the configured one: the peer may have moved while the ring could not be
+    /// updated.
     async fn dial(&self) -> io::Result<Wire> {
         let callee = &self.callee;
         let listed = self.parts.config.cluster.node(callee.node).map(|listed| &listed.address);
@@ -102,7 +103,7 @@ impl Dialer {
     }
 
     async fn dial_at(&self, address: &str) -> io::Result<Wire> {
-        let patience = Duration::from_millis(self.parts.config.node.timing.connect_timeout_ms);
+        let limit = Duration::from_millis(self.parts.config.node.timing.connect_timeout_ms);
         let role = Role::Peer {
             node: self.parts.config.node.id,
             cluster: self.parts.cluster,
@@ -112,9 +113,12 @@ impl Dialer {
         };
         let hello = Hello::new(Some(self.parts.config.cluster.name.clone()), role);
         let (Welcome::Accepted { version, frame_bytes_max, .. }, stream) =
-            dial(address, &hello, patience, &self.parts.config.node.transport()).await?
+            dial(address, &hello, limit, &self.parts.config.node.transport()).await?
         else {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it answers as to a coordination link"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "unexpected handshake reply: meant for a coordination link",
+            ));
         };
         let (read, write) = split(stream);
         Ok(Wire { reader: FrameReader::new(read, self.limits()), write, version, frame_bytes_max })
@@ -125,11 +129,11 @@ impl Dialer {
         FrameLimits { frame_bytes_max: limits.frame_bytes_max, message_bytes_max: limits.message_bytes_max }
     }
 
-    /// Carries calls and replies until something breaks; returns what.
-    async fn carry(&self, wire: Wire) -> io::Error {
+    /// Sends requests and receives replies until the link fails.
+    async fn exchange(&self, wire: Wire) -> io::Error {
         let Wire { mut reader, mut write, version, frame_bytes_max } = wire;
         let (attach, attached) = oneshot::channel();
-        self.heard.touch(self.started);
+        self.last_seen.touch(self.started);
         self.pool.do_send(LinkEvent::Up { store: self.callee.store, version, attach });
         let Ok(outbox) = attached.await else { return io::ErrorKind::ConnectionAborted.into() };
         let stall = Duration::from_millis(self.parts.config.node.timing.peer_timeout_ms);
@@ -140,21 +144,21 @@ impl Dialer {
             error = self.heartbeat(&outbox) => Err(error),
         };
         outbox.close();
-        result.err().unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other node"))
+        result.err().unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"))
     }
 
     async fn receive(&self, reader: &mut FrameReader<ReadHalf<Stream>>) -> io::Result<()> {
         let mut messages: Vec<Bytes> = vec![];
         while reader.read(&mut messages).await? {
-            self.heard.touch(self.started);
+            self.last_seen.touch(self.started);
             let mut answers: Vec<ToCoordinator> = vec![];
             for message in messages.drain(..) {
                 answers.append(&mut frame::decode(&message)?);
             }
             answers.retain(|answer| match answer {
                 ToCoordinator::Pong(pong) => {
-                    let told = heartbeat::told(*pong, self.beat());
-                    told.inspect(|told| self.parts.env.tell_clock(&self.callee, *told));
+                    let reading = heartbeat::told(*pong, self.beat());
+                    reading.inspect(|reading| self.parts.env.tell_clock(&self.callee, *reading));
                     false
                 }
                 _ => true,
@@ -165,70 +169,70 @@ impl Dialer {
         Ok(())
     }
 
-    /// Pings, tells when the other node falls silent and when it is heard again, and returns once it was silent for too long.
+    /// Sends pings and reports when the peer falls silent or recovers. Returns after `peer_timeout_ms` of silence.
     async fn heartbeat(&self, outbox: &Outbox<ToReplica>) -> io::Error {
         let timing = &self.parts.config.node.timing;
-        let (interval, patience) =
+        let (interval, limit) =
             (Duration::from_millis(timing.ping_interval_ms), Duration::from_millis(timing.peer_timeout_ms));
         let (mut silence, mut is_silent) = (Silence::default(), false);
         loop {
-            // A full outbox needs no heartbeat: there is enough to answer.
+            // If the outbox is full, the replies to its messages serve as heartbeats.
             let _ = outbox.push(ToReplica::Ping(self.beat()));
-            // Who owes an answer to a whole interval is looked at more often.
-            let pause = if silence.is_overdue { interval / LOOKS } else { interval };
+            let pause = if silence.is_overdue { interval / OVERDUE_CHECKS } else { interval };
             sleep(pause).await;
-            let silent = silence.look(self.heard.0.load(Ordering::Relaxed), self.heard.ago(self.started), pause);
-            if silent >= patience {
-                let message = format!("silent for {} ms", timing.peer_timeout_ms);
+            let silent =
+                silence.check(self.last_seen.0.load(Ordering::Relaxed), self.last_seen.ago(self.started), pause);
+            if silent >= limit {
+                let message = format!("no reply for {} ms (peer_timeout_ms)", timing.peer_timeout_ms);
                 return io::Error::new(io::ErrorKind::TimedOut, message);
             }
-            if is_silent != silence.is_strange(silent, timing.silence()) {
+            if is_silent != silence.is_suspicious(silent, timing.silence()) {
                 is_silent = !is_silent;
                 self.pool.do_send(LinkEvent::Silent { store: self.callee.store, is_silent });
             }
         }
     }
 
-    /// The number of a heartbeat sent now: milliseconds, so that its answer tells how long it took.
+    /// The ID of a ping is its send time in milliseconds, so that the reply gives the round-trip time.
     fn beat(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 }
 
-/// How long a peer has been silent while this node was awake: one that was stopped for a while must not blame the others for it.
+/// Measures a peer's silence. Only time during which this node ran counts, so a paused node does not suspect its peers.
 #[derive(Default)]
 struct Silence {
-    /// When it was last heard, as [`Heard`] counts.
-    heard: u64,
-    /// The pauses since, with the one in which it was heard.
+    /// The last value of [`LastSeen`].
+    last_seen: u64,
+    /// The sum of the planned pauses since then, including the one in which the message arrived.
     awake: Duration,
-    /// Whether a whole pause has passed without a word.
+    /// Whether a whole pause has passed without a message.
     is_overdue: bool,
-    /// The longest silence of late that ended: on a busy machine words come late.
+    /// The longest recent silence that ended. Replies from a busy machine are often late.
     usual: Duration,
 }
 
 impl Silence {
-    /// Looks after a pause of this length; zero if a word came in it.
-    fn look(&mut self, heard: u64, ago: Option<Duration>, pause: Duration) -> Duration {
-        self.is_overdue = heard == self.heard;
+    /// Returns the length of the silence after a pause; zero if a message arrived during it.
+    fn check(&mut self, last_seen: u64, ago: Option<Duration>, pause: Duration) -> Duration {
+        self.is_overdue = last_seen == self.last_seen;
         if self.is_overdue {
             self.awake += pause;
             return ago.unwrap_or_default().min(self.awake);
         }
-        let ended = Duration::from_micros(heard - self.heard).min(self.awake + pause);
-        self.usual = ended.max(self.usual - self.usual / FORGETTING);
-        (self.heard, self.awake) = (heard, pause);
+        let ended = Duration::from_micros(last_seen - self.last_seen).min(self.awake + pause);
+        self.usual = ended.max(self.usual - self.usual / SILENCE_DECAY);
+        (self.last_seen, self.awake) = (last_seen, pause);
         Duration::ZERO
     }
 
-    /// Whether a silence is longer than can be expected, and than `least`.
-    fn is_strange(&self, silent: Duration, least: Duration) -> bool {
+    /// Whether a silence exceeds both `least` and twice the usual one.
+    fn is_suspicious(&self, silent: Duration, least: Duration) -> bool {
         silent > least.max(2 * self.usual)
     }
 }
 
-/// Sends what came back to whoever asked, in one message each.
+/// Delivers items to the actors that sent the requests, in one message each.
 pub(super) fn route<T>(routes: &Routes, items: Vec<T>, id: impl Fn(&T) -> u64, event: impl Fn(Vec<T>) -> StoreEvent) {
     let mut by_origin: BTreeMap<Origin, Vec<T>> = BTreeMap::new();
     let first = items.first().and_then(|item| Origin::of(id(item)));
@@ -276,7 +280,8 @@ impl Weigh for ToReplica {
             }
     }
 
-    /// Its receiver counts from the arrival. A version must not become older than it may by waiting here.
+    /// The receiver measures the timeout from arrival. Queueing must not extend it, or a version could be applied after
+    /// its age limit.
     fn waited(&mut self, waited: Duration) {
         let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
         if let ToReplica::Store { deadline_ms, .. }
@@ -309,7 +314,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const LEAST: Duration = Duration::from_millis(500);
 
-    /// A peer, and how long ago it spoke.
+    /// A simulated peer.
     #[derive(Default)]
     struct Peer {
         silence: Silence,
@@ -318,41 +323,42 @@ mod tests {
     }
 
     impl Peer {
-        /// Looks after a pause that should take `planned` milliseconds and takes `took`; a word comes right before it ends, or none.
-        fn look(&mut self, planned: u32, took: u32, speaks: bool) -> (u128, bool) {
+        /// Checks after a pause of `planned` ms that took `took` ms. If the peer `speaks`, a message arrives at its
+        /// end.
+        fn check(&mut self, planned: u32, took: u32, speaks: bool) -> (u128, bool) {
             self.now += took * MS;
             if speaks {
                 self.spoke = self.now;
             }
-            let heard = self.spoke.as_micros() as u64 + 1;
-            let silent = self.silence.look(heard, Some(self.now - self.spoke), planned * MS);
-            (silent.as_millis(), self.silence.is_strange(silent, LEAST))
+            let last_seen = self.spoke.as_micros() as u64 + 1;
+            let silent = self.silence.check(last_seen, Some(self.now - self.spoke), planned * MS);
+            (silent.as_millis(), self.silence.is_suspicious(silent, LEAST))
         }
     }
 
     #[test]
-    fn silence_is_counted_from_the_last_word() {
+    fn silence_is_counted_from_the_last_message() {
         let mut peer = Peer::default();
-        (0..9).for_each(|_| assert_eq!(peer.look(250, 250, true), (0, false)));
-        assert_eq!(peer.look(250, 251, false), (251, false));
-        assert_eq!([(); 5].map(|()| peer.look(50, 50, false).1), [false, false, false, false, true]);
-        assert_eq!(peer.look(50, 50, true), (0, false));
+        (0..9).for_each(|_| assert_eq!(peer.check(250, 250, true), (0, false)));
+        assert_eq!(peer.check(250, 251, false), (251, false));
+        assert_eq!([(); 5].map(|()| peer.check(50, 50, false).1), [false, false, false, false, true]);
+        assert_eq!(peer.check(50, 50, true), (0, false));
     }
 
     #[test]
-    fn who_was_stopped_blames_nobody() {
+    fn a_paused_node_does_not_suspect_its_peer() {
         let mut peer = Peer::default();
-        peer.look(250, 250, true);
-        assert_eq!(peer.look(250, 9000, false), (500, false));
+        peer.check(250, 250, true);
+        assert_eq!(peer.check(250, 9000, false), (500, false));
     }
 
     #[test]
-    fn who_is_often_late_is_not_suspected_so_soon() {
+    fn a_peer_that_is_often_late_is_suspected_later() {
         let mut peer = Peer::default();
-        peer.look(250, 250, true);
-        (0..8).for_each(|_| _ = peer.look(100, 100, false));
-        assert_eq!(peer.look(100, 100, true), (0, false));
-        assert!((0..15).all(|_| !peer.look(100, 100, false).1), "it was silent for 0.9 s before");
-        assert!((0..5).any(|_| peer.look(100, 100, false).1));
+        peer.check(250, 250, true);
+        (0..8).for_each(|_| _ = peer.check(100, 100, false));
+        assert_eq!(peer.check(100, 100, true), (0, false));
+        assert!((0..15).all(|_| !peer.check(100, 100, false).1), "it was silent for 0.9 s before");
+        assert!((0..5).any(|_| peer.check(100, 100, false).1));
     }
 }

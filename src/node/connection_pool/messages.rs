@@ -1,4 +1,4 @@
-//! What a ConnectionPool is told, and what it tells.
+//! Messages to and from a ConnectionPool.
 
 use std::sync::Arc;
 
@@ -14,45 +14,33 @@ use crate::wire::report::PeerReport;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub enum LinkEvent {
-    /// The greeting succeeded.
+    /// The handshake succeeded.
     Up {
-        /// To whom.
         store: StoreId,
-        /// The highest version of the frames that both speak.
+        /// The negotiated protocol version.
         version: u16,
-        /// Where the link waits for what it shall write.
+        /// The pool replies with the outbox that the link writes from.
         attach: oneshot::Sender<Arc<Outbox<ToReplica>>>,
     },
-    /// The other node owes answers and says nothing, or was heard again.
-    Silent {
-        /// Who.
-        store: StoreId,
-        /// Which of the two.
-        is_silent: bool,
-    },
-    /// The link broke, or could not be made.
-    Down {
-        /// To whom.
-        store: StoreId,
-        /// Why.
-        reason: String,
-    },
+    /// The peer stopped responding, or responds again.
+    Silent { store: StoreId, is_silent: bool },
+    /// The link broke or could not be established.
+    Down { store: StoreId, reason: String },
 }
 
-/// This store has dialled this node, so it can be dialled too.
+/// This store has connected to this node, so reconnecting to it is likely to succeed.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Called(pub StoreId);
 
-/// How are the links?
+/// Requests the state of every link.
 #[derive(Message)]
 #[rtype(result = "PeersReported")]
 pub struct ReportPeers;
 
-/// So.
 pub struct PeersReported(pub Vec<PeerReport>);
 
-/// A link is up, with this version of the frames.
+/// A link is up, with this protocol version.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct PeerConnected {

@@ -1,13 +1,13 @@
-//! The ConnectionPool: one multiplexed link to each other node, per arbiter.
+//! The ConnectionPool actor: one multiplexed link to each other node, per arbiter.
 //!
-//! A link is a task of its own (`link`): it dials, greets, writes what its outbox holds, passes replies on in the batches in which
-//! they came, sends heartbeats, and dials again with growing, jittered pauses, or at once when the other node has dialled this one. The pool
-//! keeps the outboxes, follows the ring, and publishes who is reachable. What cannot be sent is refused at once, so that a coordinator
-//! turns to somebody else without waiting.
+//! Each `link` is a task that connects, writes its outbox, passes on batches of replies and sends heartbeats. It
+//! reconnects with jittered exponential backoff, or immediately when the peer connects to this node. The pool owns the
+//! outboxes, follows ring membership and publishes which peers are reachable. A message that cannot be sent is refused
+//! immediately, so that the coordinator can try another replica.
 //!
-//! Silence is told in two steps, since a node may be stopped while the system answers for its sockets. After half of `peer_timeout_ms` it is
-//! *silent*: new requests pass it by, and what waits for its answer alone is given up. After all of it the link is closed. The first step
-//! costs little if it errs, on a busy machine say; the second gives up all that is under way.
+//! A process can hang while its sockets stay open, so failure detection has two stages. After half of `peer_timeout_ms`
+//! the peer is *silent*: new requests avoid it, and operations that depend on it alone give up. That is cheap if the
+//! peer was only busy. After the full timeout the link is closed, which fails all requests on it.
 
 mod link;
 pub mod messages;
@@ -31,46 +31,38 @@ use crate::core::ring::Member;
 use crate::wire::message::{ReplicaError, ToReplica};
 use crate::wire::report::PeerReport;
 
-/// Who is told what comes back, by the origin in a call's number.
+/// The recipient of replies for each request origin.
 pub type Routes = BTreeMap<Origin, Recipient<StoreEvent>>;
 
-/// What a ConnectionPool is made of.
+/// The dependencies of a ConnectionPool.
 #[derive(Clone)]
 pub struct PoolParts {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// This store, and which start of it.
     pub start: Start,
-    /// Limits and timing.
     pub config: Arc<Config>,
-    /// The ring.
     pub ring: SharedRing,
-    /// Where to publish who is reachable.
+    /// Where the pool publishes the reachable peers.
     pub health: SharedHealth,
-    /// What it counts.
     pub stats: Arc<Stats>,
-    /// Its surroundings.
     pub env: Env,
-    /// Which arbiter it serves.
     pub arbiter: usize,
 }
 
 struct Peer {
     outbox: Option<Arc<Outbox<ToReplica>>>,
-    /// Of the frames, as agreed with it.
+    /// The negotiated protocol version.
     version: u16,
-    /// It owes answers and says nothing: others are asked, for now.
+    /// Whether the link is open but the peer is not responding.
     is_silent: bool,
     called: Arc<Notify>,
     link: tokio::task::JoinHandle<()>,
     address: String,
-    heard: Arc<link::Heard>,
-    /// Whether there was a link to it. Until then it may only not have started yet.
-    is_met: bool,
-    trouble: Option<String>,
+    last_seen: Arc<link::LastSeen>,
+    /// Whether a link has ever been up. Until then the peer may simply not have started.
+    was_connected: bool,
+    last_error: Option<String>,
 }
 
-/// The actor.
 pub struct ConnectionPool {
     parts: PoolParts,
     routes: Arc<Routes>,
@@ -80,7 +72,7 @@ pub struct ConnectionPool {
 }
 
 impl ConnectionPool {
-    /// A pool; its links start with it.
+    /// The links start when the actor does.
     pub fn new(parts: PoolParts, routes: Routes) -> ConnectionPool {
         ConnectionPool { parts, routes: Arc::new(routes), peers: BTreeMap::new(), started: now(), subscriber: None }
     }
@@ -91,16 +83,16 @@ impl ConnectionPool {
         self
     }
 
-    /// Links to whoever is in the ring, and to nobody else.
+    /// Opens links to new ring members and closes those to former ones.
     fn follow_ring(&mut self, ctx: &mut Context<Self>) {
         let view = self.parts.ring.load_full();
-        // A store that was replaced is served by nobody: at its address another one answers.
+        // A replaced store has no node. Another store answers at its address.
         let served = |member: &&Member| member.node != NodeId(0);
-        let is_there = |store: StoreId, peer: &Peer| {
+        let is_member = |store: StoreId, peer: &Peer| {
             view.ring.member(store).filter(served).is_some_and(|m| m.address == peer.address)
         };
         let gone: Vec<StoreId> =
-            self.peers.iter().filter(|(store, peer)| !is_there(**store, peer)).map(|(store, _)| *store).collect();
+            self.peers.iter().filter(|(store, peer)| !is_member(**store, peer)).map(|(store, _)| *store).collect();
         for store in gone {
             if let Some(peer) = self.peers.remove(&store) {
                 peer.link.abort();
@@ -112,21 +104,30 @@ impl ConnectionPool {
             if member.store == self.parts.start.store || self.peers.contains_key(&member.store) {
                 continue;
             }
-            let (heard, called) = (Arc::new(link::Heard::default()), Arc::new(Notify::new()));
+            let (last_seen, called) = (Arc::new(link::LastSeen::default()), Arc::new(Notify::new()));
             let dialer = link::Dialer {
                 callee: member.clone(),
                 parts: self.parts.clone(),
                 routes: self.routes.clone(),
                 pool: ctx.address().recipient(),
-                heard: heard.clone(),
+                last_seen: last_seen.clone(),
                 called: called.clone(),
                 started: self.started,
                 rng: self.parts.env.rng(member.store.0 as u64 ^ self.parts.arbiter as u64, Purpose::Reconnect),
             };
             let link = actix_rt::spawn(dialer.run());
-            let (address, outbox, trouble) = (member.address.clone(), None, None);
-            let peer =
-                Peer { outbox, version: 0, is_silent: false, called, link, address, heard, is_met: false, trouble };
+            let (address, outbox, last_error) = (member.address.clone(), None, None);
+            let peer = Peer {
+                outbox,
+                version: 0,
+                is_silent: false,
+                called,
+                link,
+                address,
+                last_seen,
+                was_connected: false,
+                last_error,
+            };
             self.peers.insert(member.store, peer);
         }
     }
@@ -142,7 +143,7 @@ impl ConnectionPool {
         OutboxLimits { messages: limits.link_queue_max as usize, bytes: limits.link_queue_bytes_max as usize }
     }
 
-    /// Tells everybody who waits for this store that it will not answer.
+    /// Notifies all actors that this store will not answer their outstanding requests.
     fn lost(&self, store: StoreId) {
         self.publish_health();
         self.routes.values().for_each(|route| route.do_send(StoreEvent::Lost { from: store }));
@@ -176,10 +177,10 @@ impl ConnectionPool {
             node: view.ring.node_of(*store),
             address: peer.address.clone(),
             up: peer.outbox.is_some(),
-            last_heard_ms: peer.heard.ago(self.started).map(|ago| ago.as_millis() as u64),
+            last_heard_ms: peer.last_seen.ago(self.started).map(|ago| ago.as_millis() as u64),
             latency_us: None,
             in_flight: peer.outbox.as_ref().map_or(0, |outbox| outbox.len() as u64),
-            trouble: peer.trouble.clone().or_else(|| self.parts.env.clocks().trouble(*store)),
+            trouble: peer.last_error.clone().or_else(|| self.parts.env.clocks().trouble(*store)),
         };
         self.peers.iter().map(report).collect()
     }
@@ -193,7 +194,7 @@ impl Actor for ConnectionPool {
     }
 }
 
-/// An actor may be stopped while its links go on: they end with it.
+/// The link tasks would otherwise outlive the actor.
 impl Drop for ConnectionPool {
     fn drop(&mut self) {
         self.peers.values().for_each(|peer| peer.link.abort());
@@ -225,14 +226,14 @@ impl Handler<LinkEvent> for ConnectionPool {
             LinkEvent::Up { store, version, attach } => {
                 let Some(peer) = self.peers.get_mut(&store) else { return };
                 let outbox = Arc::new(Outbox::new(limits));
-                log::info!("link to {} is up", peer.address);
-                (peer.outbox, peer.is_silent, peer.trouble) = (Some(outbox.clone()), false, None);
-                (peer.is_met, peer.version) = (true, version);
+                log::info!("connected to peer {}", peer.address);
+                (peer.outbox, peer.is_silent, peer.last_error) = (Some(outbox.clone()), false, None);
+                (peer.was_connected, peer.version) = (true, version);
                 if let Some(subscriber) = &self.subscriber {
                     subscriber.do_send(PeerConnected { store, version });
                 }
                 self.publish_health();
-                // The link's task may be gone already; then the outbox goes with it.
+                // If the link's task has already ended, the outbox is dropped.
                 drop(attach.send(outbox));
             }
             LinkEvent::Silent { store, is_silent } => {
@@ -245,11 +246,11 @@ impl Handler<LinkEvent> for ConnectionPool {
             }
             LinkEvent::Down { store, reason } => {
                 let Some(peer) = self.peers.get_mut(&store) else { return };
-                if peer.trouble.as_ref() != Some(&reason) {
-                    let level = if peer.is_met { log::Level::Warn } else { log::Level::Info };
-                    log::log!(level, "node {node}: no link to {}: {reason}", peer.address);
+                if peer.last_error.as_ref() != Some(&reason) {
+                    let level = if peer.was_connected { log::Level::Warn } else { log::Level::Info };
+                    log::log!(level, "node {node}: no connection to peer {}: {reason}; reconnecting", peer.address);
                 }
-                peer.trouble = Some(reason);
+                peer.last_error = Some(reason);
                 if peer.outbox.take().is_some() {
                     self.parts.stats.count(Counter::LinksLost);
                     self.lost(store);
