@@ -2,13 +2,13 @@
 //!
 //! A snapshot of the engine costs nothing to take and is of one moment: what one client wrote in order is in it up to some write, not here
 //! and there. Whoever makes a backup takes one on each node at the same time, and then reads page after page. Nothing is
-//! written on the node itself: a copy beside the original is lost with it, needs room on a disk that may be nearly full, and the one who asked
+//! written on the node itself: a copy beside the original is lost with it, needs room on a disk that may be nearly full, and the one who last_used
 //! knows best where it should go. In memory there is a page at a time.
 //!
 //! What a snapshot holds may be applied and not synced yet, which is no harm: everything acknowledged is in it, and of a write whose
 //! outcome is unknown nobody may be surprised.
 //!
-//! While it is held the engine keeps what is overwritten. So there are few at a time, and one that nobody asks for is dropped: the client
+//! While it is snapshots the engine keeps what is overwritten. So there are few at a time, and one that nobody asks for is dropped: the client
 //! may be gone.
 
 use std::collections::BTreeMap;
@@ -26,9 +26,9 @@ use crate::core::transfer::Objects;
 use crate::storage::{Engine, Ranges, StorageError};
 use crate::wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
 
-/// Snapshots held at a time.
-const HELD_MAX: usize = 4;
-/// One that nobody has asked for so long is dropped.
+/// Snapshots snapshots at a time.
+const SNAPSHOTS_MAX: usize = 4;
+/// One that nobody has last_used for so long is dropped.
 const IDLE: Duration = Duration::from_secs(60);
 /// What a page holds; a single object may have more.
 const PAGE: Budget = Budget { keys: 4096, bytes: 1 << 20, time: Duration::MAX };
@@ -54,16 +54,16 @@ pub struct ArchivistParts {
 /// The actor.
 pub struct Archivist {
     parts: ArchivistParts,
-    held: BTreeMap<u64, Held>,
+    snapshots: BTreeMap<u64, OpenSnapshot>,
     last: u64,
 }
 
-struct Held {
+struct OpenSnapshot {
     snapshot: Arc<Snapshot>,
-    asked: Moment,
+    last_used: Moment,
 }
 
-/// What the store held, and the ring that said what of it is its own.
+/// What the store snapshots, and the ring that said what of it is its own.
 struct Snapshot {
     own: StoreId,
     objects: Box<dyn Ranges>,
@@ -78,12 +78,14 @@ pub struct Archive(pub BackupRequest);
 impl Archivist {
     /// Holds nothing.
     pub fn new(parts: ArchivistParts) -> Archivist {
-        Archivist { parts, held: BTreeMap::new(), last: 0 }
+        Archivist { parts, snapshots: BTreeMap::new(), last: 0 }
     }
 
     fn take(&mut self) -> Result<SnapshotReport, String> {
-        if self.held.len() >= HELD_MAX {
-            return Err(format!("{HELD_MAX} backups read from it already; one that was given up ends after a minute"));
+        if self.snapshots.len() >= SNAPSHOTS_MAX {
+            return Err(format!(
+                "{SNAPSHOTS_MAX} backups are already running; retry later (an abandoned backup expires after a minute)"
+            ));
         }
         let ArchivistParts { node, cluster, start, ring, engine, env } = &self.parts;
         let (view, own) = (ring.load_full(), start.store);
@@ -92,16 +94,19 @@ impl Archivist {
         // Another one than any of an earlier start: what is read on after a restart must not be of two moments.
         let number = (start.number << 32) | self.last;
         let snapshot = Arc::new(Snapshot { own, objects, view });
-        self.held.insert(number, Held { snapshot, asked: now() });
+        self.snapshots.insert(number, OpenSnapshot { snapshot, last_used: now() });
         let (node, cluster, taken_ms) = (*node, *cluster, env.wall_ms());
         Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
     }
 
-    /// A snapshot that is asked for.
+    /// A snapshot that is last_used for.
     fn find(&mut self, number: u64) -> Result<Arc<Snapshot>, String> {
-        let held = self.held.get_mut(&number).ok_or("it does not hold that snapshot any more; begin again")?;
-        held.asked = now();
-        Ok(held.snapshot.clone())
+        let open = self
+            .snapshots
+            .get_mut(&number)
+            .ok_or("the snapshot has expired or the node restarted; start the backup again")?;
+        open.last_used = now();
+        Ok(open.snapshot.clone())
     }
 }
 
@@ -149,7 +154,7 @@ impl Actor for Archivist {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_interval(IDLE / 4, |this, _| this.held.retain(|_, held| held.asked.elapsed() < IDLE));
+        ctx.run_interval(IDLE / 4, |this, _| this.snapshots.retain(|_, open| open.last_used.elapsed() < IDLE));
     }
 }
 
@@ -161,12 +166,14 @@ impl Handler<Archive> for Archivist {
             BackupRequest::Take => self.take().map(BackupAnswer::Taken),
             BackupRequest::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
             BackupRequest::Release { snapshot } => {
-                self.held.remove(&snapshot);
+                self.snapshots.remove(&snapshot);
                 Ok(BackupAnswer::Done)
             }
             BackupRequest::Read { snapshot, after, strays } => match self.find(snapshot) {
                 // Its reader has the only other handle.
-                Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => Err("a page of that snapshot is being read".into()),
+                Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => {
+                    Err("another read of this snapshot is in progress".into())
+                }
                 Ok(snapshot) => return Box::pin(page(self.parts.env.has_threads(), snapshot, after, strays)),
                 Err(reason) => Err(reason),
             },

@@ -2,7 +2,7 @@
 //!
 //! Lifetimes, and which of two writes is the newer, are told by the wall clocks of the nodes that took them. So each answer to a heartbeat
 //! tells its node's clock. What most of them show, this one's included, is taken for right ([`crate::core::skew`]); who is off is named in
-//! the log and in reports, and goes by the others' time until its own clock is right again.
+//! the log and in reports, and goes by the others' time until its own clock is back in sync.
 //!
 //! Clocks are compared by when this machine's boot clock began according to each: setting a wall clock does not move that one.
 
@@ -21,20 +21,20 @@ const ROUND_TRIP_MS_MAX: u64 = APART_MS_MAX / 2;
 /// Answers of a node after which it is believed to differ although no majority says so: at a start the others are still to be heard.
 const ANSWERS_WITHOUT_MAJORITY: u32 = 20;
 /// What helps.
-const ADVICE: &str = "; have the clocks set, by NTP for one";
+const ADVICE: &str = "; synchronize the clocks, for example with NTP";
 /// No time has been agreed on yet.
 const UNKNOWN: i64 = i64::MIN;
 
 /// What the nodes' clocks say. One for all arbiters of a node.
 #[derive(Debug)]
 pub struct Clocks {
-    known: Mutex<Known>,
+    state: Mutex<ClockState>,
     /// When the boot clock began by what most clocks say.
     agreed: AtomicI64,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ClockState {
     others: BTreeMap<StoreId, Clock>,
     own: Clock,
     /// Whether the others are judged by a majority, or only by this node.
@@ -56,7 +56,7 @@ struct Clock {
 
 impl Default for Clocks {
     fn default() -> Self {
-        Clocks { known: Mutex::default(), agreed: AtomicI64::new(UNKNOWN) }
+        Clocks { state: Mutex::default(), agreed: AtomicI64::new(UNKNOWN) }
     }
 }
 
@@ -77,12 +77,12 @@ impl Clocks {
             return;
         }
         let began = |ms: u64| (ms as i64).saturating_sub(millis(at));
-        let mut known = self.lock();
-        let clock = known.others.entry(by.store).or_default();
+        let mut state = self.lock();
+        let clock = state.others.entry(by.store).or_default();
         (clock.node, clock.began) = (by.node, began(told.wall_ms + told.round_trip_ms / 2));
         clock.answers = clock.answers.saturating_add(1);
-        known.own.began = began(own_ms);
-        known.judge().inspect(|agreed| self.agreed.store(*agreed, Ordering::Relaxed));
+        state.own.began = began(own_ms);
+        state.compare().inspect(|agreed| self.agreed.store(*agreed, Ordering::Relaxed));
     }
 
     /// A store is no member any more.
@@ -92,48 +92,50 @@ impl Clocks {
 
     /// What is wrong with another node's clock, if anything is.
     pub fn trouble(&self, store: StoreId) -> Option<String> {
-        let known = self.lock();
-        known.others.get(&store)?.trouble(known.by_majority)
+        let state = self.lock();
+        state.others.get(&store)?.trouble(state.by_majority)
     }
 
     /// What is wrong with this node's.
     pub fn own_trouble(&self) -> Option<String> {
-        let known = self.lock();
-        known.own.trouble(known.by_majority)
+        let state = self.lock();
+        state.own.trouble(state.by_majority)
     }
 
-    /// By how many milliseconds each clock that is known is ahead of what is right; `own` is this node.
+    /// By how many milliseconds each clock that is state is ahead of what is right; `own` is this node.
     pub fn ahead_ms(&self, own: NodeId) -> Vec<(NodeId, i64)> {
-        let known = self.lock();
-        let others = known.others.values().map(|clock| (clock.node, clock.ahead_ms));
-        others.chain([(own, known.own.ahead_ms)]).collect()
+        let state = self.lock();
+        let others = state.others.values().map(|clock| (clock.node, clock.ahead_ms));
+        others.chain([(own, state.own.ahead_ms)]).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, ClockState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
+impl ClockState {
     /// Compares all clocks and logs who went wrong, or right. What a majority says, if there is one.
-    fn judge(&mut self) -> Option<i64> {
+    fn compare(&mut self) -> Option<i64> {
         let own = self.own.began;
         let agreed = agreed(self.others.values().map(|clock| clock.began).chain([own]));
         self.by_majority = agreed.is_some();
         let right = agreed.unwrap_or(own);
         for clock in self.others.values_mut() {
             let is_sure = self.by_majority || clock.answers >= ANSWERS_WITHOUT_MAJORITY;
-            if is_sure && clock.turns(right) {
+            if is_sure && clock.update_skew(right) {
                 match clock.is_off {
                     true => log::warn!("node {}'s clock is {}{ADVICE}", clock.node, clock.described(self.by_majority)),
-                    false => log::info!("node {}'s clock is right again", clock.node),
+                    false => log::info!("node {}'s clock is back in sync", clock.node),
                 }
             }
         }
-        if self.own.turns(right) {
+        if self.own.update_skew(right) {
             match self.own.is_off {
-                true => log::error!("this node's clock is {}, and it goes by theirs{ADVICE}", self.own.described(true)),
-                false => log::info!("this node's clock is right again"),
+                true => {
+                    log::error!("this node's clock is {}, so it is using their time{ADVICE}", self.own.described(true))
+                }
+                false => log::info!("this node's clock is back in sync"),
             }
         }
         agreed
@@ -143,7 +145,7 @@ impl Known {
 impl Clock {
     /// Compares it with what is right; whether it went wrong by that, or right again. Between the two it stays what it was, so
     /// that a clock at the limit is not told of again and again.
-    fn turns(&mut self, right: i64) -> bool {
+    fn update_skew(&mut self, right: i64) -> bool {
         self.ahead_ms = self.began.saturating_sub(right);
         let limit = if self.is_off { APART_MS_MAX / 2 } else { APART_MS_MAX };
         let was_off = std::mem::replace(&mut self.is_off, self.ahead_ms.unsigned_abs() > limit);
@@ -165,7 +167,7 @@ impl Clock {
         let side = if self.ahead_ms > 0 { "ahead of" } else { "behind" };
         match by_majority {
             true => format!("{apart} {side} most other nodes'"),
-            false => format!("{apart} {side} this node's, and no majority says which is right"),
+            false => format!("{apart} {side} this node's, and there is no majority to tell which is correct"),
         }
     }
 }
@@ -250,10 +252,10 @@ mod tests {
     #[test]
     fn a_clock_at_the_limit_turns_once() {
         let mut clock = Clock::default();
-        let turns = [900, 1001, 999, 1001, 501, 500, 999].map(|ms| {
+        let update_skew = [900, 1001, 999, 1001, 501, 500, 999].map(|ms| {
             clock.began = ms;
-            clock.turns(0)
+            clock.update_skew(0)
         });
-        assert_eq!(turns, [false, true, false, false, false, true, false]);
+        assert_eq!(update_skew, [false, true, false, false, false, true, false]);
     }
 }

@@ -29,9 +29,9 @@ use crate::core::access::Users;
 use crate::core::ring::Ring;
 
 /// Between two attempts to tell operators of a copy.
-const TELL_AGAIN: Duration = Duration::from_secs(1);
+const ALARM_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a node that starts waits to hear whether its users are still that, before it goes by what it knew.
-const USERS_PATIENCE: Duration = Duration::from_secs(3);
+const USERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's ties to its cluster.
 pub struct ClusterConnection {
@@ -73,17 +73,17 @@ impl ClusterConnection {
             }
         };
         let ring_manager = env.start(0, move |_| RingManager::new(publish, tell));
-        let last_known = Arc::new(RingAtHome { home, thread: member.thread.clone() });
+        let last_known = Arc::new(LocalRingCache { home, thread: member.thread.clone() });
         if let Some((known, known_users)) = last_known.load() {
             users.store(known_users.into());
-            log::info!("the last known ring, epoch {}, is good enough to begin with", known.epoch);
+            log::info!("starting with the last known ring, epoch {}", known.epoch);
             ring_manager.do_send(NewMembership(known));
         }
         let nookeeper = reception.nookeeper.get().cloned();
         let (end, ended) = watch::channel(None);
         let driver = Driver::start(store, session.clone(), env.clone());
         let (tell_presence, presence) = watch::channel(None);
-        let listener = Neighbours {
+        let listener = ViewListeners {
             reception: reception.clone(),
             nookeeper: nookeeper.clone(),
             driver,
@@ -108,8 +108,8 @@ impl ClusterConnection {
             let refused = nookeeper.refused();
             actix_rt::spawn(async move { end_with(&end, refused_for_good(refused).await) });
         }
-        actix_rt::spawn(tell_of_copies(reception.clone(), session.clone()));
-        reception.wait_for("it waits for the coordination service to tell it the ring".into());
+        actix_rt::spawn(raise_copy_alarms(reception.clone(), session.clone()));
+        reception.wait_for("waiting for the ring from the coordination service".into());
         let ring = tokio::select! {
             biased;
             ring = first => ring.map_err(|_| StartError::NoRing)?,
@@ -117,9 +117,11 @@ impl ClusterConnection {
         };
         // Somebody may have been removed while this node was down.
         if !users.load().by_name.is_empty()
-            && timeout(USERS_PATIENCE, presence.clone().wait_for(Option::is_some)).await.is_err()
+            && timeout(USERS_TIMEOUT, presence.clone().wait_for(Option::is_some)).await.is_err()
         {
-            log::warn!("the coordination service does not answer yet: this node goes by the users that it last knew");
+            log::warn!(
+                "the coordination service has not responded yet; enforcing the last known users and permissions"
+            );
         }
         let thread = member.thread.clone();
         Ok(ClusterConnection {
@@ -180,7 +182,7 @@ fn end_with(end: &watch::Sender<Option<Ending>>, ending: Ending) {
 }
 
 /// Raises the alarms about copies that this node refused, in its own session, for as long as the node runs.
-async fn tell_of_copies(reception: Arc<Reception>, session: SharedSession) {
+async fn raise_copy_alarms(reception: Arc<Reception>, session: SharedSession) {
     loop {
         let (store, alarm) = reception.suspects.next().await;
         let raised = match session.load_full() {
@@ -188,35 +190,35 @@ async fn tell_of_copies(reception: Arc<Reception>, session: SharedSession) {
             None => Err("this node has no session with the coordination service".into()),
         };
         if let Err(reason) = raised {
-            log::warn!("a copy of store {store} was refused, but operators cannot be told yet: {reason}");
+            log::warn!("refused a copy of store {store} but cannot record the alarm yet, retrying: {reason}");
             reception.suspects.put_back(store);
-            sleep(TELL_AGAIN).await;
+            sleep(ALARM_RETRY_DELAY).await;
         }
     }
 }
 
 /// Keeps the last known ring and users at home. The coordination thread waits for the disk.
-struct RingAtHome {
+struct LocalRingCache {
     home: SharedHome,
     thread: Thread,
 }
 
-impl RingAtHome {
+impl LocalRingCache {
     fn load(&self) -> Option<(Membership, Users)> {
         let content = lock(&self.home).load_ring()?;
         registry::decode_membership(&content).map_err(|error| log::warn!("{error}")).ok()
     }
 }
 
-impl LastKnown for RingAtHome {
+impl LastKnown for LocalRingCache {
     fn save(&self, membership: Membership, users: Arc<Users>) -> oneshot::Receiver<()> {
         let (home, (tell, told)) = (self.home.clone(), oneshot::channel());
         self.thread.spawn(async move {
             let saved = registry::encode_membership(&membership, &users).map(|content| lock(&home).save_ring(&content));
             match saved {
                 Ok(Ok(())) => _ = tell.send(()),
-                Ok(Err(error)) => log::error!("ring and users are not kept for the next start: {error}"),
-                Err(error) => log::error!("ring and users are not kept for the next start: {error}"),
+                Ok(Err(error)) => log::error!("cannot save the ring and users for the next start: {error}"),
+                Err(error) => log::error!("cannot save the ring and users for the next start: {error}"),
             }
         });
         told
@@ -224,7 +226,7 @@ impl LastKnown for RingAtHome {
 }
 
 /// Who else lives by what the watcher sees: the door, the replica of the embedded service, the driver, and who moves partitions.
-struct Neighbours {
+struct ViewListeners {
     reception: Arc<Reception>,
     nookeeper: Option<Nookeeper>,
     driver: Driver,
@@ -232,7 +234,7 @@ struct Neighbours {
     end: watch::Sender<Option<Ending>>,
 }
 
-impl Listener for Neighbours {
+impl Listener for ViewListeners {
     fn seen(&self, view: &Arc<View>) {
         self.reception.learn(view.stores.clone());
         if let Some(nookeeper) = &self.nookeeper {

@@ -294,7 +294,7 @@ impl Env {
         }
         for arbiter in started {
             if arbiter.join().is_err() {
-                log::error!("an arbiter's thread panicked");
+                log::error!("an event-loop thread panicked");
             }
         }
     }

@@ -42,7 +42,7 @@ use crate::storage::{Engine, StorageError};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The node was stopped before it had a ring.
-    #[error("the node was stopped before the coordination service told it the ring")]
+    #[error("the node was stopped before it received the ring from the coordination service")]
     NoRing,
     /// The node cannot go on as it is.
     #[error(transparent)]
@@ -110,7 +110,7 @@ impl Node {
         let connection = ClusterConnection::begin(&member, home.clone(), reception, guard.users.clone(), &env).await?;
         let ClusterMember { config, cluster, start, .. } = member;
         let (ring, lease) = (connection.ring.clone(), connection.lease.clone());
-        let Opened { engine, free_space, was_clean, kept_trees } = open(&env, home).await?;
+        let OpenStorage { engine, free_space, was_clean, kept_trees } = open(&env, home).await?;
         let budget =
             Budget { target_bytes_max: config.node.hints.target_bytes_max, bytes_max: config.node.hints.bytes_max };
         let hints = Arc::new(HintGauge::count(&*engine, budget)?);
@@ -362,7 +362,7 @@ impl Node {
             is_drained &= tokio::time::timeout_at(deadline, drained).await.is_ok();
         }
         if !is_drained {
-            log::warn!("operations are still in flight after {} ms; they are given up", patience.as_millis());
+            log::warn!("abandoning operations that are still in flight after {} ms", patience.as_millis());
         } else if !mutant!(StopWithoutHandover) {
             self.handle.drained.send_replace(true);
             // A peer that does not confirm in time sees the link break instead.
@@ -388,7 +388,7 @@ impl Node {
 }
 
 /// What is there once the engine is open.
-struct Opened {
+struct OpenStorage {
     engine: Arc<dyn Engine>,
     free_space: FreeSpace,
     was_clean: bool,
@@ -396,12 +396,12 @@ struct Opened {
 }
 
 /// Opens the engine. Recovering it may take long, and meanwhile nodes must hear each other.
-async fn open(env: &Env, home: SharedHome) -> Result<Opened, StorageError> {
+async fn open(env: &Env, home: SharedHome) -> Result<OpenStorage, StorageError> {
     let open = move || {
         let mut home = lock(&home);
         let (engine, was_clean) = (home.open_engine()?, home.was_clean());
         let kept_trees = KeptTrees::take(&*engine, home.identity().start, was_clean)?;
-        Ok(Opened { engine, free_space: home.free_space(), was_clean, kept_trees })
+        Ok(OpenStorage { engine, free_space: home.free_space(), was_clean, kept_trees })
     };
     if !env.has_threads() {
         return open();

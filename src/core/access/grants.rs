@@ -87,9 +87,9 @@ impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match (&self.bucket, &self.prefix) {
             (None, None) => f.write_str("everything"),
-            (Some(bucket), None) => write!(f, "bucket {}", Shown(bucket)),
-            (None, Some(prefix)) => write!(f, "prefix {} of all buckets", Shown(prefix)),
-            (Some(bucket), Some(prefix)) => write!(f, "prefix {} of bucket {}", Shown(prefix), Shown(bucket)),
+            (Some(bucket), None) => write!(f, "bucket {}", QuotedName(bucket)),
+            (None, Some(prefix)) => write!(f, "prefix {} of all buckets", QuotedName(prefix)),
+            (Some(bucket), Some(prefix)) => write!(f, "prefix {} of bucket {}", QuotedName(prefix), QuotedName(bucket)),
         }
     }
 }
@@ -164,12 +164,16 @@ impl fmt::Display for Need<'_> {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match *self {
             Need::Login => f.write_str("anything"),
-            Need::Key(right, bucket, name) => write!(f, "{right} on key {} of bucket {}", Shown(name), Shown(bucket)),
-            Need::Bucket(right, bucket) => write!(f, "{right} on all of bucket {}", Shown(bucket)),
-            Need::Listing(bucket, []) => write!(f, "read in bucket {}", Shown(bucket)),
-            Need::Listing(bucket, prefix) => write!(f, "read on prefix {} of bucket {}", Shown(prefix), Shown(bucket)),
+            Need::Key(right, bucket, name) => {
+                write!(f, "{right} on key {} of bucket {}", QuotedName(name), QuotedName(bucket))
+            }
+            Need::Bucket(right, bucket) => write!(f, "{right} on all of bucket {}", QuotedName(bucket)),
+            Need::Listing(bucket, []) => write!(f, "read in bucket {}", QuotedName(bucket)),
+            Need::Listing(bucket, prefix) => {
+                write!(f, "read on prefix {} of bucket {}", QuotedName(prefix), QuotedName(bucket))
+            }
             Need::Buckets => f.write_str("read"),
-            Need::Properties(bucket) => write!(f, "anything in bucket {}", Shown(bucket)),
+            Need::Properties(bucket) => write!(f, "anything in bucket {}", QuotedName(bucket)),
             Need::All(right) => write!(f, "{right} on the cluster"),
             Need::Progress => f.write_str("watch or admin on the cluster"),
         }
@@ -213,9 +217,9 @@ impl Grants {
 }
 
 /// A name in a sentence, on one line.
-struct Shown<'a>(&'a [u8]);
+struct QuotedName<'a>(&'a [u8]);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for QuotedName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let (shown, rest) = self.0.split_at(self.0.len().min(SHOWN_BYTES_MAX));
         let more = if rest.is_empty() { "" } else { "..." };

@@ -24,25 +24,25 @@ const DENIED: &str = "access denied: ";
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Denied {
     /// It speaks no TLS.
-    #[error("this port takes only TLS")]
+    #[error("this port requires TLS")]
     Plain,
     /// It has not said who it is.
-    #[error("no user is named: give a name and a secret, or show a certificate")]
+    #[error("authentication required: provide a user name and secret, or a client certificate")]
     Nameless,
     /// Which of the two is not told: it would show who is a user.
-    #[error("the name or the secret is wrong")]
+    #[error("wrong user name or secret")]
     WrongSecret,
     /// Only who has a secret that was right once is told so.
-    #[error("the secret was revoked: its user was removed, or has a newer one")]
+    #[error("the secret was revoked: its user was removed or has a newer secret")]
     Revoked,
     /// A certificate of a trusted authority with this name.
-    #[error("the certificate is that of '{}', who is no user: removed, or never added", .0.escape_debug())]
+    #[error("the certificate names unknown user '{}' (removed or never added)", .0.escape_debug())]
     NoUser(String),
     /// It says that it is a node.
-    #[error("the certificate is not that of a node of this cluster")]
+    #[error("the certificate does not belong to a node of this cluster")]
     NoNode,
     /// It is known, and asks for more than it may.
-    #[error("user {user} has no grant of {need}")]
+    #[error("user {user} lacks permission: {need}")]
     NotGranted {
         /// Who.
         user: String,

@@ -62,36 +62,38 @@ pub enum UserChange {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadChange {
     /// No name for a user.
-    #[error("a name has up to {NAME_BYTES_MAX} letters, digits and . _ - @, and begins with a letter or a digit")]
+    #[error(
+        "a user name must start with a letter or digit and have at most {NAME_BYTES_MAX} letters, digits and . _ - @"
+    )]
     Name,
     /// The name is taken.
-    #[error("there is one already; `kv-cli user rotate` draws another secret")]
+    #[error("the user already exists; `kv-cli user rotate` generates a new secret")]
     Exists,
     /// Nobody has the name.
-    #[error("there is no such user; `kv-cli user list` shows who is")]
+    #[error("no such user; `kv-cli user list` shows all users")]
     Unknown,
     /// A third secret.
-    #[error("it has two secrets already; `kv-cli user retire` ends the older one")]
+    #[error("the user already has two secrets; `kv-cli user retire` revokes the older one")]
     TwoSecrets,
     /// There is no older secret.
-    #[error("it has no second secret; `kv-cli user rotate` draws one")]
+    #[error("the user has no second secret; `kv-cli user rotate` generates one")]
     OneSecret,
     /// An empty name is more often a variable that was not set than a wish for everything.
-    #[error("a bucket or a prefix is empty; leave it out to mean all")]
+    #[error("the bucket or prefix is empty; omit it to match all")]
     Empty,
     /// A right that is not about so few keys.
     #[error(
-        "watch is for the whole cluster, admin for that or for a whole bucket; grant them apart from read and write"
+        "watch applies only to the whole cluster, and admin to the cluster or a whole bucket; grant them separately from read and write"
     )]
     Narrow,
     /// The limit.
-    #[error("it would have more than {GRANTS_MAX} grants; a shorter prefix stands for many")]
+    #[error("the user would have more than {GRANTS_MAX} grants; combine them under a shorter prefix")]
     TooMany,
     /// A part cannot be cut out of a grant.
-    #[error("it has {0}, which is more; revoke that, and grant what is to stay")]
+    #[error("the user has the broader grant {0}; revoke that, then grant the part to keep")]
     Wider(Grant),
     /// Nothing would be revoked, as after a slip of the finger.
-    #[error("it has no such grant; `kv-cli user list` shows which it has")]
+    #[error("the user has no such grant; `kv-cli user list` shows all grants")]
     NotGranted,
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Descent {
 
 /// Where a comparison leads.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Below {
+pub(super) enum DescentStep {
     /// The next level is to be asked for.
     Level(Descent),
     /// These leaves differ; none, if all is equal.
@@ -37,7 +37,7 @@ impl Descent {
     }
 
     /// What the other holds of those. An answer of another length says nothing: everything counts as different.
-    pub fn compare(self, theirs: &Sums) -> Below {
+    pub fn compare(self, theirs: &Sums) -> DescentStep {
         let ours = self.own.sums(self.depth, &self.nodes);
         let says_all = theirs.0.len() == ours.0.len();
         let differs = |i: usize| !says_all || theirs.0[i] != ours.0[i];
@@ -47,9 +47,9 @@ impl Descent {
             if mutant!(SkipLastLeaf) {
                 nodes.pop();
             }
-            return Below::Leaves(nodes);
+            return DescentStep::Leaves(nodes);
         }
-        Below::Level(Descent { depth: self.depth + 1, nodes: under, ..self })
+        DescentStep::Level(Descent { depth: self.depth + 1, nodes: under, ..self })
     }
 }
 
@@ -73,8 +73,8 @@ mod tests {
             let (depth, nodes) = descent.asks();
             sent += nodes.len();
             match descent.compare(&theirs.sums(depth, &nodes)) {
-                Below::Level(next) => descent = next,
-                Below::Leaves(leaves) => return (leaves, sent),
+                DescentStep::Level(next) => descent = next,
+                DescentStep::Leaves(leaves) => return (leaves, sent),
             }
         }
     }
@@ -102,6 +102,6 @@ mod tests {
     #[test]
     fn an_answer_of_another_length_proves_nothing() {
         let tree = leaves(64, &[1]);
-        assert!(matches!(Descent::from(tree).compare(&Sums(vec![])), Below::Level(_)));
+        assert!(matches!(Descent::from(tree).compare(&Sums(vec![])), DescentStep::Level(_)));
     }
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::descent::{Below, Descent};
+use super::descent::{Descent, DescentStep};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
-use crate::core::transfer::join::{Differing, Join, Needs};
+use crate::core::transfer::join::{Difference, Join, NextPage};
 use crate::core::transfer::work::{left_of, page_of};
-use crate::core::transfer::{Ask, Checkpoint, Known, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};
+use crate::core::transfer::{Ask, Checkpoint, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};
 use crate::core::version::{Clock, Object};
 
 /// How often something is stored in vain before it is left alone: one object that a store cannot take must not stop the others.
@@ -95,11 +95,11 @@ impl Exchange {
         matches!(&self.stage, Stage::Compare(compare) if !compare.storing.is_empty())
     }
 
-    fn descended(&mut self, below: Below) {
+    fn descended(&mut self, below: DescentStep) {
         self.stage = match below {
-            Below::Level(descent) => Stage::Descend(Box::new(descent)),
-            Below::Leaves(leaves) if leaves.is_empty() => Stage::Done,
-            Below::Leaves(leaves) => {
+            DescentStep::Level(descent) => Stage::Descend(Box::new(descent)),
+            DescentStep::Leaves(leaves) if leaves.is_empty() => Stage::Done,
+            DescentStep::Leaves(leaves) => {
                 self.exchanged.leaves = leaves.len() as u64;
                 let (wanted, offered) = (vec![], BTreeMap::new());
                 Stage::Compare(Box::new(Compare {
@@ -113,19 +113,19 @@ impl Exchange {
         };
     }
 
-    fn belongs(&self, stored: &Bytes, known: &dyn Known) -> bool {
+    fn belongs(&self, stored: &Bytes, lookup: &dyn KeyLookup) -> bool {
         Key::from_stored(stored).is_some_and(|(_, key)| {
-            self.place < known.replicas(&key) && self.bucket.as_ref().is_none_or(|bucket| *bucket == key.bucket)
+            self.place < lookup.replicas(&key) && self.bucket.as_ref().is_none_or(|bucket| *bucket == key.bucket)
         })
     }
 
-    fn versions(&mut self, page: Versions, known: &dyn Known) {
+    fn versions(&mut self, page: Versions, lookup: &dyn KeyLookup) {
         let Stage::Compare(compare) = &mut self.stage else { return };
         self.exchanged.keys += page.clocks.len() as u64;
         let differing = compare.join.read(page);
-        let belonging: Vec<Differing> = differing.into_iter().filter(|d| self.belongs(&d.stored, known)).collect();
+        let belonging: Vec<Difference> = differing.into_iter().filter(|d| self.belongs(&d.stored, lookup)).collect();
         let Stage::Compare(compare) = &mut self.stage else { return };
-        for Differing { stored, theirs, ours } in belonging {
+        for Difference { stored, theirs, ours } in belonging {
             match (theirs, ours) {
                 (None | Some(None), None | Some(None)) => self.exchanged.unreadable += 1,
                 (Some(None), _) | (_, Some(None)) => self.exchanged.mended += 1,
@@ -184,7 +184,7 @@ impl Exchange {
     fn settle(&mut self) {
         if let Stage::Compare(compare) = &self.stage
             && compare.is_idle()
-            && compare.join.needs() == Needs::Nothing
+            && compare.join.needs() == NextPage::Nothing
         {
             self.stage = Stage::Done;
         }
@@ -216,9 +216,9 @@ impl Compare {
         }
         let leaves = self.leaves.clone();
         match self.join.needs() {
-            Needs::Theirs(after) => WorkStep::Ask(peer, Ask::Clocks { leaves, after }),
-            Needs::Ours(after) => WorkStep::Ask(Whom::Own, Ask::Clocks { leaves, after }),
-            Needs::Nothing => WorkStep::Done,
+            NextPage::Theirs(after) => WorkStep::Ask(peer, Ask::Clocks { leaves, after }),
+            NextPage::Ours(after) => WorkStep::Ask(Whom::Own, Ask::Clocks { leaves, after }),
+            NextPage::Nothing => WorkStep::Done,
         }
     }
 }
@@ -237,17 +237,17 @@ impl Work for Exchange {
         }
     }
 
-    fn answered(&mut self, answer: WorkAnswer, known: &dyn Known) -> Option<Checkpoint> {
+    fn answered(&mut self, answer: WorkAnswer, lookup: &dyn KeyLookup) -> Option<Checkpoint> {
         self.attempts = 0;
         match answer {
-            WorkAnswer::Holding(holding) => self.descended(Below::Level(Descent::from(holding.leaves))),
+            WorkAnswer::Holding(holding) => self.descended(DescentStep::Level(Descent::from(holding.leaves))),
             WorkAnswer::Sums(sums) => {
                 if let Stage::Descend(descent) = &self.stage {
                     let below = Descent::clone(descent).compare(&sums);
                     self.descended(below);
                 }
             }
-            WorkAnswer::Versions(page) => self.versions(page, known),
+            WorkAnswer::Versions(page) => self.versions(page, lookup),
             WorkAnswer::Objects(page) => self.objects(page),
             WorkAnswer::Stored => self.stored(),
             WorkAnswer::Dropped { .. } => {}

@@ -36,7 +36,7 @@ impl Display for QuietHours {
 
 /// Why a text names no quiet hours.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{0}' names no part of a day, as 22:00-06:00 does")]
+#[error("'{0}' is not a time range such as 22:00-06:00")]
 pub struct BadHours(String);
 
 impl FromStr for QuietHours {

@@ -26,7 +26,7 @@ pub enum BadCursor {
     #[error("the cursor is truncated")]
     Truncated,
     /// Made by a later version.
-    #[error("the cursor's format {0} is unknown here")]
+    #[error("the cursor has unsupported format {0}")]
     Format(u8),
     /// Beyond the last partition: it belongs to another cluster.
     #[error("the cursor names partition {0}, which this cluster does not have")]

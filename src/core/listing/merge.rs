@@ -79,7 +79,7 @@ mod tests {
 
     /// What one owner holds: by name, the event it saw last, and whether that was a delete. All events are of one actor, so
     /// the higher one covers the lower.
-    type Held = BTreeMap<u8, (u64, bool)>;
+    type Replica = BTreeMap<u8, (u64, bool)>;
 
     fn object(event: u64, deleted: bool) -> Object {
         let dot = Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: event };
@@ -97,7 +97,7 @@ mod tests {
     }
 
     /// Answers as an owner does: what follows `after`, at most `limit` keys.
-    fn answer(held: &Held, after: Option<&Bytes>, limit: usize) -> OwnerPage {
+    fn answer(held: &Replica, after: Option<&Bytes>, limit: usize) -> OwnerPage {
         let mut rest = held.iter().filter(|(n, _)| after.is_none_or(|after| name(**n) > *after));
         let entries: Vec<_> =
             rest.by_ref().take(limit).map(|(n, (event, deleted))| (name(*n), object(*event, *deleted))).collect();
@@ -105,7 +105,7 @@ mod tests {
         OwnerPage { entries, end }
     }
 
-    fn held() -> impl Strategy<Value = Held> {
+    fn held() -> impl Strategy<Value = Replica> {
         proptest::collection::btree_map(0u8..40, (1u64..4, any::<bool>()), 0..30)
     }
 
@@ -143,14 +143,14 @@ mod tests {
             newest in held(), stale in proptest::collection::vec(held(), 1..3), limits in proptest::collection::vec(1usize..6, 1..5), keys_max in 1usize..8,
         ) {
             // An owner that is behind holds older events of the same keys.
-            let behind = |held: &Held| -> Held {
+            let behind = |held: &Replica| -> Replica {
                 let older = |(n, (event, deleted)): (&u8, &(u64, bool))| {
                     let (last, _) = *newest.get(n)?;
                     (*event < last).then_some((*n, (*event, *deleted)))
                 };
                 held.iter().filter_map(older).collect()
             };
-            let stale: Vec<Held> = stale.iter().map(behind).collect();
+            let stale: Vec<Replica> = stale.iter().map(behind).collect();
             let (mut after, mut listed) = (None, vec![]);
             for (i, limit) in limits.iter().cycle().enumerate() {
                 let pages = vec![

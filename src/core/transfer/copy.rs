@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::checkpoint::{Checkpoint, TransferId};
-use super::join::{Differing, Join, Needs};
-use super::missing::Missing;
-use super::work::{Ask, Holding, Known, Objects, Versions, Whom, Work, WorkAnswer, WorkStep, left_of, page_of};
+use super::join::{Difference, Join, NextPage};
+use super::missing::UnreadableKeys;
+use super::work::{Ask, Holding, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep, left_of, page_of};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
 use crate::core::merkle::Leaves;
@@ -89,7 +89,7 @@ struct Compare {
     /// To be asked of the source.
     wanted: Vec<Bytes>,
     /// What the source cannot read.
-    missing: Missing,
+    missing: UnreadableKeys,
 }
 
 impl Transfer {
@@ -144,14 +144,14 @@ impl Transfer {
         } else if leaves.is_empty() || mutant!(ReportArrivedEarly) {
             self.stage = Stage::Done;
         } else {
-            let (join, wanted, missing) = (Join::begin(), vec![], Missing::default());
+            let (join, wanted, missing) = (Join::begin(), vec![], UnreadableKeys::default());
             self.stage = Stage::Compare(Box::new(Compare { leaves, join, wanted, missing }));
         }
     }
 
     /// Takes those of a page that belong to its place. Others hold the rest.
-    fn take(&mut self, objects: &[(Key, Bytes)], known: &dyn Known) {
-        let belonging = objects.iter().filter(|(key, _)| self.place < known.replicas(key));
+    fn take(&mut self, objects: &[(Key, Bytes)], lookup: &dyn KeyLookup) {
+        let belonging = objects.iter().filter(|(key, _)| self.place < lookup.replicas(key));
         self.storing.extend(belonging.cloned());
     }
 
@@ -191,8 +191,8 @@ impl Transfer {
         is_due.then(|| self.checkpoint.clone())
     }
 
-    fn objects(&mut self, page: Objects, known: &dyn Known) -> Option<Checkpoint> {
-        self.take(&page.objects, known);
+    fn objects(&mut self, page: Objects, lookup: &dyn KeyLookup) -> Option<Checkpoint> {
+        self.take(&page.objects, lookup);
         match &mut self.stage {
             Stage::Bulk(bulk) => {
                 // What the source could not read differs in the leaves: the comparison sees to it.
@@ -211,13 +211,13 @@ impl Transfer {
         None
     }
 
-    fn versions(&mut self, page: Versions, known: &dyn Known) {
+    fn versions(&mut self, page: Versions, lookup: &dyn KeyLookup) {
         let place = self.place;
         let Stage::Compare(compare) = &mut self.stage else { return };
-        for Differing { stored, theirs, .. } in compare.join.read(page) {
+        for Difference { stored, theirs, .. } in compare.join.read(page) {
             // What only this store holds came by a write, and its quorum sees to it.
             let Some(clock) = theirs else { continue };
-            let belongs = Key::from_stored(&stored).is_some_and(|(_, key)| place < known.replicas(&key));
+            let belongs = Key::from_stored(&stored).is_some_and(|(_, key)| place < lookup.replicas(&key));
             match clock {
                 _ if !belongs => {}
                 Some(_) => compare.wanted.push(stored),
@@ -233,7 +233,7 @@ impl Transfer {
             return;
         }
         self.progress.unreadable += compare.missing.ask(self.elsewhere.len());
-        if compare.missing.asking().is_none() && compare.join.needs() == Needs::Nothing {
+        if compare.missing.asking().is_none() && compare.join.needs() == NextPage::Nothing {
             self.stage = Stage::Done;
         }
     }
@@ -257,26 +257,26 @@ impl Work for Transfer {
                     return WorkStep::Ask(Whom::Peer(self.elsewhere[other]), Ask::Objects { keys: page_of(keys) });
                 }
                 match compare.join.needs() {
-                    Needs::Theirs(after) => WorkStep::Ask(self.source(), Ask::Clocks { leaves: leaves(), after }),
-                    Needs::Ours(after) => WorkStep::Ask(Whom::Own, Ask::Clocks { leaves: leaves(), after }),
-                    Needs::Nothing => WorkStep::Done,
+                    NextPage::Theirs(after) => WorkStep::Ask(self.source(), Ask::Clocks { leaves: leaves(), after }),
+                    NextPage::Ours(after) => WorkStep::Ask(Whom::Own, Ask::Clocks { leaves: leaves(), after }),
+                    NextPage::Nothing => WorkStep::Done,
                 }
             }
             Stage::Done => WorkStep::Done,
         }
     }
 
-    fn answered(&mut self, answer: WorkAnswer, known: &dyn Known) -> Option<Checkpoint> {
+    fn answered(&mut self, answer: WorkAnswer, lookup: &dyn KeyLookup) -> Option<Checkpoint> {
         let checkpoint = match answer {
             WorkAnswer::Holding(holding) => {
                 self.holding(holding);
                 None
             }
             WorkAnswer::Versions(page) => {
-                self.versions(page, known);
+                self.versions(page, lookup);
                 None
             }
-            WorkAnswer::Objects(page) => self.objects(page, known),
+            WorkAnswer::Objects(page) => self.objects(page, lookup),
             WorkAnswer::Stored => self.stored(),
             WorkAnswer::Sums(_) | WorkAnswer::Dropped { .. } => None,
         };

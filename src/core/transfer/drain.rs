@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::checkpoint::Checkpoint;
-use super::work::{Ask, Known, Objects, Versions, Whom, Work, WorkAnswer, WorkStep, left_of, page_of};
+use super::work::{Ask, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep, left_of, page_of};
 use crate::core::id::{Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::merkle::{Leaves, leaf_count};
@@ -86,7 +86,7 @@ enum Stage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Exchange {
     Leaves,
-    /// These leaves differ; after this key; it lacks these, as far as is known.
+    /// These leaves differ; after this key; it lacks these, as far as is lookup.
     Clocks {
         leaves: Vec<u32>,
         after: Option<Bytes>,
@@ -153,13 +153,13 @@ impl Drain {
         self.sums.count().div_ceil(rounds).max(1)
     }
 
-    fn listed(&mut self, page: Versions, known: &dyn Known) {
+    fn listed(&mut self, page: Versions, lookup: &dyn KeyLookup) {
         for (stored, clock) in page.clocks {
             match clock {
                 Some(_) if Key::from_stored(&stored).is_none() => self.drained.unreadable += 1,
                 None => self.drained.unreadable += 1,
-                Some(_) if known.is_hinted(&stored) => self.drained.hinted += 1,
-                Some(_) if self.is_orphaned(&stored, known) => self.drained.orphaned += 1,
+                Some(_) if lookup.is_hinted(&stored) => self.drained.hinted += 1,
+                Some(_) if self.is_orphaned(&stored, lookup) => self.drained.orphaned += 1,
                 Some(clock) => {
                     self.sums.add(&stored, clock);
                     self.held.insert(stored, clock);
@@ -175,8 +175,8 @@ impl Drain {
     }
 
     /// Whether nobody is left of those who are to have a key.
-    fn is_orphaned(&self, stored: &Bytes, known: &dyn Known) -> bool {
-        let places = Key::from_stored(stored).map_or(0, |(_, key)| known.replicas(&key));
+    fn is_orphaned(&self, stored: &Bytes, lookup: &dyn KeyLookup) -> bool {
+        let places = Key::from_stored(stored).map_or(0, |(_, key)| lookup.replicas(&key));
         self.owners.iter().all(|owner| owner.is_lost || owner.place >= places)
     }
 
@@ -189,12 +189,12 @@ impl Drain {
     }
 
     /// Where an owner's leaf agrees with what is listed here, it holds the same.
-    fn compared(&mut self, number: usize, theirs: &Leaves, known: &dyn Known) {
+    fn compared(&mut self, number: usize, theirs: &Leaves, lookup: &dyn KeyLookup) {
         let differing: BTreeSet<u32> = self.sums.differing(theirs).into_iter().collect();
         let place = self.owners[number].place;
         let is_lacking = |stored: &&Bytes| {
             differing.contains(&self.sums.leaf_of(stored))
-                && Key::from_stored(stored).is_none_or(|(_, key)| place < known.replicas(&key))
+                && Key::from_stored(stored).is_none_or(|(_, key)| place < lookup.replicas(&key))
         };
         let lacking: BTreeSet<Bytes> = self.held.keys().filter(is_lacking).cloned().collect();
         self.stage = if lacking.is_empty() {
@@ -205,9 +205,9 @@ impl Drain {
         };
     }
 
-    fn versions(&mut self, page: Versions, known: &dyn Known) {
+    fn versions(&mut self, page: Versions, lookup: &dyn KeyLookup) {
         match &mut self.stage {
-            Stage::List(_) => self.listed(page, known),
+            Stage::List(_) => self.listed(page, lookup),
             Stage::Owner(number, Exchange::Clocks { after, lacking, .. }) => {
                 for (stored, clock) in page.clocks {
                     if clock.is_some() && clock.as_ref() == self.held.get(&stored) {
@@ -316,14 +316,14 @@ impl Work for Drain {
         }
     }
 
-    fn answered(&mut self, answer: WorkAnswer, known: &dyn Known) -> Option<Checkpoint> {
+    fn answered(&mut self, answer: WorkAnswer, lookup: &dyn KeyLookup) -> Option<Checkpoint> {
         match (answer, &self.stage) {
             (WorkAnswer::Holding(holding), Stage::Owner(number, _)) => {
                 let number = *number;
-                self.compared(number, &holding.leaves, known);
+                self.compared(number, &holding.leaves, lookup);
             }
             (WorkAnswer::Holding(holding), _) => self.looked(holding.keys),
-            (WorkAnswer::Versions(page), _) => self.versions(page, known),
+            (WorkAnswer::Versions(page), _) => self.versions(page, lookup),
             (WorkAnswer::Objects(page), _) => self.objects(page),
             (WorkAnswer::Stored, _) => self.stored(),
             (WorkAnswer::Dropped { kept }, _) => self.dropped(kept),

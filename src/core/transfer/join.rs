@@ -18,7 +18,7 @@ enum Reach {
 /// A key that is not held in the same version on both sides. A side that holds nothing of it has `None`, one whose record cannot be
 /// read no version.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::core) struct Differing {
+pub(in crate::core) struct Difference {
     pub stored: Bytes,
     pub theirs: Option<Option<Clock>>,
     pub ours: Option<Option<Clock>>,
@@ -37,7 +37,7 @@ pub(in crate::core) struct Join {
 
 /// What a join needs to go on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::core) enum Needs {
+pub(in crate::core) enum NextPage {
     /// Their next page, after this key.
     Theirs(Option<Bytes>),
     /// The next page of what is held here, after this key.
@@ -70,17 +70,17 @@ impl Join {
         }
     }
 
-    pub fn needs(&self) -> Needs {
+    pub fn needs(&self) -> NextPage {
         match (self.is_settled, &self.theirs_reach) {
-            (true, Reach::Everything) => Needs::Nothing,
-            (true, reach) => Needs::Theirs(reach.cursor()),
-            (false, _) => Needs::Ours(self.ours_reach.cursor()),
+            (true, Reach::Everything) => NextPage::Nothing,
+            (true, reach) => NextPage::Theirs(reach.cursor()),
+            (false, _) => NextPage::Ours(self.ours_reach.cursor()),
         }
     }
 
     /// The page that it needs. Returns what is not held in the same version on both sides, or cannot be read by them, once that is
     /// known, in key order.
-    pub fn read(&mut self, page: Versions) -> Vec<Differing> {
+    pub fn read(&mut self, page: Versions) -> Vec<Difference> {
         if self.is_settled {
             self.theirs = page.clocks;
             self.theirs_reach = Reach::of(page.next);
@@ -107,10 +107,14 @@ impl Join {
         for (stored, clock) in std::mem::take(&mut self.theirs) {
             let held = ours.remove(&stored);
             if clock.is_none() || held != Some(clock) {
-                differing.push(Differing { stored, theirs: Some(clock), ours: held });
+                differing.push(Difference { stored, theirs: Some(clock), ours: held });
             }
         }
-        differing.extend(ours.into_iter().map(|(stored, clock)| Differing { stored, theirs: None, ours: Some(clock) }));
+        differing.extend(ours.into_iter().map(|(stored, clock)| Difference {
+            stored,
+            theirs: None,
+            ours: Some(clock),
+        }));
         differing.sort_by(|a, b| a.stored.cmp(&b.stored));
         differing
     }
@@ -123,9 +127,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    type Held = BTreeMap<u8, Option<u8>>;
+    type Listing = BTreeMap<u8, Option<u8>>;
 
-    fn page(held: &Held, after: Option<Bytes>, size: usize) -> Versions {
+    fn page(held: &Listing, after: Option<Bytes>, size: usize) -> Versions {
         let after = after.map(|key| key[0]);
         let mut rest = held.iter().filter(|(key, _)| Some(**key) > after).peekable();
         let some: Vec<_> = rest.by_ref().take(size).collect();
@@ -135,7 +139,7 @@ mod tests {
         Versions { clocks, next }
     }
 
-    fn held() -> impl Strategy<Value = Held> {
+    fn held() -> impl Strategy<Value = Listing> {
         proptest::collection::btree_map(0..40u8, proptest::option::weighted(0.9, 0..2u8), 0..30)
     }
 
@@ -148,12 +152,12 @@ mod tests {
             loop {
                 let size = sizes.next().unwrap_or(1);
                 let page = match join.needs() {
-                    Needs::Theirs(after) => page(&theirs, after, size),
-                    Needs::Ours(after) => page(&ours, after, size),
-                    Needs::Nothing => break,
+                    NextPage::Theirs(after) => page(&theirs, after, size),
+                    NextPage::Ours(after) => page(&ours, after, size),
+                    NextPage::Nothing => break,
                 };
-                let version = |key: u8, held: &Held| held.get(&key).map(|version| version.map(|v| Clock(v as u128 + 1)));
-                for Differing { stored, theirs: theirs_said, ours: ours_said } in join.read(page) {
+                let version = |key: u8, held: &Listing| held.get(&key).map(|version| version.map(|v| Clock(v as u128 + 1)));
+                for Difference { stored, theirs: theirs_said, ours: ours_said } in join.read(page) {
                     prop_assert_eq!(theirs_said, version(stored[0], &theirs));
                     prop_assert_eq!(ours_said, version(stored[0], &ours));
                     found.push(stored[0]);

@@ -13,7 +13,7 @@ const ATTEMPTS_MAX: u32 = 3;
 /// Keys of which the source has a record that it cannot read. All other owners are asked for them, one after the other: each may
 /// know of a write that the others do not.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Missing {
+pub(super) struct UnreadableKeys {
     keys: Vec<Bytes>,
     /// Of these, what the one who is asked has not answered for.
     asking: Vec<Bytes>,
@@ -24,7 +24,7 @@ pub(super) struct Missing {
     attempts: u32,
 }
 
-impl Missing {
+impl UnreadableKeys {
     /// Some more; not while others are asked.
     pub fn add(&mut self, keys: Vec<Bytes>) {
         self.keys.extend(keys);
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn everybody_is_asked_for_everything() {
-        let mut missing = Missing::default();
+        let mut missing = UnreadableKeys::default();
         missing.add(vec![stored("a"), stored("b"), stored("c")]);
         assert_eq!(missing.ask(2), 0);
         assert_eq!(missing.asking(), Some((0, &[stored("a"), stored("b"), stored("c")][..])));
@@ -105,12 +105,12 @@ mod tests {
         assert_eq!(missing.asking().map(|(other, keys)| (other, keys.len())), Some((1, 3)));
         missing.given(gives(&["a", "b"], &[]));
         assert_eq!(missing.ask(2), 1, "nobody gave c");
-        assert_eq!(missing, Missing::default());
+        assert_eq!(missing, UnreadableKeys::default());
     }
 
     #[test]
     fn who_does_not_answer_is_passed_over() {
-        let mut missing = Missing::default();
+        let mut missing = UnreadableKeys::default();
         missing.add(vec![stored("a")]);
         assert_eq!(missing.ask(1), 0);
         for _ in 1..ATTEMPTS_MAX {
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn without_others_they_are_counted() {
-        let mut missing = Missing::default();
+        let mut missing = UnreadableKeys::default();
         missing.add(vec![stored("a")]);
         assert_eq!(missing.ask(0), 1);
     }

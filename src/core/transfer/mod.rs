@@ -43,4 +43,6 @@ pub use pace::Pace;
 pub use share::{Haste, Share};
 pub use sources::{Condition, Sources, arrival_place, has_arrived, sources};
 pub use turn::{Candidate, turn};
-pub use work::{Ask, Holding, Known, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};
+#[doc(hidden)]
+pub use work::KeyLookup as Known;
+pub use work::{Ask, Holding, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};

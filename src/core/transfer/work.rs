@@ -142,7 +142,7 @@ pub enum WorkAnswer {
 }
 
 /// What a work may look up.
-pub trait Known {
+pub trait KeyLookup {
     /// How many owners the key's bucket has: those of the first places.
     fn replicas(&self, key: &Key) -> usize;
 
@@ -156,7 +156,7 @@ pub trait Work {
     fn next(&self) -> WorkStep;
 
     /// What came of it. What is returned speaks only of what is durable already, and should be kept, now or a little later.
-    fn answered(&mut self, answer: WorkAnswer, known: &dyn Known) -> Option<Checkpoint>;
+    fn answered(&mut self, answer: WorkAnswer, lookup: &dyn KeyLookup) -> Option<Checkpoint>;
 
     /// It failed, and [`Work::next`] says what to do after a pause: mostly the same again. What was to be sent to another store is read
     /// anew: a version must not be sent long after it was read ([`crate::core::reap`]). What arrives here is stored as long as the

@@ -51,7 +51,7 @@ impl Audit {
         Audit { stats, windows: Event::ALL.map(|_| Mutex::new((now(), 0))) }
     }
 
-    pub fn tell(&self, event: Event, what: fmt::Arguments) {
+    pub fn record(&self, event: Event, what: fmt::Arguments) {
         let (word, level, counter, lines_max) = event.kind();
         self.stats.count(counter);
         if self.add(event, 1) <= lines_max {
@@ -70,7 +70,7 @@ impl Audit {
         let (began, events) = &mut *window;
         if began.elapsed() >= WINDOW {
             if *events > lines_max {
-                log::log!(target: TARGET, level, "{word} and {} more within a second", *events - lines_max);
+                log::log!(target: TARGET, level, "{word} and {} more suppressed in one second", *events - lines_max);
             }
             (*began, *events) = (now(), 0);
         }

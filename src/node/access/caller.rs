@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection.
+//! Identity is at the other end of a connection.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,21 +17,21 @@ use crate::wire::tls::Holder;
 /// Characters that are kept of what a program calls itself.
 const PROGRAM_CHARS_MAX: usize = 64;
 
-/// Somebody who asks. Cheap to clone; who logs in anew is another one, so what he asked before is judged as whose it was.
+/// Somebody identity asks. Cheap to clone; identity logs in anew is another one, so what he asked before is judged as whose it was.
 #[derive(Clone)]
 pub struct Caller(Arc<Inner>);
 
 struct Inner {
-    line: Arc<Line>,
-    who: Who,
+    connection: Arc<Connection>,
+    identity: Identity,
     /// As what he is noted until he goes.
     straggler: Option<Straggler>,
-    /// A restore is a request for each key, and one line of the log.
+    /// A restore is a request for each key, and one connection of the log.
     restores: Once,
 }
 
 /// What a connection shows by itself.
-struct Line {
+struct Connection {
     guard: Arc<Guard>,
     door: &'static str,
     from: SocketAddr,
@@ -39,11 +39,11 @@ struct Line {
     holder: Option<Holder>,
 }
 
-enum Who {
+enum Identity {
     /// Not logged in.
-    Stranger,
+    Unauthenticated,
     /// Nameless, on a node that is not locked.
-    Anybody,
+    Anonymous,
     /// By a certificate that says so.
     Administrator(String),
     User {
@@ -56,21 +56,21 @@ enum Who {
 }
 
 impl Caller {
-    /// A stranger who has come to a door.
+    /// A stranger identity has come to a door.
     pub fn new(guard: &Arc<Guard>, door: &'static str, from: SocketAddr, stream: &Stream) -> Caller {
         let is_encrypted = matches!(stream, Stream::Encrypted(_));
-        let line = Line { guard: guard.clone(), door, from, is_encrypted, holder: stream.holder() };
-        Caller::on(Arc::new(line), Who::Stranger, None)
+        let connection = Connection { guard: guard.clone(), door, from, is_encrypted, holder: stream.holder() };
+        Caller::on(Arc::new(connection), Identity::Unauthenticated, None)
     }
 
-    fn on(line: Arc<Line>, who: Who, straggler: Option<Straggler>) -> Caller {
-        straggler.iter().for_each(|straggler| line.guard.stragglers.came(straggler.clone()));
-        Caller(Arc::new(Inner { line, who, straggler, restores: Once::new() }))
+    fn on(connection: Arc<Connection>, identity: Identity, straggler: Option<Straggler>) -> Caller {
+        straggler.iter().for_each(|straggler| connection.guard.stragglers.connected(straggler.clone()));
+        Caller(Arc::new(Inner { connection, identity, straggler, restores: Once::new() }))
     }
 
     /// A stranger again.
     pub fn logged_out(&self) -> Caller {
-        Caller::on(self.0.line.clone(), Who::Stranger, None)
+        Caller::on(self.0.connection.clone(), Identity::Unauthenticated, None)
     }
 
     /// Whether he is listened to at all.
@@ -78,7 +78,7 @@ impl Caller {
     /// # Errors
     /// [`Denied::Plain`].
     pub fn is_heard(&self) -> Result<(), Denied> {
-        match self.0.line.guard.is_locked && !self.is_encrypted() {
+        match self.0.connection.guard.is_locked && !self.is_encrypted() {
             true => Err(self.refuse(None, Denied::Plain)),
             false => Ok(()),
         }
@@ -87,23 +87,23 @@ impl Caller {
     /// See [`NodeHandle::log_in`](crate::node::NodeHandle::log_in).
     pub(super) fn log_in(&self, cluster: &str, program: &str, login: Option<&Login>) -> Result<Caller, Denied> {
         self.is_heard()?;
-        let Line { guard, holder, .. } = &*self.0.line;
+        let Connection { guard, holder, .. } = &*self.0.connection;
         let user = |name: &String, secret: Option<Digest>| {
             let users = guard.users.load_full();
             users.grants(name, secret.as_ref()).map_err(|denied| self.refuse(Some(name), denied))?;
-            Ok(Who::User { name: name.clone(), secret, frozen: mutant!(JudgeAtLoginOnly).then_some(users) })
+            Ok(Identity::User { name: name.clone(), secret, frozen: mutant!(JudgeAtLoginOnly).then_some(users) })
         };
-        let (who, by) = match (login, holder) {
+        let (identity, by) = match (login, holder) {
             (Some(login), _) => (user(&login.user, Some(login.secret.digest()))?, "secret"),
             (None, Some(holder)) if holder.is_admin(cluster) => {
-                (Who::Administrator(holder.name.clone()), "an administrator's certificate")
+                (Identity::Administrator(holder.name.clone()), "an administrator's certificate")
             }
             (None, Some(holder)) => (user(&holder.name, None)?, "certificate"),
             (None, None) if guard.is_locked => return Err(self.refuse(None, Denied::Nameless)),
-            (None, None) => return Ok(self.known_as(Who::Anybody, program)),
+            (None, None) => return Ok(self.known_as(Identity::Anonymous, program)),
         };
-        let caller = self.known_as(who, program);
-        caller.tell(Event::Login, caller.name(), format_args!("by {by}"));
+        let caller = self.known_as(identity, program);
+        caller.record(Event::Login, caller.name(), format_args!("by {by}"));
         Ok(caller)
     }
 
@@ -113,23 +113,24 @@ impl Caller {
     /// If he has not proven that, or has proven to be something else.
     pub fn as_node(&self, cluster: Option<&str>, program: &str) -> Result<Caller, Denied> {
         self.is_heard()?;
-        match &self.0.line.holder {
+        match &self.0.connection.holder {
             Some(holder) if holder.is_node(cluster) => Ok(self.clone()),
-            None if !self.0.line.guard.is_locked => Ok(self.known_as(Who::Anybody, program)),
+            None if !self.0.connection.guard.is_locked => Ok(self.known_as(Identity::Anonymous, program)),
             holder => Err(self.refuse(holder.as_ref().map(|holder| holder.name.as_str()), Denied::NoNode)),
         }
     }
 
-    fn known_as(&self, who: Who, program: &str) -> Caller {
-        let line = self.0.line.clone();
-        let straggles = line.guard.tls.is_some() && (!line.is_encrypted || matches!(who, Who::Anybody));
+    fn known_as(&self, identity: Identity, program: &str) -> Caller {
+        let connection = self.0.connection.clone();
+        let straggles =
+            connection.guard.tls.is_some() && (!connection.is_encrypted || matches!(identity, Identity::Anonymous));
         let straggler = straggles.then(|| Straggler {
-            from: line.from.ip(),
-            door: line.door.into(),
-            name: who.name().unwrap_or(program).chars().take(PROGRAM_CHARS_MAX).collect(),
-            is_plain: !line.is_encrypted,
+            from: connection.from.ip(),
+            door: connection.door.into(),
+            name: identity.name().unwrap_or(program).chars().take(PROGRAM_CHARS_MAX).collect(),
+            is_plain: !connection.is_encrypted,
         });
-        Caller::on(line, who, straggler)
+        Caller::on(connection, identity, straggler)
     }
 
     /// Judges what he asks for; a denial is logged and counted.
@@ -142,7 +143,7 @@ impl Caller {
             Ok(false) => Denied::NotGranted { user: self.name().unwrap_or_default().into(), need: need.to_string() },
             Err(denied) => denied,
         };
-        self.tell(Event::Denied, self.name(), format_args!("{denied}"));
+        self.record(Event::Denied, self.name(), format_args!("{denied}"));
         Err(denied)
     }
 
@@ -158,17 +159,17 @@ impl Caller {
     }
 
     fn with_grants<T>(&self, look: impl FnOnce(&Grants) -> T) -> Result<T, Denied> {
-        let guard = &self.0.line.guard;
-        match &self.0.who {
-            Who::Stranger => Err(Denied::Nameless),
-            Who::Anybody | Who::Administrator(_) => Ok(look(&guard.everything)),
-            Who::User { name, secret, frozen } => {
+        let guard = &self.0.connection.guard;
+        match &self.0.identity {
+            Identity::Unauthenticated => Err(Denied::Nameless),
+            Identity::Anonymous | Identity::Administrator(_) => Ok(look(&guard.everything)),
+            Identity::User { name, secret, frozen } => {
                 frozen.as_ref().unwrap_or(&guard.users.load()).grants(name, secret.as_ref()).map(look)
             }
         }
     }
 
-    /// Notes an administrative change in the audit log, with what came of it.
+    /// Notes an administrative change in the audit log, with what connected of it.
     pub fn changed<T>(&self, what: &str, result: &Result<T, impl fmt::Display>) {
         let outcome = result.as_ref().map_or_else(|error| format!("failed: {error}"), |_| "done".into());
         self.began(&format!("{what}: {outcome}"));
@@ -176,8 +177,8 @@ impl Caller {
 
     /// The same for one that goes on after it is answered.
     pub fn began(&self, what: &str) {
-        // Paths and names are the caller's: none of them begins a line.
-        self.tell(Event::Change, self.name(), format_args!("{}", what.replace(char::is_control, " ")));
+        // Paths and names are the caller's: none of them begins a connection.
+        self.record(Event::Change, self.name(), format_args!("{}", what.replace(char::is_control, " ")));
     }
 
     pub(super) fn restores(&self) {
@@ -186,54 +187,54 @@ impl Caller {
 
     /// Notes that he is not let in, under the name that he gave.
     pub fn refuse(&self, name: Option<&str>, denied: Denied) -> Denied {
-        self.tell(Event::Refused, name, format_args!("{denied}"));
+        self.record(Event::Refused, name, format_args!("{denied}"));
         denied
     }
 
-    fn tell(&self, event: Event, name: Option<&str>, what: fmt::Arguments) {
-        let Line { guard, from, door, .. } = &*self.0.line;
+    fn record(&self, event: Event, name: Option<&str>, what: fmt::Arguments) {
+        let Connection { guard, from, door, .. } = &*self.0.connection;
         // What is no name may be a secret in the wrong place.
         let name = name.map_or("-", |name| if is_name(name) { name } else { "?" });
-        guard.audit.tell(event, format_args!("user={name} from={from} door={door}: {what}"));
+        guard.audit.record(event, format_args!("user={name} from={from} door={door}: {what}"));
     }
 
-    /// Who he has proven to be.
+    /// Identity he has proven to be.
     pub fn name(&self) -> Option<&str> {
-        self.0.who.name()
+        self.0.identity.name()
     }
 
     /// Whether he has yet to log in.
     pub fn is_stranger(&self) -> bool {
-        matches!(self.0.who, Who::Stranger)
+        matches!(self.0.identity, Identity::Unauthenticated)
     }
 
     /// Whether he speaks TLS.
     pub fn is_encrypted(&self) -> bool {
-        self.0.line.is_encrypted
+        self.0.connection.is_encrypted
     }
 
     /// Whose certificate he has shown.
     pub fn holder(&self) -> Option<&Holder> {
-        self.0.line.holder.as_ref()
+        self.0.connection.holder.as_ref()
     }
 
     /// Where he comes from.
     pub fn from(&self) -> SocketAddr {
-        self.0.line.from
+        self.0.connection.from
     }
 }
 
-impl Who {
+impl Identity {
     fn name(&self) -> Option<&str> {
         match self {
-            Who::Stranger | Who::Anybody => None,
-            Who::Administrator(name) | Who::User { name, .. } => Some(name),
+            Identity::Unauthenticated | Identity::Anonymous => None,
+            Identity::Administrator(name) | Identity::User { name, .. } => Some(name),
         }
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.straggler.iter().for_each(|straggler| self.line.guard.stragglers.went(straggler));
+        self.straggler.iter().for_each(|straggler| self.connection.guard.stragglers.disconnected(straggler));
     }
 }

@@ -7,7 +7,7 @@
 //! 4. Logins, refusals and administrative changes go to the `audit` log. While a cluster is on its way to being locked, those who would then
 //!    be shut out are noted as `stragglers`.
 //!
-//! Requests that other nodes pass on were judged where they came in. Certificates are verified at the handshake, and not again.
+//! Requests that other nodes pass on were judged where they connected in. Certificates are verified at the handshake, and not again.
 
 mod audit;
 mod caller;
@@ -62,7 +62,7 @@ impl Guard {
     /// A connection has ended before it was known who is there.
     pub fn turned_away(&self, door: &str, from: SocketAddr, why: &dyn fmt::Display) {
         let why = why.to_string();
-        self.audit.tell(
+        self.audit.record(
             Event::Handshake,
             format_args!("user=- from={from} door={door}: {}", why.replace(char::is_control, " ")),
         );

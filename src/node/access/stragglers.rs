@@ -12,18 +12,18 @@ const REMEMBERED: Duration = Duration::from_secs(600);
 /// How many are remembered without a connection; those with one are bounded by `limits.connections_max`.
 const GONE_MAX: usize = 256;
 
-type Seen = BTreeMap<Straggler, (u32, Moment)>;
+type Clients = BTreeMap<Straggler, (u32, Moment)>;
 
 /// Each with its open connections, and when it closed one last.
 #[derive(Default)]
-pub(super) struct Stragglers(Mutex<Seen>);
+pub(super) struct Stragglers(Mutex<Clients>);
 
 impl Stragglers {
-    pub fn came(&self, who: Straggler) {
+    pub fn connected(&self, who: Straggler) {
         self.lock().entry(who).or_insert((0, now())).0 += 1;
     }
 
-    pub fn went(&self, who: &Straggler) {
+    pub fn disconnected(&self, who: &Straggler) {
         let mut seen = self.lock();
         if let Some((open, last)) = seen.get_mut(who) {
             (*open, *last) = (*open - 1, now());
@@ -44,7 +44,7 @@ impl Stragglers {
         self.lock().iter().filter_map(report).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, Clients> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -66,7 +66,7 @@ impl AsWork for Job {
 }
 
 /// What operators call a cause.
-pub(super) fn cause_in_words(cause: Cause) -> &'static str {
+pub(super) fn cause_label(cause: Cause) -> &'static str {
     match cause {
         Cause::Asked => "asked for",
         Cause::Marked => "needs sync",
@@ -93,7 +93,7 @@ impl Task<ExchangeId, Job> {
         ExchangeReport {
             partition: self.id.partition,
             with,
-            cause: cause_in_words(self.job.due.cause).into(),
+            cause: cause_label(self.job.due.cause).into(),
             keys: exchanged.keys,
             received: exchanged.received,
             sent: exchanged.sent,

@@ -5,7 +5,7 @@
 //! What the actor adds is the clock: looks every second and whenever an exchange has ended, paces, keeps quiet hours, cuts off what
 //! has become too old, and has partitions read again to find what rotted.
 //!
-//! When a marked partition was compared with all others its mark is taken away, on disk as well, and the coordination service is told,
+//! When a marked partition was compared with all others its mark is taken away, on disk as well, and the coordination service is reported,
 //! as it was of the mark.
 
 mod job;
@@ -42,7 +42,7 @@ use crate::core::anti_entropy::{Cause, Look, Mark, Rounds, Schedule, Throttle};
 use crate::core::id::{Partition, StoreId};
 use crate::storage::{Batch, Engine};
 
-/// How often it looks without being told to.
+/// How often it looks without being reported to.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it tells the coordination service again what is marked, in case that it was not reached.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -92,8 +92,8 @@ pub struct AntiEntropy {
     run: Option<Run>,
     runs: u64,
     ticket: Ticket,
-    /// What the coordination service was told, and when.
-    told: (BTreeSet<Partition>, Duration),
+    /// What the coordination service was reported, and when.
+    reported: (BTreeSet<Partition>, Duration),
     /// Whether it is going to look, after what it is doing.
     looks_soon: bool,
     alarm: Option<SpawnHandle>,
@@ -114,7 +114,7 @@ impl AntiEntropy {
             run: None,
             runs: 0,
             ticket: 0,
-            told: (BTreeSet::new(), Duration::ZERO),
+            reported: (BTreeSet::new(), Duration::ZERO),
             looks_soon: false,
             alarm: None,
             parts,
@@ -162,15 +162,15 @@ impl AntiEntropy {
         if let Some(run) = &mut self.run {
             run.look(&self.schedule, clock);
         }
-        self.tell(clock);
-        self.go_on(ctx);
+        self.report_marks(clock);
+        self.advance(ctx);
     }
 
     /// These partitions hold what the others hold, durably.
     fn clear(&mut self, in_sync: Vec<(Partition, Mark)>, ctx: &mut Context<Self>) {
         let cleared = in_sync.iter().filter_map(|(partition, mark)| {
             let change = self.parts.needs_sync.clear(*partition, *mark)?;
-            log::info!("partition {partition} is in sync with its other owners again");
+            log::info!("partition {partition} is repaired and in sync with its other primaries");
             Some(change)
         });
         let changes: Vec<_> = cleared.collect();
@@ -181,15 +181,15 @@ impl AntiEntropy {
     }
 
     /// Tells the others which partitions are marked, if the coordination service says otherwise; again after a while.
-    fn tell(&mut self, clock: Duration) {
+    fn report_marks(&mut self, clock: Duration) {
         let marked: BTreeSet<Partition> = self.parts.needs_sync.list().keys().copied().collect();
         self.parts.stats.set(Gauge::NeedsSync, marked.len() as u64);
         let known = self.parts.presence.borrow().as_ref().map(|presence| presence.needs_sync(self.parts.own));
-        let (told, at) = &self.told;
+        let (reported, at) = &self.reported;
         let is_known = known.is_some_and(|known| known == marked);
-        if !is_known && (*told != marked || clock >= *at + REPORT_INTERVAL) {
+        if !is_known && (*reported != marked || clock >= *at + REPORT_INTERVAL) {
             self.parts.reports.unsynced(marked.clone());
-            self.told = (marked, clock);
+            self.reported = (marked, clock);
         }
     }
 
@@ -284,7 +284,10 @@ impl Handler<Flushed> for AntiEntropy {
 
     fn handle(&mut self, flushed: Flushed, _: &mut Context<Self>) {
         if let Err(unwritten) = flushed.result {
-            log::warn!("that a partition is in sync again is not kept: {}", unwritten.reason);
+            log::warn!(
+                "cannot persist that a partition is repaired; it will be compared again after a restart: {}",
+                unwritten.reason
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! How things stand, for operators.
 
 use super::AntiEntropy;
-use super::job::cause_in_words;
+use super::job::cause_label;
 use crate::core::anti_entropy::Cause;
 use crate::node::stats::{Counter, Gauge};
 use crate::wire::report::{AntiEntropyReport, UnsyncedReport};
@@ -23,7 +23,7 @@ impl AntiEntropy {
             partitions: self.schedule.partitions().len() as u64,
             pairs: standing.led,
             compared: standing.compared,
-            urgent: standing.urgent.into_iter().map(|(cause, pairs)| (cause_in_words(cause).into(), pairs)).collect(),
+            urgent: standing.urgent.into_iter().map(|(cause, pairs)| (cause_label(cause).into(), pairs)).collect(),
             last_ms: standing.last.map(|last| clock.saturating_sub(last).as_millis() as u64),
             next_ms: standing.next.map(|next| next.saturating_sub(clock).as_millis() as u64),
             exchanges: stats.counted(Counter::Exchanges),

@@ -10,14 +10,14 @@ use super::job::{ExchangeId, Job};
 use crate::core::anti_entropy::{Cause, Due, Exchange, Exchanged, PairId};
 use crate::core::transfer::Whom;
 use crate::node::stats::Counter;
-use crate::node::work::{AsWork, Landed, LookedUp, Outcome, Stepped, Task, Terms, weight};
+use crate::node::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, weight};
 
 /// Bytes of objects asked for at once.
 const PAGE_BYTES_MAX: u32 = 1 << 20;
 
 impl AntiEntropy {
     /// Begins as much as may be under way now, and sees to it that it looks again when more may begin.
-    pub(super) fn go_on(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn advance(&mut self, ctx: &mut Context<Self>) {
         let at_once_max = self.config().at_once_max as usize;
         let mut wait = self.throttle.wait(self.clock());
         while wait.is_zero() {
@@ -70,7 +70,7 @@ impl AntiEntropy {
         let stale = self.works.tasks.get(&id).filter(|task| task.is_stale(clock, version_age_max));
         if let Some(due) = stale.map(|task| task.job.due) {
             log::info!(
-                "what an exchange of partition {} has read is too old to be stored; it begins again",
+                "anti-entropy for partition {} will restart: the data it read is too old to store safely",
                 id.partition
             );
             return self.put_off(id, &due);
@@ -79,17 +79,17 @@ impl AntiEntropy {
         match self.works.step(id, clock, terms) {
             Stepped::UnderWay => {}
             Stepped::Complete => self.complete(id, ctx),
-            Stepped::Landed(landed) => self.judge(landed),
+            Stepped::Landed(landed) => self.on_step_finished(landed),
         }
     }
 
     /// These steps are over; others may follow.
     pub(super) fn landed(&mut self, landed: Vec<Landed<ExchangeId>>, ctx: &mut Context<Self>) {
-        landed.into_iter().for_each(|landed| self.judge(landed));
-        self.go_on(ctx);
+        landed.into_iter().for_each(|landed| self.on_step_finished(landed));
+        self.advance(ctx);
     }
 
-    fn judge(&mut self, landed: Landed<ExchangeId>) {
+    fn on_step_finished(&mut self, landed: Landed<ExchangeId>) {
         let (Landed { task: id, whom, outcome, .. }, clock) = (landed, self.clock());
         let view = self.parts.ring.load_full();
         let who = match whom {
@@ -101,15 +101,17 @@ impl AntiEntropy {
         match outcome {
             Outcome::Answered(answer) => {
                 let (came, before) = (weight(whom, &answer), task.job.exchange.exchanged());
-                let known = LookedUp { view: &view, hints: &self.parts.hints, engine: &*self.parts.engine };
-                task.job.work().answered(answer, &known);
+                let lookup = StoreLookup { view: &view, hints: &self.parts.hints, engine: &*self.parts.engine };
+                task.job.work().answered(answer, &lookup);
                 task.ends_step(clock);
                 let after = task.job.exchange.exchanged();
                 let bytes = came + after.sent_bytes - before.sent_bytes;
                 self.throttle.spend(after.keys - before.keys, bytes, busy);
                 self.count(before, after, bytes);
             }
-            Outcome::Building(keys) => task.asks_again(clock, format!("{who} looks through its keys, {keys} so far")),
+            Outcome::Building(keys) => {
+                task.asks_again(clock, format!("{who} is building its Merkle tree, {keys} keys so far"))
+            }
             Outcome::Failed(error) => {
                 log::debug!("{id:?}: {who}: {error}");
                 task.job.work().failed();
@@ -145,12 +147,15 @@ impl AntiEntropy {
         let Exchanged { received, sent, mended, unreadable, skipped, .. } = exchanged;
         let with = self.parts.ring.load().ring.node_of(id.peer);
         if received + sent + mended > 0 {
-            log::info!("partition {} differed from node {with}'s: {received} objects came, {sent} went", id.partition);
+            log::info!(
+                "repaired partition {} with node {with}: {received} objects received, {sent} sent",
+                id.partition
+            );
         }
         if unreadable + skipped > 0 {
             let partition = id.partition;
             log::error!(
-                "of partition {partition}, {unreadable} keys can be read neither here nor at node {with}, and {skipped} could not be stored"
+                "partition {partition}: {unreadable} keys have no readable copy here or on node {with}, and {skipped} could not be stored"
             );
         }
         self.parts.stats.count(Counter::Exchanges);

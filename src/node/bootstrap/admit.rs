@@ -15,7 +15,7 @@ use crate::wire::join::{Admission, Join, Joined};
 use crate::wire::net::{Detached, Stream};
 
 /// A newcomer that was told who is here asks at once, or only wanted to know.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of the session in which a newcomer is registered, should it not be closed.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -36,12 +36,12 @@ impl Reception {
     /// Answers one question of a store that belongs to no cluster.
     async fn answer(&self, stream: Stream, wall_ms: u64) -> io::Result<()> {
         let mut reader = FrameReader::new(stream, GREETING);
-        let Ok(question) = timeout(PATIENCE, reader.read_one::<Join>()).await else { return Ok(()) };
+        let Ok(question) = timeout(IO_TIMEOUT, reader.read_one::<Join>()).await else { return Ok(()) };
         let Some(join) = question? else { return Ok(()) };
         let mut answer = BytesMut::new();
         frame::encode(&self.admit(&join, wall_ms).await, GREETING.frame_bytes_max, &mut answer);
         let stream = reader.get_mut();
-        timeout(PATIENCE, async {
+        timeout(IO_TIMEOUT, async {
             stream.write_all(&answer).await?;
             stream.flush().await
         })
@@ -52,7 +52,7 @@ impl Reception {
         if self.me().cluster.is_none() {
             return self.judge_founder(join);
         }
-        if let Some(admission) = self.fellow(join) {
+        if let Some(admission) = self.admit_founding_member(join) {
             return Joined::Admitted(admission);
         }
         let Some(service) = self.service.get() else { return Joined::NotYet { reason: self.waits_for() } };
@@ -75,7 +75,7 @@ impl Reception {
         match (self.founder, self.me().node) {
             (Some(founder), Some(own)) if join.node != Some(founder) => Joined::Refused {
                 reason: format!(
-                    "the configuration of node {own} has node {founder} make the cluster; give all nodes the same list of nodes"
+                    "node {own} is configured to have node {founder} create the cluster; use the same [[nodes]] list on all nodes"
                 ),
             },
             _ => Joined::NotYet { reason: self.waits_for() },
@@ -84,7 +84,7 @@ impl Reception {
 
     /// A store that the replicated service was made with takes part under its own id, whether it knows already or not. Without
     /// it there may be no majority that could say so.
-    fn fellow(&self, join: &Join) -> Option<Admission> {
+    fn admit_founding_member(&self, join: &Join) -> Option<Admission> {
         let me = self.me();
         let (cluster, name) = (me.cluster?, self.name()?.to_string());
         let store = join.start.store;

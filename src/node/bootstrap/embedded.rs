@@ -7,9 +7,9 @@ use rand::Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::around::Around;
-use super::ask::Newcomer;
-use super::found::{Decision, Seen, decide};
+use super::decision::{Decision, Probe, decide};
+use super::discovery::Discovery;
+use super::join_client::JoinClient;
 use super::{Bootstrap, BootstrapError, founding, lock};
 use crate::config::{CoordinationConfig, NodeEntry};
 use crate::coordination::api::Service;
@@ -29,14 +29,14 @@ impl Bootstrap {
     /// Becomes a member if the store is not one, and starts the replica.
     pub(super) async fn enter_embedded(&mut self) -> Result<Nookeeper, BootstrapError> {
         let was_member = self.is_member();
-        let fellows = if was_member { None } else { self.find_cluster().await? };
+        let founders = if was_member { None } else { self.find_cluster().await? };
         let nookeeper = self.start_replica().await?;
-        if let Some(fellows) = fellows {
-            self.found(&nookeeper, fellows).await?;
+        if let Some(founders) = founders {
+            self.found(&nookeeper, founders).await?;
         } else if was_member && self.makes_cluster() && !nookeeper.is_founded() {
             // It may have been interrupted in making it.
-            let fellows = self.find_voters(&nookeeper).await;
-            self.found(&nookeeper, fellows).await?;
+            let founders = self.find_voters(&nookeeper).await;
+            self.found(&nookeeper, founders).await?;
         }
         if self.reception.me().generation > 0 {
             self.write_generation(&nookeeper);
@@ -47,7 +47,7 @@ impl Bootstrap {
         Ok(nookeeper)
     }
 
-    /// Looks around until the store belongs to a cluster. If this node is to make it, answers the stores of those who are
+    /// Looks discovery until the store belongs to a cluster. If this node is to make it, answers the stores of those who are
     /// there.
     async fn find_cluster(&mut self) -> Result<Option<BTreeMap<NodeId, StoreId>>, BootstrapError> {
         let mut enough_since = None;
@@ -55,34 +55,36 @@ impl Bootstrap {
             let missing = self.missing();
             self.reception.set_vacant(missing.is_some());
             let may_make = missing.is_none() && self.config.cluster.coordination.bootstrap && !self.config.node.joins();
-            let around = if may_make { Some(self.look_around().await) } else { None };
-            match around.as_ref().map(|around| (around, &around.decision)) {
-                Some((around, decision @ (Decision::Found | Decision::Soon))) => {
+            let discovery = if may_make { Some(self.probe_nodes().await) } else { None };
+            match discovery.as_ref().map(|discovery| (discovery, &discovery.decision)) {
+                Some((discovery, decision @ (Decision::Found | Decision::Soon))) => {
                     let since = enough_since.get_or_insert_with(Instant::now);
                     if *decision == Decision::Found || since.elapsed() > GRACE {
-                        match self.is_agreed(around).await {
-                            Ok(()) => return self.make_cluster(around.fellows()).map(Some),
+                        match self.is_agreed(discovery).await {
+                            Ok(()) => return self.create_cluster(discovery.founders()).map(Some),
                             Err(disagreement) => self.reception.wait_for_a_hand(disagreement),
                         }
                     }
                 }
-                Some((around, Decision::Wait { silent })) => self.reception.wait_for(around.waits_for_voters(silent)),
+                Some((discovery, Decision::Wait { silent })) => {
+                    self.reception.wait_for(discovery.waits_for_voters(silent))
+                }
                 // A disk that is only not mounted is never given up.
                 _ if lock(&self.home).is_unmounted() && !self.config.node.new_disk => {
                     self.reception.wait_for_a_hand(missing.unwrap_or_default());
                 }
                 others => {
-                    let Some((told, silent)) = self.ask_around().await? else { return Ok(None) };
+                    let Some((refusals, silent)) = self.request_join().await? else { return Ok(None) };
                     match (missing, others) {
                         (Some(missing), _) => {
-                            self.reception.wait_for_a_hand([vec![missing], told].concat().join(". "));
+                            self.reception.wait_for_a_hand([vec![missing], refusals].concat().join(". "));
                         }
-                        (None, Some((around, Decision::Await(founder)))) => {
-                            self.reception.wait_for(around.waits_for_founder(*founder));
+                        (None, Some((discovery, Decision::Await(founder)))) => {
+                            self.reception.wait_for(discovery.waits_for_founder(*founder));
                         }
                         _ => {
-                            let reasons = [told, silent].concat().join("; ");
-                            self.reception.wait_for(format!("it waits to be let into a cluster ({reasons})"));
+                            let reasons = [refusals, silent].concat().join("; ");
+                            self.reception.wait_for(format!("waiting to join a cluster ({reasons})"));
                         }
                     }
                 }
@@ -95,7 +97,7 @@ impl Bootstrap {
     fn missing(&self) -> Option<String> {
         let missing = lock(&self.home).missing().filter(|_| !self.config.node.new_disk)?;
         Some(format!(
-            "{missing}. Mount its disk: the node goes on with it. If that disk is lost, start the node once with --new-disk"
+            "{missing}. Mount its disk and the node will continue. If the disk is lost, start the node once with --new-disk"
         ))
     }
 
@@ -103,10 +105,10 @@ impl Bootstrap {
     /// this node first.
     async fn find_voters(&mut self, nookeeper: &Nookeeper) -> BTreeMap<NodeId, StoreId> {
         loop {
-            let around = self.look_around().await;
-            match &around.decision {
-                Decision::Found | Decision::Soon => return around.fellows(),
-                Decision::Wait { silent } => self.reception.wait_for(around.waits_for_voters(silent)),
+            let discovery = self.probe_nodes().await;
+            match &discovery.decision {
+                Decision::Found | Decision::Soon => return discovery.founders(),
+                Decision::Wait { silent } => self.reception.wait_for(discovery.waits_for_voters(silent)),
                 Decision::Join | Decision::Await(_) => {}
             }
             if nookeeper.is_founded() {
@@ -117,33 +119,33 @@ impl Bootstrap {
     }
 
     /// Asks all listed nodes who they are.
-    async fn look_around(&self) -> Around {
+    async fn probe_nodes(&self) -> Discovery {
         let (cluster, me) = (&self.config.cluster, self.reception.me());
         let own = self.config.node.id;
         let mut probes = JoinSet::new();
         for node in cluster.nodes.iter().filter(|node| node.id != own) {
-            let (newcomer, node) = (self.newcomer(), node.clone());
-            probes.spawn(async move { (node.id, newcomer.probe(&node.address).await) });
+            let (join_client, node) = (self.join_client(), node.clone());
+            probes.spawn(async move { (node.id, join_client.probe(&node.address).await) });
         }
         let mut seen = BTreeMap::new();
         while let Some(probed) = probes.join_next().await {
             let Ok((node, answer)) = probed else { continue };
-            seen.insert(node, Seen::of(node, answer));
+            seen.insert(node, Probe::of(node, answer));
         }
-        seen.insert(own, me.cluster.map_or(Seen::Fresh(me.start.store), Seen::Member));
+        seen.insert(own, me.cluster.map_or(Probe::Fresh(me.start.store), Probe::Member));
         let decision = decide(own, &cluster.voters(), &seen);
-        Around { decision, seen, own: me, nodes: cluster.nodes.clone() }
+        Discovery { decision, seen, own: me, nodes: cluster.nodes.clone() }
     }
 
     /// Whether all who are to take part would have this node make the cluster: their configurations may list others.
-    async fn is_agreed(&self, around: &Around) -> Result<(), String> {
+    async fn is_agreed(&self, discovery: &Discovery) -> Result<(), String> {
         let join = self.join();
-        for node in around.nodes.iter().filter(|node| node.id != self.config.node.id) {
-            if let Some(Seen::Fresh(_)) = around.seen.get(&node.id)
-                && let Ok(Joined::Refused { reason }) = self.newcomer().consult(&node.address, &join).await
+        for node in discovery.nodes.iter().filter(|node| node.id != self.config.node.id) {
+            if let Some(Probe::Fresh(_)) = discovery.seen.get(&node.id)
+                && let Ok(Joined::Refused { reason }) = self.join_client().consult(&node.address, &join).await
             {
                 return Err(format!(
-                    "node {} at {} does not let this node make the cluster: {reason}",
+                    "node {} at {} refuses to let this node create the cluster: {reason}",
                     node.id, node.address
                 ));
             }
@@ -152,7 +154,7 @@ impl Bootstrap {
     }
 
     /// Asks whoever might be a member to let this node in. If none does, answers what members said, and why others said nothing.
-    async fn ask_around(&mut self) -> Result<Option<(Vec<String>, Vec<String>)>, BootstrapError> {
+    async fn request_join(&mut self) -> Result<Option<(Vec<String>, Vec<String>)>, BootstrapError> {
         let own = self.config.node.id;
         let listed = self.config.cluster.nodes.iter().filter(|node| node.id != own).map(|node| node.address.clone());
         let seeds: Vec<String> = match &self.config.node.join[..] {
@@ -160,29 +162,29 @@ impl Bootstrap {
             join => join.to_vec(),
         };
         let join = self.join();
-        let (mut told, mut silent) = (vec![], vec![]);
+        let (mut refusals, mut silent) = (vec![], vec![]);
         for seed in seeds {
-            match self.newcomer().ask(&seed, &join).await {
+            match self.join_client().ask(&seed, &join).await {
                 Ok(Joined::Admitted(admission)) => return self.adopt(admission).map(|()| None),
                 // Members say the same.
-                Ok(Joined::NotYet { reason }) if told.contains(&reason) => {}
-                Ok(Joined::NotYet { reason }) => told.push(reason),
+                Ok(Joined::NotYet { reason }) if refusals.contains(&reason) => {}
+                Ok(Joined::NotYet { reason }) => refusals.push(reason),
                 Ok(Joined::Refused { reason }) => return Err(BootstrapError::Refused(reason)),
                 Err(error) => silent.push(format!("{seed}: {error}")),
             }
         }
-        Ok(Some((told, silent)))
+        Ok(Some((refusals, silent)))
     }
 
-    fn make_cluster(
+    fn create_cluster(
         &mut self,
-        fellows: BTreeMap<NodeId, StoreId>,
+        founders: BTreeMap<NodeId, StoreId>,
     ) -> Result<BTreeMap<NodeId, StoreId>, BootstrapError> {
         let cluster = ClusterId(self.rng.random());
         let (name, node, store) = (self.config.cluster.name.clone(), self.config.node.id, self.start().store);
-        log::info!("making cluster '{name}' ({cluster}) with the stores of {} nodes", fellows.len());
+        log::info!("creating cluster '{name}' ({cluster}) with {} nodes", founders.len());
         self.adopt(Admission { cluster, name, node, store, generation: 0 })?;
-        Ok(fellows)
+        Ok(founders)
     }
 
     async fn start_replica(&mut self) -> Result<Nookeeper, BootstrapError> {
@@ -207,10 +209,10 @@ impl Bootstrap {
     }
 
     /// Makes the voters that are there the first members of the replicated service.
-    async fn found(&self, nookeeper: &Nookeeper, fellows: BTreeMap<NodeId, StoreId>) -> Result<(), BootstrapError> {
+    async fn found(&self, nookeeper: &Nookeeper, founders: BTreeMap<NodeId, StoreId>) -> Result<(), BootstrapError> {
         let voters = self.config.cluster.voters();
         let is_voter = |node: &NodeId| voters.contains(node);
-        let members: BTreeMap<RaftId, Endpoint> = fellows
+        let members: BTreeMap<RaftId, Endpoint> = founders
             .iter()
             .filter(|(node, _)| is_voter(node))
             .filter_map(|(node, store)| {
@@ -249,8 +251,10 @@ impl Bootstrap {
                     let _ = session.close().await;
                     match founded {
                         Ok(_) => return,
-                        Err(error) if error.retryable_anew() => log::info!("the cluster is not founded yet: {error}"),
-                        Err(error) => return log::error!("the cluster cannot be founded: {error}"),
+                        Err(error) if error.retryable_anew() => {
+                            log::info!("cluster metadata is not initialized yet, retrying: {error}")
+                        }
+                        Err(error) => return log::error!("cannot initialize the cluster metadata: {error}"),
                     }
                 }
                 sleep(PAUSE).await;
@@ -272,9 +276,9 @@ impl Bootstrap {
                     match raised {
                         Ok(()) => return,
                         Err(error) if error.retryable_anew() => {
-                            log::info!("the ring's generation is not raised yet: {error}")
+                            log::info!("the ring generation is not raised yet, retrying: {error}")
                         }
-                        Err(error) => return log::error!("the ring's generation cannot be raised: {error}"),
+                        Err(error) => return log::error!("cannot raise the ring generation after recovery: {error}"),
                     }
                 }
                 sleep(PAUSE).await;
@@ -290,11 +294,11 @@ impl Bootstrap {
         self.config.cluster.voters().contains(&self.config.node.id)
     }
 
-    pub(super) fn newcomer(&self) -> Newcomer {
-        Newcomer {
+    pub(super) fn join_client(&self) -> JoinClient {
+        JoinClient {
             cluster: self.reception.name().map(|name| name.to_string()),
             keeper: self.reception.me(),
-            patience: Duration::from_millis(self.config.node.timing.connect_timeout_ms),
+            timeout: Duration::from_millis(self.config.node.timing.connect_timeout_ms),
             transport: self.config.node.transport(),
         }
     }

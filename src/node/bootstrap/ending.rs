@@ -12,17 +12,17 @@ use crate::storage::home::Home;
 use crate::wire::handshake::Refusal;
 
 /// A copy is told so for as long as its original runs, a store that was restarted only until its old links are noticed to be dead.
-pub(super) const COPY_FOR_SURE: Duration = Duration::from_secs(15);
+pub(super) const CLONE_CONFIRMED_AFTER: Duration = Duration::from_secs(15);
 /// Refusals further apart than this are about different matters.
-const COPY_AGAIN: Duration = Duration::from_secs(5);
+const REFUSAL_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// What the node learnt of itself.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Ending {
     /// The store forgot what it promised. Its bytes are set aside, and the node begins again with a fresh one.
     #[error(
-        "store {store} was rolled back: a later start of it ({seen}) is known to the cluster. It counts as new; its bytes are set \
-         aside, not merged"
+        "store {store} was rolled back: the cluster has seen a later start of it ({seen}). Its data is quarantined, not merged, \
+         and the node restarts with an empty store"
     )]
     RolledBack {
         /// The store.
@@ -32,19 +32,19 @@ pub enum Ending {
     },
     /// The coordination service was recovered by force. The node takes part in it anew; the store's data stays.
     #[error(
-        "the coordination service was recovered by force and is at generation {generation}; this node joins it again"
+        "the coordination service was forcibly recovered and is at generation {generation}; this node is rejoining it"
     )]
     Recovered {
         /// The present generation.
         generation: u32,
     },
     /// Its store took no writes any more after one failed for want of room, and now there is some.
-    #[error("the disk has room again; this node begins again, to read what the disk holds, and takes writes then")]
+    #[error("the disk has free space again; this node is restarting to reopen its storage and accept writes")]
     RoomAgain,
     /// It handed over all it had and went out of the ring, as an operator wished.
     #[error(
-        "node {node} has left the cluster and may be switched off: its store {store} owns nothing and holds nothing. Started again \
-         it would join as a new node does"
+        "node {node} has left the cluster and can be shut down: its store {store} has no partitions and no data. If restarted, \
+         it joins as a new node"
     )]
     Left {
         /// The store.
@@ -53,9 +53,7 @@ pub enum Ending {
         node: NodeId,
     },
     /// Another folder is found where the store's was, which has served nothing yet: a disk was mounted there. The node goes on with that.
-    #[error(
-        "another folder is at the place of the one that this node began with: a disk was mounted there; the node goes on with it"
-    )]
+    #[error("a disk was mounted over the data directory; the node is restarting with that disk")]
     Covered,
     /// An operator has to decide.
     #[error("{0}")]
@@ -101,8 +99,8 @@ impl Ending {
     /// All who answer belong to a cluster of the same name that was made without this store, or an operator sent it to one.
     pub(super) fn made_apart(addresses: &[&str], refusal: &Refusal) -> Ending {
         Ending::GiveUp(format!(
-            "{}: {refusal}. Nothing here was changed. To go on with the cluster of this store, stop the nodes of the other one, see that the \
-             disks of all are mounted, and start them again; if only this disk is left, `kv-server recover` goes on with it",
+            "{}: {refusal}. Nothing here was changed. To keep this data directory's cluster, stop the nodes of the other cluster, \
+             check that every node's disk is mounted, and start them again. If only this disk is left, run `kv-server recover`",
             addresses.join(", ")
         ))
     }
@@ -113,8 +111,8 @@ impl Ending {
             Refusal::RolledBack { store, seen } => Some(Ending::RolledBack { store: *store, seen: *seen }),
             Refusal::Recovered { generation } => Some(Ending::Recovered { generation: *generation }),
             Refusal::Replaced { by, .. } => Some(Ending::GiveUp(format!(
-                "{refusal}, and has copied what this one owned from the others. Nothing here was changed. To go on with store {by}, let \
-                 data_dir name its folder, or unmount what covers that"
+                "{refusal}. The new store has copied this one's partitions from the other nodes. Nothing here was changed. To use \
+                 store {by}, set data_dir to its directory or unmount the disk that hides it"
             ))),
             // It says nothing of this store if somebody else has the address of a member now.
             _ => None,
@@ -123,7 +121,7 @@ impl Ending {
 
     /// What it means to be taken for a copy for so long that it must be true.
     pub(super) fn copy(refusal: &Refusal) -> Ending {
-        Ending::GiveUp(format!("{refusal}. Give this node a number and a data directory of its own"))
+        Ending::GiveUp(format!("{refusal}. Give this node its own ID and data directory"))
     }
 }
 
@@ -151,8 +149,8 @@ pub async fn refused_for_good(mut refused: watch::Receiver<Option<Refusal>>) -> 
         }
         if let Refusal::Cloned { .. } = refusal {
             let now = Instant::now();
-            let first = copy.filter(|(_, last)| now - *last < COPY_AGAIN).map_or(now, |(first, _)| first);
-            if now - first >= COPY_FOR_SURE {
+            let first = copy.filter(|(_, last)| now - *last < REFUSAL_GAP_MAX).map_or(now, |(first, _)| first);
+            if now - first >= CLONE_CONFIRMED_AFTER {
                 return Ending::copy(&refusal);
             }
             copy = Some((first, now));
@@ -193,7 +191,7 @@ mod tests {
     fn who_has_left_may_be_switched_off() {
         let ending = Ending::from(Verdict::Left { store: StoreId(1), node: NodeId(4) });
         assert_eq!(ending, Ending::Left { store: StoreId(1), node: NodeId(4) });
-        assert!(ending.to_string().contains("node 4 has left the cluster and may be switched off"), "{ending}");
+        assert!(ending.to_string().contains("node 4 has left the cluster and can be shut down"), "{ending}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -24,7 +24,7 @@ impl Bootstrap {
         let servers = config.coordination.servers.join(",");
         let zookeeper = ZooKeeper::new(&servers, root).map_err(|error| BootstrapError::Service(error.to_string()))?;
         // Servers that are silent are found out one after the other, and meanwhile an operator looks at the log.
-        self.reception.wait_for(format!("it waits for an answer of ZooKeeper at {servers}"));
+        self.reception.wait_for(format!("waiting for ZooKeeper at {servers}"));
         Ok(zookeeper)
     }
 
@@ -49,7 +49,7 @@ impl Bootstrap {
                 Err(api::Error::ConnectionLoss { cause }) => cause,
                 Err(error) => error.to_string(),
             };
-            self.reception.wait_for(format!("it waits to be let into a cluster ({reason})"));
+            self.reception.wait_for(format!("waiting to join a cluster ({reason})"));
             self.pause().await;
         }
         Ok(())

@@ -14,15 +14,15 @@
 //! last known ring.
 
 mod admit;
-mod around;
-mod ask;
 mod callers;
+mod decision;
+mod discovery;
 mod embedded;
 mod ending;
 mod external;
-mod found;
+mod join_client;
+mod peer_check;
 mod reception;
-mod shown;
 mod suspects;
 mod thread;
 mod vacancy;
@@ -73,16 +73,16 @@ pub enum BootstrapError {
     #[error(transparent)]
     Found(Box<nookeeper::FoundError>),
     /// The external coordination service cannot be used as it is configured.
-    #[error("the coordination service cannot be used: {0}")]
+    #[error("cannot use the coordination service: {0}")]
     Service(String),
     /// The cluster does not take it.
-    #[error("the cluster does not let this node in: {0}")]
+    #[error("the cluster refused to admit this node: {0}")]
     Refused(String),
     /// It was a member, and those who know it do not take it as it is.
     #[error(transparent)]
     Ended(#[from] Ending),
     /// There is no thread for the coordination service.
-    #[error("no thread for the coordination service: {0}")]
+    #[error("cannot start the coordination thread: {0}")]
     Thread(std::io::Error),
 }
 
@@ -151,7 +151,7 @@ impl Bootstrap {
     pub async fn run(mut self, given: Option<Arc<dyn Service>>) -> Result<ClusterMember, BootstrapError> {
         self.remember();
         if self.is_member() {
-            self.show_oneself().await?;
+            self.check_with_peers().await?;
         }
         let (status, session) = (SharedStatus::default(), SharedSession::default());
         let tell = |provider: Box<dyn Status>| status.store(Some(Arc::new(provider)));

@@ -18,12 +18,12 @@ use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 use crate::wire::handshake::{Keeper, Refusal};
 
 /// What is waited for is said in a greeting, which is short.
-const SAID_BYTES_MAX: usize = 700;
+const REASON_BYTES_MAX: usize = 700;
 /// What is waited for is said again so often: whoever looks at the log later is to find it near its end.
-const SAID_AGAIN: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What the coordination service knows of stores.
-pub type Registered = BTreeMap<StoreId, StoreRecord>;
+pub type StoreRecords = BTreeMap<StoreId, StoreRecord>;
 
 /// What is said of this node, and asked of others, at every greeting. Shared by the door, the dialling of coordination links and
 /// whoever makes the node a member.
@@ -40,7 +40,7 @@ pub struct Reception {
     pub(super) founder: Option<NodeId>,
     /// Newcomers that wait for the disks of their nodes.
     pub(super) vacancies: Vacancies,
-    registered: ArcSwap<Registered>,
+    registered: ArcSwap<StoreRecords>,
     callers: Callers,
     /// Copies that were refused.
     pub suspects: Suspects,
@@ -56,7 +56,7 @@ impl Reception {
         Reception {
             me: ArcSwap::from_pointee(me),
             name: ArcSwapOption::from_pointee(name),
-            waits_for: ArcSwap::from_pointee(("it starts".to_owned(), Instant::now())),
+            waits_for: ArcSwap::from_pointee(("starting".to_owned(), Instant::now())),
             is_vacant: AtomicBool::new(false),
             founder,
             vacancies,
@@ -87,7 +87,7 @@ impl Reception {
     /// What the node waits for before it serves.
     pub fn waits_for(&self) -> String {
         let waits_for = self.waits_for.load();
-        let end = waits_for.0.floor_char_boundary(SAID_BYTES_MAX);
+        let end = waits_for.0.floor_char_boundary(REASON_BYTES_MAX);
         waits_for.0[..end].to_owned()
     }
 
@@ -104,7 +104,7 @@ impl Reception {
     fn say(&self, what: String, level: log::Level) {
         let said = self.waits_for.load();
         let is_new = said.0 != what;
-        if is_new || said.1.elapsed() >= SAID_AGAIN {
+        if is_new || said.1.elapsed() >= LOG_INTERVAL {
             log::log!(if is_new { level } else { log::Level::Warn }, "{what}");
             self.waits_for.store((what, Instant::now()).into());
         }
@@ -116,7 +116,7 @@ impl Reception {
     }
 
     /// Learns what is registered.
-    pub fn learn(&self, registered: Registered) {
+    pub fn learn(&self, registered: StoreRecords) {
         self.registered.store(registered.into());
     }
 

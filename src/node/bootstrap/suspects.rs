@@ -16,13 +16,13 @@ use crate::wire::handshake::{Keeper, Refusal};
 
 /// A copy beside its original is named once it was refused for so long. Before that it may be a node that was restarted so
 /// quickly that links of its earlier start were not known to be dead.
-const CLONED_FOR_SURE: Duration = Duration::from_secs(5);
+const CLONE_ALARM_AFTER: Duration = Duration::from_secs(5);
 /// Refusals further apart than this are about different matters.
-const AGAIN: Duration = Duration::from_secs(5);
-/// The most stores that are kept in mind. Others have to wait until these are told of.
+const REFUSAL_GAP_MAX: Duration = Duration::from_secs(5);
+/// The most stores that are kept in mind. Others have to wait until these are raised of.
 const SUSPECTS_MAX: usize = 64;
 
-/// Who was refused, until it is told.
+/// Who was refused, until it is raised.
 #[derive(Default)]
 pub struct Suspects {
     refused: Mutex<BTreeMap<StoreId, Suspect>>,
@@ -33,7 +33,7 @@ struct Suspect {
     alarm: Alarm,
     first: Instant,
     last: Instant,
-    told: bool,
+    raised: bool,
 }
 
 impl Suspects {
@@ -58,20 +58,20 @@ impl Suspects {
         };
         let mut refused = self.lock();
         let (store, now) = (caller.start.store, Instant::now());
-        refused.retain(|_, suspect| now - suspect.last < AGAIN);
+        refused.retain(|_, suspect| now - suspect.last < REFUSAL_GAP_MAX);
         if refused.len() >= SUSPECTS_MAX && !refused.contains_key(&store) {
             return;
         }
         let same = |suspect: &Suspect| (Alarm { since_ms: suspect.alarm.since_ms, ..alarm.clone() }) == suspect.alarm;
         match refused.get_mut(&store) {
             Some(suspect) if same(suspect) => suspect.last = now,
-            _ => _ = refused.insert(store, Suspect { alarm, first: now, last: now, told: false }),
+            _ => _ = refused.insert(store, Suspect { alarm, first: now, last: now, raised: false }),
         }
         drop(refused);
         self.news.notify_one();
     }
 
-    /// Waits for one that is to be told of.
+    /// Waits for one that is to be raised of.
     pub async fn next(&self) -> (StoreId, Alarm) {
         loop {
             if let Some(next) = self.take() {
@@ -81,20 +81,20 @@ impl Suspects {
         }
     }
 
-    /// It was not told after all.
+    /// It was not raised after all.
     pub fn put_back(&self, store: StoreId) {
         if let Some(suspect) = self.lock().get_mut(&store) {
-            suspect.told = false;
+            suspect.raised = false;
         }
     }
 
     fn take(&self) -> Option<(StoreId, Alarm)> {
         let mut refused = self.lock();
         let is_sure = |suspect: &Suspect| {
-            suspect.alarm.kind != AlarmKind::Cloned || suspect.last - suspect.first >= CLONED_FOR_SURE
+            suspect.alarm.kind != AlarmKind::Cloned || suspect.last - suspect.first >= CLONE_ALARM_AFTER
         };
-        let (store, suspect) = refused.iter_mut().find(|(_, suspect)| !suspect.told && is_sure(suspect))?;
-        suspect.told = true;
+        let (store, suspect) = refused.iter_mut().find(|(_, suspect)| !suspect.raised && is_sure(suspect))?;
+        suspect.raised = true;
         Some((*store, suspect.alarm.clone()))
     }
 
@@ -120,7 +120,7 @@ mod tests {
         }
     }
 
-    async fn told(suspects: &Suspects) -> Option<AlarmKind> {
+    async fn raised(suspects: &Suspects) -> Option<AlarmKind> {
         let (store, alarm) = timeout(Duration::from_millis(1), suspects.next()).await.ok()?;
         assert_eq!((store, alarm.node, alarm.address.as_str()), (StoreId(3), NodeId(3), "copy:1"));
         Some(alarm.kind)
@@ -131,13 +131,13 @@ mod tests {
         let suspects = Suspects::default();
         let refusal = Refusal::RolledBack { store: StoreId(3), seen: 9 };
         suspects.note(&caller(4), &refusal, Some(9), 1);
-        assert_eq!(told(&suspects).await, Some(AlarmKind::RolledBack));
+        assert_eq!(raised(&suspects).await, Some(AlarmKind::RolledBack));
         suspects.note(&caller(4), &refusal, Some(9), 2);
-        assert_eq!(told(&suspects).await, None);
+        assert_eq!(raised(&suspects).await, None);
         suspects.put_back(StoreId(3));
-        assert_eq!(told(&suspects).await, Some(AlarmKind::RolledBack), "the service did not take it");
+        assert_eq!(raised(&suspects).await, Some(AlarmKind::RolledBack), "the service did not take it");
         suspects.note(&caller(5), &refusal, Some(9), 3);
-        assert_eq!(told(&suspects).await, Some(AlarmKind::RolledBack), "another start is another matter");
+        assert_eq!(raised(&suspects).await, Some(AlarmKind::RolledBack), "another start is another matter");
     }
 
     #[tokio::test(start_paused = true)]
@@ -146,20 +146,20 @@ mod tests {
         let refusal = Refusal::Cloned { store: StoreId(3), address: "n3:1".into() };
         for _ in 0..5 {
             suspects.note(&caller(4), &refusal, Some(3), 1);
-            assert_eq!(told(&suspects).await, None);
+            assert_eq!(raised(&suspects).await, None);
             advance(Duration::from_secs(1)).await;
         }
         suspects.note(&caller(4), &refusal, Some(3), 1);
-        assert_eq!(told(&suspects).await, Some(AlarmKind::Cloned));
-        advance(AGAIN).await;
+        assert_eq!(raised(&suspects).await, Some(AlarmKind::Cloned));
+        advance(REFUSAL_GAP_MAX).await;
         suspects.note(&caller(4), &refusal, Some(3), 1);
-        assert_eq!(told(&suspects).await, None, "it may be a quick restart this time");
+        assert_eq!(raised(&suspects).await, None, "it may be a quick restart this time");
     }
 
     #[tokio::test(start_paused = true)]
     async fn other_refusals_are_nobody_s_alarm() {
         let suspects = Suspects::default();
         suspects.note(&caller(4), &Refusal::Recovered { generation: 1 }, None, 1);
-        assert_eq!(told(&suspects).await, None);
+        assert_eq!(raised(&suspects).await, None);
     }
 }

@@ -12,16 +12,16 @@ use crate::node::env::Env;
 
 /// A place for the coordination service. When its last clone is dropped the thread ends.
 #[derive(Clone)]
-pub struct Thread(Option<Arc<Own>>);
+pub struct Thread(Option<Arc<Worker>>);
 
-struct Own {
+struct Worker {
     runtime: Handle,
     /// Dropped, it ends the thread.
     run: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Own {
+impl Drop for Worker {
     /// What ran there is gone when this returns: its database may be opened again.
     fn drop(&mut self) {
         drop(self.run.take());
@@ -46,7 +46,7 @@ impl Thread {
             // An error says that the last clone is gone, which is the sign to end.
             let _ = runtime.block_on(ended);
         })?;
-        Ok(Thread(Some(Arc::new(Own { runtime: handle, run: Some(run), thread: Some(thread) }))))
+        Ok(Thread(Some(Arc::new(Worker { runtime: handle, run: Some(run), thread: Some(thread) }))))
     }
 
     /// Runs a future there and waits for it.

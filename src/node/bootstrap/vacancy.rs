@@ -15,7 +15,7 @@ use crate::coordination::registry::Predecessor;
 use crate::core::id::StoreId;
 
 /// Who asks further apart than this was away, and begins anew.
-const AGAIN: Duration = Duration::from_secs(30);
+const REQUEST_GAP_MAX: Duration = Duration::from_secs(30);
 /// Newcomers that are kept in mind. One more has to wait.
 const WAITING_MAX: usize = 64;
 
@@ -42,14 +42,14 @@ impl Vacancies {
             return Ok(());
         }
         let until = match self.after {
-            _ if !is_held_elsewhere => "once other nodes run that hold what it held".into(),
-            None => "when an operator says so".into(),
+            _ if !is_held_elsewhere => "once other replicas of its data are up".into(),
+            None => "only on request".into(),
             Some(after) => format!("after {} s", after.as_secs()),
         };
         Err(format!(
-            "node {node} had store {store}, and comes with an empty folder. If the disk is only not mounted, mount it, and start the node \
-             again if it does not go on by itself: nothing is lost. If the disk is lost, the node takes its place with the empty one \
-             {until}; at once if it is started with --new-disk"
+            "node {node} had store {store} but started with an empty data directory. If its disk is not mounted, mount it and, if \
+             the node does not continue, restart it; no data is lost. If the disk is lost, the empty directory replaces it \
+             {until}; start the node with --new-disk to replace it now"
         ))
     }
 
@@ -57,7 +57,7 @@ impl Vacancies {
         let now = Instant::now();
         // Nothing under this lock can panic half-way.
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.retain(|_, (_, last)| now - *last < AGAIN);
+        waiting.retain(|_, (_, last)| now - *last < REQUEST_GAP_MAX);
         if waiting.len() >= WAITING_MAX && !waiting.contains_key(&newcomer) {
             return Duration::ZERO;
         }
@@ -80,7 +80,7 @@ mod tests {
         let vacancies = Vacancies::new(Some(60_000));
         for _ in 0..60 {
             let told = vacancies.ask(StoreId(9), &OLD).unwrap_err();
-            assert!(told.contains("after 60 s; at once if it is started with --new-disk"), "{told}");
+            assert!(told.contains("after 60 s; start the node with --new-disk"), "{told}");
             advance(Duration::from_secs(1)).await;
         }
         vacancies.ask(StoreId(9), &Predecessor { is_held_elsewhere: false, ..OLD }).unwrap_err();

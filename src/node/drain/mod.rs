@@ -61,7 +61,7 @@ impl Sweep {
             match holds_unhinted(engine, partition, &targets) {
                 Ok(true) => found.push(partition),
                 Ok(false) => {}
-                Err(error) => log::warn!("cannot look for what is left of partition {partition}: {error}"),
+                Err(error) => log::warn!("cannot scan partition {partition} for leftover keys: {error}"),
             }
         }
         found

@@ -109,11 +109,11 @@ async fn advance(session: &dyn Session, settings: &Settings, env: &Env) -> Drive
     match timeout(session.timeout(), advanced).await {
         Ok(Ok(driven)) => driven,
         Ok(Err(error)) => {
-            log::info!("the ring change waits for the coordination service: {error}");
+            log::info!("the rebalance is waiting for the coordination service: {error}");
             Driven::ReadAgain
         }
         Err(_) => {
-            log::info!("the ring change waits for the coordination service, which does not answer");
+            log::info!("the rebalance is waiting for the coordination service: request timed out");
             Driven::ReadAgain
         }
     }

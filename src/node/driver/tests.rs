@@ -18,14 +18,14 @@ use crate::node::env::{Moment, Observer, Simulated};
 /// How often a node looks at the registry.
 const LOOK: Duration = Duration::from_millis(50);
 
-struct Nobody;
+struct NullObserver;
 
-impl Observer for Nobody {
+impl Observer for NullObserver {
     fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
 }
 
 fn env(node: u32) -> Env {
-    let (sync_us_max, observer) = (Arc::new(AtomicU64::new(0)), Arc::new(Nobody));
+    let (sync_us_max, observer) = (Arc::new(AtomicU64::new(0)), Arc::new(NullObserver));
     Env::simulated(1, Simulated { seed: node.into(), skew_ms: Arc::default(), sync_us_max, observer })
 }
 

@@ -7,12 +7,12 @@ use crate::core::id::{Epoch, NodeId};
 use crate::node::env::Moment;
 
 /// How much longer each node waits than the live one before it: so long may a write take that is on its way.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STAGGER: Duration = Duration::from_secs(1);
 
 /// For how long something must have been due before a node sees to it: nothing for the live one with the lowest number.
 pub(super) fn delay(view: &View, node: NodeId) -> Duration {
     let before = view.live.keys().filter(|live| **live < node).count();
-    PATIENCE.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX))
+    STAGGER.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX))
 }
 
 /// How long something has been due without anything being done.

@@ -12,8 +12,8 @@ impl Gateway {
     /// All buckets with properties of their own.
     pub(super) async fn buckets(&self, session: &dyn Session) -> Result<TreeAnswer, TreeFailure> {
         // An operator may have set one through another node a moment ago.
-        session.sync().await.map_err(|error| self.tell(error))?;
-        let view = registry::read(session).await.map_err(|error| self.tell_registry(error))?;
+        session.sync().await.map_err(|error| self.service_failure(error))?;
+        let view = registry::read(session).await.map_err(|error| self.registry_failure(error))?;
         Ok(TreeAnswer::Buckets(BucketsReport {
             epoch: view.ring.epoch,
             replication: view.cluster.replication,
@@ -29,15 +29,16 @@ impl Gateway {
         properties: &[(String, String)],
     ) -> Result<TreeAnswer, TreeFailure> {
         if properties.is_empty() || properties.len() > PROPERTIES_MAX {
-            let reason = format!("give from 1 to {PROPERTIES_MAX} properties to set");
+            let reason = format!("specify between 1 and {PROPERTIES_MAX} properties to set");
             return Err(TreeFailure::Invalid { reason });
         }
         let mut changes = BucketChanges::default();
         for (property, value) in properties {
-            changes.add(property, value).map_err(|error| self.tell_registry(error))?;
+            changes.add(property, value).map_err(|error| self.registry_failure(error))?;
         }
-        let set = registry::set_bucket(session, bucket, &changes).await.map_err(|error| self.tell_registry(error))?;
-        let view = registry::read(session).await.map_err(|error| self.tell_registry(error))?;
+        let set =
+            registry::set_bucket(session, bucket, &changes).await.map_err(|error| self.registry_failure(error))?;
+        let view = registry::read(session).await.map_err(|error| self.registry_failure(error))?;
         Ok(TreeAnswer::BucketSet { epoch: view.ring.epoch, replication: view.cluster.replication, bucket: set })
     }
 }

@@ -13,7 +13,7 @@ impl Gateway {
         session: &dyn Session,
         request: ChangeRequest,
     ) -> Result<TreeAnswer, TreeFailure> {
-        let answer = self.changed(session, request).await.map_err(|error| self.tell_registry(error))?;
+        let answer = self.changed(session, request).await.map_err(|error| self.registry_failure(error))?;
         Ok(TreeAnswer::Change(Box::new(answer)))
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::ephemeral::{self, EphemeralNode, EphemeralNodes};
 use super::failure::path;
-use super::held::{self, Held, HeldNode};
 use super::{Gateway, read, watching};
 use crate::coordination::api::Session;
 use crate::coordination::tree::{CreateMode, Path, Stat};
@@ -17,19 +17,19 @@ use crate::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 /// Watches of one connection that wait at once.
 pub(super) const WATCHES_MAX: u32 = 16;
 /// Nodes that one connection may hold.
-pub(super) const HELD_MAX: u32 = 64;
+pub(super) const EPHEMERAL_MAX: u32 = 64;
 /// How long a watch waits, at most, before it says that nothing changed.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long anything else takes, at most.
 const WITHIN_MAX: Duration = Duration::from_secs(60);
 /// How long the end of a connection tries to delete what was held.
-const LET_GO_WITHIN: Duration = Duration::from_secs(2);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One connection's dealings with the [`Gateway`].
 pub struct GatewayConnection {
     gateway: Arc<Gateway>,
     watches: Arc<Admission>,
-    held: Held,
+    held: EphemeralNodes,
     /// Set once no watch shall wait any more.
     hurry: watch::Sender<bool>,
 }
@@ -40,7 +40,7 @@ impl GatewayConnection {
         GatewayConnection {
             gateway,
             watches: Admission::new(WATCHES_MAX),
-            held: Held::default(),
+            held: EphemeralNodes::default(),
             hurry: watch::Sender::new(false),
         }
     }
@@ -71,15 +71,18 @@ impl GatewayConnection {
     /// Ends: deletes what was held.
     pub async fn leave(&self) {
         self.hurry();
-        let held = self.held.let_go();
+        let held = self.held.close();
         let Some(session) = self.gateway.session.load_full().filter(|_| !held.is_empty()) else { return };
         let delete_all = async {
             for node in &held {
-                held::delete(&**session, node).await;
+                ephemeral::delete(&**session, node).await;
             }
         };
-        if timeout(LET_GO_WITHIN, delete_all).await.is_err() {
-            log::warn!("nodes that were held for a connection stay until session {} ends", session.id());
+        if timeout(CLEANUP_TIMEOUT, delete_all).await.is_err() {
+            log::warn!(
+                "timed out deleting a closed connection's ephemeral znodes; they remain until session {} ends",
+                session.id()
+            );
         }
     }
 
@@ -99,14 +102,14 @@ impl GatewayConnection {
             }
             TreeRequest::Create { path: at, data, sequential, held } => {
                 let at = path(&at)?;
-                if held && self.held.count() >= HELD_MAX as usize {
-                    return Err(too_many("nodes are held by this connection", HELD_MAX));
+                if held && self.held.count() >= EPHEMERAL_MAX as usize {
+                    return Err(too_many("too many ephemeral znodes on this connection", EPHEMERAL_MAX));
                 }
                 let created = session.create(&at, data, mode(sequential, held)).await;
                 if let (Ok((path, stat)), true) = (&created, held) {
-                    let node = HeldNode { path: path.clone(), created: stat.created, session: session.id() };
+                    let node = EphemeralNode { path: path.clone(), created: stat.created, session: session.id() };
                     if let Err(node) = self.held.add(node) {
-                        held::delete(session, &node).await;
+                        ephemeral::delete(session, &node).await;
                     }
                 }
                 created.map(|(path, stat)| written(path.as_str(), &stat))
@@ -134,7 +137,7 @@ impl GatewayConnection {
     }
 
     async fn sync_if(&self, session: &dyn Session, sync: bool) -> Result<(), TreeFailure> {
-        if sync { session.sync().await.map_err(|error| self.gateway.tell(error)) } else { Ok(()) }
+        if sync { session.sync().await.map_err(|error| self.gateway.service_failure(error)) } else { Ok(()) }
     }
 
     async fn watch(
@@ -146,7 +149,7 @@ impl GatewayConnection {
         wait: Duration,
     ) -> Result<TreeAnswer, TreeFailure> {
         let Some(_permit) = self.watches.admit() else {
-            return Err(too_many("watches of this connection wait", WATCHES_MAX));
+            return Err(too_many("too many watches on this connection", WATCHES_MAX));
         };
         let mut hurry = self.hurry.subscribe();
         let watching = timeout(wait, watching::watch(session, at, subtree, seen));
@@ -154,7 +157,7 @@ impl GatewayConnection {
             biased;
             watched = watching => match watched {
                 Ok(Ok(watched)) => Ok(TreeAnswer::Watched(watched)),
-                Ok(Err(not)) => Err(not.into_failure(|error| self.gateway.tell(error))),
+                Ok(Err(not)) => Err(not.into_failure(|error| self.gateway.service_failure(error))),
                 Err(_) => Ok(TreeAnswer::Unchanged),
             },
             // The sender lives as long as this.

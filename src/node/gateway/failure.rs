@@ -13,7 +13,7 @@ pub(super) fn path(text: &str) -> Result<Path, TreeFailure> {
 }
 
 impl Gateway {
-    /// What to tell of an error; looks up what the operator would ask next.
+    /// What to service_failure of an error; looks up what the operator would ask next.
     pub(super) async fn explain(&self, session: &dyn Session, error: Error) -> TreeFailure {
         match error {
             Error::Refused(Refusal::BadVersion { path, expected }) => {
@@ -21,25 +21,25 @@ impl Gateway {
                 let present = session.exists(&path).await.ok().and_then(|read| read.value).map(|stat| stat.version);
                 TreeFailure::BadVersion { path: path.to_string(), expected, present }
             }
-            error => self.tell(error),
+            error => self.service_failure(error),
         }
     }
 
-    /// What to tell of the registry's error.
-    pub(super) fn tell_registry(&self, error: registry::Error) -> TreeFailure {
+    /// What to service_failure of the registry's error.
+    pub(super) fn registry_failure(&self, error: registry::Error) -> TreeFailure {
         match error {
-            registry::Error::Service(error) => self.tell(error),
+            registry::Error::Service(error) => self.service_failure(error),
             registry::Error::Change(failure) => failure.into(),
             registry::Error::Invalid { reason } => TreeFailure::Invalid { reason },
             error => TreeFailure::Refused { reason: error.to_string() },
         }
     }
 
-    /// What to tell of an error.
-    pub(super) fn tell(&self, error: Error) -> TreeFailure {
+    /// What to service_failure of an error.
+    pub(super) fn service_failure(&self, error: Error) -> TreeFailure {
         match error {
             Error::Refused(refusal) => refused(refusal),
-            Error::SessionExpired => self.not_connected("its session has ended and the next one is not open yet"),
+            Error::SessionExpired => self.not_connected("its session expired and it is reconnecting"),
             Error::ConnectionLoss { cause } => TreeFailure::Unavailable { reason: cause },
             Error::OutcomeUnknown { cause } => TreeFailure::OutcomeUnknown { reason: cause },
         }

@@ -50,7 +50,7 @@ impl Gateway {
         };
         let registry = match timeout(WITHIN, read(session)).await {
             Ok(read) => read.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("the tree could not be read within {} ms", WITHIN.as_millis())),
+            Err(_) => Err(format!("reading the cluster metadata timed out after {} ms", WITHIN.as_millis())),
         };
         Knowledge { service, session: Some(state), registry: Some(registry) }
     }

@@ -12,8 +12,8 @@ mod changes;
 #[cfg(test)]
 mod changes_tests;
 mod connection;
+mod ephemeral;
 mod failure;
-mod held;
 mod knowledge;
 mod read;
 #[cfg(test)]
@@ -68,13 +68,13 @@ impl Gateway {
     }
 
     fn admit(&self) -> Result<Permit, TreeFailure> {
-        let what = "requests of operators are being carried out";
+        let what = "too many concurrent administrative requests";
         self.admission.admit().ok_or_else(|| TreeFailure::TooMany { what: what.into(), limit: REQUESTS_MAX })
     }
 
     /// The session of now. It may end while it is used; who asks next gets the one that follows.
     fn session(&self) -> Result<Arc<Box<dyn Session>>, TreeFailure> {
-        self.session.load_full().ok_or_else(|| self.not_connected("it has no session now"))
+        self.session.load_full().ok_or_else(|| self.not_connected("it has no session"))
     }
 
     fn wall_ms(&self) -> u64 {

@@ -231,11 +231,11 @@ async fn what_is_held_goes_with_the_visit_and_nothing_else_does() {
 #[tokio::test]
 async fn held_nodes_are_bounded() {
     let connection = connection(&Local::new()).await;
-    for number in 0..super::connection::HELD_MAX {
+    for number in 0..super::connection::EPHEMERAL_MAX {
         done(&connection, create(&format!("/n{number}"), true)).await;
     }
     let failure = refused(&connection, create("/more", true)).await;
-    assert!(matches!(failure, TreeFailure::TooMany { limit: super::connection::HELD_MAX, .. }), "{failure}");
+    assert!(matches!(failure, TreeFailure::TooMany { limit: super::connection::EPHEMERAL_MAX, .. }), "{failure}");
 }
 
 #[tokio::test]

@@ -13,8 +13,8 @@ use crate::node::env::Moment;
 use crate::wire::tree::TreeFailure;
 
 /// How often it is looked who is missing.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const LATE: &str = "no answer in time";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LATE: &str = "timed out";
 
 impl Gateway {
     /// All users, with every change that was acknowledged before.
@@ -25,7 +25,7 @@ impl Gateway {
             Reader::default().users(&**session).await
         };
         let read = timeout_at(until, read).await.map_err(|_| TreeFailure::Unavailable { reason: LATE.into() })?;
-        read.map_err(|error| self.tell_registry(error))
+        read.map_err(|error| self.registry_failure(error))
     }
 
     /// Changes one; answers all as they are then.
@@ -39,7 +39,7 @@ impl Gateway {
         let changed = timeout_at(until, registry::users::change(&**session, name, change)).await;
         changed
             .map_err(|_| TreeFailure::OutcomeUnknown { reason: LATE.into() })?
-            .map_err(|error| self.tell_registry(error))
+            .map_err(|error| self.registry_failure(error))
     }
 
     /// The nodes that may go by users before this version: now, or after waiting for them.
@@ -59,12 +59,15 @@ impl Gateway {
                 if missing.insert(registry::users::missing(&view, version)).is_empty() || !wait {
                     return Some(());
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         // What was seen last is the answer.
         _ = timeout_at(until, looking).await;
-        let reason = format!("the users are stored, but node {} cannot see which nodes go by them", self.node);
+        let reason = format!(
+            "the users are stored, but node {} cannot check which nodes have applied them; run `kv-cli user wait`",
+            self.node
+        );
         missing.ok_or(TreeFailure::OutcomeUnknown { reason })
     }
 }

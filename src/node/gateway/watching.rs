@@ -1,7 +1,7 @@
 //! Watching for somebody who comes back with what was seen last.
 //!
-//! Watch first, then read, then wait, as the service asks of a watcher: a change between the read and the wait wakes it.
-//! Whether there is something new is told by a digest of what was read, not by the wake, so that wakes for nothing and
+//! Watch first, then read, then wait, as the service asks of a watcher: a change between the read and the wait watches it.
+//! Whether there is something new is told by a digest of what was read, not by the wake, so that watches for nothing and
 //! changes that were undone are not told.
 
 use xxhash_rust::xxh3::Xxh3;
@@ -16,26 +16,26 @@ use crate::wire::tree::{NodeStat, Seen, TreeFailure, Watched, WatchedNode};
 pub(super) const WATCHED_MAX: usize = 1_000;
 
 /// Why nothing could be watched.
-pub(super) enum NotWatched {
+pub(super) enum WatchError {
     /// The service says so.
     Service(Error),
     /// There is too much of it.
     TooMany,
 }
 
-impl From<Error> for NotWatched {
-    fn from(error: Error) -> NotWatched {
-        NotWatched::Service(error)
+impl From<Error> for WatchError {
+    fn from(error: Error) -> WatchError {
+        WatchError::Service(error)
     }
 }
 
-impl NotWatched {
-    /// What to tell of it.
-    pub fn into_failure(self, tell: impl FnOnce(Error) -> TreeFailure) -> TreeFailure {
+impl WatchError {
+    /// What to to_failure of it.
+    pub fn into_failure(self, to_failure: impl FnOnce(Error) -> TreeFailure) -> TreeFailure {
         match self {
-            NotWatched::Service(error) => tell(error),
-            NotWatched::TooMany => {
-                let reason = format!("there are more than {WATCHED_MAX} nodes below; watch a part of them");
+            WatchError::Service(error) => to_failure(error),
+            WatchError::TooMany => {
+                let reason = format!("the subtree has more than {WATCHED_MAX} znodes; watch a smaller subtree");
                 TreeFailure::Invalid { reason }
             }
         }
@@ -48,8 +48,8 @@ pub(super) async fn watch(
     path: &Path,
     subtree: bool,
     seen: Option<Seen>,
-) -> Result<Watched, NotWatched> {
-    let mut wakes = Wakes::begin(session, path, subtree).await?;
+) -> Result<Watched, WatchError> {
+    let mut watches = Watches::begin(session, path, subtree).await?;
     loop {
         let mut watched = read(session, path, subtree).await?;
         if seen.is_some_and(|seen| watched.seen.revision < seen.revision) {
@@ -60,24 +60,24 @@ pub(super) async fn watch(
         if seen.is_none_or(|seen| watched.seen.digest != seen.digest) {
             return Ok(watched);
         }
-        wakes.next().await?;
+        watches.next().await?;
     }
 }
 
 /// What the service is asked to watch.
-struct Wakes {
+struct Watches {
     first: Box<dyn Watch>,
     /// A node alone is watched for its data and for its children.
     second: Option<Box<dyn Watch>>,
 }
 
-impl Wakes {
-    async fn begin(session: &dyn Session, path: &Path, subtree: bool) -> Result<Wakes, Error> {
+impl Watches {
+    async fn begin(session: &dyn Session, path: &Path, subtree: bool) -> Result<Watches, Error> {
         if subtree {
-            return Ok(Wakes { first: session.watch(path, Scope::Subtree).await?, second: None });
+            return Ok(Watches { first: session.watch(path, Scope::Subtree).await?, second: None });
         }
         let first = session.watch(path, Scope::Node).await?;
-        Ok(Wakes { first, second: Some(session.watch(path, Scope::Children).await?) })
+        Ok(Watches { first, second: Some(session.watch(path, Scope::Children).await?) })
     }
 
     async fn next(&mut self) -> Result<(), Error> {
@@ -90,12 +90,12 @@ impl Wakes {
     }
 }
 
-async fn read(session: &dyn Session, path: &Path, subtree: bool) -> Result<Watched, NotWatched> {
+async fn read(session: &dyn Session, path: &Path, subtree: bool) -> Result<Watched, WatchError> {
     let (mut nodes, mut children, mut revision) = (vec![], vec![], 0);
     if subtree {
         let walk = walk(session, path, WATCHED_MAX).await?;
         if walk.left_off {
-            return Err(NotWatched::TooMany);
+            return Err(WatchError::TooMany);
         }
         revision = walk.revision.0;
         let node = |(path, found): &(Path, _)| WatchedNode { path: path.to_string(), data: None, stat: stat(found) };

@@ -13,9 +13,9 @@ use crate::node::transfer::Presence;
 use crate::node::view::RingView;
 
 /// All hints of a target that is not reachable are not looked through again for the sake of a few new ones before this has passed,
-const LOOK_AGAIN_MIN: Duration = Duration::from_secs(10);
+const RESCAN_DELAY_MIN: Duration = Duration::from_secs(10);
 /// nor before so many times what it took: they may be many.
-const LOOK_AGAIN_TIMES: u32 = 20;
+const RESCAN_DELAY_FACTOR: u32 = 20;
 
 /// The delivery of the hints for one target.
 pub(super) struct Delivery {
@@ -26,9 +26,9 @@ pub(super) struct Delivery {
     /// and where in them.
     pub after: Option<Bytes>,
     /// Sent and not acknowledged by all.
-    pub waiting: BTreeMap<u64, Waiting>,
+    pub waiting: BTreeMap<u64, SentHint>,
     /// When to give this round up.
-    pub patience: Moment,
+    pub deadline: Moment,
     /// When it began,
     pub begun: Moment,
     /// and the bytes acknowledged since.
@@ -40,7 +40,7 @@ pub(super) struct Delivery {
 }
 
 /// That all hints of a target were looked through, and none was left that goes to others.
-pub(super) struct Look {
+pub(super) struct CompletedScan {
     /// By this ring, or later ones.
     epoch: Epoch,
     /// So many wait for nobody but their target.
@@ -49,7 +49,7 @@ pub(super) struct Look {
 }
 
 /// A copy that was sent.
-pub(super) struct Waiting {
+pub(super) struct SentHint {
     pub key: Key,
     /// The version that was sent.
     pub clock: Clock,
@@ -65,15 +65,15 @@ pub(super) struct Waiting {
 
 impl Delivery {
     /// From the first hint on.
-    pub fn new(epoch: Epoch, begun: Moment, patience: Moment) -> Delivery {
+    pub fn new(epoch: Epoch, begun: Moment, deadline: Moment) -> Delivery {
         let (waiting, leaves_some) = (BTreeMap::new(), false);
-        Delivery { epoch, arbiter: 0, after: None, waiting, patience, begun, bytes: 0, leaves_some, kept: 0 }
+        Delivery { epoch, arbiter: 0, after: None, waiting, deadline, begun, bytes: 0, leaves_some, kept: 0 }
     }
 
     /// All hints were read; `None` if some are left that go to others.
-    pub fn ended(&self, now: Moment) -> Option<Look> {
-        let again = now + LOOK_AGAIN_MIN.max(now.duration_since(self.begun).saturating_mul(LOOK_AGAIN_TIMES));
-        (!self.leaves_some).then_some(Look { epoch: self.epoch, kept: self.kept, again })
+    pub fn ended(&self, now: Moment) -> Option<CompletedScan> {
+        let again = now + RESCAN_DELAY_MIN.max(now.duration_since(self.begun).saturating_mul(RESCAN_DELAY_FACTOR));
+        (!self.leaves_some).then_some(CompletedScan { epoch: self.epoch, kept: self.kept, again })
     }
 
     /// Whether an answer from this store is waited for.
@@ -82,7 +82,7 @@ impl Delivery {
     }
 
     /// A store has acknowledged a copy. Returns it when that was the last one.
-    pub fn acknowledged(&mut self, id: u64, by: StoreId) -> Option<Waiting> {
+    pub fn acknowledged(&mut self, id: u64, by: StoreId) -> Option<SentHint> {
         let waiting = self.waiting.get_mut(&id)?;
         waiting.to.remove(&by);
         self.bytes += waiting.bytes;
@@ -90,7 +90,7 @@ impl Delivery {
     }
 }
 
-impl Look {
+impl CompletedScan {
     /// Whether to look again, now that `count` hints are held for the target: the ring is another one, or there are some that were not
     /// seen. Those may have been on their way to the disk, or have come since from somebody who went by an older ring, or be of a newer
     /// version than was delivered.

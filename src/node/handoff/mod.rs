@@ -6,7 +6,7 @@
 //!
 //! How many bytes a second leave for all targets together is limited ([`Pace`]), so that what was kept over days does not crowd out
 //! requests. A target that does not take what it is sent is left alone for a while that grows (`retry`). What could not be kept for
-//! a target it is told when it is back (`telling`).
+//! a target it is told when it is back (`notices`).
 //!
 //! A target may have lost its place of a key to others meanwhile, or be no member any more. Then the copy goes to all who have a
 //! place of it now, and is dropped when all of them have acknowledged it. To find such hints, those of a target that is not
@@ -16,9 +16,9 @@
 //! something.
 
 mod delivery;
+mod missed_writes;
 mod report;
 mod retry;
-mod telling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use self::delivery::{Delivery, Look, Waiting, around, is_down, recipients};
+use self::delivery::{CompletedScan, Delivery, SentHint, around, is_down, recipients};
+use self::missed_writes::PendingNotices;
 use self::retry::Retry;
-use self::telling::Telling;
 use super::env::{Env, Moment, now};
 use super::periodic;
 use super::replica::messages::{HeldHint, OwnAnswer, OwnQuestion};
@@ -79,12 +79,12 @@ pub struct Handoff {
     stores: Stores,
     deliveries: BTreeMap<StoreId, Delivery>,
     /// When all hints of a target were last looked through without leaving any that goes to others.
-    looked_through: BTreeMap<StoreId, Look>,
+    completed_scans: BTreeMap<StoreId, CompletedScan>,
     /// The targets of the pages that are being read.
     scans: BTreeMap<u64, StoreId>,
     /// Targets that did not take what they were sent last.
     retries: BTreeMap<StoreId, Retry>,
-    telling: Telling,
+    notices: PendingNotices,
     /// How fast all of them are served, by the time since this began.
     pace: Pace,
     began: Moment,
@@ -98,10 +98,10 @@ impl Handoff {
             stores: Stores::new(Origin::Handoff, parts.own, parts.replicas.clone()),
             parts,
             deliveries: BTreeMap::new(),
-            looked_through: BTreeMap::new(),
+            completed_scans: BTreeMap::new(),
             scans: BTreeMap::new(),
             retries: BTreeMap::new(),
-            telling: Telling::new(),
+            notices: PendingNotices::new(),
             pace,
             began: now(),
         }
@@ -111,27 +111,27 @@ impl Handoff {
         if !self.stores.can_ask() {
             return;
         }
-        let late = self.deliveries.iter().filter(|(_, delivery)| delivery.patience <= now());
+        let late = self.deliveries.iter().filter(|(_, delivery)| delivery.deadline <= now());
         let late: Vec<StoreId> = late.map(|(target, _)| *target).collect();
-        late.into_iter().for_each(|target| self.give_up(target, "it does not answer".into()));
+        late.into_iter().for_each(|target| self.give_up(target, "delivery timed out".into()));
         let deliveries = &self.deliveries;
         self.scans.retain(|_, target| deliveries.contains_key(target));
         let (reachable, epoch) = (self.parts.health.load_full(), self.parts.ring.load().ring.epoch);
         let backlogs = self.parts.hints.backlogs();
         let targets: BTreeSet<StoreId> = backlogs.targets().map(|(target, _)| target).collect();
-        self.looked_through.retain(|target, _| targets.contains(target));
+        self.completed_scans.retain(|target, _| targets.contains(target));
         self.retries.retain(|target, _| targets.contains(target));
         for (target, backlog) in backlogs.targets() {
-            let look = self.looked_through.get(&target);
+            let look = self.completed_scans.get(&target);
             let is_due = reachable.binary_search(&target).is_ok()
                 || look.is_none_or(|look| look.is_due_again(epoch, backlog.keys, now()));
             let may_be_tried = self.retries.get(&target).is_none_or(|retry| retry.at <= now());
             if is_due && may_be_tried && !self.deliveries.contains_key(&target) {
-                self.deliveries.insert(target, Delivery::new(epoch, now(), self.patience()));
+                self.deliveries.insert(target, Delivery::new(epoch, now(), self.deadline()));
                 self.scan(target);
             }
         }
-        self.tell_missed(&reachable);
+        self.send_notices(&reachable);
     }
 
     /// A target does not take what it is sent: it is left alone for a while.
@@ -143,34 +143,34 @@ impl Handoff {
     }
 
     /// Reads the next page for a target as soon as the pace allows it.
-    fn go_on(&mut self, target: StoreId, ctx: &mut Context<Self>) {
+    fn advance(&mut self, target: StoreId, ctx: &mut Context<Self>) {
         let wait = self.pace.wait(self.began.elapsed());
         if wait.is_zero() {
             return self.scan(target);
         }
-        let patience = self.patience() + wait;
+        let deadline = self.deadline() + wait;
         if let Some(delivery) = self.deliveries.get_mut(&target) {
-            delivery.patience = patience;
-            ctx.run_later(wait, move |this, ctx| this.go_on(target, ctx));
+            delivery.deadline = deadline;
+            ctx.run_later(wait, move |this, ctx| this.advance(target, ctx));
         }
     }
 
-    fn patience(&self) -> Moment {
+    fn deadline(&self) -> Moment {
         now() + Duration::from_millis(self.parts.config.node.timing.request_timeout_ms)
     }
 
     /// Reads the next page for a target.
     fn scan(&mut self, target: StoreId) {
-        let patience = self.patience();
+        let deadline = self.deadline();
         let Some(delivery) = self.deliveries.get_mut(&target) else { return };
         if delivery.arbiter >= self.stores.arbiters() {
             if let Some(look) = delivery.ended(now()) {
-                self.looked_through.insert(target, look);
+                self.completed_scans.insert(target, look);
             }
             self.deliveries.remove(&target);
             return;
         }
-        delivery.patience = patience;
+        delivery.deadline = deadline;
         let (id, after) = (self.stores.number(), delivery.after.clone());
         self.scans.insert(id, target);
         // Each arbiter has the partition of its own number.
@@ -211,7 +211,7 @@ impl Handoff {
             let epoch = view.ring.since(partition);
             let bytes = (key.name.len() + object.len()) as u64;
             self.pace.spend(bytes * to.len() as u64);
-            let (id, waiting) = (self.stores.number(), Waiting { key, clock, bytes, to, is_redirected, missing });
+            let (id, waiting) = (self.stores.number(), SentHint { key, clock, bytes, to, is_redirected, missing });
             if waiting.to.is_empty() {
                 settled.push(waiting);
                 continue;
@@ -226,14 +226,14 @@ impl Handoff {
         let is_empty = self.stores.is_empty();
         self.settle(target, settled);
         if is_empty {
-            self.go_on(target, ctx);
+            self.advance(target, ctx);
         }
     }
 
     /// These are durable wherever they belong.
-    fn settle(&mut self, target: StoreId, settled: Vec<Waiting>) {
+    fn settle(&mut self, target: StoreId, settled: Vec<SentHint>) {
         let view = self.parts.ring.load_full();
-        for Waiting { key, clock, is_redirected, missing, .. } in settled {
+        for SentHint { key, clock, is_redirected, missing, .. } in settled {
             if is_redirected {
                 self.parts.stats.count(Counter::HintsRedirected);
             }
@@ -246,7 +246,7 @@ impl Handoff {
 
     fn acknowledged(&mut self, from: StoreId, answers: Vec<ToCoordinator>, ctx: &mut Context<Self>) {
         let node = self.parts.ring.load().ring.node_of(from);
-        let mut settled: BTreeMap<StoreId, Vec<Waiting>> = BTreeMap::new();
+        let mut settled: BTreeMap<StoreId, Vec<SentHint>> = BTreeMap::new();
         let mut refused: BTreeMap<StoreId, String> = BTreeMap::new();
         for answer in answers {
             let (id, result) = match answer {
@@ -254,7 +254,7 @@ impl Handoff {
                 ToCoordinator::Failed { id, error } => (id, Err(error)),
                 _ => continue,
             };
-            if result.is_ok() && self.was_told(id) {
+            if result.is_ok() && self.on_notice_acknowledged(id) {
                 continue;
             }
             let Some((target, delivery)) = self.deliveries.iter_mut().find(|(_, d)| d.waiting.contains_key(&id)) else {
@@ -269,7 +269,7 @@ impl Handoff {
                 Err(error) => {
                     delivery.waiting.remove(&id);
                     delivery.leaves_some = true;
-                    refused.insert(*target, format!("node {node} did not take a hint: {error}"));
+                    refused.insert(*target, format!("node {node} rejected a hint: {error}"));
                 }
             }
         }
@@ -279,7 +279,7 @@ impl Handoff {
                 log::info!("{reason}");
                 self.give_up(target, reason);
             } else if self.deliveries.get(&target).is_some_and(|delivery| delivery.waiting.is_empty()) {
-                self.go_on(target, ctx);
+                self.advance(target, ctx);
             }
         }
     }
@@ -322,7 +322,7 @@ impl Handler<StoreEvent> for Handoff {
                 let node = self.parts.ring.load().ring.node_of(from);
                 let cut = self.deliveries.iter().filter(|(_, delivery)| delivery.waits_for(from));
                 let cut: Vec<StoreId> = cut.map(|(target, _)| *target).collect();
-                cut.into_iter().for_each(|target| self.give_up(target, format!("the link to node {node} broke")));
+                cut.into_iter().for_each(|target| self.give_up(target, format!("lost the connection to node {node}")));
             }
         }
     }

@@ -57,11 +57,11 @@ impl Handoff {
         match (self.retries.get(&target), self.parts.ring.load().ring.member(target)) {
             (Some(retry), _) if retry.at > now() => {
                 let seconds = (retry.at - now()).as_secs() + 1;
-                format!("{}; tried again in {seconds} s", retry.reason)
+                format!("{}; retrying in {seconds} s", retry.reason)
             }
-            (_, None) => "it is no member any more, and one of those who own the keys now is down".into(),
+            (_, None) => "the target is no longer a member, and a current primary of the keys is down".into(),
             (_, Some(member)) if !is_reachable => format!("node {} is down", member.node),
-            (_, Some(_)) => "it begins in a moment".into(),
+            (_, Some(_)) => "delivery is about to start".into(),
         }
     }
 }

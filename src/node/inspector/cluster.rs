@@ -93,7 +93,7 @@ impl Facts<'_> {
         let trouble = match (up, peer) {
             (true, _) if node == self.asked => self.clock.clone(),
             (true, peer) => peer.and_then(|peer| peer.trouble.clone()),
-            (false, Some(peer)) => Some(peer.trouble.clone().unwrap_or_else(|| "no link yet".into())),
+            (false, Some(peer)) => Some(peer.trouble.clone().unwrap_or_else(|| "not connected yet".into())),
             (false, None) => Some("no node serves this store".into()),
         };
         let (standing, liveness) = (self.standing(member), self.liveness(member));

@@ -43,7 +43,7 @@ async fn count(parts: Arc<InspectorParts>, bucket: Option<Bytes>, reaping: ReapR
     loop {
         let found: Result<_, StorageError> = parts.engine.scan(Space::Meta, queue::all(), after.as_deref(), SCAN);
         let found = found.unwrap_or_else(|error| {
-            log::error!("cannot read the queue of tombstones: {error}");
+            log::error!("cannot read the tombstone queue: {error}");
             vec![]
         });
         found

@@ -16,7 +16,7 @@ use crate::node::env::{Moment, now};
 use crate::wire::message::ToReplica;
 
 /// A bucket that is being counted. Its number is that of the calls to all owners.
-pub(super) struct Counting {
+pub(super) struct PendingCount {
     counted: Counted,
     /// Partitions whose count is missing, and who was asked.
     missing: BTreeMap<Partition, StoreId>,
@@ -51,7 +51,7 @@ impl Lister {
         let alarm = ctx.run_later(deadline.saturating_duration_since(now()), move |this, ctx| {
             this.count_without(id, |_| true, ctx)
         });
-        self.counting.insert(id, Counting { counted, missing, alarm, answer });
+        self.counting.insert(id, PendingCount { counted, missing, alarm, answer });
         self.end_count(id, ctx);
         answered
     }
@@ -79,7 +79,7 @@ impl Lister {
 
     fn end_count(&mut self, id: u64, ctx: &mut Context<Self>) {
         if self.counting.get(&id).is_some_and(|counting| counting.missing.is_empty())
-            && let Some(Counting { counted, alarm, answer, .. }) = self.counting.remove(&id)
+            && let Some(PendingCount { counted, alarm, answer, .. }) = self.counting.remove(&id)
         {
             ctx.cancel_future(alarm);
             // Who asked may have gone.

@@ -21,8 +21,8 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::oneshot;
 
-use self::counting::Counting;
-use self::page::{Asked, owner_page};
+use self::counting::PendingCount;
+use self::page::{PageRequest, owner_page};
 use super::env::{Env, Moment, now};
 use super::replica::Replica;
 use super::stats::{Counter, Stats};
@@ -61,16 +61,16 @@ pub struct ListerParts {
 pub struct Lister {
     parts: ListerParts,
     stores: Stores,
-    gathering: BTreeMap<u64, Gathering>,
-    counting: BTreeMap<u64, Counting>,
+    gathering: BTreeMap<u64, PendingPage>,
+    counting: BTreeMap<u64, PendingCount>,
 }
 
 /// What becomes of a page.
 type Outcome = Result<ListPage, Failure>;
 
 /// A page on its way.
-struct Gathering {
-    asked: Asked,
+struct PendingPage {
+    asked: PageRequest,
     /// The ring by which the owners were chosen.
     view: Arc<RingView>,
     coverage: Coverage,
@@ -103,7 +103,7 @@ impl Lister {
             self.parts.stats.count(Counter::Overloaded);
             return Err(Failure::Overloaded { limit: "limits.listings_max".into(), retry_after_ms: BUSY_MS });
         }
-        let asked = Asked::check(request, deleted, &limits.object, self.parts.ring.load().ring.partitions())?;
+        let asked = PageRequest::check(request, deleted, &limits.object, self.parts.ring.load().ring.partitions())?;
         self.parts.stats.count(Counter::ListPages);
         let (answer, answered) = oneshot::channel();
         self.gather(asked, deadline, answer, ctx);
@@ -111,7 +111,13 @@ impl Lister {
     }
 
     /// Begins a page by the present ring.
-    fn gather(&mut self, asked: Asked, deadline: Moment, answer: oneshot::Sender<Outcome>, ctx: &mut Context<Self>) {
+    fn gather(
+        &mut self,
+        asked: PageRequest,
+        deadline: Moment,
+        answer: oneshot::Sender<Outcome>,
+        ctx: &mut Context<Self>,
+    ) {
         let view = self.parts.ring.load_full();
         let bucket = view.buckets.get(&asked.request.bucket);
         let sizes = match read_sizes(&Options::default(), bucket, view.ring.replication) {
@@ -129,7 +135,7 @@ impl Lister {
             ctx.run_later(patience, move |this, ctx| this.on_slow(id, ctx)),
             ctx.run_later(deadline.saturating_duration_since(now()), move |this, ctx| this.on_deadline(id, ctx)),
         ];
-        self.gathering.insert(id, Gathering { asked, view, coverage, deadline, alarms, answer });
+        self.gathering.insert(id, PendingPage { asked, view, coverage, deadline, alarms, answer });
         self.act(id, step, ctx);
     }
 
@@ -138,7 +144,7 @@ impl Lister {
             CoverageStep::Ask(stores) => self.ask(id, stores),
             CoverageStep::Enough => {
                 let Some(gathered) = self.remove(id, ctx) else { return };
-                let Gathering { asked, view, coverage, answer, .. } = gathered;
+                let PendingPage { asked, view, coverage, answer, .. } = gathered;
                 let page = asked.page(&view, coverage.into_pages(), self.parts.env.wall_ms());
                 drop(answer.send(Ok(page)));
             }
@@ -162,7 +168,7 @@ impl Lister {
         };
         let has_moved = matches!(result, Err(ReplicaError::Moved(_)));
         if has_moved && self.parts.ring.load().ring.epoch > gathering.view.ring.epoch {
-            if let Some(Gathering { asked, deadline, answer, .. }) = self.remove(id, ctx) {
+            if let Some(PendingPage { asked, deadline, answer, .. }) = self.remove(id, ctx) {
                 self.gather(asked, deadline, answer, ctx);
             }
             return;
@@ -189,7 +195,7 @@ impl Lister {
 
     /// The link to `store` is gone: whoever waits for it waits in vain.
     fn on_lost(&mut self, store: StoreId, ctx: &mut Context<Self>) {
-        let awaits = |(id, gathering): (&u64, &Gathering)| gathering.coverage.awaits(store).then_some(*id);
+        let awaits = |(id, gathering): (&u64, &PendingPage)| gathering.coverage.awaits(store).then_some(*id);
         let waiting: Vec<u64> = self.gathering.iter().filter_map(awaits).collect();
         for id in waiting {
             self.on_scanned(id, store, Err(ReplicaError::Unreachable), ctx);
@@ -201,12 +207,12 @@ impl Lister {
 
     /// Answers that too few owners did.
     fn fall_short(&mut self, id: u64, ctx: &mut Context<Self>) {
-        let Some(Gathering { asked, view, coverage, answer, .. }) = self.remove(id, ctx) else { return };
+        let Some(PendingPage { asked, view, coverage, answer, .. }) = self.remove(id, ctx) else { return };
         self.parts.stats.count(Counter::QuorumFailures);
         drop(answer.send(Err(asked.not_covered(&view, coverage.shortfall()))));
     }
 
-    fn remove(&mut self, id: u64, ctx: &mut Context<Self>) -> Option<Gathering> {
+    fn remove(&mut self, id: u64, ctx: &mut Context<Self>) -> Option<PendingPage> {
         let gathering = self.gathering.remove(&id)?;
         gathering.alarms.into_iter().for_each(|alarm| _ = ctx.cancel_future(alarm));
         Some(gathering)

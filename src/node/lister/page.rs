@@ -10,7 +10,7 @@ use crate::wire::list::{ListPage, ListRequest, Listed, Scan, Scanned, ScannedKey
 use crate::wire::message::ReplicaError;
 
 /// A page that can be gathered.
-pub(super) struct Asked {
+pub(super) struct PageRequest {
     pub request: ListRequest,
     /// Whether what is not live is named too.
     deleted: bool,
@@ -18,9 +18,14 @@ pub(super) struct Asked {
     pub cursor: Cursor,
 }
 
-impl Asked {
+impl PageRequest {
     /// Refuses what no cluster with so many partitions can answer.
-    pub fn check(mut request: ListRequest, deleted: bool, limits: &Limits, partitions: u32) -> Result<Asked, Failure> {
+    pub fn check(
+        mut request: ListRequest,
+        deleted: bool,
+        limits: &Limits,
+        partitions: u32,
+    ) -> Result<PageRequest, Failure> {
         let is_of_a_bucket = !request.bucket.is_empty();
         if is_of_a_bucket {
             limits.check_prefix(&request.bucket, &request.prefix)?;
@@ -31,7 +36,7 @@ impl Asked {
             limits.check_prefix(&request.bucket, name)?;
         }
         request.keys_max = request.keys_max.clamp(1, PAGE_KEYS_MAX);
-        Ok(Asked { request, deleted, cursor })
+        Ok(PageRequest { request, deleted, cursor })
     }
 
     /// What each owner is asked.
@@ -43,7 +48,7 @@ impl Asked {
 
     /// The answer, at this time by the wall clock.
     pub fn page(self, view: &RingView, pages: Vec<OwnerPage>, now_ms: u64) -> ListPage {
-        let Asked { request, deleted, cursor } = self;
+        let PageRequest { request, deleted, cursor } = self;
         let conflict = view.buckets.get(&request.bucket).conflict;
         let merged = merge(pages, request.keys_max as usize, conflict);
         let partitions = view.ring.partitions();

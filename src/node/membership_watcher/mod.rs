@@ -39,7 +39,7 @@ use crate::coordination::{Membership, SharedSession};
 use crate::core::access::Users;
 
 /// How long [`Leave`] waits for the service to end the session; after that it ends by its timeout.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps the last known membership and users, for a start without the service.
 pub trait LastKnown: Send + Sync {
@@ -123,10 +123,10 @@ impl Handler<Leave> for MembershipWatcher {
         let session = parts.session.swap(None);
         Box::pin(async move {
             let Some(session) = session else { return };
-            match tokio::time::timeout(LEAVE_PATIENCE, session.close()).await {
+            match tokio::time::timeout(LEAVE_TIMEOUT, session.close()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => log::info!("the session ends by its timeout: {error}"),
-                Err(_) => log::info!("the session ends by its timeout: the service does not answer"),
+                Ok(Err(error)) => log::info!("cannot close the coordination session; it will expire instead: {error}"),
+                Err(_) => log::info!("closing the coordination session timed out; it will expire instead"),
             }
         })
     }

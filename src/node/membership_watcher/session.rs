@@ -28,19 +28,19 @@ const RENEWALS_IN_TROUBLE: u32 = 16;
 /// A new ring is read at once. Other news, mostly how far nodes are with one, may wait for more of its kind: to read all costs a
 /// millisecond or two, on all nodes in the same moment.
 const GATHER: Duration = Duration::from_millis(200);
-/// The random stream of the pauses, apart from those of the links.
+/// The random stream of the backoff, apart from those of the links.
 const PLACE: u64 = u64::MAX;
 
 /// Why a session is given up.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum SessionEnd {
     #[error(transparent)]
     Registry(#[from] Error),
     #[error("no answer in {} s", .0.as_secs_f32())]
     NoAnswer(Duration),
     /// What it accepted by an older ring is not durable yet. The others must not wait for it for ever, and may go on without it
     /// once it has no lease.
-    #[error("its disk has not taken in {} s what was written by an older ring; others go on without this node", .0.as_secs_f32())]
+    #[error("writes accepted under an older ring were not persisted within {} s; the cluster continues without this node", .0.as_secs_f32())]
     Behind(Duration),
     #[error("{0}")]
     Ring(#[from] crate::node::ring_manager::NotPublished),
@@ -48,9 +48,9 @@ enum Ended {
     Stopping(#[from] actix::MailboxError),
 }
 
-impl From<api::Error> for Ended {
-    fn from(error: api::Error) -> Ended {
-        Ended::Registry(error.into())
+impl From<api::Error> for SessionEnd {
+    fn from(error: api::Error) -> SessionEnd {
+        SessionEnd::Registry(error.into())
     }
 }
 
@@ -58,7 +58,7 @@ impl From<api::Error> for Ended {
 pub(super) async fn hold_sessions(parts: WatcherParts) {
     let rng = parts.env.rng(PLACE, Purpose::Reconnect);
     let mut watcher = Watcher {
-        pauses: Pauses { rng, next: PAUSE_MIN },
+        backoff: Backoff { rng, next: PAUSE_MIN },
         published: None,
         adopted: None,
         are_users_kept: true,
@@ -72,15 +72,15 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
         watcher.parts.lease.end();
         let session = watcher.parts.session.swap(None);
         match ended {
-            Ended::Registry(Error::Verdict(verdict)) => {
-                log::info!("this node does not go on as it is: {verdict}");
+            SessionEnd::Registry(Error::Verdict(verdict)) => {
+                log::info!("this node cannot continue with its store: {verdict}");
                 return watcher.parts.listener.refused(&verdict);
             }
-            Ended::Stopping(_) => return,
-            Ended::Registry(Error::NotFounded) => log::info!("there is no cluster yet: it is being made"),
+            SessionEnd::Stopping(_) => return,
+            SessionEnd::Registry(Error::NotFounded) => log::info!("waiting for the cluster to be created"),
             ref ended => log::warn!("this node has no session with the coordination service: {ended}"),
         }
-        let is_behind = matches!(ended, Ended::Behind(_));
+        let is_behind = matches!(ended, SessionEnd::Behind(_));
         if let Some(session) = session.filter(|session| *session.state().borrow() != SessionState::Expired) {
             // Whatever is left of it is of no use any more; the service ends it by its timeout if this does not reach it.
             drop(timeout(PAUSE_MAX, session.close()).await);
@@ -88,13 +88,13 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
         if is_behind && watcher.parts.ring_manager.send(Adopt).await.is_err() {
             return;
         }
-        watcher.pauses.pause().await;
+        watcher.backoff.pause().await;
     }
 }
 
 struct Watcher {
     parts: WatcherParts,
-    pauses: Pauses,
+    backoff: Backoff,
     /// The newest ring that was passed on and kept.
     published: Option<Epoch>,
     /// The newest ring by which alone this node works.
@@ -109,10 +109,10 @@ struct Watcher {
 
 impl Watcher {
     /// Opens a session and takes part until it ends. It is published from the beginning, so that it can be closed.
-    async fn hold_session(&mut self) -> Result<Infallible, Ended> {
+    async fn hold_session(&mut self) -> Result<Infallible, SessionEnd> {
         let patience = self.parts.timeout;
         let opened = timeout(patience, self.parts.service.open(patience)).await;
-        let session = Arc::new(opened.map_err(|_| Ended::NoAnswer(patience))??);
+        let session = Arc::new(opened.map_err(|_| SessionEnd::NoAnswer(patience))??);
         let mut state = session.state();
         self.parts.session.store(Some(session.clone()));
         tokio::select! {
@@ -122,12 +122,12 @@ impl Watcher {
         }
     }
 
-    async fn take_part(&mut self, session: &dyn Session) -> Result<Infallible, Ended> {
+    async fn take_part(&mut self, session: &dyn Session) -> Result<Infallible, SessionEnd> {
         let patience = self.parts.timeout;
         let (admitted, watch) =
-            timeout(patience, self.arrive(session)).await.map_err(|_| Ended::NoAnswer(patience))??;
-        log::info!("node {} holds session {} with the coordination service", admitted.node, session.id());
-        self.pauses.reset();
+            timeout(patience, self.arrive(session)).await.map_err(|_| SessionEnd::NoAnswer(patience))??;
+        log::info!("node {} opened session {} with the coordination service", admitted.node, session.id());
+        self.backoff.reset();
         let (parts, granted) = (self.parts.clone(), session.timeout());
         tokio::select! {
             biased;
@@ -138,7 +138,7 @@ impl Watcher {
 
     /// What comes before the first strict request: the service is caught up with, the start registered, the ring loaded and
     /// acknowledged, and only then the lease extended.
-    async fn arrive(&mut self, session: &dyn Session) -> Result<(Admitted, Box<dyn Watch>), Ended> {
+    async fn arrive(&mut self, session: &dyn Session) -> Result<(Admitted, Box<dyn Watch>), SessionEnd> {
         session.sync().await?;
         let admitted = registry::register(session, &self.parts.joiner, self.parts.env.wall_ms()).await?;
         let root = registry::ROOT.parse().map_err(|error| Error::Invalid { reason: format!("{error}") })?;
@@ -154,7 +154,7 @@ impl Watcher {
         session: &dyn Session,
         admitted: &Admitted,
         mut watch: Box<dyn Watch>,
-    ) -> Result<Infallible, Ended> {
+    ) -> Result<Infallible, SessionEnd> {
         loop {
             match self.are_users_kept {
                 true => watch.changed().await?,
@@ -164,17 +164,19 @@ impl Watcher {
             self.gather(session, &mut *watch).await?;
             while let Err(ended) = self.refresh(session, admitted).await {
                 match ended {
-                    Ended::Registry(error) if error.retryable() => log::info!("the registry is read again: {error}"),
+                    SessionEnd::Registry(error) if error.retryable() => {
+                        log::info!("cannot read the cluster metadata, retrying: {error}")
+                    }
                     ended => return Err(ended),
                 }
-                self.pauses.pause().await;
+                self.backoff.pause().await;
             }
-            self.pauses.reset();
+            self.backoff.reset();
         }
     }
 
     /// Something has changed: returns when it should be read.
-    async fn gather(&self, session: &dyn Session, watch: &mut dyn Watch) -> Result<(), Ended> {
+    async fn gather(&self, session: &dyn Session, watch: &mut dyn Watch) -> Result<(), SessionEnd> {
         let until = now() + GATHER;
         // Whoever reads all tells what is wrong.
         while !self.reader.is_ring_new(session).await.unwrap_or(true) {
@@ -187,7 +189,7 @@ impl Watcher {
     }
 
     /// Reads the registry, judges oneself, and passes on what is new. The ring is acknowledged once this node works by it alone.
-    async fn refresh(&mut self, session: &dyn Session, admitted: &Admitted) -> Result<(), Ended> {
+    async fn refresh(&mut self, session: &dyn Session, admitted: &Admitted) -> Result<(), SessionEnd> {
         let start = Start { store: admitted.store, ..self.parts.joiner.start };
         loop {
             let view = Arc::new(self.reader.read(session).await?);
@@ -208,7 +210,7 @@ impl Watcher {
             if self.adopted != Some(epoch) && !mutant!(AcknowledgeWithWritesInFlight) {
                 let patience = session.timeout();
                 let adopted = timeout(patience, parts.ring_manager.send(Adopt)).await;
-                adopted.map_err(|_| Ended::Behind(patience))??;
+                adopted.map_err(|_| SessionEnd::Behind(patience))??;
                 self.adopted = Some(epoch);
             }
             let is_member = view.ring.members.iter().any(|member| member.store == start.store);
@@ -220,17 +222,24 @@ impl Watcher {
         }
     }
 
-    async fn publish_users(&mut self, session: &dyn Session) -> Result<(), Ended> {
+    async fn publish_users(&mut self, session: &dyn Session) -> Result<(), SessionEnd> {
         match self.reader.users(session).await {
             Ok(users) => self.are_users_kept &= self.parts.users.swap(users.clone()) == users,
-            Err(error @ Error::Malformed { .. }) => log::error!("this node goes by the users that it knew: {error}"),
+            Err(error @ Error::Malformed { .. }) => {
+                log::error!("cannot decode the users; enforcing the last known users and permissions: {error}")
+            }
             Err(error) => return Err(error.into()),
         }
         Ok(())
     }
 
     /// Says by which users this node goes, once no restart can take it back to earlier ones.
-    async fn confirm_users(&mut self, session: &dyn Session, admitted: &Admitted, view: &View) -> Result<(), Ended> {
+    async fn confirm_users(
+        &mut self,
+        session: &dyn Session,
+        admitted: &Admitted,
+        view: &View,
+    ) -> Result<(), SessionEnd> {
         let users = self.parts.users.load_full();
         if !self.are_users_kept {
             let save = || timeout(session.timeout() / 2, self.parts.last_known.save(view.membership(), users.clone()));
@@ -245,7 +254,7 @@ impl Watcher {
 }
 
 /// Renews the session, and with it the lease, from the sending of each renewal. One without an answer is given up and sent anew.
-async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -> Result<Infallible, Ended> {
+async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -> Result<Infallible, SessionEnd> {
     let (usual, in_trouble) = (granted / RENEWALS, granted / RENEWALS_IN_TROUBLE);
     let mut pause = usual;
     loop {
@@ -255,24 +264,24 @@ async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -
             Ok(Ok(())) => usual,
             Ok(Err(api::Error::SessionExpired)) => return Err(api::Error::SessionExpired.into()),
             Ok(Err(error)) => {
-                log::info!("the session was not renewed: {error}");
+                log::info!("cannot renew the coordination session, retrying: {error}");
                 in_trouble
             }
             Err(_) => {
-                log::info!("the session was not renewed: no answer in {} ms", usual.as_millis());
+                log::info!("cannot renew the coordination session, retrying: no answer in {} ms", usual.as_millis());
                 in_trouble
             }
         };
     }
 }
 
-/// Growing pauses with jitter, so that nodes that failed together do not try again together.
-struct Pauses {
+/// Growing backoff with jitter, so that nodes that failed together do not try again together.
+struct Backoff {
     rng: StdRng,
     next: Duration,
 }
 
-impl Pauses {
+impl Backoff {
     async fn pause(&mut self) {
         let pause = self.next.mul_f64(self.rng.random_range(0.5..=1.0));
         self.next = (self.next * 2).min(PAUSE_MAX);

@@ -74,7 +74,7 @@ pub(super) struct Search {
 
 /// What a search looks for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
+pub(super) struct PruneCriteria {
     /// Contexts with so many idle entries or more,
     pub entries_min: usize,
     /// of versions held since then or longer.
@@ -90,7 +90,7 @@ impl Search {
         partitions: u32,
         owned: impl Fn(Partition) -> bool,
         keys: usize,
-        wanted: Wanted,
+        criteria: PruneCriteria,
     ) -> Result<Option<usize>, StorageError> {
         let (mut seen, mut bytes) = (0, 0);
         while seen < keys && bytes < BYTES_MAX {
@@ -107,7 +107,7 @@ impl Search {
             }
             for (stored, record) in &found {
                 bytes += record.len();
-                self.see(partition, stored, record, wanted);
+                self.see(partition, stored, record, criteria);
             }
             match found.last() {
                 Some((last, _)) if found.len() == chunk => self.after = Some(last.clone()),
@@ -117,12 +117,12 @@ impl Search {
         Ok(None)
     }
 
-    fn see(&mut self, partition: Partition, stored: &Bytes, record: &Bytes, wanted: Wanted) {
+    fn see(&mut self, partition: Partition, stored: &Bytes, record: &Bytes, criteria: PruneCriteria) {
         // What cannot be read is the business of repair.
         let Ok(Record { since_ms, object, .. }) = Record::decode(record) else { return };
         self.entries_most = self.entries_most.max(object.context.entries());
         // What fades goes whole.
-        if object.fades() || since_ms > wanted.until_ms || object.idle_entries() < wanted.entries_min {
+        if object.fades() || since_ms > criteria.until_ms || object.idle_entries() < criteria.entries_min {
             return;
         }
         let known = self.prunable.entry(partition).or_default();

@@ -10,10 +10,10 @@
 //!
 //! Nothing is kept over a restart but the queue itself, which is written with the records.
 
-mod asking;
 mod due;
 pub mod messages;
 mod report;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use self::due::{Search, Wanted};
+use self::due::{PruneCriteria, Search};
 use self::messages::ReportReaping;
 use super::disk::Disk;
 use super::env::{Env, Moment, now};
@@ -78,7 +78,7 @@ pub struct Reaper {
     started: Moment,
     /// The partition that is looked at next.
     next: u32,
-    rounds: BTreeMap<Partition, Running>,
+    rounds: BTreeMap<Partition, ActiveRound>,
     /// Of each question that was not answered, the partition and who was asked.
     questions: BTreeMap<u64, (Partition, StoreId)>,
     search: Search,
@@ -90,7 +90,7 @@ pub struct Reaper {
 }
 
 /// A round and how far its present step is.
-struct Running {
+struct ActiveRound {
     round: Round,
     /// The ring by which it asks.
     epoch: Epoch,
@@ -154,11 +154,11 @@ impl Reaper {
         let (view, own, reap) = (self.parts.ring.load(), self.parts.own, &self.parts.config.node.reap);
         let ring = &view.ring;
         let owned = |partition| ring.owners(partition).any(|owner| owner.store == own);
-        let wanted = Wanted { entries_min: reap.context_entries_min.into(), until_ms: self.until_ms(0) };
-        match self.search.look(&*self.parts.engine, ring.partitions(), owned, SEARCHED_MAX, wanted) {
+        let criteria = PruneCriteria { entries_min: reap.context_entries_min.into(), until_ms: self.until_ms(0) };
+        match self.search.look(&*self.parts.engine, ring.partitions(), owned, SEARCHED_MAX, criteria) {
             Ok(Some(entries_most)) => self.parts.stats.set(Gauge::ContextEntriesMost, entries_most as u64),
             Ok(None) => {}
-            Err(error) => log::warn!("cannot look for contexts to prune: {error}"),
+            Err(error) => log::warn!("cannot scan for causal contexts to prune: {error}"),
         }
     }
 
@@ -173,7 +173,7 @@ impl Reaper {
         let is_due = place.is_some()
             && (self.search.has(partition)
                 || due::is_any(&*self.parts.engine, partition, until_ms).unwrap_or_else(|error| {
-                    log::warn!("cannot look for what is due in partition {partition}: {error}");
+                    log::warn!("cannot read the tombstone queue of partition {partition}: {error}");
                     false
                 }));
         if !is_due {
@@ -182,7 +182,7 @@ impl Reaper {
         } else if self.rounds.len() < ROUNDS_MAX {
             match self.round(ring, partition, owners) {
                 Ok(round) => {
-                    let running = Running {
+                    let running = ActiveRound {
                         round,
                         epoch: ring.epoch,
                         until_ms,
@@ -205,7 +205,7 @@ impl Reaper {
         }
         let presence = self.parts.presence.borrow().clone().ok_or(Block::Unheard)?;
         let absent: Vec<StoreId> = presence.absent().keys().copied().collect();
-        // What a replaced store held is gone for good: its node came with another one.
+        // What a replaced store held is gone for good: its node response with another one.
         let served = ring.members().iter().filter(|member| member.node != NodeId(0)).map(|member| member.store);
         let others = served.filter(|store| !owners.contains(store)).collect();
         Round::new(owners, others, &absent, self.clock())
@@ -213,7 +213,7 @@ impl Reaper {
 
     /// Something keeps what is due in a partition.
     fn blocks(&mut self, partition: Partition, block: Block) {
-        log::debug!("nothing is reaped in partition {partition}: {block:?}");
+        log::debug!("reaping is blocked in partition {partition}: {block:?}");
         self.parts.stats.count(Counter::ReapsBlocked);
         self.end(partition);
         self.blocked.insert(partition, block);
@@ -261,13 +261,13 @@ impl Handler<StoreEvent> for Reaper {
     fn handle(&mut self, event: StoreEvent, ctx: &mut Context<Self>) {
         match event {
             StoreEvent::Answers { answers, .. } => {
-                for (id, came) in answers.into_iter().filter_map(asking::came) {
-                    self.came(id, came, ctx);
+                for (id, response) in answers.into_iter().filter_map(requests::response_of) {
+                    self.on_response(id, response, ctx);
                 }
             }
             StoreEvent::Refused { refused, .. } => {
                 for (id, error) in refused {
-                    self.came(id, Err(error), ctx);
+                    self.on_response(id, Err(error), ctx);
                 }
             }
             StoreEvent::Own(_) | StoreEvent::Silent { .. } => {}
@@ -282,7 +282,7 @@ impl Handler<Flushed> for Reaper {
 
     fn handle(&mut self, flushed: Flushed, _: &mut Context<Self>) {
         if let Err(unwritten) = flushed.result {
-            log::debug!("stale entries of the queue of tombstones are left: {}", unwritten.reason);
+            log::debug!("cannot remove stale entries from the tombstone queue: {}", unwritten.reason);
         }
     }
 }

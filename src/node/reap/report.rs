@@ -26,19 +26,19 @@ impl Reaper {
                 let presence = self.parts.presence.borrow();
                 let absent = presence.as_ref().and_then(|presence| presence.absent().get(store).copied());
                 let node = absent.map_or(format!("store {store}"), |node| format!("node {node}"));
-                format!("{node} is out of the ring and cannot be asked")
+                format!("{node} was removed from the ring and may still have data")
             }
-            Block::Unreachable(store) => format!("{} cannot be asked", node(store)),
-            Block::OtherRing(store) => format!("{} works by another ring", node(store)),
-            Block::Unable(store) => format!("{} cannot read, or takes no writes", node(store)),
+            Block::Unreachable(store) => format!("{} is unreachable", node(store)),
+            Block::OtherRing(store) => format!("{} is at a different ring epoch", node(store)),
+            Block::Unable(store) => format!("{} has unreadable or read-only storage", node(store)),
             Block::Holds(store, Stray::Hint(target)) => format!("{} holds hints for {}", node(store), node(target)),
-            Block::Holds(store, Stray::Copy) => format!("{} holds copies that it does not own", node(store)),
-            Block::Holds(store, Stray::NeedsSync) => format!("{} needs to be synced with the others", node(store)),
-            Block::Took(store) => format!("{} has taken copies for others lately", node(store)),
-            Block::Restarted(store) => format!("{} has been started again lately", node(store)),
-            Block::Unheard => "the coordination service has not been heard yet".into(),
-            Block::InMotion => "the partition changes hands".into(),
-            Block::RingChanged(_) => "the ring has changed lately".into(),
+            Block::Holds(store, Stray::Copy) => format!("{} has keys for which it is not a primary", node(store)),
+            Block::Holds(store, Stray::NeedsSync) => format!("{} needs repair", node(store)),
+            Block::Took(store) => format!("{} recently accepted writes as a fallback", node(store)),
+            Block::Restarted(store) => format!("{} recently restarted", node(store)),
+            Block::Unheard => "the coordination service has not responded yet".into(),
+            Block::InMotion => "the partition is being rebalanced".into(),
+            Block::RingChanged(_) => "the ring recently changed".into(),
         }
     }
 }

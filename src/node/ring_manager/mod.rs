@@ -29,7 +29,7 @@ pub struct NewMembership(pub Membership);
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotPublished {
     /// A newer one was published.
-    #[error("ring {epoch} is older than {published}, which this node works with")]
+    #[error("ring {epoch} is older than this node's current ring {published}")]
     Older {
         /// Of the membership.
         epoch: Epoch,
@@ -37,7 +37,7 @@ pub enum NotPublished {
         published: Epoch,
     },
     /// There is no ring over these members. The published one stays.
-    #[error("ring {epoch} cannot be: {error}")]
+    #[error("ring {epoch} is invalid: {error}")]
     Impossible {
         /// Of the membership.
         epoch: Epoch,
@@ -80,16 +80,16 @@ impl Follower {
 pub struct Adopt;
 
 /// Where rings are published.
-enum Published {
+enum RingSlot {
     /// There was none yet; whoever waits is given the place with the first one in it.
-    Not(Option<oneshot::Sender<SharedRing>>),
+    Empty(Option<oneshot::Sender<SharedRing>>),
     /// Here.
-    At(SharedRing),
+    Filled(SharedRing),
 }
 
 /// The actor.
 pub struct RingManager {
-    published: Published,
+    published: RingSlot,
     followers: Vec<Follower>,
     /// Told of each ring, before anybody can go by it.
     tell: Box<dyn Fn(&Ring)>,
@@ -98,7 +98,7 @@ pub struct RingManager {
 impl RingManager {
     /// Tells `first` where rings are published, when there is one, and calls `tell` with each.
     pub fn new(first: oneshot::Sender<SharedRing>, tell: impl Fn(&Ring) + 'static) -> RingManager {
-        RingManager { published: Published::Not(Some(first)), followers: vec![], tell: Box::new(tell) }
+        RingManager { published: RingSlot::Empty(Some(first)), followers: vec![], tell: Box::new(tell) }
     }
 
     /// The ring of a membership, ready to be published.
@@ -117,13 +117,13 @@ impl RingManager {
             Err(error) => Err(NotPublished::Impossible { epoch, error }),
         };
         match &mut self.published {
-            Published::Not(first) => {
+            RingSlot::Empty(first) => {
                 let ring: SharedRing = Arc::new(ArcSwap::from_pointee(make()?));
                 // Nobody waits for it any more if the node is stopping.
                 first.take().map(|first| first.send(ring.clone()));
-                self.published = Published::At(ring);
+                self.published = RingSlot::Filled(ring);
             }
-            Published::At(ring) => {
+            RingSlot::Filled(ring) => {
                 let published = ring.load().ring.epoch;
                 if epoch < published {
                     return Err(NotPublished::Older { epoch, published });

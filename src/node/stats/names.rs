@@ -1,4 +1,4 @@
-//! What is counted and measured, with the names and the help that everybody is shown.
+//! The node's metrics. A variant's doc comment is its help text in `/metrics` and in `docs/metrics.md`.
 
 use crate::core::request::{Answer, Failure};
 
@@ -9,15 +9,15 @@ macro_rules! named {
         pub enum $type { $($(#[doc = $help])* $variant,)* }
 
         impl $type {
-            /// All of them, in a fixed order.
+            /// All variants, in declaration order.
             pub const ALL: &'static [$type] = &[$($type::$variant,)*];
 
-            /// The name under which it is shown.
+            /// The metric name or label value.
             pub fn name(self) -> &'static str {
                 match self { $($type::$variant => $name,)* }
             }
 
-            /// What it is, in a sentence.
+            /// The one-sentence description.
             pub fn help(self) -> &'static str {
                 match self { $($type::$variant => concat!($($help),*).trim_ascii(),)* }
             }
@@ -26,169 +26,169 @@ macro_rules! named {
 }
 
 named! {
-    /// A number that only rises.
+    /// A count that only increases.
     Counter {
         /// Reads coordinated.
         Reads => "reads",
         /// Writes coordinated, deletes included.
         Writes => "writes",
-        /// Writes passed on to an owner.
+        /// Writes forwarded to a primary replica.
         Forwards => "forwards",
-        /// Pages of listings gathered.
+        /// Key listing pages served.
         ListPages => "list_pages",
-        /// Reads that found nothing.
+        /// Reads that found no value.
         NotFound => "not_found",
         /// Reads that found more than one sibling.
         SiblingReads => "sibling_reads",
-        /// Requests that failed because too few replicas could answer.
+        /// Requests that failed because too few replicas were available.
         QuorumFailures => "quorum_failures",
-        /// Requests that ran out of time.
+        /// Requests that timed out.
         Timeouts => "timeouts",
-        /// Requests refused because a limit was reached.
+        /// Requests rejected because a limit was reached.
         Overloaded => "overloaded",
-        /// Strict requests refused because this node had no lease.
+        /// Strict requests rejected because this node had no lease.
         RingMayBeStale => "ring_may_be_stale",
-        /// Operations that went on, or began anew, by a newer ring.
+        /// Operations continued or restarted under a newer ring.
         Rebased => "rebased",
-        /// Writes sent once more because their links had broken.
+        /// Writes resent after a connection to a peer was lost.
         SentAgain => "sent_again",
-        /// Answers that named a newer ring than the coordinator had: it was waited for.
+        /// Replica responses that made the coordinator wait for a newer ring.
         RingAwaited => "ring_awaited",
-        /// Requests refused for what they ask.
+        /// Requests rejected as invalid.
         Refused => "refused",
-        /// Reads that asked one replica more because another was slow.
+        /// Reads that contacted an extra replica because another was slow.
         Hedges => "hedges",
-        /// Replicas sent a newer version after a read.
+        /// Read repairs: stale replicas that were sent a newer version after a read.
         ReadRepairs => "read_repairs",
-        /// Read repairs left undone for want of budget.
+        /// Read repairs skipped because the repair budget was exhausted.
         ReadRepairsSkipped => "read_repairs_skipped",
         /// Objects received from coordinators.
         ReplicaStores => "replica_stores",
-        /// Objects handed to coordinators.
+        /// Objects returned to coordinators.
         ReplicaFetches => "replica_fetches",
-        /// Calls of requests that this node answered as a replica, as against those that move, hand off, repair and reap.
+        /// Requests served as a replica, excluding rebalancing, handoff, repair and reaping.
         ReplicaRequests => "replica_requests",
-        /// Requests refused because their ring was older than the replica's.
+        /// Requests rejected because their ring was older than the replica's.
         ReplicaMoved => "replica_moved",
         /// Requests that waited for a newer ring.
         ReplicaParked => "replica_parked",
-        /// Messages dropped because their time had passed.
+        /// Messages dropped because their deadline had passed.
         Late => "late",
-        /// Copies kept for an owner that was down.
+        /// Hints stored for an unavailable primary.
         HintsStored => "hints_stored",
-        /// Copies refused because the budget was used up.
+        /// Hints rejected because the hint budget was exhausted.
         HintsRefused => "hints_refused",
-        /// Copies delivered to their owner.
+        /// Hints delivered.
         HintsDelivered => "hints_delivered",
-        /// Copies whose target owns them no more, delivered to all who do.
+        /// Hints delivered to the key's current primaries instead of their original target.
         HintsRedirected => "hints_redirected",
-        /// Partitions copied from another store.
+        /// Partition transfers received from other nodes.
         Transfers => "transfers",
-        /// Keys copied with them.
+        /// Keys received in partition transfers.
         TransferKeys => "transfer_keys",
-        /// Bytes copied with them.
+        /// Bytes received in partition transfers.
         TransferBytes => "transfer_bytes",
-        /// Keys of which no owner had a record that could be read.
+        /// Keys that could not be transferred because no primary had a readable copy.
         TransferUnreadable => "transfer_unreadable",
-        /// Keys dropped because this store does not own them and all who do have them.
+        /// Keys this node is not a primary for, dropped after their primaries confirmed them.
         DrainDropped => "drain_dropped",
-        /// Bytes of objects sent to owners that lacked them before.
+        /// Bytes sent to primaries while draining partitions.
         DrainSentBytes => "drain_sent_bytes",
-        /// Tombstones and expired values forgotten here, because no copy of what they cover is left anywhere.
+        /// Tombstones and expired values purged from this node.
         TombstonesReaped => "tombstones_reaped",
-        /// Context entries forgotten here likewise.
+        /// Idle version vector entries pruned on this node.
         ContextEntriesPruned => "context_entries_pruned",
-        /// Partitions that had something to reap and in which something kept it.
+        /// Attempts to reap a partition that were blocked.
         ReapsBlocked => "reaps_blocked",
-        /// Partitions compared with another owner of them.
+        /// Anti-entropy sessions completed, each comparing one partition with one other primary.
         Exchanges => "exchanges",
-        /// Exchanges that could not be completed; each is tried again.
+        /// Anti-entropy sessions that failed and will be retried.
         ExchangesFailed => "exchanges_failed",
-        /// Versions of keys that were compared with another owner's.
+        /// Key versions compared by anti-entropy.
         ExchangeKeys => "exchange_keys",
-        /// Objects that an exchange brought here.
+        /// Objects received through anti-entropy.
         ExchangeReceived => "exchange_received",
-        /// Objects that an exchange brought to another owner.
+        /// Objects sent through anti-entropy.
         ExchangeSent => "exchange_sent",
-        /// Bytes that exchanges moved, either way.
+        /// Bytes sent and received by anti-entropy.
         ExchangeBytes => "exchange_bytes",
-        /// Records that neither owner had in a form that can be read.
+        /// Keys for which neither side of an anti-entropy session had a readable copy.
         ExchangeUnreadable => "exchange_unreadable",
-        /// Records, and gaps between them, that were found to be unreadable here.
+        /// Corrupt records and unreadable ranges found on this node.
         DamagedRecords => "damaged_records",
-        /// Of these, replaced by what another owner holds.
+        /// Corrupt records replaced with a copy from another replica.
         DamagedMended => "damaged_mended",
-        /// Partitions that were read again and compared with what was known to be written.
+        /// Partitions rescanned from disk to verify their Merkle trees.
         MerkleVerified => "merkle_verified",
-        /// Merkle leaves that were found to be wrong by that.
+        /// Merkle leaves that verification found to be wrong.
         MerkleLeavesWrong => "merkle_leaves_wrong",
-        /// Alarms: somebody knew more of this replica's own writes than itself.
+        /// Version counter regressions (lost writes or a forged causal context).
         Doubts => "doubts",
-        /// Writes that storage refused or failed.
+        /// Writes that storage rejected or failed.
         StorageErrors => "storage_errors",
-        /// Batches made durable.
+        /// Write batches persisted.
         Syncs => "syncs",
-        /// Links to other nodes that broke.
+        /// Connections to other nodes that were lost.
         LinksLost => "links_lost",
         /// Connections accepted.
         Connections => "connections",
-        /// Connections closed for what they sent.
+        /// Connections closed because of invalid input.
         ConnectionErrors => "connection_errors",
-        /// Connections to a node with TLS that ended before it was known who is there: a certificate that does not count, too slow, or too many at once.
+        /// Connections to a TLS node that ended before authentication: bad certificate, timeout or too many at once.
         HandshakesFailed => "handshakes_failed",
-        /// Users and administrators let in.
+        /// Successful user and administrator authentications.
         Logins => "logins",
-        /// Callers not let in: plain, nameless, with a wrong or revoked secret, or the certificate of no user.
+        /// Failed authentications: no TLS, no credentials, wrong or revoked secret, or an unknown user's certificate.
         LoginsRefused => "logins_refused",
-        /// Requests refused for want of a grant, or because their user is none any more.
+        /// Requests denied because the user lacks permission or is no longer authenticated.
         RequestsDenied => "requests_denied",
-        /// Administrative changes asked of this node by who may make them.
+        /// Authorized administrative changes requested through this node.
         AdminChanges => "admin_changes",
     }
 }
 
 named! {
-    /// A number that rises and falls.
+    /// A value that can rise and fall.
     Gauge {
         /// Bytes of Merkle leaves in memory.
         MerkleBytes => "merkle_bytes",
-        /// Keys whose last writes were deletes, not reaped yet.
+        /// Deleted keys whose tombstones are not purged yet.
         Tombstones => "tombstones",
-        /// Keys with nothing but values that expire, or have, and tombstones.
+        /// Keys whose values all have a TTL, expired or not.
         ExpiringValues => "expiring_values",
-        /// Entries of the largest context that the last look through all keys has found; `limits.context_entries_max` binds it.
+        /// Entries in the largest causal context found by the last full scan; limited by `limits.context_entries_max`.
         ContextEntriesMost => "context_entries_most",
-        /// Merkle trees that are whole.
+        /// Merkle trees that are fully built.
         MerkleTrees => "merkle_trees",
-        /// Merkle trees that are being made.
+        /// Merkle trees being built.
         MerkleTreesBuilding => "merkle_trees_building",
-        /// Partitions of which this store may miss something.
+        /// Partitions that need repair because this node may be missing writes.
         NeedsSync => "needs_sync",
     }
 }
 
 named! {
-    /// A duration that is measured.
+    /// A latency histogram.
     Latency {
-        /// A read, from its arrival to its answer.
+        /// A read, from arrival to response.
         Read => "read",
-        /// A write, from its arrival to its answer.
+        /// A write, from arrival to response.
         Write => "write",
-        /// From a request's arrival until its first messages leave.
+        /// From a request's arrival until its first messages to replicas are sent.
         Queue => "queue",
-        /// From then until another replica has answered; one measurement for each.
+        /// From sending a request's first messages until a remote replica responds; one sample per replica.
         Replica => "replica",
-        /// From a batch's arrival at the disk's queue to its durability.
+        /// From queueing a write batch until it is persisted.
         Disk => "disk",
     }
 }
 
 named! {
-    /// What reads find, one measurement for each that finds anything.
+    /// A histogram with one sample per read that finds a value.
     Size {
-        /// Values that a read found: more than one are siblings.
+        /// Values returned by a read; more than one means siblings.
         Siblings => "siblings",
-        /// Bytes of the values that a read found.
+        /// Bytes of the values returned by a read.
         ObjectBytes => "object_bytes",
     }
 }
@@ -196,27 +196,26 @@ named! {
 named! {
     /// How a request ended.
     Outcome {
-        /// As it was asked.
+        /// The request succeeded.
         Ok => "ok",
-        /// There was nothing to read.
+        /// The key has no value.
         NotFound => "not_found",
-        /// Too few replicas could take part.
+        /// Too few replicas were available.
         QuorumNotMet => "quorum_not_met",
-        /// A write may have taken effect, or not.
+        /// A write may or may not have taken effect.
         OutcomeUnknown => "outcome_unknown",
-        /// Too few replicas answered in time.
+        /// Too few replicas responded in time.
         Timeout => "timeout",
-        /// A limit was reached.
+        /// A limit was reached, or the node is stopping.
         Overloaded => "overloaded",
-        /// It was strict, and a node had no lease.
+        /// The request was strict and a node had no lease.
         RingMayBeStale => "ring_may_be_stale",
-        /// What it asks cannot be done.
+        /// The request was rejected for another reason.
         Refused => "refused",
     }
 }
 
 impl Outcome {
-    /// Of this answer.
     pub fn of(result: &Result<Answer, Failure>) -> Outcome {
         match result {
             Ok(Answer::Read { values, .. }) if values.is_empty() => Outcome::NotFound,

@@ -60,8 +60,8 @@ pub enum ArrivalState {
     Complete,
 }
 
-/// What is known beside the ring.
-pub struct Known<'a> {
+/// What is inputs beside the ring.
+pub struct AgendaInputs<'a> {
     /// This store.
     pub own: StoreId,
     /// Who is live; `None` before the coordination service has told.
@@ -74,30 +74,33 @@ pub struct Known<'a> {
     pub found: &'a BTreeSet<Partition>,
 }
 
+#[doc(hidden)]
+pub use AgendaInputs as Known;
+
 impl Agenda {
     /// Of one ring.
-    pub fn of(ring: &Ring, known: &Known) -> Agenda {
+    pub fn of(ring: &Ring, inputs: &AgendaInputs) -> Agenda {
         let mut agenda = Agenda::default();
-        let number = ring.members().iter().position(|member| member.store == known.own);
+        let number = ring.members().iter().position(|member| member.store == inputs.own);
         for (i, numbered) in ring.slices().iter().enumerate() {
             let partition = Partition(i as u16);
             let is_named = number.is_some_and(|number| {
                 let named = numbered.others().iter().chain(&numbered.draining);
                 named.into_iter().any(|&other| other as usize == number)
             });
-            if !is_named && !known.found.contains(&partition) {
+            if !is_named && !inputs.found.contains(&partition) {
                 continue;
             }
             let slice = ring.slice(partition);
             let aged = (partition, slice.since);
-            if let Some(place) = arrival_place(&slice, known.own) {
-                let state = known.state(ring, aged, &slice, place);
+            if let Some(place) = arrival_place(&slice, inputs.own) {
+                let state = inputs.state(ring, aged, &slice, place);
                 agenda.arriving.insert(aged, Arrival { place, owners: slice.owners, state });
-            } else if !slice.owners.contains(&known.own) && !slice.others().contains(&known.own) {
+            } else if !slice.owners.contains(&inputs.own) && !slice.others().contains(&inputs.own) {
                 let owners = || slice.owners.iter().chain(slice.others()).copied();
-                let lost: BTreeSet<StoreId> = owners().filter(|&owner| known.is_lost(owner)).collect();
-                let leaves = ring.stands_in(known.own) != StandIn::InTurn;
-                let down: BTreeSet<StoreId> = owners().filter(|&owner| leaves && known.is_down(owner)).collect();
+                let lost: BTreeSet<StoreId> = owners().filter(|&owner| inputs.is_lost(owner)).collect();
+                let leaves = ring.stands_in(inputs.own) != StandIn::InTurn;
+                let down: BTreeSet<StoreId> = owners().filter(|&owner| leaves && inputs.is_down(owner)).collect();
                 // Without more than one of them there would be too few copies.
                 let down = if lost.len() + down.len() > 1 { BTreeSet::new() } else { down };
                 agenda.draining.insert(aged, Delivery { slice, lost, down });
@@ -120,7 +123,7 @@ impl Agenda {
     }
 }
 
-impl Known<'_> {
+impl AgendaInputs<'_> {
     fn is_lost(&self, store: StoreId) -> bool {
         self.presence.is_some_and(|presence| presence.is_lost(store))
     }
@@ -137,13 +140,13 @@ impl Known<'_> {
             return ArrivalState::Complete;
         }
         let Some(presence) = self.presence else {
-            return ArrivalState::Waits("the coordination service has not been heard yet".into());
+            return ArrivalState::Waits("the coordination service has not responded yet".into());
         };
         let node = |store: StoreId| format!("node {}", ring.node_of(store));
         if !self.begun.contains(&aged) && !mutant!(SwitchBeforeAcknowledged) {
             let lagging: Vec<String> = presence.lagging(since).map(node).collect();
             if !lagging.is_empty() {
-                return ArrivalState::Waits(format!("{} must work by ring {since} first", lagging.join(", ")));
+                return ArrivalState::Waits(format!("{} must acknowledge ring {since} first", lagging.join(", ")));
             }
         }
         match sources(slice, self.own, place, |store| presence.condition(store, partition)) {
@@ -153,12 +156,12 @@ impl Known<'_> {
             }
             Sources::Waiting(unfit) => {
                 let unfit = unfit.into_iter().map(|(store, condition)| match condition {
-                    Condition::NeedsSync => format!("{} needs to be synced with the others", node(store)),
+                    Condition::NeedsSync => format!("{} needs repair", node(store)),
                     Condition::Good | Condition::Down | Condition::Lost => format!("{} is down", node(store)),
                 });
                 ArrivalState::Waits(unfit.collect::<Vec<_>>().join(", "))
             }
-            Sources::Nobody => ArrivalState::Waits("no owner is left to copy from".into()),
+            Sources::Nobody => ArrivalState::Waits("no primary is left to copy from".into()),
         }
     }
 }
@@ -196,7 +199,10 @@ mod tests {
         let done = BTreeMap::from([(aged, done.iter().copied().map(StoreId).collect())]);
         let begun = begun.then_some(aged).into_iter().collect();
         let found = found.iter().copied().map(Partition).collect();
-        Agenda::of(&ring(&slices()), &Known { own: StoreId(4), presence, done: &done, begun: &begun, found: &found })
+        Agenda::of(
+            &ring(&slices()),
+            &AgendaInputs { own: StoreId(4), presence, done: &done, begun: &begun, found: &found },
+        )
     }
 
     fn presence(live: &[(u128, u64)]) -> Presence {
@@ -213,9 +219,9 @@ mod tests {
             ArrivalState::Waits(reason) => reason.clone(),
             other => panic!("{other:?}"),
         };
-        assert_eq!(waits(None), "the coordination service has not been heard yet");
+        assert_eq!(waits(None), "the coordination service has not responded yet");
         let lagging = presence(&[(0, 5), (1, 4), (3, 3), (4, 5)]);
-        assert_eq!(waits(Some(&lagging)), "node 1, node 3 must work by ring 0.5 first");
+        assert_eq!(waits(Some(&lagging)), "node 1, node 3 must acknowledge ring 0.5 first");
     }
 
     #[test]
@@ -266,8 +272,8 @@ mod tests {
             let ring = Ring::of(SINCE, 3, members, &slices()).expect("a ring");
             let (presence, none) = (presence(live), BTreeSet::new());
             let (done, begun, found) = (&BTreeMap::new(), &BTreeSet::new(), &none);
-            let known = Known { own: StoreId(4), presence: Some(&presence), done, begun, found };
-            Agenda::of(&ring, &known).draining[&(Partition(2), SINCE)].down.clone()
+            let inputs = AgendaInputs { own: StoreId(4), presence: Some(&presence), done, begun, found };
+            Agenda::of(&ring, &inputs).draining[&(Partition(2), SINCE)].down.clone()
         };
         let one_down = [(0, 5), (2, 5), (4, 5)];
         assert_eq!(down(StandIn::Last, &one_down), BTreeSet::from([StoreId(1)]));

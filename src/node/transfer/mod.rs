@@ -7,13 +7,13 @@
 //! What was copied is stored as any write is, and an answer means that it is durable.
 //!
 //! What fails is done again after a pause that grows; a task that cannot go on says why. When an arrival or a drain is complete,
-//! the others are told ([`Reports`]), again and again until the ring has moved on.
+//! the others are reported ([`Reports`]), again and again until the ring has moved on.
 //!
 //! A restart costs little: a transfer goes on where its checkpoint ends; what had arrived proves itself by its leaves.
 
 pub mod agenda;
 mod checkpoints;
-mod farewell;
+mod leave;
 pub mod messages;
 mod presence;
 mod reports;
@@ -53,7 +53,7 @@ use crate::wire::report::{TransferPhase, TransferReport, TransfersReport};
 pub use presence::Presence;
 pub use reports::{Reports, ToRegistry};
 
-/// How often it looks at everything without being told to.
+/// How often it looks at everything without being reported to.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it tells again what is complete.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ pub struct MoverParts {
     pub gate: Arc<Gate>,
     /// Keys that wait for others.
     pub hints: Arc<HintGauge>,
-    /// What others are to be told that they missed.
+    /// What others are to be reported that they missed.
     pub missed: Arc<Missed>,
     /// Who holds what it copies.
     pub replicas: Arc<Vec<Addr<Replica>>>,
@@ -108,9 +108,9 @@ pub struct Mover {
     /// Partitions of which the sweep found something that this store does not own.
     found: BTreeSet<Partition>,
     sweep: Sweep,
-    /// What the others were told of since they were last told of everything.
-    told: BTreeSet<Aged>,
-    told_everything: Duration,
+    /// What the others were reported of since they were last reported of everything.
+    reported: BTreeSet<Aged>,
+    last_full_report: Duration,
     /// Whether it is going to look, after what it is doing.
     looks_soon: bool,
     alarm: Option<SpawnHandle>,
@@ -141,8 +141,8 @@ impl Mover {
             drained: BTreeSet::new(),
             found: BTreeSet::new(),
             sweep,
-            told: BTreeSet::new(),
-            told_everything: Duration::ZERO,
+            reported: BTreeSet::new(),
+            last_full_report: Duration::ZERO,
             looks_soon: false,
             alarm: None,
         })
@@ -167,7 +167,7 @@ impl Mover {
         let begun = begun.chain(self.done.keys().copied()).collect();
         self.agenda = Agenda::of(
             &view.ring,
-            &agenda::Known {
+            &agenda::AgendaInputs {
                 own: self.parts.own,
                 presence: presence.as_deref(),
                 done: &self.done,
@@ -178,7 +178,7 @@ impl Mover {
         self.end_tasks(ctx);
         self.begin_tasks(&view.ring);
         self.report();
-        self.go_on(ctx);
+        self.advance(ctx);
     }
 
     /// Forgets what belongs to an earlier age of a partition.
@@ -223,15 +223,15 @@ impl Mover {
     /// Tells the others what is newly complete; now and then everything, in case that they were not reached.
     fn report(&mut self) {
         let (own, clock) = (self.parts.own, self.clock());
-        if clock >= self.told_everything + REPORT_INTERVAL {
-            self.told.clear();
-            self.told_everything = clock;
+        if clock >= self.last_full_report + REPORT_INTERVAL {
+            self.reported.clear();
+            self.last_full_report = clock;
         }
         let is_named = |aged: &Aged| self.agenda.draining.get(aged).is_some_and(|to| to.slice.draining.contains(&own));
-        let arrived: Vec<Aged> = self.agenda.arrived().filter(|aged| !self.told.contains(aged)).collect();
-        let drained = self.drained.iter().filter(|aged| is_named(aged) && !self.told.contains(aged));
+        let arrived: Vec<Aged> = self.agenda.arrived().filter(|aged| !self.reported.contains(aged)).collect();
+        let drained = self.drained.iter().filter(|aged| is_named(aged) && !self.reported.contains(aged));
         let drained: Vec<Aged> = drained.copied().collect();
-        self.told.extend(arrived.iter().chain(&drained));
+        self.reported.extend(arrived.iter().chain(&drained));
         if !arrived.is_empty() {
             self.parts.reports.arrived(arrived);
         }
@@ -257,13 +257,13 @@ impl Mover {
         }
         self.found.extend(found);
         self.look(ctx);
-        self.say_farewell(ctx);
+        self.report_if_empty(ctx);
     }
 
     fn transfers(&self) -> TransfersReport {
         let view = self.parts.ring.load();
         let (now, mut report) = (self.clock(), TransfersReport::default());
-        let turn = format!("{} others come first", self.parts.config.node.transfer.at_once_max);
+        let turn = format!("queued behind {} other transfers", self.parts.config.node.transfer.at_once_max);
         let is_full = self.works.under_way() >= self.parts.config.node.transfer.at_once_max as usize;
         let otherwise = is_full.then_some(turn.as_str());
         report.arriving.extend(self.finished.values().cloned());
@@ -354,7 +354,7 @@ impl Handler<Flushed> for Mover {
 
     fn handle(&mut self, flushed: Flushed, _: &mut Context<Self>) {
         if let Err(unwritten) = flushed.result {
-            log::warn!("the checkpoint of a transfer is not kept: {}", unwritten.reason);
+            log::warn!("cannot persist a transfer checkpoint: {}", unwritten.reason);
         }
     }
 }

@@ -35,11 +35,11 @@ const GATHER: Duration = Duration::from_millis(100);
 pub struct ToRegistry {
     session: SharedSession,
     store: StoreId,
-    waiting: Arc<Mutex<Waiting>>,
+    waiting: Arc<Mutex<PendingReports>>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct PendingReports {
     arrived: Marks,
     drained: Marks,
     /// `None`: as it was told.
@@ -49,7 +49,7 @@ struct Waiting {
 }
 
 /// What is to be written at once.
-type Gathered = (Marks, Marks, Option<BTreeSet<Partition>>, Option<u64>);
+type ReportBatch = (Marks, Marks, Option<BTreeSet<Partition>>, Option<u64>);
 
 impl ToRegistry {
     /// Writes for `store`, in whatever session there is then.
@@ -57,11 +57,11 @@ impl ToRegistry {
         ToRegistry { session, store, waiting: Arc::default() }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, PendingReports> {
         self.waiting.lock().expect("no panic while reports gather")
     }
 
-    fn add(&self, add: impl FnOnce(&mut Waiting)) {
+    fn add(&self, add: impl FnOnce(&mut PendingReports)) {
         let mut waiting = self.waiting();
         add(&mut waiting);
         if !std::mem::replace(&mut waiting.is_writing, true) {
@@ -70,11 +70,11 @@ impl ToRegistry {
         }
     }
 
-    fn take(&self) -> Option<Gathered> {
+    fn take(&self) -> Option<ReportBatch> {
         let mut waiting = self.waiting();
-        let Waiting { arrived, drained, unsynced, emptied, .. } = std::mem::take(&mut *waiting);
+        let PendingReports { arrived, drained, unsynced, emptied, .. } = std::mem::take(&mut *waiting);
         let gathered = (arrived, drained, unsynced, emptied);
-        waiting.is_writing = gathered != Gathered::default();
+        waiting.is_writing = gathered != ReportBatch::default();
         waiting.is_writing.then_some(gathered)
     }
 
@@ -88,18 +88,18 @@ impl ToRegistry {
                 (&drained, report_drained(&**session, self.store, &drained).await),
             ] {
                 if let Err(error) = result {
-                    log::info!("{} partitions will be reported again: {error}", marks.len());
+                    log::info!("cannot report {} transferred partitions, will retry: {error}", marks.len());
                 }
             }
             if let Some(partitions) = unsynced
                 && let Err(error) = report_unsynced(&**session, self.store, &partitions).await
             {
-                log::info!("that {} partitions need sync will be reported again: {error}", partitions.len());
+                log::info!("cannot report that {} partitions need repair, will retry: {error}", partitions.len());
             }
             if let Some(change) = emptied
                 && let Err(error) = report_emptied(&**session, self.store, change).await
             {
-                log::info!("that nothing is left here will be reported again: {error}");
+                log::info!("cannot report that this store is empty, will retry: {error}");
             }
         }
     }

@@ -9,7 +9,7 @@ use super::task::{Job, TaskId};
 use crate::core::transfer::{Checkpoint, Drain, Drained, Haste, Progress, Whom};
 use crate::node::replica::messages::OwnQuestion;
 use crate::node::stats::Counter;
-use crate::node::work::{AsWork, Landed, LookedUp, Outcome, Stepped, Terms, weight};
+use crate::node::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Terms, weight};
 
 /// What a task has done, for the counters.
 enum Tally {
@@ -36,7 +36,7 @@ fn haste(id: TaskId) -> Haste {
 
 impl Mover {
     /// Begins as many steps as may be under way now, and sees to it that it looks again when the next one may begin.
-    pub(super) fn go_on(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn advance(&mut self, ctx: &mut Context<Self>) {
         let at_once_max = self.parts.config.node.transfer.at_once_max as usize;
         let mut wait = self.wait();
         while wait.is_zero() {
@@ -79,7 +79,7 @@ impl Mover {
         match self.works.step(id, self.clock(), terms) {
             Stepped::UnderWay => {}
             Stepped::Complete => self.complete(id, ctx),
-            Stepped::Landed(landed) => self.judge(landed, ctx),
+            Stepped::Landed(landed) => self.on_step_finished(landed, ctx),
         }
     }
 
@@ -96,12 +96,12 @@ impl Mover {
 
     /// These steps are over; others may follow.
     pub(super) fn landed(&mut self, landed: Vec<Landed<TaskId>>, ctx: &mut Context<Self>) {
-        landed.into_iter().for_each(|landed| self.judge(landed, ctx));
-        self.go_on(ctx);
+        landed.into_iter().for_each(|landed| self.on_step_finished(landed, ctx));
+        self.advance(ctx);
     }
 
     /// All calls of a step were answered, or failed.
-    fn judge(&mut self, landed: Landed<TaskId>, ctx: &mut Context<Self>) {
+    fn on_step_finished(&mut self, landed: Landed<TaskId>, ctx: &mut Context<Self>) {
         let (Landed { task: id, whom, began, outcome }, clock) = (landed, self.clock());
         self.share.served(self.parts.stats.counted(Counter::ReplicaRequests), clock);
         // Whoever does not answer is not kept busy, and its task pauses by itself.
@@ -118,14 +118,16 @@ impl Mover {
             Outcome::Answered(answer) => {
                 self.pace.spend(weight(whom, &answer));
                 let before = Tally::of(&task.job);
-                let known = LookedUp { view: &view, hints: &self.parts.hints, engine: &*self.parts.engine };
-                let checkpoint = task.job.work().answered(answer, &known);
+                let lookup = StoreLookup { view: &view, hints: &self.parts.hints, engine: &*self.parts.engine };
+                let checkpoint = task.job.work().answered(answer, &lookup);
                 task.ends_step(clock);
                 let after = Tally::of(&task.job);
                 self.count(before, after);
                 self.keep(id, checkpoint, ctx);
             }
-            Outcome::Building(keys) => task.asks_again(clock, format!("{who} looks through its keys, {keys} so far")),
+            Outcome::Building(keys) => {
+                task.asks_again(clock, format!("{who} is building its Merkle tree, {keys} keys so far"))
+            }
             Outcome::Failed(error) => {
                 log::debug!("{id:?}: {who}: {error}");
                 task.job.work().failed();
@@ -167,9 +169,9 @@ impl Mover {
                 let from = self.parts.ring.load().ring.node_of(id.source);
                 self.finished.extend(task.report_transfer(from, clock, None).map(|report| (id, report)));
                 let Progress { keys, bytes, unreadable, .. } = transfer.progress();
-                log::info!("partition {} has arrived from {}: {keys} keys, {bytes} bytes", id.partition, id.source);
+                log::info!("received partition {} from store {}: {keys} keys, {bytes} bytes", id.partition, id.source);
                 if unreadable > 0 {
-                    log::error!("of partition {}, no owner could read {unreadable} keys", id.partition);
+                    log::error!("partition {}: {unreadable} keys have no readable copy on any primary", id.partition);
                 }
                 self.parts.stats.count(Counter::Transfers);
                 self.done.entry((id.partition, id.since)).or_default().insert(id.source);
@@ -182,8 +184,8 @@ impl Mover {
                 {
                     let Drained { hinted, changed, orphaned, .. } = drained;
                     let reason = match orphaned {
-                        0 => format!("{hinted} keys are kept for others, {changed} changed"),
-                        _ => format!("{orphaned} keys have no owner left that could take them"),
+                        0 => format!("{hinted} keys await hinted handoff, {changed} changed"),
+                        _ => format!("{orphaned} keys have no surviving primary to receive them"),
                     };
                     let again = Job::Drain(
                         Drain::new(aged.0, &to.slice, &to.without(), self.parts.ring.load().ring.partitions()).into(),
@@ -194,7 +196,7 @@ impl Mover {
                     return;
                 }
                 if drained.unreadable > 0 {
-                    log::error!("of partition {}, {} keys cannot be read and stay here", aged.0, drained.unreadable);
+                    log::error!("partition {}: {} unreadable keys remain on this node", aged.0, drained.unreadable);
                 }
                 self.found.remove(&aged.0);
                 self.drained.insert(aged);

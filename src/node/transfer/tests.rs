@@ -56,9 +56,9 @@ fn it_waits_for_everybody_who_is_live_and_for_its_sources_and_says_so() {
         world.store(OLD, &keys(10), 1).await;
         let mover = world.mover(NEW);
         let reason = || async { mover.report().await.arriving.first().and_then(|shown| shown.waiting.clone()) };
-        world.until_async(async || reason().await.is_some_and(|r| r.contains("has not been heard"))).await;
+        world.until_async(async || reason().await.is_some_and(|r| r.contains("has not responded"))).await;
         world.present(&[(OLD, SINCE.counter - 1), (NEW, SINCE.counter)]);
-        let lagging = "node 1 must work by ring 0.5 first";
+        let lagging = "node 1 must acknowledge ring 0.5 first";
         world.until_async(async || reason().await.as_deref() == Some(lagging)).await;
         world.acknowledge(&[NEW]);
         let down = "node 1 is down, node 2 is down";
@@ -157,7 +157,7 @@ fn nothing_is_dropped_while_an_owner_is_away_or_a_hint_is_kept() {
         world.until_async(async || reason().await.as_deref() == Some("node 2: unreachable")).await;
         assert_eq!(world.holding(NEW).await.1, 20);
         world.cut(STAYS, false);
-        let hinted = "1 keys are kept for others, 0 changed";
+        let hinted = "1 keys await hinted handoff, 0 changed";
         world.until_async(async || reason().await.as_deref() == Some(hinted)).await;
         assert_eq!((world.holding(NEW).await.1, world.drained().len()), (1, 0));
     });

@@ -13,7 +13,7 @@ const CLOCKS_MAX: u32 = 1024;
 
 /// What one call came to.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Came {
+pub enum Response {
     /// To this.
     Answer(WorkAnswer),
     /// What was to be held, or not, is so, and durably; unless something else was met where something was to be dropped.
@@ -51,7 +51,7 @@ pub struct Flight<I> {
     pub deadline: Duration,
     step: WorkStep,
     waiting: BTreeSet<u64>,
-    came: Vec<Came>,
+    came: Vec<Response>,
 }
 
 impl<I> Flight<I> {
@@ -73,7 +73,7 @@ impl<I> Flight<I> {
     }
 
     /// What one question came to. Returns whether it was the last one.
-    pub fn came(&mut self, id: u64, came: Came) -> bool {
+    pub fn came(&mut self, id: u64, came: Response) -> bool {
         if self.waiting.remove(&id) {
             self.came.push(came);
         }
@@ -85,15 +85,15 @@ impl<I> Flight<I> {
         let mut kept = 0;
         for came in self.came {
             match (&self.step, came) {
-                (_, Came::Failed(error)) => return Outcome::Failed(error),
-                (_, Came::Building(keys)) => return Outcome::Building(keys),
-                (WorkStep::Ask(_, ask), Came::Answer(answer)) if answers(ask, &answer) => {
+                (_, Response::Failed(error)) => return Outcome::Failed(error),
+                (_, Response::Building(keys)) => return Outcome::Building(keys),
+                (WorkStep::Ask(_, ask), Response::Answer(answer)) if answers(ask, &answer) => {
                     return Outcome::Answered(answer);
                 }
-                (WorkStep::Store(..), Came::Done { .. }) => {}
-                (WorkStep::Drop(_), Came::Done { met }) => kept += u64::from(met),
-                (_, Came::Answer(_) | Came::Done { .. }) => {
-                    return Outcome::Failed(ReplicaError::Malformed("an answer to another question".into()));
+                (WorkStep::Store(..), Response::Done { .. }) => {}
+                (WorkStep::Drop(_), Response::Done { met }) => kept += u64::from(met),
+                (_, Response::Answer(_) | Response::Done { .. }) => {
+                    return Outcome::Failed(ReplicaError::Malformed("the response does not match the request".into()));
                 }
             }
         }
@@ -126,21 +126,21 @@ pub fn question(id: u64, (partition, epoch): (Partition, Epoch), ask: Ask, page_
 }
 
 /// What a store's answer says; `None` for what is never asked.
-pub fn came(answer: ToCoordinator) -> Option<Came> {
+pub fn came(answer: ToCoordinator) -> Option<Response> {
     let answer = match answer {
         ToCoordinator::Leaves { result, .. } => result.map(|answer| match answer {
-            LeavesAnswer::Whole(holding) => Came::Answer(WorkAnswer::Holding(holding)),
-            LeavesAnswer::Building { done_keys } => Came::Building(done_keys),
+            LeavesAnswer::Whole(holding) => Response::Answer(WorkAnswer::Holding(holding)),
+            LeavesAnswer::Building { done_keys } => Response::Building(done_keys),
         }),
         ToCoordinator::Sums { result, .. } => result.map(|answer| match answer {
-            SumsAnswer::Whole(sums) => Came::Answer(WorkAnswer::Sums(sums)),
-            SumsAnswer::Building { done_keys } => Came::Building(done_keys),
+            SumsAnswer::Whole(sums) => Response::Answer(WorkAnswer::Sums(sums)),
+            SumsAnswer::Building { done_keys } => Response::Building(done_keys),
         }),
-        ToCoordinator::Clocks { result, .. } => result.map(|page| Came::Answer(WorkAnswer::Versions(page))),
-        ToCoordinator::Page { result, .. } => result.map(|page| Came::Answer(WorkAnswer::Objects(page))),
-        ToCoordinator::Stored { met, result, .. } => result.map(|()| Came::Done { met }),
+        ToCoordinator::Clocks { result, .. } => result.map(|page| Response::Answer(WorkAnswer::Versions(page))),
+        ToCoordinator::Page { result, .. } => result.map(|page| Response::Answer(WorkAnswer::Objects(page))),
+        ToCoordinator::Stored { met, result, .. } => result.map(|()| Response::Done { met }),
         ToCoordinator::Failed { error, .. } => Err(error),
         _ => return None,
     };
-    Some(answer.unwrap_or_else(Came::Failed))
+    Some(answer.unwrap_or_else(Response::Failed))
 }

@@ -5,7 +5,7 @@
 //! what has [landed](Landed). A task has at most one step under way, and a step that is not answered in time has failed.
 
 mod flight;
-mod known;
+mod lookup;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +18,11 @@ use crate::core::id::StoreId;
 use crate::core::transfer::{Whom, WorkAnswer, WorkStep, turn};
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
-pub use flight::{Came, Outcome};
-pub use known::LookedUp;
+pub use flight::{Outcome, Response};
+pub use lookup::StoreLookup;
 pub use task::{AsWork, Id, Task};
+#[doc(hidden)]
+pub use {flight::Response as Came, lookup::StoreLookup as LookedUp};
 
 /// The works of an actor, and what is under way for them.
 pub struct Works<I, J> {
@@ -179,7 +181,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
                 answers.into_iter().filter_map(came).filter_map(|(id, came)| self.came(whom, id, came)).collect()
             }
             StoreEvent::Refused { from, refused } => {
-                let came = refused.into_iter().map(|(id, error)| (id, Came::Failed(error)));
+                let came = refused.into_iter().map(|(id, error)| (id, Response::Failed(error)));
                 came.filter_map(|(id, came)| self.came(Whom::Peer(from), id, came)).collect()
             }
             StoreEvent::Own(_) | StoreEvent::Silent { .. } => vec![],
@@ -203,13 +205,13 @@ impl<I: Id, J: AsWork> Works<I, J> {
         for number in failed {
             let Some(flight) = self.flights.get(&number) else { continue };
             let (whom, questions) = (flight.whom, flight.waiting().clone());
-            landed.extend(questions.into_iter().filter_map(|id| self.came(whom, id, Came::Failed(error.clone()))));
+            landed.extend(questions.into_iter().filter_map(|id| self.came(whom, id, Response::Failed(error.clone()))));
         }
         landed
     }
 
     /// One question was answered, or failed. Returns its step, if that is over.
-    fn came(&mut self, whom: Whom, id: u64, came: Came) -> Option<Landed<I>> {
+    fn came(&mut self, whom: Whom, id: u64, came: Response) -> Option<Landed<I>> {
         let number = *self.questions.get(&id)?;
         let flight = self.flights.get_mut(&number).filter(|flight| flight.whom == whom)?;
         self.questions.remove(&id);

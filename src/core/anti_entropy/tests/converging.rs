@@ -7,7 +7,7 @@ use crate::core::anti_entropy::{Exchange, Exchanged};
 use crate::core::id::StoreId;
 use crate::core::merkle::leaf_count;
 use crate::core::transfer::tests::world::{PARTITIONS, Rules, Store, key, stored};
-use crate::core::transfer::{Ask, Known, Whom, Work, WorkAnswer, WorkStep};
+use crate::core::transfer::{Ask, KeyLookup, Whom, Work, WorkAnswer, WorkStep};
 
 const PEER: StoreId = StoreId(2);
 
@@ -34,7 +34,7 @@ fn run(
     exchange: &mut Exchange,
     own: &mut Store,
     peer: &mut Store,
-    known: &dyn Known,
+    known: &dyn KeyLookup,
     mut fails: impl FnMut(&WorkStep) -> bool,
 ) -> usize {
     let mut sent = 0;

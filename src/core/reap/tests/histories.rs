@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::world::{AGE_MS, GRACE_MS, OWNERS, STORES, World};
 
 #[derive(Clone, Debug)]
-pub enum Happens {
+pub enum Event {
     Write { at: usize, context: Option<usize>, payload: Option<u64> },
     Read(usize),
     Post { from: usize, to: usize },
@@ -22,58 +22,58 @@ pub enum Happens {
     RemoveLate(usize),
 }
 
-pub fn history() -> impl Strategy<Value = Vec<Happens>> {
+pub fn history() -> impl Strategy<Value = Vec<Event>> {
     let store = || 0..STORES;
     let stand_in = || OWNERS..STORES;
     // Zero never expires.
     let payload = prop_oneof![3 => Just(Some(0)), 1 => (1..2 * GRACE_MS).prop_map(Some), 4 => Just(None)];
-    let write = (store(), any::<Option<usize>>(), payload).prop_map(|(at, context, payload)| Happens::Write {
+    let write = (store(), any::<Option<usize>>(), payload).prop_map(|(at, context, payload)| Event::Write {
         at,
         context,
         payload,
     });
     let reap =
-        (0..OWNERS, proptest::collection::vec(0..STORES, 1..16)).prop_map(|(at, picks)| Happens::Reap { at, picks });
+        (0..OWNERS, proptest::collection::vec(0..STORES, 1..16)).prop_map(|(at, picks)| Event::Reap { at, picks });
     let happens = prop_oneof![
         6 => write,
-        2 => store().prop_map(Happens::Read),
-        4 => (store(), store()).prop_map(|(from, to)| Happens::Post { from, to }),
-        4 => any::<usize>().prop_map(Happens::Arrive),
-        3 => stand_in().prop_map(Happens::HandOff),
-        3 => Just(Happens::Exchange),
-        2 => Just(Happens::Heal),
-        1 => store().prop_map(Happens::Off),
-        2 => store().prop_map(Happens::Start),
-        1 => stand_in().prop_map(Happens::LeaveOrReturn),
-        3 => (1..AGE_MS).prop_map(Happens::Pass),
-        3 => Just(Happens::Pass(GRACE_MS + AGE_MS)),
+        2 => store().prop_map(Event::Read),
+        4 => (store(), store()).prop_map(|(from, to)| Event::Post { from, to }),
+        4 => any::<usize>().prop_map(Event::Arrive),
+        3 => stand_in().prop_map(Event::HandOff),
+        3 => Just(Event::Exchange),
+        2 => Just(Event::Heal),
+        1 => store().prop_map(Event::Off),
+        2 => store().prop_map(Event::Start),
+        1 => stand_in().prop_map(Event::LeaveOrReturn),
+        3 => (1..AGE_MS).prop_map(Event::Pass),
+        3 => Just(Event::Pass(GRACE_MS + AGE_MS)),
         8 => reap,
-        8 => (0..OWNERS, any::<bool>()).prop_map(|(at, is_calm)| Happens::ReapToTheEnd { at, is_calm }),
-        2 => any::<usize>().prop_map(Happens::RemoveLate),
+        8 => (0..OWNERS, any::<bool>()).prop_map(|(at, is_calm)| Event::ReapToTheEnd { at, is_calm }),
+        2 => any::<usize>().prop_map(Event::RemoveLate),
     ];
     proptest::collection::vec(happens, 0..80)
 }
 
-pub fn run(history: &[Happens]) -> World {
+pub fn run(history: &[Event]) -> World {
     let mut world = World::new();
     for happens in history {
         match happens.clone() {
-            Happens::Write { at, context, payload } => world.write(at, context, payload),
-            Happens::Read(at) => world.read(at),
-            Happens::Post { from, to } => drop(world.post(from, to)),
-            Happens::Arrive(message) => world.arrive(message),
-            Happens::HandOff(from) => world.hand_off(from),
-            Happens::Exchange => world.exchange(),
-            Happens::Heal => world.heal(),
-            Happens::Off(store) => world.turn_off(store),
-            Happens::Start(store) => world.start(store),
-            Happens::LeaveOrReturn(store) => world.leave_or_return(store),
-            Happens::Pass(ms) => world.pass(ms),
-            Happens::Reap { at, picks } => picks.into_iter().for_each(|pick| {
+            Event::Write { at, context, payload } => world.write(at, context, payload),
+            Event::Read(at) => world.read(at),
+            Event::Post { from, to } => drop(world.post(from, to)),
+            Event::Arrive(message) => world.arrive(message),
+            Event::HandOff(from) => world.hand_off(from),
+            Event::Exchange => world.exchange(),
+            Event::Heal => world.heal(),
+            Event::Off(store) => world.turn_off(store),
+            Event::Start(store) => world.start(store),
+            Event::LeaveOrReturn(store) => world.leave_or_return(store),
+            Event::Pass(ms) => world.pass(ms),
+            Event::Reap { at, picks } => picks.into_iter().for_each(|pick| {
                 world.reap(at, pick);
                 world.pass(AGE_MS / 10);
             }),
-            Happens::ReapToTheEnd { at, is_calm } => {
+            Event::ReapToTheEnd { at, is_calm } => {
                 if is_calm {
                     world.deliver();
                     world.exchange();
@@ -82,7 +82,7 @@ pub fn run(history: &[Happens]) -> World {
                 // The first round may have begun long ago.
                 let _ = (world.reap_to_the_end(at), world.reap_to_the_end(at));
             }
-            Happens::RemoveLate(which) => world.remove_late(which),
+            Event::RemoveLate(which) => world.remove_late(which),
         }
         world.check();
     }
@@ -116,7 +116,7 @@ proptest! {
 }
 
 /// So many of these histories, always the same.
-pub fn histories(count: usize) -> impl Iterator<Item = Vec<Happens>> {
+pub fn histories(count: usize) -> impl Iterator<Item = Vec<Event>> {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     (0..count).map(move |_| history().new_tree(&mut runner).expect("a history").current())

@@ -1,6 +1,6 @@
 //! One key on a few stores that reap it, beside the same key on the same stores that never do.
 //!
-//! Whatever happens, happens in both worlds. Reaping is right if it cannot be seen: each store has the same values in both.
+//! Whatever happens, happens in both worlds. ActiveRound is right if it cannot be seen: each store has the same values in both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,7 +55,7 @@ struct Message {
 }
 
 /// A round that a store is on.
-struct Reaping {
+struct ActiveRound {
     round: Round,
     until_ms: u64,
     is_filled: bool,
@@ -66,7 +66,7 @@ pub struct World {
     stores: Vec<Store>,
     messages: Vec<Message>,
     contexts: Vec<Both<Context>>,
-    rounds: BTreeMap<usize, Reaping>,
+    rounds: BTreeMap<usize, ActiveRound>,
     /// Removals that were asked for, and may be asked for again by a link that delivers late or twice.
     late: Vec<(usize, Removal)>,
     /// Went out of the ring, and may return.
@@ -300,7 +300,7 @@ impl World {
                 Err(block) => return Some(Err(block)),
             };
             let until_ms = Grace(Duration::from_millis(GRACE_MS)).since_ms(0, self.now_ms);
-            self.rounds.insert(at, Reaping { round, until_ms, is_filled: false });
+            self.rounds.insert(at, ActiveRound { round, until_ms, is_filled: false });
         }
         let clock = self.clock();
         let ended = self.round_step(at, pick, clock);
@@ -311,7 +311,7 @@ impl World {
     }
 
     fn round_step(&mut self, at: usize, pick: usize, clock: Duration) -> Option<Result<(), Block>> {
-        let Reaping { round, until_ms, is_filled } = self.rounds.get_mut(&at)?;
+        let ActiveRound { round, until_ms, is_filled } = self.rounds.get_mut(&at)?;
         round.rested(clock);
         match round.next() {
             RoundStep::Done => return Some(Ok(())),
@@ -334,7 +334,7 @@ impl World {
                     return Some(Err(Block::Unreachable(asked)));
                 }
                 let answer = self.answer(asked.0 as usize, &question);
-                let Reaping { round, .. } = self.rounds.get_mut(&at)?;
+                let ActiveRound { round, .. } = self.rounds.get_mut(&at)?;
                 if let Err(block) = round.answered(asked, answer, clock) {
                     return Some(Err(block));
                 }
@@ -409,7 +409,7 @@ impl World {
         true
     }
 
-    /// Reaping cannot be seen.
+    /// ActiveRound cannot be seen.
     pub fn check(&self) {
         for (i, store) in self.stores.iter().enumerate() {
             let values = |record: &Option<Record>| {

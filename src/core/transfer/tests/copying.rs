@@ -32,7 +32,7 @@ struct World {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Happens {
+enum Event {
     Step,
     SourceIsAway,
     TargetCrashes { stored: usize },
@@ -62,23 +62,23 @@ impl World {
         }
     }
 
-    fn happens(&mut self, what: Happens) {
+    fn happens(&mut self, what: Event) {
         match what {
-            Happens::Step => self.step(),
-            Happens::SourceIsAway => match self.transfer.next() {
+            Event::Step => self.step(),
+            Event::SourceIsAway => match self.transfer.next() {
                 WorkStep::Ask(Whom::Peer(SOURCE), _) => self.transfer.failed(),
                 _ => self.step(),
             },
-            Happens::TargetCrashes { stored } => {
+            Event::TargetCrashes { stored } => {
                 if let WorkStep::Store(_, objects) = self.transfer.next() {
                     self.target.store(&objects[..stored.min(objects.len())]);
                 }
                 self.unkept = None;
                 self.transfer = transfer(self.checkpoint.clone());
             }
-            Happens::SourceIsWritten(number, covers) => self.source.write(number, 1, covers, 10),
-            Happens::TargetIsWritten(number, covers) => self.target.write(number, 9, covers, 10),
-            Happens::BothAreWritten(number, covers) => {
+            Event::SourceIsWritten(number, covers) => self.source.write(number, 1, covers, 10),
+            Event::TargetIsWritten(number, covers) => self.target.write(number, 9, covers, 10),
+            Event::BothAreWritten(number, covers) => {
                 self.source.write(number, 1, covers, 10);
                 let object = self.source.held[&stored(number)].clone();
                 self.target.merge(&stored(number), &object);
@@ -138,15 +138,15 @@ impl World {
     }
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn happens() -> impl Strategy<Value = Event> {
     let number = || 0..60u16;
     prop_oneof![
-        12 => Just(Happens::Step),
-        2 => Just(Happens::SourceIsAway),
-        1 => (0..5usize).prop_map(|stored| Happens::TargetCrashes { stored }),
-        2 => (number(), any::<bool>()).prop_map(|(number, covers)| Happens::SourceIsWritten(number, covers)),
-        2 => (number(), any::<bool>()).prop_map(|(number, covers)| Happens::TargetIsWritten(number, covers)),
-        2 => (number(), any::<bool>()).prop_map(|(number, covers)| Happens::BothAreWritten(number, covers)),
+        12 => Just(Event::Step),
+        2 => Just(Event::SourceIsAway),
+        1 => (0..5usize).prop_map(|stored| Event::TargetCrashes { stored }),
+        2 => (number(), any::<bool>()).prop_map(|(number, covers)| Event::SourceIsWritten(number, covers)),
+        2 => (number(), any::<bool>()).prop_map(|(number, covers)| Event::TargetIsWritten(number, covers)),
+        2 => (number(), any::<bool>()).prop_map(|(number, covers)| Event::BothAreWritten(number, covers)),
     ]
 }
 
@@ -191,7 +191,7 @@ fn after_a_crash_it_goes_on_from_its_checkpoint() {
     }
     let before = world.sent;
     assert!(before > 1_000_000);
-    world.happens(Happens::TargetCrashes { stored: 0 });
+    world.happens(Event::TargetCrashes { stored: 0 });
     assert_eq!(world.transfer.progress().keys, world.checkpoint.keys);
     world.finish();
     let after = world.sent - before;
@@ -207,7 +207,7 @@ fn a_crash_during_the_proof_copies_nothing_again() {
         world.step();
     }
     let before = world.sent;
-    world.happens(Happens::TargetCrashes { stored: 0 });
+    world.happens(Event::TargetCrashes { stored: 0 });
     world.source.write(7, 1, true, 1000);
     world.finish();
     assert!(world.sent - before < 3000 && world.is_proven());
@@ -271,7 +271,7 @@ fn without_the_comparison_writes_are_missing() {
     }
     // Overtaken by the cursor: only the comparison finds it, after a new start froze it.
     world.source.write(0, 1, true, 1000);
-    world.happens(Happens::TargetCrashes { stored: 0 });
+    world.happens(Event::TargetCrashes { stored: 0 });
     activate(Some(Mutant::ReportArrivedEarly));
     world.finish();
     activate(None);

@@ -9,7 +9,7 @@ use super::world::{PARTITION, PARTITIONS, Rules, Store, key, stored};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
 use crate::core::ring::{Motion, Slice};
-use crate::core::transfer::{Drain, Known, Whom, Work, WorkAnswer, WorkStep};
+use crate::core::transfer::{Drain, KeyLookup, Whom, Work, WorkAnswer, WorkStep};
 use crate::core::version::Clock;
 
 const OWNERS: [u128; 3] = [1, 2, 3];
@@ -29,7 +29,7 @@ struct World {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Happens {
+enum Event {
     Step,
     Fails,
     OwnerIsWritten(usize, u16, bool),
@@ -69,10 +69,10 @@ impl World {
         &mut self.owners[store.0 as usize - 1]
     }
 
-    fn happens(&mut self, what: Happens) {
+    fn happens(&mut self, what: Event) {
         match what {
-            Happens::Step => self.step(),
-            Happens::Fails => match self.drain.next() {
+            Event::Step => self.step(),
+            Event::Fails => match self.drain.next() {
                 WorkStep::Ask(Whom::Peer(_), _) | WorkStep::Drop(_) => self.drain.failed(),
                 WorkStep::Store(..) => {
                     self.drain.failed();
@@ -80,10 +80,10 @@ impl World {
                 }
                 _ => self.step(),
             },
-            Happens::OwnerIsWritten(owner, number, covers) => {
+            Event::OwnerIsWritten(owner, number, covers) => {
                 self.owners[owner].write(number, owner as u64 + 1, covers, 10);
             }
-            Happens::IsWrittenHere(number, covers) => {
+            Event::IsWrittenHere(number, covers) => {
                 self.own.write(number, 9, covers, 10);
                 self.rules.hinted.insert(stored(number));
             }
@@ -149,13 +149,13 @@ impl World {
     }
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn happens() -> impl Strategy<Value = Event> {
     let number = || 0..60u16;
     prop_oneof![
-        12 => Just(Happens::Step),
-        2 => Just(Happens::Fails),
-        2 => (0..4usize, number(), any::<bool>()).prop_map(|(o, number, covers)| Happens::OwnerIsWritten(o, number, covers)),
-        1 => (number(), any::<bool>()).prop_map(|(number, covers)| Happens::IsWrittenHere(number, covers)),
+        12 => Just(Event::Step),
+        2 => Just(Event::Fails),
+        2 => (0..4usize, number(), any::<bool>()).prop_map(|(o, number, covers)| Event::OwnerIsWritten(o, number, covers)),
+        1 => (number(), any::<bool>()).prop_map(|(number, covers)| Event::IsWrittenHere(number, covers)),
     ]
 }
 

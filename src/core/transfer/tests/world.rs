@@ -9,7 +9,7 @@ use crate::core::bucket::Conflict;
 use crate::core::id::Partition;
 use crate::core::key::Key;
 use crate::core::merkle::{Leaves, UNREADABLE, leaf_count};
-use crate::core::transfer::{Ask, Holding, Known, Objects, Versions, WorkAnswer};
+use crate::core::transfer::{Ask, Holding, KeyLookup, Objects, Versions, WorkAnswer};
 use crate::core::version::{Actor, Clock, Dot, Merged, Object, Payload, Sibling};
 
 /// So many partitions that each has the fewest leaves.
@@ -31,7 +31,7 @@ pub struct Rules {
     pub hinted: BTreeSet<Bytes>,
 }
 
-impl Known for Rules {
+impl KeyLookup for Rules {
     fn replicas(&self, key: &Key) -> usize {
         self.all_have.unwrap_or(1 + key.name.last().map_or(0, |digit| *digit as usize) % 3)
     }

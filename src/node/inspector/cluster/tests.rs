@@ -95,13 +95,13 @@ fn report_with_lease(down: &[u32], knowledge: Knowledge, lease: Duration) -> Clu
 }
 
 /// A service with a founded cluster, and sessions of these nodes.
-struct Founded {
+struct TestCluster {
     gateway: std::sync::Arc<Gateway>,
     sessions: BTreeMap<u32, Box<dyn Session>>,
 }
 
-impl Founded {
-    async fn with(live: &[u32]) -> Founded {
+impl TestCluster {
+    async fn with(live: &[u32]) -> TestCluster {
         let service = Local::new();
         let founding = Founding {
             id: ClusterId(1),
@@ -123,7 +123,7 @@ impl Founded {
             registry::register(&*session, &joiner(*node, 1, 5), 0).await.unwrap();
             sessions.insert(*node, session);
         }
-        Founded { gateway, sessions }
+        TestCluster { gateway, sessions }
     }
 
     async fn knowledge(&self) -> Knowledge {
@@ -201,7 +201,7 @@ fn a_service_without_a_session_is_a_finding() {
 
 #[tokio::test]
 async fn links_and_sessions_are_told_apart() {
-    let founded = Founded::with(&[1, 2, 4]).await;
+    let founded = TestCluster::with(&[1, 2, 4]).await;
     let mut knowledge = founded.knowledge().await;
     let silent = SessionReport { session: founded.sessions[&4].id().0, timeout_ms: 10_000, silent_ms: Some(6_000) };
     knowledge.service = Some(nookeeper(&[1], Some(1), vec![silent]));
@@ -216,7 +216,7 @@ async fn links_and_sessions_are_told_apart() {
 
 #[tokio::test]
 async fn a_member_with_an_older_ring_is_behind() {
-    let founded = Founded::with(&[1, 2, 3, 4]).await;
+    let founded = TestCluster::with(&[1, 2, 3, 4]).await;
     let old = Epoch { generation: 0, counter: 1 };
     registry::acknowledge(&*founded.sessions[&2], NodeId(2), old).await.unwrap();
     let view = view(2);
@@ -237,7 +237,7 @@ async fn a_member_with_an_older_ring_is_behind() {
 
 #[tokio::test]
 async fn copies_of_stores_are_named() {
-    let founded = Founded::with(&[1, 2, 3, 4]).await;
+    let founded = TestCluster::with(&[1, 2, 3, 4]).await;
     let session = &founded.sessions[&2];
     registry::register(&**session, &joiner(2, 7, 6), 0).await.unwrap();
     registry::register(&**session, &joiner(2, 3, 8), 0).await.unwrap_err();
@@ -254,7 +254,7 @@ async fn copies_of_stores_are_named() {
 
 #[tokio::test]
 async fn a_replaced_store_is_named_with_its_gap() {
-    let founded = Founded::with(&[1, 2, 4]).await;
+    let founded = TestCluster::with(&[1, 2, 4]).await;
     let fresh = Joiner { cluster: None, start: Start { store: store(9), number: 1, nonce: 1 }, ..joiner(2, 0, 0) };
     founded.sessions[&2].close().await.unwrap();
     registry::register(&*founded.sessions[&1], &fresh, 0).await.unwrap();
@@ -266,7 +266,7 @@ async fn a_replaced_store_is_named_with_its_gap() {
 
 #[tokio::test]
 async fn a_guest_is_told_until_somebody_asks_for_it() {
-    let founded = Founded::with(&[1, 2, 3, 4]).await;
+    let founded = TestCluster::with(&[1, 2, 3, 4]).await;
     let guest = Joiner { cluster: None, start: Start { store: store(5), number: 1, nonce: 1 }, ..joiner(5, 0, 0) };
     let session = &*founded.sessions[&1];
     registry::register(session, &guest, 0).await.unwrap();
@@ -307,7 +307,7 @@ async fn a_guest_is_told_until_somebody_asks_for_it() {
 
 #[tokio::test]
 async fn a_member_without_a_session_has_a_fate() {
-    let founded = Founded::with(&[1, 2, 3]).await;
+    let founded = TestCluster::with(&[1, 2, 3]).await;
     let session = &*founded.sessions[&1];
     let settings = Settings { node: ASKED, window: 1 };
     change::advance_once(session, &settings, 50_000).await.unwrap();

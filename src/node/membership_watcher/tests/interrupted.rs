@@ -12,14 +12,14 @@ use crate::coordination::watch::Watched;
 
 /// The service.
 #[derive(Clone)]
-pub struct Interrupted {
+pub struct FlakyService {
     pub local: Local,
     reachable: watch::Sender<bool>,
 }
 
-impl Interrupted {
-    pub fn new(local: Local) -> Interrupted {
-        Interrupted { local, reachable: watch::channel(true).0 }
+impl FlakyService {
+    pub fn new(local: Local) -> FlakyService {
+        FlakyService { local, reachable: watch::channel(true).0 }
     }
 
     pub fn reach(&self, reachable: bool) {
@@ -31,24 +31,24 @@ impl Interrupted {
     }
 }
 
-impl Service for Interrupted {
+impl Service for FlakyService {
     fn open(&self, timeout: Duration) -> Answer<'_, Box<dyn Session>> {
         Box::pin(async move {
             self.reached().await;
             let (session, seen) = (self.local.open(timeout).await?, watch::channel(SessionState::Connected).0);
-            Ok(Box::new(Cut { service: self.clone(), session, seen }) as Box<dyn Session>)
+            Ok(Box::new(FlakySession { service: self.clone(), session, seen }) as Box<dyn Session>)
         })
     }
 }
 
 /// A session; its holder learns that it ended only by asking.
-struct Cut {
-    service: Interrupted,
+struct FlakySession {
+    service: FlakyService,
     session: Box<dyn Session>,
     seen: watch::Sender<SessionState>,
 }
 
-impl Cut {
+impl FlakySession {
     fn ask<'a, T: 'a>(&'a self, answer: Answer<'a, T>) -> Answer<'a, T> {
         Box::pin(async move {
             self.service.reached().await;
@@ -59,7 +59,7 @@ impl Cut {
     }
 }
 
-impl Session for Cut {
+impl Session for FlakySession {
     fn id(&self) -> SessionId {
         self.session.id()
     }
@@ -116,17 +116,17 @@ impl Session for Cut {
         let path = path.clone();
         Box::pin(async move {
             let watch = self.ask(self.session.watch(&path, watched)).await?;
-            Ok(Box::new(CutWatch { service: self.service.clone(), watch }) as Box<dyn Watch>)
+            Ok(Box::new(FlakyWatch { service: self.service.clone(), watch }) as Box<dyn Watch>)
         })
     }
 }
 
-struct CutWatch {
-    service: Interrupted,
+struct FlakyWatch {
+    service: FlakyService,
     watch: Box<dyn Watch>,
 }
 
-impl Watch for CutWatch {
+impl Watch for FlakyWatch {
     fn changed(&mut self) -> Answer<'_, ()> {
         Box::pin(async {
             let changed = self.watch.changed().await;

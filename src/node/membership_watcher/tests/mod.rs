@@ -22,31 +22,31 @@ use crate::node::env::{Observer, Simulated, now};
 use crate::node::replica::messages::Settle;
 use crate::node::ring_manager::{Follow, Follower, NewMembership, RingChanged};
 use crate::node::view::SharedRing;
-use interrupted::Interrupted;
+use interrupted::FlakyService;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const NODE: NodeId = NodeId(1);
 
-struct Nobody;
+struct NullObserver;
 
-impl Observer for Nobody {
+impl Observer for NullObserver {
     fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
 }
 
 /// Has accepted something that its disk takes when it is told to.
-struct Hanging(watch::Receiver<bool>);
+struct StalledReplica(watch::Receiver<bool>);
 
-impl Actor for Hanging {
+impl Actor for StalledReplica {
     type Context = Context<Self>;
 }
 
-impl Handler<RingChanged> for Hanging {
+impl Handler<RingChanged> for StalledReplica {
     type Result = ();
 
     fn handle(&mut self, _: RingChanged, _: &mut Context<Self>) {}
 }
 
-impl Handler<Settle> for Hanging {
+impl Handler<Settle> for StalledReplica {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, _: Settle, _: &mut Context<Self>) -> ResponseFuture<()> {
@@ -83,8 +83,8 @@ impl Listener for Notes {
 }
 
 /// A node that is nothing but its watcher, a cluster of which it is the only member, and somebody who looks at it.
-struct Stage {
-    service: Interrupted,
+struct Fixture {
+    service: FlakyService,
     operator: Box<dyn Session>,
     ring: SharedRing,
     notes: Arc<Notes>,
@@ -119,9 +119,9 @@ fn alarm() -> Alarm {
     }
 }
 
-impl Stage {
+impl Fixture {
     /// The ring that the node knows before its first session has the given epoch.
-    async fn set(known: Epoch) -> Stage {
+    async fn set(known: Epoch) -> Fixture {
         let local = Local::new();
         let (clock, begun) = (local.clone(), now());
         spawn_local(async move {
@@ -130,7 +130,7 @@ impl Stage {
                 clock.tick(begun.elapsed().as_millis() as u64);
             }
         });
-        let service = Interrupted::new(local);
+        let service = FlakyService::new(local);
         let operator = service.local.open(Duration::from_secs(600)).await.unwrap();
         let founding = Founding {
             id: ClusterId(7),
@@ -146,7 +146,7 @@ impl Stage {
         let mut membership = registry::read(&*operator).await.unwrap().membership();
         membership.epoch = known;
 
-        let observer = Arc::new(Nobody);
+        let observer = Arc::new(NullObserver);
         let simulated =
             Simulated { seed: 1, skew_ms: Arc::default(), sync_us_max: Arc::new(AtomicU64::new(0)), observer };
         let env = Env::simulated(1, simulated);
@@ -172,7 +172,7 @@ impl Stage {
             let parts = parts.clone();
             move |_| MembershipWatcher::new(parts)
         });
-        Stage { service, operator, ring, notes, parts, watcher }
+        Fixture { service, operator, ring, notes, parts, watcher }
     }
 
     fn is_leased(&self) -> bool {
@@ -187,7 +187,7 @@ impl Stage {
         registry::read(&*self.operator).await.unwrap().live.remove(&NODE)
     }
 
-    async fn until(&self, what: &str, mut holds: impl FnMut(&Stage) -> bool) {
+    async fn until(&self, what: &str, mut holds: impl FnMut(&Fixture) -> bool) {
         for _ in 0..60_000 {
             if holds(self) {
                 return;
@@ -198,7 +198,7 @@ impl Stage {
     }
 
     async fn until_leased(&self) {
-        self.until("the lease is held", Stage::is_leased).await;
+        self.until("the lease is held", Fixture::is_leased).await;
     }
 
     async fn set_bucket(&self) {
@@ -209,34 +209,34 @@ impl Stage {
 }
 
 /// Runs a case with a node that has no ring of the service yet.
-async fn on_stage<F: Future<Output = ()>>(case: impl FnOnce(Stage) -> F) {
-    LocalSet::new().run_until(async { case(Stage::set(epoch(0)).await).await }).await;
+async fn with_fixture<F: Future<Output = ()>>(case: impl FnOnce(Fixture) -> F) {
+    LocalSet::new().run_until(async { case(Fixture::set(epoch(0)).await).await }).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_lease_comes_after_the_ring_and_its_acknowledgement() {
-    on_stage(async |stage: Stage| {
-        assert!(!stage.is_leased());
-        stage.until_leased().await;
-        assert_eq!(stage.ring.load().ring.epoch, epoch(1));
-        let live = stage.live().await.unwrap();
+    with_fixture(async |fixture: Fixture| {
+        assert!(!fixture.is_leased());
+        fixture.until_leased().await;
+        assert_eq!(fixture.ring.load().ring.epoch, epoch(1));
+        let live = fixture.live().await.unwrap();
         assert_eq!((live.start(), live.epoch), (start(1), Some(epoch(1))));
-        assert_eq!(*stage.notes.saved.lock().unwrap(), [epoch(1)]);
-        assert_eq!(stage.notes.seen.lock().unwrap().as_ref().unwrap().cluster.id, ClusterId(7));
+        assert_eq!(*fixture.notes.saved.lock().unwrap(), [epoch(1)]);
+        assert_eq!(fixture.notes.seen.lock().unwrap().as_ref().unwrap().cluster.id, ClusterId(7));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn changes_arrive_and_are_acknowledged() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        stage.set_bucket().await;
-        stage.until("the new ring is published", |stage| stage.ring.load().ring.epoch == epoch(2)).await;
-        assert!(!stage.ring.load().buckets.get(b"b").sloppy);
-        let saved = |stage: &Stage| *stage.notes.saved.lock().unwrap() == [epoch(1), epoch(2)];
-        stage.until("it is kept", saved).await;
-        while stage.live().await.unwrap().epoch != Some(epoch(2)) {
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        fixture.set_bucket().await;
+        fixture.until("the new ring is published", |fixture| fixture.ring.load().ring.epoch == epoch(2)).await;
+        assert!(!fixture.ring.load().buckets.get(b"b").sloppy);
+        let saved = |fixture: &Fixture| *fixture.notes.saved.lock().unwrap() == [epoch(1), epoch(2)];
+        fixture.until("it is kept", saved).await;
+        while fixture.live().await.unwrap().epoch != Some(epoch(2)) {
             sleep(Duration::from_millis(1)).await;
         }
     })
@@ -245,158 +245,160 @@ async fn changes_arrive_and_are_acknowledged() {
 
 #[tokio::test(start_paused = true)]
 async fn other_news_gathers_and_a_new_ring_does_not_wait_for_it() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        let before = *stage.notes.readings.lock().unwrap();
-        let alarms = |stage: &Stage| stage.notes.seen.lock().unwrap().as_ref().unwrap().alarms.len();
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        let before = *fixture.notes.readings.lock().unwrap();
+        let alarms = |fixture: &Fixture| fixture.notes.seen.lock().unwrap().as_ref().unwrap().alarms.len();
         for store in 10..20 {
-            registry::raise(&*stage.operator, StoreId(store), alarm()).await.unwrap();
+            registry::raise(&*fixture.operator, StoreId(store), alarm()).await.unwrap();
             sleep(Duration::from_millis(5)).await;
         }
-        stage.until("all alarms are seen", |stage| alarms(stage) == 10).await;
-        assert!(*stage.notes.readings.lock().unwrap() - before <= 2, "each alarm made it read everything");
+        fixture.until("all alarms are seen", |fixture| alarms(fixture) == 10).await;
+        assert!(*fixture.notes.readings.lock().unwrap() - before <= 2, "each alarm made it read everything");
 
-        registry::raise(&*stage.operator, StoreId(20), alarm()).await.unwrap();
+        registry::raise(&*fixture.operator, StoreId(20), alarm()).await.unwrap();
         sleep(Duration::from_millis(5)).await;
-        stage.set_bucket().await;
+        fixture.set_bucket().await;
         sleep(Duration::from_millis(5)).await;
-        assert_eq!(stage.ring.load().ring.epoch, epoch(2));
-        assert_eq!(alarms(&stage), 11);
+        assert_eq!(fixture.ring.load().ring.epoch, epoch(2));
+        assert_eq!(alarms(&fixture), 11);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_session_is_kept_for_long() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        let session = stage.session();
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        let session = fixture.session();
         for _ in 0..1_000 {
             sleep(TIMEOUT / 100).await;
-            assert!(stage.is_leased());
+            assert!(fixture.is_leased());
         }
-        assert_eq!(stage.session(), session);
+        assert_eq!(fixture.session(), session);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_short_silence_costs_nothing() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        let session = stage.session();
-        stage.service.reach(false);
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        let session = fixture.session();
+        fixture.service.reach(false);
         sleep(TIMEOUT / 2).await;
-        stage.service.reach(true);
+        fixture.service.reach(true);
         for _ in 0..100 {
-            assert!(stage.is_leased());
+            assert!(fixture.is_leased());
             sleep(TIMEOUT / 100).await;
         }
-        assert_eq!(stage.session(), session);
+        assert_eq!(fixture.session(), session);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_lease_runs_out_before_the_session_and_a_new_one_brings_another() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        let session = stage.session();
-        stage.service.reach(false);
-        stage.until("the lease has run out", |stage| !stage.is_leased()).await;
-        assert!(stage.live().await.is_some(), "the lease outlived the session");
-        while stage.live().await.is_some() {
-            assert!(!stage.is_leased());
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        let session = fixture.session();
+        fixture.service.reach(false);
+        fixture.until("the lease has run out", |fixture| !fixture.is_leased()).await;
+        assert!(fixture.live().await.is_some(), "the lease outlived the session");
+        while fixture.live().await.is_some() {
+            assert!(!fixture.is_leased());
             sleep(Duration::from_millis(10)).await;
         }
         // The others go on without this node.
-        stage.set_bucket().await;
+        fixture.set_bucket().await;
         sleep(TIMEOUT * 3).await;
-        assert!(!stage.is_leased());
-        assert_eq!(stage.ring.load().ring.epoch, epoch(1), "it serves by the ring that it has");
+        assert!(!fixture.is_leased());
+        assert_eq!(fixture.ring.load().ring.epoch, epoch(1), "it serves by the ring that it has");
 
-        stage.service.reach(true);
-        stage.until_leased().await;
-        assert_eq!(stage.ring.load().ring.epoch, epoch(2));
-        assert_ne!(stage.session(), session);
+        fixture.service.reach(true);
+        fixture.until_leased().await;
+        assert_eq!(fixture.ring.load().ring.epoch, epoch(2));
+        assert_ne!(fixture.session(), session);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_ended_session_ends_the_lease() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        let (session, held) = (stage.session(), stage.parts.session.load_full().unwrap());
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        let (session, held) = (fixture.session(), fixture.parts.session.load_full().unwrap());
         held.close().await.unwrap();
-        stage.until("the lease has ended", |stage| !stage.is_leased()).await;
-        stage.until("there is another session", |stage| stage.session().is_some_and(|s| Some(s) != session)).await;
-        stage.until_leased().await;
+        fixture.until("the lease has ended", |fixture| !fixture.is_leased()).await;
+        fixture
+            .until("there is another session", |fixture| fixture.session().is_some_and(|s| Some(s) != session))
+            .await;
+        fixture.until_leased().await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nobody_waits_for_ever_for_a_disk_that_hangs() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
         let (durable, is_durable) = watch::channel(false);
-        let replica = stage.parts.env.start(0, |_| Hanging(is_durable));
-        stage.parts.ring_manager.do_send(Follow(Follower::Replica(replica.clone().recipient(), replica.recipient())));
-        stage.set_bucket().await;
-        while stage.live().await.is_some() {
+        let replica = fixture.parts.env.start(0, |_| StalledReplica(is_durable));
+        fixture.parts.ring_manager.do_send(Follow(Follower::Replica(replica.clone().recipient(), replica.recipient())));
+        fixture.set_bucket().await;
+        while fixture.live().await.is_some() {
             sleep(Duration::from_millis(10)).await;
         }
-        assert!(!stage.is_leased(), "the lease outlived the session");
+        assert!(!fixture.is_leased(), "the lease outlived the session");
         for _ in 0..100 {
             sleep(TIMEOUT / 10).await;
-            assert!(!stage.is_leased() && stage.live().await.is_none(), "it holds the others up again");
+            assert!(!fixture.is_leased() && fixture.live().await.is_none(), "it holds the others up again");
         }
         durable.send_replace(true);
-        stage.until_leased().await;
-        assert_eq!(stage.live().await.unwrap().epoch, Some(epoch(2)));
+        fixture.until_leased().await;
+        assert_eq!(fixture.live().await.unwrap().epoch, Some(epoch(2)));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_live_entry_is_made_again() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        let session = stage.session();
-        stage.operator.delete(&"/kv/live/1".parse().unwrap(), None).await.unwrap();
-        while stage.live().await.and_then(|live| live.epoch).is_none() {
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        let session = fixture.session();
+        fixture.operator.delete(&"/kv/live/1".parse().unwrap(), None).await.unwrap();
+        while fixture.live().await.and_then(|live| live.epoch).is_none() {
             sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(stage.session(), session);
+        assert_eq!(fixture.session(), session);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_later_start_of_the_store_ends_this_one() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        registry::register(&*stage.operator, &joiner(2), 0).await.unwrap();
-        stage.until("the verdict is told", |stage| stage.notes.refused.lock().unwrap().is_some()).await;
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        registry::register(&*fixture.operator, &joiner(2), 0).await.unwrap();
+        fixture.until("the verdict is told", |fixture| fixture.notes.refused.lock().unwrap().is_some()).await;
         let verdict = Verdict::RolledBack { store: StoreId(1), shown: 1, seen: 2 };
-        assert_eq!(*stage.notes.refused.lock().unwrap(), Some(verdict));
-        assert!(!stage.is_leased());
+        assert_eq!(*fixture.notes.refused.lock().unwrap(), Some(verdict));
+        assert!(!fixture.is_leased());
         sleep(TIMEOUT * 3).await;
-        assert_eq!((stage.is_leased(), stage.session()), (false, None));
-        assert_eq!(stage.live().await.unwrap().start(), start(2));
+        assert_eq!((fixture.is_leased(), fixture.session()), (false, None));
+        assert_eq!(fixture.live().await.unwrap().start(), start(2));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_leaves_is_gone_at_once() {
-    on_stage(async |stage: Stage| {
-        stage.until_leased().await;
-        stage.watcher.send(Leave).await.unwrap();
-        assert_eq!((stage.live().await, stage.is_leased(), stage.session()), (None, false, None));
+    with_fixture(async |fixture: Fixture| {
+        fixture.until_leased().await;
+        fixture.watcher.send(Leave).await.unwrap();
+        assert_eq!((fixture.live().await, fixture.is_leased(), fixture.session()), (None, false, None));
         sleep(TIMEOUT).await;
-        assert_eq!(stage.live().await, None);
+        assert_eq!(fixture.live().await, None);
     })
     .await;
 }
@@ -404,20 +406,20 @@ async fn a_node_that_leaves_is_gone_at_once() {
 #[tokio::test(start_paused = true)]
 async fn a_service_that_lost_rings_is_not_believed() {
     let case = async {
-        let stage = Stage::set(epoch(9)).await;
+        let fixture = Fixture::set(epoch(9)).await;
         for _ in 0..1_000 {
             sleep(Duration::from_millis(10)).await;
-            assert!(!stage.is_leased());
+            assert!(!fixture.is_leased());
         }
-        assert_eq!(stage.ring.load().ring.epoch, epoch(9));
-        assert!(stage.notes.saved.lock().unwrap().is_empty());
+        assert_eq!(fixture.ring.load().ring.epoch, epoch(9));
+        assert!(fixture.notes.saved.lock().unwrap().is_empty());
         for _ in 1..9 {
             let mut changes = BucketChanges::default();
-            let sloppy = registry::buckets(&*stage.operator).await.unwrap()["default"].sloppy;
+            let sloppy = registry::buckets(&*fixture.operator).await.unwrap()["default"].sloppy;
             changes.add("sloppy", if sloppy { "false" } else { "true" }).unwrap();
-            registry::set_bucket(&*stage.operator, "default", &changes).await.unwrap();
+            registry::set_bucket(&*fixture.operator, "default", &changes).await.unwrap();
         }
-        stage.until_leased().await;
+        fixture.until_leased().await;
     };
     LocalSet::new().run_until(case).await;
 }

@@ -140,14 +140,14 @@ impl Machine {
 
 /// What was reported, and in what order.
 #[derive(Default)]
-struct Told {
+struct RecordedReports {
     arrived: Mutex<BTreeSet<Aged>>,
     drained: Mutex<BTreeSet<Aged>>,
     unsynced: Mutex<BTreeSet<Partition>>,
     emptied: Mutex<Option<u64>>,
 }
 
-impl Reports for Told {
+impl Reports for RecordedReports {
     fn arrived(&self, partitions: Vec<Aged>) {
         self.arrived.lock().expect("unpoisoned").extend(partitions);
     }
@@ -166,17 +166,17 @@ impl Reports for Told {
 }
 
 /// Hands calls to the Replica that they are for, unless its link is cut.
-struct Post {
+struct FakePool {
     replicas: BTreeMap<StoreId, Addr<Replica>>,
     cut: Arc<Mutex<BTreeSet<StoreId>>>,
     asker: Recipient<StoreEvent>,
 }
 
-impl Actor for Post {
+impl Actor for FakePool {
     type Context = Context<Self>;
 }
 
-impl Handler<PeerSend> for Post {
+impl Handler<PeerSend> for FakePool {
     type Result = ();
 
     fn handle(&mut self, send: PeerSend, _: &mut Context<Self>) {
@@ -186,7 +186,7 @@ impl Handler<PeerSend> for Post {
             return self.asker.do_send(StoreEvent::Refused { from, refused });
         }
         let questions = messages.into_iter().map(envelope).collect();
-        let sink = Arc::new(Back { from, asker: self.asker.clone() });
+        let sink = Arc::new(ReplyRoute { from, asker: self.asker.clone() });
         self.replicas[&from].do_send(ReplicaBatch { questions, sink });
     }
 }
@@ -204,12 +204,12 @@ fn envelope(question: ToReplica) -> Envelope {
     Envelope::new(partition, now(), question)
 }
 
-struct Back {
+struct ReplyRoute {
     from: StoreId,
     asker: Recipient<StoreEvent>,
 }
 
-impl ReplicaSink for Back {
+impl ReplicaSink for ReplyRoute {
     fn answer(&self, answers: Vec<ToCoordinator>) {
         self.asker.do_send(StoreEvent::Answers { from: self.from, answers });
     }
@@ -220,19 +220,19 @@ impl ReplicaSink for Back {
 }
 
 /// A Mover at work.
-pub struct Moving {
+pub struct MoverHandle {
     mover: Addr<Mover>,
 }
 
-impl Moving {
+impl MoverHandle {
     pub async fn report(&self) -> TransfersReport {
         self.mover.send(ReportTransfers).await.expect("it runs")
     }
 }
 
-struct Heard(mpsc::UnboundedSender<ToCoordinator>);
+struct ReplyCollector(mpsc::UnboundedSender<ToCoordinator>);
 
-impl ReplicaSink for Heard {
+impl ReplicaSink for ReplyCollector {
     fn answer(&self, answers: Vec<ToCoordinator>) {
         // A test may have heard enough.
         answers.into_iter().for_each(|answer| drop(self.0.send(answer)));
@@ -249,7 +249,7 @@ pub struct World {
     ring: SharedRing,
     machines: BTreeMap<StoreId, Machine>,
     presence: watch::Sender<Option<Arc<Presence>>>,
-    told: Arc<Told>,
+    told: Arc<RecordedReports>,
     cut: Arc<Mutex<BTreeSet<StoreId>>>,
     health: SharedHealth,
     config: Config,
@@ -285,7 +285,7 @@ impl World {
     }
 
     /// The partition is as the world was made for, and this store's Mover sees to it.
-    pub fn mover(&self, own: StoreId) -> Moving {
+    pub fn mover(&self, own: StoreId) -> MoverHandle {
         self.publish(&self.slice);
         let machine = &self.machines[&own];
         let parts = MoverParts {
@@ -304,12 +304,12 @@ impl World {
         };
         let mover = Mover::new(parts).expect("the store is read").start();
         mover.do_send(AskThrough(self.post(mover.clone().recipient())));
-        Moving { mover }
+        MoverHandle { mover }
     }
 
     fn post(&self, asker: Recipient<StoreEvent>) -> Recipient<PeerSend> {
         let replicas = self.machines.iter().map(|(store, machine)| (*store, machine.replica.clone())).collect();
-        Post { replicas, cut: self.cut.clone(), asker }.start().recipient()
+        FakePool { replicas, cut: self.cut.clone(), asker }.start().recipient()
     }
 
     /// The partition is as the world was made for, and this store's AntiEntropy sees to it after a clean stop or another.
@@ -406,7 +406,7 @@ impl World {
     }
 
     /// What was not synced is gone, and the store starts again.
-    pub async fn crash(&mut self, store: StoreId, moving: Moving) {
+    pub async fn crash(&mut self, store: StoreId, moving: MoverHandle) {
         moving.mover.do_send(crate::node::start::Stop);
         let machine = self.machines.remove(&store).expect("a machine");
         machine.disk.power_loss(&mut SmallRng::seed_from_u64(7));
@@ -436,7 +436,7 @@ impl World {
         let (sink, mut heard) = mpsc::unbounded_channel();
         let (count, mut answers) = (questions.len(), vec![]);
         let questions = questions.into_iter().map(envelope).collect();
-        self.machines[&store].replica.do_send(ReplicaBatch { questions, sink: Arc::new(Heard(sink)) });
+        self.machines[&store].replica.do_send(ReplicaBatch { questions, sink: Arc::new(ReplyCollector(sink)) });
         while answers.len() < count {
             answers.push(heard.recv().await.expect("every question is answered"));
         }

@@ -19,7 +19,7 @@ impl Mover {
     }
 
     /// Says that this store holds nothing, if that is all that the change waits for, and true for good.
-    pub(super) fn say_farewell(&self, ctx: &mut Context<Self>) {
+    pub(super) fn report_if_empty(&self, ctx: &mut Context<Self>) {
         let epoch = self.parts.ring.load().ring.epoch;
         let presence = self.parts.presence.borrow().clone();
         let change = presence.and_then(|presence| presence.may_say_farewell(self.parts.own, epoch));
@@ -44,7 +44,7 @@ impl Mover {
         !waits_for_somebody
             && drain::holds_any(&*self.parts.engine).map_or_else(
                 |error| {
-                    log::warn!("cannot look whether anything is left here: {error}");
+                    log::warn!(target: "kv::node::transfer::farewell", "cannot check whether the store is empty: {error}");
                     false
                 },
                 |holds| !holds,

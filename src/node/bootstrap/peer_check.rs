@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::ending::COPY_FOR_SURE;
+use super::ending::CLONE_CONFIRMED_AFTER;
 use super::{Bootstrap, BootstrapError, Ending, SharedHome, lock};
 use crate::coordination::registry;
 use crate::storage::StorageError;
@@ -25,7 +25,7 @@ impl Bootstrap {
     ///
     /// # Errors
     /// [`BootstrapError::Ended`] if one of them refuses it for good.
-    pub(super) async fn show_oneself(&mut self) -> Result<(), BootstrapError> {
+    pub(super) async fn check_with_peers(&mut self) -> Result<(), BootstrapError> {
         let others = self.known_others();
         let (began, mut counts) = (Instant::now(), true);
         loop {
@@ -43,11 +43,12 @@ impl Bootstrap {
                     .or_else(|| self.made_apart(&answers, others.len()))
                     .map_or(Ok(()), |ending| Err(ending.into()));
             };
-            if began.elapsed() >= COPY_FOR_SURE {
+            if began.elapsed() >= CLONE_CONFIRMED_AFTER {
                 discount(&self.home, &mut counts)?;
                 return Err(Ending::copy(cloned).into());
             }
-            self.reception.wait_for(format!("it waits for the others to take it for no copy ({cloned})"));
+            self.reception
+                .wait_for(format!("waiting for peers to confirm that this data directory is not a clone ({cloned})"));
             self.pause().await;
             sleep(super::embedded::PAUSE).await;
         }
@@ -56,15 +57,15 @@ impl Bootstrap {
     /// Whether most of the others are of another cluster. A few may merely have the addresses of members now, unless an operator has sent
     /// this node there.
     fn made_apart(&self, answers: &Answers, others: usize) -> Option<Ending> {
-        let is_stranger = |answer: &Result<(), Refusal>| matches!(answer, Err(Refusal::OtherCluster { .. }));
-        let strangers: Vec<&str> =
-            answers.iter().filter(|(_, answer)| is_stranger(answer)).map(|(address, _)| address.as_str()).collect();
-        let refusal = answers.values().find(|answer| is_stranger(answer))?.as_ref().err()?;
-        let was_sent = self.config.node.join.iter().any(|seed| strangers.contains(&seed.as_str()));
-        if was_sent || 2 * strangers.len() > others {
-            return Some(Ending::made_apart(&strangers, refusal));
+        let is_foreign = |answer: &Result<(), Refusal>| matches!(answer, Err(Refusal::OtherCluster { .. }));
+        let foreign: Vec<&str> =
+            answers.iter().filter(|(_, answer)| is_foreign(answer)).map(|(address, _)| address.as_str()).collect();
+        let refusal = answers.values().find(|answer| is_foreign(answer))?.as_ref().err()?;
+        let was_sent = self.config.node.join.iter().any(|seed| foreign.contains(&seed.as_str()));
+        if was_sent || 2 * foreign.len() > others {
+            return Some(Ending::made_apart(&foreign, refusal));
         }
-        log::warn!("{}, where a member of this cluster was: {refusal}", strangers.join(", "));
+        log::warn!(target: "kv::node::bootstrap::shown", "another cluster is using a member's address ({}): {refusal}", foreign.join(", "));
         None
     }
 
@@ -86,8 +87,8 @@ impl Bootstrap {
     async fn call(&self, others: &BTreeSet<String>) -> Answers {
         let mut calls = JoinSet::new();
         for address in others {
-            let (newcomer, address) = (self.newcomer(), address.clone());
-            calls.spawn(async move { (newcomer.probe(&address).await, address) });
+            let (join_client, address) = (self.join_client(), address.clone());
+            calls.spawn(async move { (join_client.probe(&address).await, address) });
         }
         let mut answers = Answers::new();
         while let Some(called) = calls.join_next().await {

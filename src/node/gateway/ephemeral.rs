@@ -10,7 +10,7 @@ use crate::coordination::tree::{Path, Revision, SessionId};
 
 /// One of them. Another node of that path, made later, has another revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct HeldNode {
+pub(super) struct EphemeralNode {
     pub path: Path,
     pub created: Revision,
     pub session: SessionId,
@@ -18,24 +18,24 @@ pub(super) struct HeldNode {
 
 /// Those of one connection.
 #[derive(Default)]
-pub(super) struct Held(Mutex<Inner>);
+pub(super) struct EphemeralNodes(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    nodes: Vec<HeldNode>,
-    let_go: bool,
+    nodes: Vec<EphemeralNode>,
+    is_closed: bool,
 }
 
-impl Held {
+impl EphemeralNodes {
     /// How many there are.
     pub fn count(&self) -> usize {
         self.lock().nodes.len()
     }
 
     /// Adds one; hands it back if the connection is over, for then nobody else will let it go.
-    pub fn add(&self, node: HeldNode) -> Result<(), HeldNode> {
+    pub fn add(&self, node: EphemeralNode) -> Result<(), EphemeralNode> {
         let mut inner = self.lock();
-        if inner.let_go {
+        if inner.is_closed {
             return Err(node);
         }
         inner.nodes.push(node);
@@ -43,9 +43,9 @@ impl Held {
     }
 
     /// Takes all, and takes no more.
-    pub fn let_go(&self) -> Vec<HeldNode> {
+    pub fn close(&self) -> Vec<EphemeralNode> {
         let mut inner = self.lock();
-        inner.let_go = true;
+        inner.is_closed = true;
         std::mem::take(&mut inner.nodes)
     }
 
@@ -56,7 +56,7 @@ impl Held {
 }
 
 /// Deletes a node if it is still the one that was held. Whatever goes wrong, it ends with the session.
-pub(super) async fn delete(session: &dyn Session, node: &HeldNode) {
+pub(super) async fn delete(session: &dyn Session, node: &EphemeralNode) {
     if session.id() != node.session {
         return;
     }
@@ -68,6 +68,6 @@ pub(super) async fn delete(session: &dyn Session, node: &HeldNode) {
         Err(error) => Err(error),
     };
     if let Err(error) = deleted {
-        log::warn!("{} stays until session {} ends: {error}", node.path, node.session);
+        log::warn!(target: "kv::node::gateway::held", "cannot delete ephemeral znode {}; it remains until session {} ends: {error}", node.path, node.session);
     }
 }

@@ -16,18 +16,18 @@ use crate::wire::tls::Transport;
 
 /// What a newcomer says of itself, and how long it waits for an answer.
 #[derive(Clone, Debug)]
-pub struct Newcomer {
+pub struct JoinClient {
     /// The cluster's name that its configuration says, if it does.
     pub cluster: Option<String>,
     /// Itself.
     pub keeper: Keeper,
     /// For dialling and greeting together, and again for an answer.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// How it calls others.
     pub transport: Transport,
 }
 
-impl Newcomer {
+impl JoinClient {
     /// Who is at an address.
     pub async fn probe(&self, address: &str) -> Result<Keeper, DialError> {
         self.greet(address).await.map(|(keeper, _)| keeper)
@@ -37,7 +37,7 @@ impl Newcomer {
     pub async fn ask(&self, address: &str, join: &Join) -> Result<Joined, DialError> {
         let (keeper, stream) = self.greet(address).await?;
         if keeper.cluster.is_none() {
-            return Err(Refusal::Starting { reason: "it belongs to no cluster yet".into() }.into());
+            return Err(Refusal::Starting { reason: "it has not joined a cluster yet".into() }.into());
         }
         self.exchange(stream, join).await
     }
@@ -56,23 +56,26 @@ impl Newcomer {
             stream.flush().await?;
             FrameReader::new(stream, GREETING).read_one().await
         };
-        match timeout(self.patience, exchange).await {
+        match timeout(self.timeout, exchange).await {
             Ok(answer) => answer?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            Err(_) => Err(DialError::Silent(self.patience)),
+            Err(_) => Err(DialError::Silent(self.timeout)),
         }
     }
 
     async fn greet(&self, address: &str) -> Result<(Keeper, Stream), DialError> {
         let hello = Hello::new(self.cluster.clone(), Role::Keeper(self.keeper.clone()));
-        match dial(address, &hello, self.patience, &self.transport).await.map_err(briefly)? {
+        match dial(address, &hello, self.timeout, &self.transport).await.map_err(strip_details)? {
             (Welcome::Keeper { keeper, .. }, stream) => Ok((keeper, stream)),
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it answers as to an application").into()),
+            _ => {
+                Err(io::Error::new(io::ErrorKind::InvalidData, "expected a node handshake, got a client handshake")
+                    .into())
+            }
         }
     }
 }
 
 /// Who waits for others says in brackets what they said. Nodes that wait for each other would say ever more.
-fn briefly(error: DialError) -> DialError {
+fn strip_details(error: DialError) -> DialError {
     match error {
         DialError::Refused(Refusal::Starting { reason }) => {
             let reason = reason.split(" (").next().unwrap_or_default().into();

@@ -11,7 +11,7 @@ use crate::core::id::{ClusterId, NodeId, StoreId};
 
 /// What a listed node says of itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seen {
+pub enum Probe {
     /// Its store belongs to no cluster.
     Fresh(StoreId),
     /// It belongs to one.
@@ -42,8 +42,8 @@ pub enum Decision {
 ///
 /// If this node's store belongs to a cluster already, it may have begun to make that one and have been interrupted. Another
 /// member, of that cluster too, says that it was made: whoever belongs to it was admitted by its service.
-pub fn decide(own: NodeId, voters: &[NodeId], seen: &BTreeMap<NodeId, Seen>) -> Decision {
-    if seen.iter().any(|(node, seen)| *node != own && matches!(seen, Seen::Member(_))) {
+pub fn decide(own: NodeId, voters: &[NodeId], seen: &BTreeMap<NodeId, Probe>) -> Decision {
+    if seen.iter().any(|(node, seen)| *node != own && matches!(seen, Probe::Member(_))) {
         return Decision::Join;
     }
     match voters.iter().min() {
@@ -51,7 +51,7 @@ pub fn decide(own: NodeId, voters: &[NodeId], seen: &BTreeMap<NodeId, Seen>) -> 
         Some(_) => {}
         None => return Decision::Join,
     }
-    let is_silent = |node: &NodeId| !matches!(seen.get(node), Some(Seen::Fresh(_) | Seen::Member(_)));
+    let is_silent = |node: &NodeId| !matches!(seen.get(node), Some(Probe::Fresh(_) | Probe::Member(_)));
     let mut silent: Vec<NodeId> = voters.iter().copied().filter(is_silent).collect();
     silent.sort_unstable();
     if 2 * (voters.len() - silent.len()) <= voters.len() {
@@ -67,8 +67,8 @@ mod tests {
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
     /// Of nodes 1 to 4, those not named are silent.
-    fn decide_at(own: u32, seen: &[(u32, Seen)]) -> Decision {
-        let silent = (1..=4).map(|node| (NodeId(node), Seen::Silent("it is off".into())));
+    fn decide_at(own: u32, seen: &[(u32, Probe)]) -> Decision {
+        let silent = (1..=4).map(|node| (NodeId(node), Probe::Silent("it is off".into())));
         let seen = silent.chain(seen.iter().map(|(node, seen)| (NodeId(*node), seen.clone()))).collect();
         let decided = decide(NodeId(own), &VOTERS, &seen);
         // In whatever order a file lists them.
@@ -76,12 +76,12 @@ mod tests {
         decided
     }
 
-    fn fresh(node: u32) -> (u32, Seen) {
-        (node, Seen::Fresh(StoreId(node.into())))
+    fn fresh(node: u32) -> (u32, Probe) {
+        (node, Probe::Fresh(StoreId(node.into())))
     }
 
-    fn member(node: u32, cluster: u128) -> (u32, Seen) {
-        (node, Seen::Member(ClusterId(cluster)))
+    fn member(node: u32, cluster: u128) -> (u32, Probe) {
+        (node, Probe::Member(ClusterId(cluster)))
     }
 
     #[test]

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use crate::core::key::Key;
-use crate::core::transfer::Known;
+use crate::core::transfer::KeyLookup;
 use crate::node::drain;
 use crate::node::replica::HintGauge;
 use crate::node::view::RingView;
 use crate::storage::Engine;
 
 /// In the ring at hand and in this store.
-pub struct LookedUp<'a> {
+pub struct StoreLookup<'a> {
     /// The ring and the buckets.
     pub view: &'a RingView,
     /// For whom something is kept here.
@@ -19,7 +19,7 @@ pub struct LookedUp<'a> {
     pub engine: &'a dyn Engine,
 }
 
-impl Known for LookedUp<'_> {
+impl KeyLookup for StoreLookup<'_> {
     fn replicas(&self, key: &Key) -> usize {
         self.view.buckets.get(&key.bucket).n.unwrap_or(self.view.ring.replication).into()
     }

@@ -10,11 +10,11 @@ use crate::core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
 use crate::storage::{Batch, Space, StorageError};
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
-/// What came of a question.
-type Came = Result<ReapAnswer, ReplicaError>;
+/// What response of a question.
+type Response = Result<ReapAnswer, ReplicaError>;
 
 /// What a store's answer says; `None` for what is never asked.
-pub(super) fn came(answer: ToCoordinator) -> Option<(u64, Came)> {
+pub(super) fn response_of(answer: ToCoordinator) -> Option<(u64, Response)> {
     match answer {
         ToCoordinator::Reap { id, result } => Some((id, result)),
         ToCoordinator::Failed { id, error } => Some((id, Err(error))),
@@ -60,7 +60,7 @@ impl Reaper {
                             }
                         }
                         Err(error) => {
-                            log::warn!("cannot read what is due in partition {partition}: {error}");
+                            log::warn!(target: "kv::node::reap::asking", "cannot read the tombstone queue of partition {partition}: {error}");
                             return self.blocks(partition, Block::Unable(self.parts.own));
                         }
                     }
@@ -119,13 +119,13 @@ impl Reaper {
         }
     }
 
-    /// What one question came to.
-    pub(super) fn came(&mut self, id: u64, came: Came, ctx: &mut Context<Self>) {
+    /// What one question response to.
+    pub(super) fn on_response(&mut self, id: u64, response: Response, ctx: &mut Context<Self>) {
         let Some((partition, store)) = self.questions.remove(&id) else { return };
         let clock = self.clock();
         let Some(running) = self.rounds.get_mut(&partition) else { return };
         running.waiting.remove(&id);
-        let result = match came {
+        let result = match response {
             Ok(answer) => running.round.answered(store, answer, clock),
             Err(error) => Err(block(store, &error)),
         };
