@@ -1,88 +1,87 @@
-//! Planted faults.
+//! Injected bugs for mutation testing.
 //!
-//! A checker that has never caught anything proves nothing. Each mutant switches one rule of the design off; the simulation
-//! must then find a history that breaks an invariant. The feature `mutants` is in no release; without it
-//! [`mutant!`](crate::mutant) is the constant `false` and costs nothing.
+//! Each mutant breaks one rule of the design, and the simulation must then find a history that violates an invariant.
+//! This shows that the checkers can detect such bugs. Releases are built without the `mutants` feature, where
+//! [`mutant!`](crate::mutant) is the constant `false`.
 
-/// A rule that is switched off.
+/// A bug that tests can inject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
-    /// A replica acknowledges a write when it is applied, not when it is durable.
+    /// A replica acknowledges a write before it is durable.
     AnswerBeforeDurable,
-    /// The coordinator counts itself without storing.
+    /// The coordinator counts itself towards W without storing the write.
     CountWithoutStoring,
-    /// Minting drops the concurrent siblings: their dots are covered though nobody covered them.
+    /// A new write drops concurrent siblings that its context does not cover.
     DropDot,
-    /// A replica that lost its disk continues the actors it had before.
+    /// A replica that lost its disk reuses its old actor IDs.
     ContinueAfterWipe,
-    /// A mark of an earlier life is continued, though an unclean stop may have lost its last dots.
+    /// A replica reuses an actor from an earlier incarnation, although a crash may have lost that actor's last dots.
     ContinueForeignMark,
-    /// A fallback keeps its mark when it drops a copy that was handed off.
+    /// A fallback reuses its actor after handing off and dropping a key.
     ContinueAfterHandoff,
-    /// The other replicas are sent the new sibling alone, under the whole object's vector.
+    /// Replication sends only the new sibling, with the whole object's version vector.
     SendOnlyNewSibling,
-    /// A write whose outcome is unknown is sent again as a new one.
+    /// A write with an unknown outcome is retried as a new write.
     RetryPut,
-    /// A lease is counted from the reply to a sign of life, not from its sending.
+    /// A lease is measured from a renewal's response instead of from its sending.
     LeaseFromReply,
-    /// A replica of the coordination service ends sessions by its own clock instead of by a replicated command.
+    /// A Raft replica expires sessions by its own clock instead of through the log.
     SessionExpiryByLocalClock,
-    /// A replica of the coordination service takes its own copy for current and does not ask the leader.
+    /// A Raft replica treats its local state as current without asking the leader.
     LearnerReadAsCurrent,
-    /// A replica of the coordination service that lost its disk votes on under its old name.
+    /// A Raft voter that lost its disk votes again under its old ID.
     WipedVoterVotesAgain,
-    /// A start of a store is not judged: one that was rolled back takes part in the coordination service.
+    /// Start numbers are not checked, so a rolled-back store takes part in Raft.
     RolledBackVoterTakesPart,
-    /// A partition is read from its new owners before they hold everything.
+    /// Reads switch to the new primaries before their transfers are complete.
     SwitchBeforeProof,
-    /// A partition is copied and read from its new owners before everybody writes to them.
+    /// A partition is copied and switched before all nodes write to its new primaries.
     SwitchBeforeAcknowledged,
-    /// Old owners take no writes any more before everybody reads from the new ones.
+    /// Old primaries stop taking writes before all nodes read from the new ones.
     RetireBeforeAcknowledged,
-    /// A ring change seats owners anew that stay.
+    /// A rebalance changes the preference list positions of primaries that stay.
     SurvivorsChangePlace,
-    /// While a partition changes hands, a write needs no quorum among those who are read from: before the switch, a quorum in the new
-    /// set is enough.
+    /// Before the switch, a write needs a quorum only among the new primaries, which do not serve reads yet.
     WriteQuorumInNewSetOnly,
-    /// A node acknowledges an epoch while writes by an older one are in flight, and lets these end by that one.
+    /// A node acknowledges an epoch while writes under an older one are in flight, and lets them complete.
     AcknowledgeWithWritesInFlight,
-    /// Reads go to the arriving owners before they have copied what was there.
+    /// Reads go to new primaries before they have copied the partition.
     ReadFromNewOwnersEarly,
-    /// A store that drains drops what it holds before the owners have acknowledged it.
+    /// A drain drops keys before the primaries have acknowledged them.
     DropBeforeDrained,
-    /// A ring change ends while a store that leaves by it still holds what it kept for others.
+    /// A rebalance completes while a leaving store still has hints.
     LeaveBeforeEmpty,
-    /// A store that arrives reports itself complete before it has compared itself with its source.
+    /// A new primary reports its transfer complete without the final comparison.
     ReportArrivedEarly,
-    /// Tombstones are reaped when the owners agree: neither those who do not own them nor those who are absent are asked.
+    /// Reaping asks only the primaries, not the other members or absent stores.
     ReapWithoutAskingAll,
-    /// A key that may be reaped is dropped whatever is held of it by then.
+    /// Reaping drops a key even if its version has changed.
     ReapUnconditionally,
-    /// Tombstones are reaped as soon as all owners hold them.
+    /// Reaping ignores the grace period.
     ReapBeforeGrace,
-    /// What a store held once is merged however long ago that was.
+    /// A restored version is merged regardless of its age.
     MergeOutdated,
-    /// A comparison of two owners leaves the last leaf that differs alone.
+    /// Anti-entropy skips the last differing leaf.
     SkipLastLeaf,
-    /// A plain write that finds a newer one is answered as it is.
+    /// A write without a context is acknowledged even though it found a newer one that hides it.
     StayOvertaken,
-    /// Whoever claims a key may edit it, and an edit counts where another node has claimed the key since.
+    /// Every claim on a key is granted, and a read-modify-write succeeds even after another node has claimed the key.
     IgnoreClaims,
-    /// Plain writes that have not seen each other are kept beside each other.
+    /// Concurrent writes without a context are kept as siblings.
     KeepOldCommands,
-    /// An edit is acknowledged although it has met another write.
+    /// A read-modify-write is acknowledged despite a conflicting write.
     IgnoreOtherWrites,
-    /// What a script has changed before it failed stays.
+    /// A failed script's changes are kept.
     KeepWhatFailed,
-    /// Edits whose write has an unknown outcome are made again.
+    /// A read-modify-write with an unknown outcome is applied again.
     EditAgain,
-    /// Whether a key has a value is judged by what a round has read, not by what edits before have made of it.
+    /// A key's existence is taken from the round's read, ignoring earlier changes in the same round.
     JudgeByTheRead,
-    /// A connection goes by the users as they were when it was let in.
+    /// A connection keeps the permissions that it had at login.
     JudgeAtLoginOnly,
-    /// A change of users waits only for nodes that hold a session.
+    /// A user change waits only for nodes that have a session.
     AwaitOnlyLiveNodes,
-    /// A node says that it goes by a change of users without keeping that for its next start.
+    /// A node acknowledges a user change without saving it to disk.
     ConfirmUsersUnsaved,
     /// The node that receives a `SET` writes it, instead of the key's first live primary.
     SetBypassesQueue,
@@ -114,7 +113,7 @@ mod active {
     }
 
     impl Mutant {
-        /// Those that lose or bring back data: a simulation of whole nodes finds them.
+        /// Mutants that lose or resurrect data, found by the full-node simulation.
         pub const DATA: [Mutant; 8] = [
             Mutant::AnswerBeforeDurable,
             Mutant::CountWithoutStoring,
@@ -126,7 +125,7 @@ mod active {
             Mutant::RetryPut,
         ];
 
-        /// Those of the coordination service: a simulation of it alone finds them.
+        /// Mutants of the coordination service, found by simulating it alone.
         pub const COORDINATION: [Mutant; 4] = [
             Mutant::SessionExpiryByLocalClock,
             Mutant::LearnerReadAsCurrent,
@@ -134,7 +133,7 @@ mod active {
             Mutant::RolledBackVoterTakesPart,
         ];
 
-        /// Those of a ring that moves: a simulation of whole nodes with changes of the ring finds them.
+        /// Rebalancing mutants, found by the full-node simulation with ring changes.
         pub const MOVING: [Mutant; 10] = [
             Mutant::SwitchBeforeProof,
             Mutant::SwitchBeforeAcknowledged,
@@ -148,22 +147,22 @@ mod active {
             Mutant::ReportArrivedEarly,
         ];
 
-        /// Those of reaping: a simulation of whole nodes with deletes and a short grace finds them.
+        /// Reaping mutants, found by the full-node simulation with deletes and a short grace period.
         pub const REAPING: [Mutant; 3] =
             [Mutant::ReapWithoutAskingAll, Mutant::ReapUnconditionally, Mutant::ReapBeforeGrace];
-        /// Those of anti-entropy: a simulation in which nobody reads what diverged finds them.
+        /// Anti-entropy mutants, found by a simulation in which diverged keys are never read.
         pub const REPAIR: [Mutant; 1] = [Mutant::SkipLastLeaf];
 
-        /// Those of edits: a simulation in which clients count finds them.
+        /// Read-modify-write mutants, found by a simulation of counters.
         pub const COUNTING: [Mutant; 2] = [Mutant::IgnoreOtherWrites, Mutant::IgnoreClaims];
 
-        /// Those of programs and locks: a simulation of Redis's clients finds them.
+        /// Script and lock mutants, found by a simulation of Redis clients.
         pub const PROGRAMS: [Mutant; 3] = [Mutant::KeepWhatFailed, Mutant::EditAgain, Mutant::JudgeByTheRead];
 
-        /// Those of writes without a context: a simulation in which all write so finds them.
+        /// Mutants of writes without a context, found by a simulation that uses only such writes.
         pub const PLAIN: [Mutant; 2] = [Mutant::StayOvertaken, Mutant::KeepOldCommands];
 
-        /// Those of users: a simulation of a locked cluster in which they are removed finds them.
+        /// Access control mutants, found by a simulation that removes users.
         pub const ACCESS: [Mutant; 3] =
             [Mutant::JudgeAtLoginOnly, Mutant::AwaitOnlyLiveNodes, Mutant::ConfirmUsersUnsaved];
 
@@ -184,13 +183,13 @@ mod active {
             Mutant::ForgetBallotCeiling,
         ];
 
-        /// Whether this one is switched on, on this thread: a simulation runs in one.
+        /// Whether this mutant is active on the current thread. A simulation runs on one thread.
         pub fn is_active(self) -> bool {
             ACTIVE.get() == Some(self)
         }
     }
 
-    /// Switches a mutant on, on this thread, and the one before off.
+    /// Sets the current thread's active mutant, replacing the previous one.
     pub fn activate(mutant: Option<Mutant>) {
         ACTIVE.set(mutant);
     }
@@ -199,7 +198,7 @@ mod active {
 #[cfg(feature = "mutants")]
 pub use active::activate;
 
-/// Whether a planted fault is active; `false` in every build without the feature `mutants`.
+/// Whether a mutant is active. Always `false` without the `mutants` feature.
 #[cfg(feature = "mutants")]
 #[macro_export]
 macro_rules! mutant {
@@ -208,7 +207,7 @@ macro_rules! mutant {
     };
 }
 
-/// Whether a planted fault is active; `false` in every build without the feature `mutants`.
+/// Whether a mutant is active. Always `false` without the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 #[macro_export]
 macro_rules! mutant {

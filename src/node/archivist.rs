@@ -1,15 +1,15 @@
-//! The Archivist: shows a backup what the store holds, while it serves.
+//! Serves snapshots of the store for online backups.
 //!
-//! A snapshot of the engine costs nothing to take and is of one moment: what one client wrote in order is in it up to some write, not here
-//! and there. Whoever makes a backup takes one on each node at the same time, and then reads page after page. Nothing is
-//! written on the node itself: a copy beside the original is lost with it, needs room on a disk that may be nearly full, and the one who last_used
-//! knows best where it should go. In memory there is a page at a time.
+//! An engine snapshot is cheap and reflects a single point in time, so it contains a prefix of each client's ordered
+//! writes. The backup client takes a snapshot on every node at the same time and reads it page by page. The node writes
+//! nothing and keeps one page in memory: a local copy would be lost with the disk, and would need space on a disk that
+//! may be nearly full.
 //!
-//! What a snapshot holds may be applied and not synced yet, which is no harm: everything acknowledged is in it, and of a write whose
-//! outcome is unknown nobody may be surprised.
+//! A snapshot may include writes that are applied but not yet fsynced. That is safe: it contains every acknowledged
+//! write, and an unacknowledged write is allowed to take effect.
 //!
-//! While it is snapshots the engine keeps what is overwritten. So there are few at a time, and one that nobody asks for is dropped: the client
-//! may be gone.
+//! An open snapshot makes the engine retain overwritten data. Snapshots are therefore limited in number and expire when
+//! idle, in case the client has gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,32 +26,23 @@ use crate::core::transfer::Objects;
 use crate::storage::{Engine, Ranges, StorageError};
 use crate::wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
 
-/// Snapshots snapshots at a time.
 const SNAPSHOTS_MAX: usize = 4;
-/// One that nobody has last_used for so long is dropped.
 const IDLE: Duration = Duration::from_secs(60);
-/// What a page holds; a single object may have more.
+/// The size of a page. A single large object may exceed it.
 const PAGE: Budget = Budget { keys: 4096, bytes: 1 << 20, time: Duration::MAX };
-/// Partitions looked through for one page: those that hold nothing cost a look each.
+/// Partitions scanned per page. Even an empty partition costs a lookup.
 const PARTITIONS_MAX: u32 = 4096;
 
-/// What an Archivist is made of.
 pub struct ArchivistParts {
-    /// This node.
     pub node: NodeId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Its store, and which start of it.
     pub start: Start,
-    /// The ring.
     pub ring: SharedRing,
-    /// Where things are kept.
     pub engine: Arc<dyn Engine>,
-    /// Its surroundings.
     pub env: Env,
 }
 
-/// The actor.
+/// The actor that owns the open snapshots.
 pub struct Archivist {
     parts: ArchivistParts,
     snapshots: BTreeMap<u64, OpenSnapshot>,
@@ -63,20 +54,18 @@ struct OpenSnapshot {
     last_used: Moment,
 }
 
-/// What the store snapshots, and the ring that said what of it is its own.
+/// The store's objects, with the ring that determines which of them it is a primary for.
 struct Snapshot {
     own: StoreId,
     objects: Box<dyn Ranges>,
     view: Arc<RingView>,
 }
 
-/// A question, as it came.
 #[derive(Message)]
 #[rtype(result = "BackupAnswer")]
 pub struct Archive(pub BackupRequest);
 
 impl Archivist {
-    /// Holds nothing.
     pub fn new(parts: ArchivistParts) -> Archivist {
         Archivist { parts, snapshots: BTreeMap::new(), last: 0 }
     }
@@ -91,7 +80,7 @@ impl Archivist {
         let (view, own) = (ring.load_full(), start.store);
         let (epoch, objects) = (view.ring.epoch, engine.snapshot().map_err(|error| error.to_string())?);
         self.last += 1;
-        // Another one than any of an earlier start: what is read on after a restart must not be of two moments.
+        // Include the start number, so that a backup cannot continue on a different snapshot after a restart.
         let number = (start.number << 32) | self.last;
         let snapshot = Arc::new(Snapshot { own, objects, view });
         self.snapshots.insert(number, OpenSnapshot { snapshot, last_used: now() });
@@ -99,7 +88,7 @@ impl Archivist {
         Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
     }
 
-    /// A snapshot that is last_used for.
+    /// Looks up a snapshot and resets its idle timer.
     fn find(&mut self, number: u64) -> Result<Arc<Snapshot>, String> {
         let open = self
             .snapshots
@@ -111,7 +100,7 @@ impl Archivist {
 }
 
 impl Snapshot {
-    /// As much as a page holds, from `after` on.
+    /// Reads one page after the key `after`. `strays` includes partitions for which this store is not a primary.
     fn read(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, StorageError> {
         let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, Keys::new(0));
         let partitions = self.view.ring.partitions();
@@ -145,7 +134,7 @@ impl Snapshot {
     }
 }
 
-/// Lies before all keys of a partition, and behind those of the one before.
+/// A key that sorts before all keys of `partition` and after those of the previous partition.
 fn beginning_of(partition: Partition) -> Bytes {
     Bytes::copy_from_slice(&partition.0.to_be_bytes())
 }
@@ -170,7 +159,7 @@ impl Handler<Archive> for Archivist {
                 Ok(BackupAnswer::Done)
             }
             BackupRequest::Read { snapshot, after, strays } => match self.find(snapshot) {
-                // Its reader has the only other handle.
+                // Two references are the map's and this one. A third belongs to a read in progress.
                 Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => {
                     Err("another read of this snapshot is in progress".into())
                 }
@@ -182,7 +171,7 @@ impl Handler<Archive> for Archivist {
     }
 }
 
-/// Reads a page where it keeps no request waiting.
+/// Reads a page off the event loop, so that requests are not delayed.
 async fn page(has_threads: bool, snapshot: Arc<Snapshot>, after: Option<Bytes>, strays: bool) -> BackupAnswer {
     let read = move || snapshot.read(after, strays);
     let page = match has_threads {

@@ -1,10 +1,11 @@
-//! How the nodes' clocks differ, and the time by which this node goes.
+//! Detects clock skew between nodes and corrects this node's time.
 //!
-//! Lifetimes, and which of two writes is the newer, are told by the wall clocks of the nodes that took them. So each answer to a heartbeat
-//! tells its node's clock. What most of them show, this one's included, is taken for right ([`crate::core::skew`]); who is off is named in
-//! the log and in reports, and goes by the others' time until its own clock is back in sync.
+//! TTLs and last-write-wins depend on wall clocks, so each heartbeat response carries its sender's time. The time that
+//! a majority of nodes agrees on, this node included, is taken as correct ([`crate::core::skew`]). A node with a skewed
+//! clock is named in logs and reports, and uses the majority's time until its own clock is fixed.
 //!
-//! Clocks are compared by when this machine's boot clock began according to each: setting a wall clock does not move that one.
+//! Each clock is stored as the wall time it implies for this machine's boot. Setting a wall clock does not affect the
+//! boot clock, so samples taken at different times stay comparable.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -16,20 +17,19 @@ use crate::core::ring::Member;
 use crate::core::skew::{APART_MS_MAX, agreed};
 use crate::wire::heartbeat::Told;
 
-/// An answer that took more milliseconds than this says too little of the moment at which it was given.
+/// A response with a longer round trip is too imprecise to use.
 const ROUND_TRIP_MS_MAX: u64 = APART_MS_MAX / 2;
-/// Answers of a node after which it is believed to differ although no majority says so: at a start the others are still to be heard.
+/// Without a majority, skew is reported only after this many samples, because other peers may not have responded yet.
 const ANSWERS_WITHOUT_MAJORITY: u32 = 20;
-/// What helps.
 const ADVICE: &str = "; synchronize the clocks, for example with NTP";
-/// No time has been agreed on yet.
+/// The value of `agreed` before a majority has agreed.
 const UNKNOWN: i64 = i64::MIN;
 
-/// What the nodes' clocks say. One for all arbiters of a node.
+/// The clock samples of all nodes, shared by this node's event loops.
 #[derive(Debug)]
 pub struct Clocks {
     state: Mutex<ClockState>,
-    /// When the boot clock began by what most clocks say.
+    /// This machine's boot time in Unix milliseconds, according to the majority.
     agreed: AtomicI64,
 }
 
@@ -37,19 +37,18 @@ pub struct Clocks {
 struct ClockState {
     others: BTreeMap<StoreId, Clock>,
     own: Clock,
-    /// Whether the others are judged by a majority, or only by this node.
+    /// Whether skew is measured against a majority or only against this node.
     by_majority: bool,
 }
 
-/// One node's clock.
 #[derive(Debug, Default)]
 struct Clock {
     node: NodeId,
-    /// When the boot clock began by this clock, in milliseconds since 1970.
+    /// This machine's boot time in Unix milliseconds, according to this clock.
     began: i64,
-    /// How often it was told.
+    /// Samples received.
     answers: u32,
-    /// How far it is ahead of what is right.
+    /// The offset from the reference time.
     ahead_ms: i64,
     is_off: bool,
 }
@@ -61,7 +60,7 @@ impl Default for Clocks {
 }
 
 impl Clocks {
-    /// The time to go by: that of this node's own clock, `own_ms`, unless most others contradict it.
+    /// The corrected time: this node's own `own_ms`, unless the majority contradicts it.
     pub fn right_ms(&self, own_ms: u64, at: impl FnOnce() -> BootTime) -> u64 {
         let agreed = self.agreed.load(Ordering::Relaxed);
         if agreed == UNKNOWN {
@@ -71,7 +70,7 @@ impl Clocks {
         if right_ms.abs_diff(own_ms) > APART_MS_MAX { right_ms } else { own_ms }
     }
 
-    /// Another node has told its time, while this one's clock shows `own_ms`.
+    /// Records a peer's time sample, received when this node's clock showed `own_ms`.
     pub fn tell(&self, by: &Member, told: Told, own_ms: u64, at: BootTime) {
         if told.round_trip_ms > ROUND_TRIP_MS_MAX {
             return;
@@ -85,24 +84,24 @@ impl Clocks {
         state.compare().inspect(|agreed| self.agreed.store(*agreed, Ordering::Relaxed));
     }
 
-    /// A store is no member any more.
+    /// Drops the samples of a store that is no longer a member.
     pub fn forget(&self, store: StoreId) {
         self.lock().others.remove(&store);
     }
 
-    /// What is wrong with another node's clock, if anything is.
+    /// Describes a peer's clock skew, if it is excessive.
     pub fn trouble(&self, store: StoreId) -> Option<String> {
         let state = self.lock();
         state.others.get(&store)?.trouble(state.by_majority)
     }
 
-    /// What is wrong with this node's.
+    /// Describes this node's clock skew, if it is excessive.
     pub fn own_trouble(&self) -> Option<String> {
         let state = self.lock();
         state.own.trouble(state.by_majority)
     }
 
-    /// By how many milliseconds each clock that is state is ahead of what is right; `own` is this node.
+    /// Each known clock's offset from the reference time. `own` is this node's ID.
     pub fn ahead_ms(&self, own: NodeId) -> Vec<(NodeId, i64)> {
         let state = self.lock();
         let others = state.others.values().map(|clock| (clock.node, clock.ahead_ms));
@@ -115,7 +114,7 @@ impl Clocks {
 }
 
 impl ClockState {
-    /// Compares all clocks and logs who went wrong, or right. What a majority says, if there is one.
+    /// Updates every clock's skew and logs changes. Returns the majority's value, if there is one.
     fn compare(&mut self) -> Option<i64> {
         let own = self.own.began;
         let agreed = agreed(self.others.values().map(|clock| clock.began).chain([own]));
@@ -143,8 +142,7 @@ impl ClockState {
 }
 
 impl Clock {
-    /// Compares it with what is right; whether it went wrong by that, or right again. Between the two it stays what it was, so
-    /// that a clock at the limit is not told of again and again.
+    /// Returns whether `is_off` changed. Hysteresis keeps a clock near the limit from flooding the log.
     fn update_skew(&mut self, right: i64) -> bool {
         self.ahead_ms = self.began.saturating_sub(right);
         let limit = if self.is_off { APART_MS_MAX / 2 } else { APART_MS_MAX };
@@ -206,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_clock_is_off_goes_by_the_others_and_says_so() {
+    fn a_skewed_node_uses_the_majority_time_and_reports_it() {
         let clocks = Clocks::default();
         let right_ms = |own_ms, ms| clocks.right_ms(own_ms, || at(ms));
         assert_eq!(right_ms(NOON + HOUR, 0), NOON + HOUR, "nobody has said anything else yet");
@@ -222,14 +220,14 @@ mod tests {
         assert_eq!((clocks.trouble(StoreId(2)), clocks.trouble(StoreId(3))), (None, None));
         assert!(clocks.own_trouble().unwrap().contains("24 hours ahead of most other nodes'"));
 
-        // It is set: at once its own time counts again.
+        // Once the clock is fixed, the node uses its own time immediately.
         assert_eq!(right_ms(NOON + 903, 1000), NOON + 903);
         clocks.tell(&member(3), quick(NOON + 1000), NOON + 1000, at(1000));
         assert_eq!(clocks.own_trouble(), None);
     }
 
     #[test]
-    fn the_one_that_is_off_is_named() {
+    fn the_skewed_peer_is_reported() {
         let clocks = Clocks::default();
         for (node, told_ms) in [(2, NOON), (3, NOON - 3 * HOUR), (4, NOON + 20)] {
             clocks.tell(&member(node), quick(told_ms), NOON, at(0));
@@ -242,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_was_long_on_its_way_accuses_nobody() {
+    fn slow_samples_are_ignored() {
         let clocks = Clocks::default();
         clocks.tell(&member(2), Told { wall_ms: NOON, round_trip_ms: 400 }, NOON + 200, at(0));
         clocks.tell(&member(2), Told { wall_ms: NOON, round_trip_ms: 5000 }, NOON + 5000, at(4800));
@@ -250,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_at_the_limit_turns_once() {
+    fn a_clock_at_the_limit_does_not_flap() {
         let mut clock = Clock::default();
         let update_skew = [900, 1001, 999, 1001, 501, 500, 999].map(|ms| {
             clock.began = ms;

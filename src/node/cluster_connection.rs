@@ -1,7 +1,7 @@
-//! What ties a running node to its cluster: the session, the lease, and the ring that follows from the service.
+//! Connects a running node to its cluster: the coordination session, the lease and the ring.
 //!
-//! It begins with the first ring that the node may serve by. A node that was a member before has the last known one at home and
-//! needs nobody's answer; only a new one waits for the service. From then on the MembershipWatcher brings what changes.
+//! An existing member starts from the last known ring in its data directory. Only a new member waits for the
+//! coordination service. The `MembershipWatcher` delivers all later changes.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -28,26 +28,19 @@ use crate::coordination::{Membership, SharedSession};
 use crate::core::access::Users;
 use crate::core::ring::Ring;
 
-/// Between two attempts to tell operators of a copy.
 const ALARM_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a node that starts waits to hear whether its users are still that, before it goes by what it knew.
+/// How long a starting node waits for the current users before it enforces the last known ones.
 const USERS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A node's ties to its cluster.
 pub struct ClusterConnection {
-    /// Who owns what.
     pub ring: SharedRing,
-    /// Publishes it.
     pub ring_manager: Addr<RingManager>,
-    /// How long strict requests may be served.
     pub lease: Lease,
-    /// With the coordination service.
     pub session: SharedSession,
-    /// How the service is, for operators.
     pub status: SharedStatus,
-    /// Who is live, as the service has it.
+    /// Node liveness according to the coordination service.
     pub presence: Watched,
-    /// The embedded service's replica in this node, if it uses that.
+    /// This node's Raft replica, if the cluster uses the embedded service.
     pub nookeeper: Option<Nookeeper>,
     watcher: Addr<MembershipWatcher>,
     ended: watch::Receiver<Option<Ending>>,
@@ -55,7 +48,7 @@ pub struct ClusterConnection {
 }
 
 impl ClusterConnection {
-    /// Begins to follow the cluster; returns with the first ring.
+    /// Starts following the cluster. Returns once the first ring is available.
     pub async fn begin(
         member: &ClusterMember,
         home: SharedHome,
@@ -115,7 +108,7 @@ impl ClusterConnection {
             ring = first => ring.map_err(|_| StartError::NoRing)?,
             ending = ending(ended.clone()) => return Err(ending.into()),
         };
-        // Somebody may have been removed while this node was down.
+        // A user may have been removed while this node was down.
         if !users.load().by_name.is_empty()
             && timeout(USERS_TIMEOUT, presence.clone().wait_for(Option::is_some)).await.is_err()
         {
@@ -138,14 +131,14 @@ impl ClusterConnection {
         })
     }
 
-    /// Resolves when the node cannot go on as it is.
+    /// Resolves when the node must stop or restart.
     pub fn ended(&self) -> impl Future<Output = Ending> + use<> {
         ending(self.ended.clone())
     }
 
-    /// Leaves the service: the session is closed, so that the others know at once, and the replica ends.
+    /// Closes the session, so that peers notice immediately, and stops the Raft replica.
     pub async fn end(self) {
-        // An error says that it has stopped already.
+        // An error means that the watcher has already stopped.
         let _ = self.watcher.send(Leave).await;
         self.watcher.do_send(Stop);
         self.ring_manager.do_send(Stop);
@@ -155,7 +148,6 @@ impl ClusterConnection {
     }
 }
 
-/// What this node registers.
 fn joiner(config: &Config, reception: &Reception) -> Joiner {
     let me = reception.me();
     Joiner {
@@ -168,7 +160,6 @@ fn joiner(config: &Config, reception: &Reception) -> Joiner {
     }
 }
 
-/// Waits for the reason.
 async fn ending(mut ended: watch::Receiver<Option<Ending>>) -> Ending {
     match ended.wait_for(Option::is_some).await.map(|ending| ending.clone()) {
         Ok(Some(ending)) => ending,
@@ -177,11 +168,11 @@ async fn ending(mut ended: watch::Receiver<Option<Ending>>) -> Ending {
 }
 
 fn end_with(end: &watch::Sender<Option<Ending>>, ending: Ending) {
-    // The first reason counts.
+    // The first reason wins.
     end.send_if_modified(|end| end.is_none() && end.replace(ending).is_none());
 }
 
-/// Raises the alarms about copies that this node refused, in its own session, for as long as the node runs.
+/// Raises alarms about the store copies that this node refused. Runs until the node stops.
 async fn raise_copy_alarms(reception: Arc<Reception>, session: SharedSession) {
     loop {
         let (store, alarm) = reception.suspects.next().await;
@@ -197,7 +188,7 @@ async fn raise_copy_alarms(reception: Arc<Reception>, session: SharedSession) {
     }
 }
 
-/// Keeps the last known ring and users at home. The coordination thread waits for the disk.
+/// Saves the last known ring and users in the data directory, using the coordination thread for the blocking I/O.
 struct LocalRingCache {
     home: SharedHome,
     thread: Thread,
@@ -225,7 +216,8 @@ impl LastKnown for LocalRingCache {
     }
 }
 
-/// Who else lives by what the watcher sees: the door, the replica of the embedded service, the driver, and who moves partitions.
+/// Passes each registry update to the handshake checks, the Raft replica, the rebalance driver and the background
+/// actors.
 struct ViewListeners {
     reception: Arc<Reception>,
     nookeeper: Option<Nookeeper>,
@@ -241,7 +233,7 @@ impl Listener for ViewListeners {
             nookeeper.set_roster(view.roster());
         }
         self.driver.seen(view);
-        // Also if the same nodes are live: the ring may be another one.
+        // Notify even if liveness is unchanged, because the ring may have changed.
         self.presence.send_replace(Some(Arc::new(Presence::of(view))));
     }
 

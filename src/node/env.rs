@@ -1,8 +1,8 @@
-//! What a node takes from its surroundings: the seam for clock, randomness and placement.
+//! The node's environment: clocks, randomness and the event loops that actors run on.
 //!
-//! In production an actor goes to one of several arbiters and time is the machine's. In a simulation everything runs on the
-//! simulated host's own loop, time is virtual, and every random stream comes from one seed. Sockets have
-//! their own seam, [`crate::wire::net`]; storage is handed in.
+//! In production, actors run on several actix arbiters (event-loop threads) and use the machine's clocks. In a
+//! simulation, everything runs on the simulated host's loop, time is virtual, and all randomness derives from one seed.
+//! Sockets are abstracted separately in [`crate::wire::net`], and storage is passed in.
 
 use std::ops::Add;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -24,28 +24,25 @@ use crate::node::hybrid::HybridClock;
 use crate::wire::heartbeat::Told;
 use crate::wire::net;
 
-/// Monotonic time: real, or virtual in a simulation.
+/// Monotonic time, which is virtual in a simulation.
 pub type Moment = tokio::time::Instant;
 
-/// Now, by the monotonic clock.
 pub fn now() -> Moment {
     Moment::now()
 }
 
-/// A moment by a monotonic clock that goes on while the machine is suspended, unlike that of [`Moment`]. Others go on meanwhile, so
-/// promises to them are timed by this one. Comparable within one start of a node.
+/// Monotonic time that, unlike [`Moment`], keeps advancing while the machine is suspended. Leases use it, because other
+/// nodes keep running during a suspend. Values are comparable only within one start of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BootTime {
     nanos: u64,
 }
 
 impl BootTime {
-    /// So long after the clock began.
     pub fn after_boot(elapsed: Duration) -> BootTime {
         BootTime { nanos: elapsed.as_nanos().try_into().unwrap_or(u64::MAX) }
     }
 
-    /// Nanoseconds since the clock began; five centuries fit.
     pub fn nanos(self) -> u64 {
         self.nanos
     }
@@ -59,48 +56,48 @@ impl Add<Duration> for BootTime {
     }
 }
 
-/// Told of what happens inside a node; a simulation records it.
+/// Receives a node's internal events, so that a simulation can check invariants.
 pub trait Observer: Send + Sync {
-    /// `store` gave a write its dot.
+    /// `store` assigned a dot to a write.
     fn minted(&self, store: StoreId, key: &Key, dot: Dot, object: &Object);
 
-    /// `store` relied on its lease: its replica replied as leased, or its coordinator answered a strict request with success.
-    /// Nothing of that kind may happen after the coordination service has ended the session that the lease is of.
+    /// `store` relied on its lease: its replica responded as leased, or its coordinator completed a strict request.
+    /// This must never happen after the coordination service has expired the lease's session.
     fn strict_counted(&self, _store: StoreId) {}
 
-    /// `store` forgets a deleted key.
+    /// `store` purged a tombstone.
     fn reaped(&self, _store: StoreId, _key: &Key) {}
 
-    /// The node of `store` works by this ring from now on. Within one start of it epochs rise.
+    /// The node of `store` published a ring. Epochs increase within one start.
     fn published(&self, _store: StoreId, _ring: &Ring) {}
 }
 
-/// For which purpose a random stream is drawn: a draw for one does not shift the others.
+/// Selects an independent random stream, so that one use of randomness does not affect the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Incarnations of a replica.
+    /// Replica incarnations.
     Incarnation = 1,
-    /// Jitter of reconnects.
+    /// Reconnect jitter.
     Reconnect = 2,
-    /// Latencies of a simulated disk.
+    /// Simulated disk latency.
     Disk = 3,
-    /// What is drawn in becoming a member of a cluster.
+    /// IDs and jitter during bootstrap.
     Bootstrap = 4,
-    /// Where the slow round of verifying what is stored begins.
+    /// The starting point of the Merkle verification cycle.
     Verify = 5,
-    /// Which of many is shown.
+    /// Choosing a random item to return.
     Pick = 6,
 }
 
 #[derive(Clone)]
 enum Placement {
-    /// Everything on the loop that is running.
+    /// Everything runs on the current event loop.
     Here,
-    /// One event loop on a thread of its own each; the first runs already, the others were started here.
+    /// One thread per event loop: the handles of all, and the arbiters that this environment must stop.
     Arbiters(Arc<Vec<ArbiterHandle>>, Arc<Mutex<Vec<Arbiter>>>),
 }
 
-/// A node's surroundings. Cheap to clone and to send.
+/// A node's environment. Cheap to clone.
 #[derive(Clone)]
 pub struct Env {
     placement: Placement,
@@ -108,27 +105,26 @@ pub struct Env {
     arbiters: usize,
     simulated: Option<Simulated>,
     clocks: Arc<Clocks>,
-    /// When this was made: where a simulated node's [`BootTime`] begins.
+    /// The origin of a simulated node's [`BootTime`].
     made: Moment,
     hybrid: Arc<HybridClock>,
     watchdog: Arc<Watchdog>,
 }
 
-/// What a simulation decides for a node.
+/// The parameters that a simulation controls.
 #[derive(Clone)]
 pub struct Simulated {
-    /// The seed of all its randomness. Different at each start of a node: that is the caller's duty.
+    /// The seed of all the node's randomness. The caller must use a different one for each start.
     pub seed: u64,
-    /// How far its wall clock is off, in milliseconds. May change while it runs, as when somebody sets the clock.
+    /// The wall clock's offset. May change while the node runs.
     pub skew_ms: Arc<AtomicI64>,
-    /// How long its disk takes to sync, at most, in microseconds. May change while it runs.
+    /// The longest fsync latency. May change while the node runs.
     pub sync_us_max: Arc<AtomicU64>,
-    /// Who is told of what happens inside.
     pub observer: Arc<dyn Observer>,
 }
 
 impl Env {
-    /// Real threads, the machine's clock, randomness from the operating system. Must be called inside an actix system.
+    /// Uses real threads, the machine's clocks and OS randomness. Must be called inside an actix system.
     pub fn real(arbiters: usize) -> Env {
         let mut seed = [0; 32];
         rand::rngs::OsRng.unwrap_err().fill_bytes(&mut seed);
@@ -150,7 +146,7 @@ impl Env {
         }
     }
 
-    /// One loop, `arbiters` logical ones on it, and whatever the simulation decides.
+    /// Runs `arbiters` logical event loops on the current one.
     pub fn simulated(arbiters: usize, simulated: Simulated) -> Env {
         let mut seed = [0; 32];
         rand::rngs::SmallRng::seed_from_u64(simulated.seed).fill_bytes(&mut seed);
@@ -166,12 +162,11 @@ impl Env {
         }
     }
 
-    /// How many arbiters there are.
     pub fn arbiters(&self) -> usize {
         self.arbiters
     }
 
-    /// Whether there are threads beside the loop: disks may then block one.
+    /// Whether blocking I/O can be moved to another thread. False in a simulation.
     pub fn has_threads(&self) -> bool {
         matches!(self.placement, Placement::Arbiters(..))
     }
@@ -180,7 +175,7 @@ impl Env {
         &self.watchdog
     }
 
-    /// A random stream, the same for the same seed, place and purpose.
+    /// A random stream determined by the seed, `place` and `purpose`.
     pub fn rng(&self, place: u64, purpose: Purpose) -> StdRng {
         let mut seed = self.seed;
         seed.iter_mut().zip(place.to_le_bytes()).for_each(|(s, p)| *s ^= p);
@@ -188,33 +183,32 @@ impl Env {
         StdRng::from_seed(seed)
     }
 
-    /// Milliseconds since 1970: by this node's wall clock, unless those of most other nodes contradict it.
+    /// Unix time in milliseconds, corrected if the majority of nodes contradicts this node's clock.
     pub fn wall_ms(&self) -> u64 {
         self.clocks.right_ms(self.own_wall_ms(), || self.boot_time())
     }
 
-    /// How the nodes' clocks differ.
     pub fn clocks(&self) -> &Clocks {
         &self.clocks
     }
 
-    /// Another node has told its time.
+    /// Records a peer's time sample.
     pub(super) fn tell_clock(&self, by: &Member, told: Told) {
         self.clocks.tell(by, told, self.own_wall_ms(), self.boot_time());
         self.hybrid.hear(told.wall_ms * 1000, self.right_us(), self.since_boot());
     }
 
-    /// Now, for a version: by the clock that all nodes follow.
+    /// A hybrid logical clock timestamp for a new version.
     pub fn timestamp(&self) -> Timestamp {
         self.hybrid.now(self.right_us(), self.since_boot())
     }
 
-    /// Milliseconds since 1970 by this node's wall clock, right or wrong.
+    /// Uncorrected Unix time in milliseconds.
     pub(super) fn own_wall_ms(&self) -> u64 {
         self.own_wall_us() / 1000
     }
 
-    /// As [`Env::wall_ms`], in microseconds.
+    /// Like [`Env::wall_ms`], in microseconds.
     fn right_us(&self) -> u64 {
         let own_us = self.own_wall_us();
         self.clocks.right_ms(own_us / 1000, || self.boot_time()) * 1000 + own_us % 1000
@@ -225,7 +219,7 @@ impl Env {
         (net::wall().as_micros() as i64).saturating_add(skew_ms * 1000).max(0) as u64
     }
 
-    /// Now, by the clock that counts suspend. A simulated node is never suspended.
+    /// The current time on the clock that counts suspend. A simulated node is never suspended.
     pub fn boot_time(&self) -> BootTime {
         BootTime::after_boot(self.since_boot())
     }
@@ -234,18 +228,17 @@ impl Env {
         if self.simulated.is_some() { self.made.elapsed() } else { clock::since_boot() }
     }
 
-    /// Who is told of what happens inside.
     pub fn observer(&self) -> Option<&dyn Observer> {
         self.simulated.as_ref().map(|s| &*s.observer)
     }
 
-    /// How long a simulated sync takes this time.
+    /// Draws the latency of one simulated fsync.
     pub fn sync_latency(&self, rng: &mut impl rand::Rng) -> Duration {
         let most = self.simulated.as_ref().map_or(0, |s| s.sync_us_max.load(Ordering::Relaxed));
         Duration::from_micros(rng.random_range(0..=most))
     }
 
-    /// Starts an actor on an arbiter, counted from zero and around.
+    /// Starts an actor on an arbiter. The index wraps around.
     pub fn start<A, F>(&self, arbiter: usize, make: F) -> Addr<A>
     where
         A: Actor<Context = Context<A>>,
@@ -257,7 +250,6 @@ impl Env {
         }
     }
 
-    /// Runs a task on an arbiter.
     pub fn spawn<F, T>(&self, arbiter: usize, make: F)
     where
         F: FnOnce() -> T + Send + 'static,
@@ -275,7 +267,7 @@ impl Env {
         }
     }
 
-    /// Takes an arbiter for other work, to end it with those of this environment.
+    /// Takes ownership of an extra arbiter, so that [`Env::stop_arbiters`] stops it too.
     pub fn keep(&self, arbiter: Arbiter) -> ArbiterHandle {
         let handle = arbiter.handle();
         handle.spawn(self.watchdog.heartbeat("auxiliary arbiter".into()));
@@ -285,7 +277,7 @@ impl Env {
         handle
     }
 
-    /// Ends the arbiters that this environment started, and waits until all that their actors held is dropped.
+    /// Stops the arbiters that this environment owns, and waits until their actors are dropped.
     pub fn stop_arbiters(&self) {
         let Placement::Arbiters(_, started) = &self.placement else { return };
         let started = std::mem::take(&mut *started.lock().expect("no panic while the arbiters are locked"));

@@ -1,6 +1,7 @@
-//! One node: its actors, started and stopped in order.
+//! A KV node: the actors that serve requests and run background work.
 //!
-//! The only sends between the actors (there is no cycle; answers come back in batches that never wait for mailbox space):
+//! Actors send messages only along these arrows. There are no cycles, and replies return in batches that never wait for
+//! mailbox space.
 //!
 //! ```text
 //! api ─▶ Coordinator ─▶ stores ─▶ { Replica, ConnectionPool }   MembershipWatcher ─▶ RingManager ─▶ ring snapshot
@@ -8,22 +9,25 @@
 //!                  Handoff, Mover, AntiEntropy, Reaper, Lister, Inspector ─▶ stores
 //! ```
 //!
-//! Doors ask in the name of a caller, whom [`access`] judges.
-//! A request stays on the arbiter of its connection: every arbiter has a [`coordinator`], a [`connection_pool`] with links of its own, and
-//! a [`replica`] for the partitions pinned to it; only a key pinned elsewhere costs a hop. Who wants something of a store, whichever it is, asks
-//! [`stores`]. [`disk`] is the queue before
-//! the one thread that writes. What everybody looks at without asking is in [`view`], and what they look at before they promise owners
-//! in [`lease`]. [`mod@env`] is the seam to the surroundings; [`clocks`] tells whose clock is off.
+//! **Requests.** [`access`] authenticates and authorizes each request, which then stays on its connection's arbiter
+//! (event-loop thread). Every arbiter has a [`coordinator`], a [`connection_pool`] with its own peer links, and a
+//! [`replica`] for the partitions pinned to it. Only a key pinned to another arbiter costs a thread hop. [`stores`]
+//! routes messages to local and remote replicas, and [`disk`] queues writes for the storage thread. [`view`] has the
+//! snapshots that actors read without a message, and [`lease`] guards strict requests. [`mod@env`] abstracts time,
+//! randomness and threads, and [`clocks`] detects clock skew.
 //!
-//! In the background `driver` takes ring changes on; [`transfer`] and [`drain`] bring partitions to where a changed ring says that they
-//! belong; [`handoff`] delivers hints, [`anti_entropy`] keeps owners equal, [`reap`] forgets what was deleted. [`work`] executes what several of
-//! them want. For people, [`lister`] gathers pages of listings, [`archivist`] shows backups what the store holds, [`inspector`] shows how the
-//! node is, and [`gateway`] carries operators' questions to the coordination service.
+//! **Background work.** `driver` advances rebalances, and [`transfer`] and [`drain`] move the data. [`handoff`]
+//! delivers hints, [`anti_entropy`] repairs replicas, and [`reap`] purges tombstones. [`work`] executes the steps of
+//! transfers and repairs.
 //!
-//! Order of starting: the door, which lets in links of the coordination service alone; [`bootstrap`], which makes the node a member
-//! of a cluster and starts that service; the membership watcher and the RingManager; with the first ring the disk, replicas, pools with their
-//! coordinators, and those in the background; then the door is open to all. Stopping goes the other way round: door, operations in
-//! flight, session and coordination service, links, replicas, disk.
+//! **Administration.** [`lister`] lists keys, [`archivist`] serves backups, [`inspector`] produces status reports, and
+//! [`gateway`] runs operators' requests against the coordination service.
+//!
+//! **Start-up order.** The listener opens for coordination links only. [`bootstrap`] joins the cluster and starts the
+//! coordination service. The [`membership_watcher`] and [`ring_manager`] obtain the first ring. Then the disk,
+//! replicas, background actors, pools and coordinators start, and the listener accepts all connections. Shutdown stops
+//! the listener, operations in flight, the session and coordination service, peer links, replicas and the disk, in that
+//! order.
 
 pub mod access;
 pub mod admission;
@@ -89,50 +93,36 @@ use crate::core::request::Operation;
 
 pub use start::{Node, StartError};
 
-/// What connections need of a node. Cheap to clone and to send.
+/// The parts of a node that client and peer connections use. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeHandle {
-    /// Its configuration.
     pub config: Arc<Config>,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Its store, and which start of it.
+    /// The store's ID and start number.
     pub start: Start,
-    /// The ring.
     pub ring: SharedRing,
-    /// One for each arbiter.
+    /// One per arbiter.
     pub coordinators: Arc<Vec<Addr<Coordinator>>>,
-    /// One for each arbiter.
+    /// One per arbiter.
     pub replicas: Arc<Vec<Addr<Replica>>>,
-    /// One for each arbiter.
+    /// One per arbiter.
     pub pools: Arc<Vec<Addr<ConnectionPool>>>,
-    /// For operators.
     inspector: Addr<Inspector>,
-    /// For backups.
     archivist: Addr<Archivist>,
-    /// For listings.
     lister: Addr<Lister>,
     /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
     drained: tokio::sync::watch::Sender<bool>,
     pub(crate) scripts: Arc<ScriptCache>,
     script_broadcaster: Addr<ScriptBroadcaster>,
-    /// Moves partitions to where they belong.
     pub mover: Addr<Mover>,
-    /// Forgets what was deleted.
     pub reaper: Addr<Reaper>,
-    /// Keeps owners equal.
     pub anti_entropy: Addr<AntiEntropy>,
-    /// For operators' dealings with the coordination service.
     pub gateway: Arc<Gateway>,
-    /// How long strict requests may be served.
     pub lease: Lease,
-    /// Who comes in.
     pub guard: Arc<Guard>,
-    /// Permits for calls.
+    /// Limits the requests in flight.
     pub admission: Arc<Admission>,
-    /// What it counts.
     pub stats: Arc<Stats>,
-    /// Its surroundings.
     pub env: Env,
 }
 

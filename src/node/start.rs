@@ -1,4 +1,4 @@
-//! Starting and stopping a node.
+//! Starts, connects and stops a node's actors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,23 +38,19 @@ use crate::core::request::Interpret;
 use crate::mutant;
 use crate::storage::{Engine, StorageError};
 
-/// Why a node did not start.
+/// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The node was stopped before it had a ring.
     #[error("the node was stopped before it received the ring from the coordination service")]
     NoRing,
-    /// The node cannot go on as it is.
     #[error(transparent)]
     Ended(#[from] Ending),
-    /// The store cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// A node that runs.
+/// A running node.
 pub struct Node {
-    /// For connections.
     pub handle: NodeHandle,
     disk: Disk,
     handoff: Addr<Handoff>,
@@ -62,7 +58,7 @@ pub struct Node {
     gate: Arc<Gate>,
 }
 
-/// Sent to every actor that holds nothing worth saving.
+/// Stops an actor that has no state to persist.
 pub(super) struct Stop;
 
 impl Message for Stop {
@@ -97,7 +93,7 @@ stops!(
 );
 
 impl Node {
-    /// Starts all actors of a member, once there is a ring to serve by.
+    /// Waits for the first ring, then starts all actors.
     pub async fn start(
         member: ClusterMember,
         home: SharedHome,
@@ -335,12 +331,12 @@ impl Node {
         Ok(Node { handle, disk, handoff, connection, gate })
     }
 
-    /// The embedded coordination service's replica in this node, if it uses that.
+    /// This node's Raft replica, if the cluster uses the embedded coordination service.
     pub fn nookeeper(&self) -> Option<&Nookeeper> {
         self.connection.nookeeper.as_ref()
     }
 
-    /// Resolves when the node cannot go on as it is.
+    /// Resolves when the node must stop or restart.
     pub fn ended(&self) -> impl Future<Output = Ending> + use<> {
         let (ended, gate) = (self.connection.ended(), self.gate.clone());
         async move {
@@ -351,10 +347,11 @@ impl Node {
         }
     }
 
-    /// Stops in order: operations in flight are answered, or given up after `drain_timeout_ms`; then everything written is on disk.
+    /// Shuts down gracefully: finishes operations in flight, or abandons them after `drain_timeout_ms`, then flushes
+    /// all writes to disk.
     pub async fn stop(self) {
         let patience = Duration::from_millis(self.handle.config.node.timing.drain_timeout_ms);
-        // All at once: a stop takes no longer where there are more arbiters.
+        // Drain concurrently, so that more arbiters do not lengthen the shutdown.
         let draining = self.handle.coordinators.iter().map(|coordinator| actix_rt::spawn(coordinator.send(Drain)));
         let deadline = now() + patience;
         let mut is_drained = true;
@@ -380,14 +377,13 @@ impl Node {
         self.handle.pools.iter().for_each(|pool| pool.do_send(Stop));
         self.handle.coordinators.iter().for_each(|coordinator| coordinator.do_send(Stop));
         for replica in self.handle.replicas.iter() {
-            // An error says that it has stopped already.
+            // An error means that the replica has already stopped.
             let _ = replica.send(Halt).await;
         }
         self.disk.finish();
     }
 }
 
-/// What is there once the engine is open.
 struct OpenStorage {
     engine: Arc<dyn Engine>,
     free_space: FreeSpace,
@@ -395,7 +391,7 @@ struct OpenStorage {
     kept_trees: KeptTrees,
 }
 
-/// Opens the engine. Recovering it may take long, and meanwhile nodes must hear each other.
+/// Opens the storage engine off the event loop. Recovery can be slow, and peer heartbeats must continue meanwhile.
 async fn open(env: &Env, home: SharedHome) -> Result<OpenStorage, StorageError> {
     let open = move || {
         let mut home = lock(&home);
@@ -409,7 +405,8 @@ async fn open(env: &Env, home: SharedHome) -> Result<OpenStorage, StorageError> 
     tokio::task::spawn_blocking(open).await.expect("opening an engine does not panic")
 }
 
-/// A pool and its coordinator know each other: the coordinator is made first, within which the pool is started.
+/// Starts a coordinator and its pool. Each needs the other's address, so the pool starts inside the coordinator's
+/// constructor.
 async fn pair(
     env: &Env,
     arbiter: usize,
@@ -424,7 +421,7 @@ async fn pair(
         let mut routes = Routes::from(others);
         routes.insert(Origin::Coordinator, own.clone().recipient());
         let pool = ConnectionPool::new(pool, routes).notifying(own.clone().recipient()).start();
-        // The other end waits below.
+        // The receiver is awaited below.
         drop(tell.send(pool.clone()));
         Coordinator::new(coordinator, replicas, pool, own)
     });

@@ -1,4 +1,4 @@
-//! What a user may do, and what it takes to do something.
+//! Permissions: what a user is granted, and what each operation requires.
 
 use std::fmt;
 
@@ -8,25 +8,24 @@ use serde::{Deserialize, Serialize};
 use crate::core::key::{DEFAULT_BUCKET, Key};
 use crate::core::request::Operation;
 
-/// Bytes of a name that stand in a sentence: it may be a stranger's, and of any length.
+/// Names in messages are truncated to this length, because they are untrusted input.
 const SHOWN_BYTES_MAX: usize = 128;
 
-/// A kind of thing to do.
+/// A kind of permission.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Right {
-    /// Reading and listing keys.
+    /// Read and list keys.
     Read,
-    /// Writing and deleting them.
+    /// Write and delete keys.
     Write,
-    /// Status and metrics.
+    /// Monitoring: status and metrics.
     Watch,
-    /// Ring, buckets, users, the coordination tree, backups, repair.
+    /// Manage the ring, buckets, users, znodes, backups and repair.
     Admin,
 }
 
 impl Right {
-    /// All that there are.
     pub const ALL: [Right; 4] = [Right::Read, Right::Write, Right::Watch, Right::Admin];
 }
 
@@ -41,13 +40,11 @@ impl fmt::Display for Right {
     }
 }
 
-/// Some keys; by default all.
+/// A set of keys, limited by bucket, prefix or both. The default is all keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Scope {
-    /// Only those of this bucket.
     #[serde(with = "crate::core::blob::name")]
     pub bucket: Option<Bytes>,
-    /// Only those that begin so.
     #[serde(with = "crate::core::blob::name")]
     pub prefix: Option<Bytes>,
 }
@@ -61,24 +58,23 @@ impl Scope {
         self.prefix.as_deref().unwrap_or_default()
     }
 
-    /// Whether it has all keys of the bucket that begin so.
+    /// Whether the scope includes every key of `bucket` that starts with `beginning`.
     fn has(&self, bucket: &[u8], beginning: &[u8]) -> bool {
         self.has_bucket(bucket) && beginning.starts_with(self.beginning())
     }
 
-    /// Whether it has all keys of the other one.
+    /// Whether the scope includes every key of `other`.
     pub(super) fn covers(&self, other: &Scope) -> bool {
         (self.bucket.is_none() || self.bucket == other.bucket) && other.beginning().starts_with(self.beginning())
     }
 
-    /// Whether a key can be in both.
     pub(super) fn overlaps(&self, other: &Scope) -> bool {
         other.bucket.as_ref().is_none_or(|bucket| self.has_bucket(bucket))
             && longer(self.beginning(), other.beginning()).is_some()
     }
 }
 
-/// How names begin that begin in both ways, if any can.
+/// The intersection of two prefixes: the longer one, if it starts with the other.
 fn longer<'a>(one: &'a [u8], other: &'a [u8]) -> Option<&'a [u8]> {
     if one.starts_with(other) { Some(one) } else { other.starts_with(one).then_some(other) }
 }
@@ -94,12 +90,10 @@ impl fmt::Display for Scope {
     }
 }
 
-/// A right for some keys.
+/// A permission on a set of keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Grant {
-    /// For which.
     pub scope: Scope,
-    /// What.
     pub right: Right,
 }
 
@@ -109,52 +103,53 @@ impl fmt::Display for Grant {
     }
 }
 
-/// All that a user may do, sorted.
+/// A user's grants, sorted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Grants(pub Vec<Grant>);
 
-/// What it takes to do something.
+/// The permission that an operation requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Need<'a> {
-    /// To be let in.
+    /// Authentication only.
     Login,
-    /// A right for a key: its bucket, and its name.
+    /// A permission on one key, given as bucket and name.
     Key(Right, &'a [u8], &'a [u8]),
-    /// A right for all of a bucket.
+    /// A permission on a whole bucket.
     Bucket(Right, &'a [u8]),
-    /// To read some key of a bucket that begins so.
+    /// Read permission on some key with this bucket and prefix.
     Listing(&'a [u8], &'a [u8]),
-    /// To read some key of any bucket.
+    /// Read permission on some key in any bucket.
     Buckets,
-    /// Any right for any part of a bucket: who uses one may know how it behaves. The default one holds for his as well.
+    /// Any permission on any part of the bucket. Every user may see the default bucket, whose properties other buckets
+    /// inherit.
     Properties(&'a [u8]),
-    /// A right for everything.
+    /// A permission on the whole cluster.
     All(Right),
-    /// To watch, or to administer: who sets work going may see how far it is.
+    /// `watch` or `admin` on the cluster, so that an administrator can follow the work that they start.
     Progress,
 }
 
 impl<'a> Need<'a> {
-    /// A right for this key.
     pub fn key(right: Right, key: &'a Key) -> Need<'a> {
         Need::Key(right, &key.bucket, &key.name)
     }
 
-    /// All that an operation takes.
+    /// All permissions that an operation requires.
     pub fn of(operation: &'a Operation) -> impl Iterator<Item = Need<'a>> {
         let (need, also) = match operation {
             Operation::Get { key } => (Need::key(Right::Read, key), None),
             Operation::Put { key, .. } | Operation::Delete { key, .. } => (Need::key(Right::Write, key), None),
-            // Its answer tells of what was there.
+            // A read-modify-write reveals the previous value.
             Operation::Edit { key, .. } => (Need::key(Right::Write, key), Some(Need::key(Right::Read, key))),
-            // It brings versions of its own making.
+            // A merge supplies its own version history.
             Operation::Merge { .. } => (Need::All(Right::Admin), None),
         };
         [need].into_iter().chain(also)
     }
 
-    /// What it takes to change a bucket's properties. Those of the default one hold for all that have none of their own.
+    /// The permission to change a bucket's properties. The default bucket needs cluster-wide `admin`, because other
+    /// buckets inherit from it.
     pub fn to_configure(bucket: &'a [u8]) -> Need<'a> {
         if bucket == DEFAULT_BUCKET.as_bytes() { Need::All(Right::Admin) } else { Need::Bucket(Right::Admin, bucket) }
     }
@@ -181,12 +176,11 @@ impl fmt::Display for Need<'_> {
 }
 
 impl Grants {
-    /// Every right for everything.
     pub fn all() -> Grants {
         Grants(Right::ALL.map(|right| Grant { scope: Scope::default(), right }).into())
     }
 
-    /// Whether they are enough.
+    /// Whether the grants satisfy `need`.
     pub fn meet(&self, need: Need) -> bool {
         match need {
             Need::Login => true,
@@ -202,7 +196,7 @@ impl Grants {
         }
     }
 
-    /// Of a bucket's keys that begin with `prefix`, how those begin that may be read. Sorted, and no key has two of them.
+    /// The readable key prefixes of `bucket` within `prefix`, sorted and disjoint.
     pub fn readable(&self, bucket: &[u8], prefix: &[u8]) -> Vec<Bytes> {
         let scopes = self.scopes(Right::Read).filter(|scope| scope.has_bucket(bucket));
         let mut prefixes: Vec<&[u8]> = scopes.filter_map(|scope| longer(scope.beginning(), prefix)).collect();
@@ -216,7 +210,7 @@ impl Grants {
     }
 }
 
-/// A name in a sentence, on one line.
+/// Displays a name quoted, escaped and truncated.
 struct QuotedName<'a>(&'a [u8]);
 
 impl fmt::Display for QuotedName<'_> {

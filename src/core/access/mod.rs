@@ -1,10 +1,11 @@
-//! Who may do what.
+//! Users, permissions and the reasons for denying access.
 //!
-//! A cluster has [`Users`], all of them at one version. A user is known by a certificate with its name, or by its name and a secret, of which only
-//! a [`Digest`] is kept. It has [`Grants`]: [`Right`]s, each for a [`Scope`] of keys. Whatever is asked has a [`Need`], and is done if the grants meet it.
-//! If not, [`Denied`] says why, in words that tell a stranger nothing.
+//! A cluster has one versioned set of [`Users`]. A user authenticates with a certificate that carries its name, or with
+//! its name and a secret, of which only a [`Digest`] is stored. Each user has [`Grants`]: a [`Right`] on a [`Scope`] of
+//! keys. Every operation has a [`Need`] that the grants must meet. Otherwise it fails with [`Denied`], whose messages
+//! reveal nothing to an unauthenticated client.
 //!
-//! Grants only add: none takes away what another gives, and no right contains another. There are no groups.
+//! Grants are additive, no permission implies another, and there are no groups.
 
 mod grants;
 #[cfg(test)]
@@ -16,49 +17,47 @@ pub use users::{BadChange, Digest, User, UserChange, Users, is_name};
 
 use super::request::Failure;
 
-/// How a denial begins where it travels as a text. It has no variant of its own among the errors of the client library: released programs
-/// match on those, and must go on compiling and decoding them.
+/// The prefix that marks a denial in an error's text. Denials cannot have their own error variant, because released
+/// programs must still compile against and decode those enums. Only [`Denied::told`] writes the prefix, and only
+/// [`is_denial`] reads it.
 const DENIED: &str = "access denied: ";
 
-/// Why somebody is not let in, or may not do something. Nothing was done.
+/// Why authentication or authorization failed. The operation was not performed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Denied {
-    /// It speaks no TLS.
     #[error("this port requires TLS")]
     Plain,
-    /// It has not said who it is.
     #[error("authentication required: provide a user name and secret, or a client certificate")]
     Nameless,
-    /// Which of the two is not told: it would show who is a user.
+    /// Does not say which is wrong, because that would reveal which users exist.
     #[error("wrong user name or secret")]
     WrongSecret,
-    /// Only who has a secret that was right once is told so.
+    /// Reported only to a client whose secret was once valid.
     #[error("the secret was revoked: its user was removed or has a newer secret")]
     Revoked,
-    /// A certificate of a trusted authority with this name.
+    /// A trusted CA issued the certificate, but no user has this name.
     #[error("the certificate names unknown user '{}' (removed or never added)", .0.escape_debug())]
     NoUser(String),
-    /// It says that it is a node.
+    /// The client claims to be a node.
     #[error("the certificate does not belong to a node of this cluster")]
     NoNode,
-    /// It is known, and asks for more than it may.
     #[error("user {user} lacks permission: {need}")]
     NotGranted {
-        /// Who.
         user: String,
-        /// The [`Need`], in words.
+        /// The [`Need`] as text.
         need: String,
     },
 }
 
 impl Denied {
-    /// As a text that [`is_denial`] knows again.
+    /// The message to send to a client, which [`is_denial`] recognizes.
     pub fn told(&self) -> String {
         format!("{DENIED}{self}")
     }
 }
 
-/// Whether the reason of an error is that of [`Denied::told`].
+/// Whether an error's text came from [`Denied::told`]. Outside error types, use their `is_denied` method, such as
+/// [`Failure::is_denied`], instead of inspecting text.
 pub fn is_denial(reason: &str) -> bool {
     reason.starts_with(DENIED)
 }

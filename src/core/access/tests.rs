@@ -18,7 +18,7 @@ fn any_grant() -> impl Strategy<Value = Grant> {
 }
 
 #[test]
-fn two_secrets_count_until_the_older_is_retired() {
+fn both_secrets_are_valid_until_the_older_is_retired() {
     use UserChange::{Add, Remove, Retire, Rotate};
     let secrets = ["old", "new"].map(|text| Digest(text.into()));
     let life = [Add(Some(secrets[0].clone())), Rotate(secrets[1].clone()), Retire, Remove, Add(None)];
@@ -42,7 +42,7 @@ fn two_secrets_count_until_the_older_is_retired() {
 }
 
 #[test]
-fn what_would_mislead_is_refused() {
+fn misleading_changes_are_rejected() {
     let carts = grant(Right::Read, Some("carts"), None);
     let users = web(&[UserChange::Add(None), UserChange::Grant(vec![carts.clone()])]).unwrap();
     for (change, bad) in [
@@ -61,7 +61,7 @@ fn what_would_mislead_is_refused() {
 }
 
 #[test]
-fn who_administers_a_bucket_does_not_administer_the_cluster() {
+fn a_bucket_admin_is_not_a_cluster_admin() {
     let grants = Grants(vec![grant(Right::Admin, Some("carts"), None), grant(Right::Admin, Some("default"), None)]);
     assert!(grants.meet(Need::to_configure(b"carts")));
     for need in [Need::to_configure(b"default"), Need::to_configure(b"cart"), Need::All(Right::Admin), Need::Progress] {
@@ -71,7 +71,7 @@ fn who_administers_a_bucket_does_not_administer_the_cluster() {
 
 proptest! {
     #[test]
-    fn a_listing_has_what_may_be_read_and_each_key_once(
+    fn readable_prefixes_cover_each_readable_key_once(
         grants in prop::collection::vec(any_grant(), 0..6), prefix in "[ab]{0,2}", name in "[ab]{1,4}",
     ) {
         let grants = Grants(grants);

@@ -1,4 +1,4 @@
-//! All users of a cluster, and how they change.
+//! The cluster's users and the changes that can be made to them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,97 +7,84 @@ use serde::{Deserialize, Serialize};
 
 use super::{Denied, Grant, Grants, Right};
 
-/// Bytes of a user's name: fewer than a secret has, so that one in the place of the other never gets into a log.
+/// Shorter than a secret, so that a secret sent as a user name is invalid and never logged.
 const NAME_BYTES_MAX: usize = 63;
-/// Secrets of a user: the one in use, and the one that follows it.
+/// Secrets per user: the current one and its replacement.
 const SECRETS_MAX: usize = 2;
-/// Grants of a user: each request looks through them.
+/// Grants per user. Each request scans them.
 const GRANTS_MAX: usize = 256;
-/// Revoked secrets that are told from wrong ones.
+/// How many revoked secrets are remembered, to distinguish them from wrong ones.
 const REVOKED_MAX: usize = 256;
 
-/// The SHA-256 of a secret, in hexadecimal. Comparing two may take any time: who learns a digest has no secret for it.
+/// The SHA-256 of a secret, in hexadecimal. Comparison need not be constant-time, because a digest does not reveal its
+/// secret.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Digest(pub String);
 
-/// One user.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// The older one first; none if it comes by certificate alone.
+    /// Oldest first. Empty for a user that authenticates only by certificate.
     pub secrets: Vec<Digest>,
-    /// What it may do.
     pub grants: Grants,
 }
 
-/// All users.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Users {
-    /// Rises with each change; 0 in a cluster that never had a user.
+    /// Increases with each change. Zero if the cluster has never had a user.
     pub version: u64,
-    /// Who there is.
     pub by_name: BTreeMap<String, User>,
-    /// The last secrets that ceased to count, the oldest first.
+    /// The most recently revoked secrets, oldest first.
     revoked: Vec<Digest>,
 }
 
-/// What is done to a user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum UserChange {
-    /// It begins to be, without a grant, and with this secret or none.
+    /// Creates the user with no grants and an optional secret.
     Add(Option<Digest>),
-    /// It ceases to be.
     Remove,
-    /// It gets one more secret.
+    /// Adds a second secret.
     Rotate(Digest),
-    /// The older of its two secrets counts no more.
+    /// Revokes the older of two secrets.
     Retire,
-    /// It may do this, too.
     Grant(Vec<Grant>),
-    /// It may do nothing of this any more.
     Revoke(Vec<Grant>),
 }
 
-/// Why a user is not changed so.
+/// Why a user change was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadChange {
-    /// No name for a user.
     #[error(
         "a user name must start with a letter or digit and have at most {NAME_BYTES_MAX} letters, digits and . _ - @"
     )]
     Name,
-    /// The name is taken.
     #[error("the user already exists; `kv-cli user rotate` generates a new secret")]
     Exists,
-    /// Nobody has the name.
     #[error("no such user; `kv-cli user list` shows all users")]
     Unknown,
-    /// A third secret.
     #[error("the user already has two secrets; `kv-cli user retire` revokes the older one")]
     TwoSecrets,
-    /// There is no older secret.
     #[error("the user has no second secret; `kv-cli user rotate` generates one")]
     OneSecret,
-    /// An empty name is more often a variable that was not set than a wish for everything.
+    /// An empty name is more likely an unset variable than a request for all keys.
     #[error("the bucket or prefix is empty; omit it to match all")]
     Empty,
-    /// A right that is not about so few keys.
+    /// The permission cannot be limited to this scope.
     #[error(
         "watch applies only to the whole cluster, and admin to the cluster or a whole bucket; grant them separately from read and write"
     )]
     Narrow,
-    /// The limit.
     #[error("the user would have more than {GRANTS_MAX} grants; combine them under a shorter prefix")]
     TooMany,
-    /// A part cannot be cut out of a grant.
+    /// Part of a grant cannot be revoked.
     #[error("the user has the broader grant {0}; revoke that, then grant the part to keep")]
     Wider(Grant),
-    /// Nothing would be revoked, as after a slip of the finger.
+    /// Revoking nothing is probably a typo.
     #[error("the user has no such grant; `kv-cli user list` shows all grants")]
     NotGranted,
 }
 
-/// Whether a user can be called so. Such a name stands as it is in a log, a file's name, and before the colon of HTTP's Basic.
+/// Whether `name` is a valid user name. Valid names need no escaping in logs, file names or HTTP Basic authentication.
 pub fn is_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -105,10 +92,7 @@ pub fn is_name(name: &str) -> bool {
 }
 
 impl Users {
-    /// What somebody may do who has shown this secret, or else a certificate with this name.
-    ///
-    /// # Errors
-    /// If that is no user.
+    /// Authenticates a user and returns its grants. Without a `secret`, `name` must come from a verified certificate.
     pub fn grants(&self, name: &str, secret: Option<&Digest>) -> Result<&Grants, Denied> {
         match (self.by_name.get(name), secret) {
             (Some(user), secret) if secret.is_none_or(|secret| user.secrets.contains(secret)) => Ok(&user.grants),
@@ -118,10 +102,7 @@ impl Users {
         }
     }
 
-    /// The next version.
-    ///
-    /// # Errors
-    /// [`BadChange`].
+    /// Applies a change and increments the version.
     pub fn changed(mut self, name: &str, change: &UserChange) -> Result<Users, BadChange> {
         match (change, self.by_name.get_mut(name)) {
             _ if !is_name(name) => return Err(BadChange::Name),
@@ -182,7 +163,7 @@ impl User {
 }
 
 impl fmt::Display for UserChange {
-    /// For a log: without digests.
+    /// Omits digests, because the text is logged.
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let list = |grants: &[Grant]| grants.iter().map(Grant::to_string).collect::<Vec<_>>().join(", ");
         match self {

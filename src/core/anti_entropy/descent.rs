@@ -1,14 +1,14 @@
-//! From the root to the leaves that differ.
+//! Finds the differing leaves of two Merkle trees, from the root down.
 
 use crate::core::merkle::{Leaves, Sums};
 use crate::mutant;
 
-/// Compares another store's tree with the own one as it was at one moment, level by level. Each level asks only for nodes under those
-/// that differed above, so k differences among n leaves cost O(k log n) sums; where nearly everything differs, about a fifteenth more
-/// than all leaves at once would.
+/// Compares a peer's tree, level by level, with a snapshot of the local tree. Each level requests only the children of
+/// nodes that differed, so k differences among n leaves cost O(k log n) sums. If nearly everything differs, this costs
+/// about a fifteenth more than fetching all leaves.
 ///
-/// The other tree may change between two levels. A key that differed when the root was compared and still does is found: its leaf
-/// differs on every level. One that changed meanwhile is found or not, as if it had been compared a moment earlier.
+/// The peer's tree may change between levels. A key that differs throughout is found, because its path differs on every
+/// level. A key that changes meanwhile may be missed, as if the comparison had run slightly earlier.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Descent {
     own: Leaves,
@@ -16,27 +16,26 @@ pub(super) struct Descent {
     nodes: Vec<u32>,
 }
 
-/// Where a comparison leads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum DescentStep {
-    /// The next level is to be asked for.
+    /// The next level must be requested.
     Level(Descent),
-    /// These leaves differ; none, if all is equal.
+    /// The leaves that differ. Empty if the trees are equal.
     Leaves(Vec<u32>),
 }
 
 impl Descent {
-    /// At the root.
+    /// Starts at the root.
     pub fn from(own: Leaves) -> Descent {
         Descent { own, depth: 0, nodes: vec![0] }
     }
 
-    /// The level that is to be asked for, and its nodes.
+    /// The depth and nodes to request.
     pub fn asks(&self) -> (u32, Vec<u32>) {
         (self.depth, self.nodes.clone())
     }
 
-    /// What the other holds of those. An answer of another length says nothing: everything counts as different.
+    /// Compares the peer's sums. If the response has the wrong length, every node counts as different.
     pub fn compare(self, theirs: &Sums) -> DescentStep {
         let ours = self.own.sums(self.depth, &self.nodes);
         let says_all = theirs.0.len() == ours.0.len();
@@ -66,7 +65,7 @@ mod tests {
         leaves
     }
 
-    /// The leaves found, and how many sums were sent for that.
+    /// Returns the differing leaves and the number of sums transferred.
     fn found(own: &Leaves, theirs: &Leaves) -> (Vec<u32>, usize) {
         let (mut descent, mut sent) = (Descent::from(own.clone()), 0);
         loop {
@@ -81,7 +80,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_a_comparison_of_all_leaves_finds(
+        fn descent_matches_a_full_comparison(
             bits in 6..=12u32, held in proptest::collection::vec(any::<u16>(), 0..100),
             more in proptest::collection::vec(any::<u16>(), 0..20),
         ) {
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_another_length_proves_nothing() {
+    fn a_response_of_the_wrong_length_counts_as_different() {
         let tree = leaves(64, &[1]);
         assert!(matches!(Descent::from(tree).compare(&Sums(vec![])), DescentStep::Level(_)));
     }

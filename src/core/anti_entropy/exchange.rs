@@ -1,4 +1,4 @@
-//! Two owners of a partition compare what they hold, and bring each other what is lacking.
+//! One anti-entropy session: two primaries compare a partition and copy the differing objects in both directions.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,49 +12,47 @@ use crate::core::transfer::work::{left_of, page_of};
 use crate::core::transfer::{Ask, Checkpoint, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};
 use crate::core::version::{Clock, Object};
 
-/// How often something is stored in vain before it is left alone: one object that a store cannot take must not stop the others.
+/// Failed attempts to store a batch before it is split or skipped, so that one bad object cannot block the rest.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// How far an exchange is; in the end, what came of it.
+/// The progress counters of an exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Exchanged {
-    /// Leaves that differed.
+    /// Merkle leaves that differed.
     pub leaves: u64,
-    /// Versions of keys that were looked at, of both sides.
+    /// Key versions compared, on both sides.
     pub keys: u64,
-    /// Objects that came from the other.
+    /// Objects received from the peer.
     pub received: u64,
-    /// Their bytes.
     pub received_bytes: u64,
-    /// Objects that went to the other.
+    /// Objects sent to the peer.
     pub sent: u64,
-    /// Their bytes.
     pub sent_bytes: u64,
-    /// Records that one of both could not read, and that the other one's object was put in place of.
+    /// Records that were unreadable on one side and readable on the other.
     pub mended: u64,
-    /// Records that one of both cannot read, and of which the other one has nothing either.
+    /// Unreadable records for which the other side has no readable copy.
     pub unreadable: u64,
-    /// Objects that were left alone, because storing them failed again and again.
+    /// Objects skipped after repeated failures to store them.
     pub skipped: u64,
 }
 
-/// The comparison of one partition with one other owner.
+/// The state machine that compares one partition with one other primary.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exchange {
     peer: StoreId,
-    /// The later of both places: keys whose bucket has no more owners than this are not for both.
+    /// The later of the two preference list positions. Keys whose bucket has N at most this belong to only one side.
     place: usize,
-    /// Only keys of this bucket, if it was asked for.
+    /// Limits the exchange to this bucket.
     bucket: Option<Bytes>,
     exchanged: Exchanged,
     stage: Stage,
-    /// Storing in vain, in a row.
+    /// Consecutive failed steps.
     attempts: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Stage {
-    /// What is held here?
+    /// Fetch the local leaves.
     Look,
     Descend(Box<Descent>),
     Compare(Box<Compare>),
@@ -65,32 +63,31 @@ enum Stage {
 struct Compare {
     leaves: Vec<u32>,
     join: Join,
-    /// To be asked of the other.
+    /// Keys to fetch from the peer.
     wanted: Vec<Bytes>,
-    /// To be read here afterwards, and sent if it is not the version that the other holds.
+    /// Keys to read locally afterwards, and to send if they differ from the peer's version given here.
     offered: BTreeMap<Bytes, Option<Clock>>,
-    /// In hand, and to be stored before anything else: here or there, each part at once.
+    /// Batches to store, locally or on the peer, before any other step.
     storing: VecDeque<(Whom, Vec<(Key, Bytes)>)>,
 }
 
 impl Exchange {
-    /// With `peer`; `place` is the later of both places in the partition's list of owners. With a `bucket` it looks at no other keys, and
-    /// proves nothing of the partition.
+    /// `place` is the later of the two stores' positions in the preference list. An exchange limited to a `bucket` does
+    /// not prove that the partition is in sync.
     pub fn new(peer: StoreId, place: usize, bucket: Option<Bytes>) -> Exchange {
         Exchange { peer, place, bucket, exchanged: Exchanged::default(), stage: Stage::Look, attempts: 0 }
     }
 
-    /// How far it is.
     pub fn exchanged(&self) -> Exchanged {
         self.exchanged
     }
 
-    /// Whether, once done, it has shown that both hold, or cover, whatever the other held in the beginning.
+    /// Whether completion proves that each side has, or supersedes, everything that the other had at the start.
     pub fn is_whole(&self) -> bool {
         self.bucket.is_none() && self.exchanged.skipped == 0
     }
 
-    /// Whether it has objects in hand, which it stores next.
+    /// Whether the next step stores objects that were already read.
     pub fn is_storing(&self) -> bool {
         matches!(&self.stage, Stage::Compare(compare) if !compare.storing.is_empty())
     }
@@ -144,7 +141,7 @@ impl Exchange {
         let Stage::Compare(compare) = &mut self.stage else { return };
         if !compare.wanted.is_empty() {
             compare.wanted = left_of(&compare.wanted, page.left_over);
-            // What it could list and cannot read any more is found again by the next exchange.
+            // A key that the peer listed but can no longer read is left for the next exchange.
             compare.store(Whom::Own, page.objects);
             return;
         }
@@ -180,7 +177,7 @@ impl Exchange {
         }
     }
 
-    /// Ends when nothing is left.
+    /// Finishes the exchange if no work is left.
     fn settle(&mut self) {
         if let Stage::Compare(compare) = &self.stage
             && compare.is_idle()
@@ -263,7 +260,7 @@ impl Work for Exchange {
             && let Some((whom, mut objects)) = compare.storing.pop_front()
         {
             if objects.len() > 1 {
-                // One of them may be the cause: its half is told from the other by one more attempt.
+                // One object may be the cause. Bisect the batch, giving each half one more attempt.
                 let half = objects.split_off(objects.len() / 2);
                 compare.storing.push_front((whom, half));
                 compare.storing.push_front((whom, objects));

@@ -1,31 +1,34 @@
-//! Keeping the owners of a partition equal, decided step by step: anti-entropy.
+//! Anti-entropy state machines, which keep the primaries of a partition identical.
 //!
-//! Writes reach the owners that answer, hints the one that returns, read repair what is read. What all of them missed (a hint that
-//! had no room, a disk that lost bytes, a write that one owner alone held when its coordinator died) only a comparison finds.
+//! Replication, hinted handoff and read repair can all miss a write: the hint budget was full, a disk lost data, or a
+//! coordinator crashed after reaching one primary. Only a full comparison finds those.
 //!
-//! 1. [`Schedule`] says which pair of owners compares next, and why. Each pair is led by one of both, so that work is not done twice.
-//!    A pair is due at once if this store may miss something of the partition, after an unclean start, when the other one has come back,
-//!    and when an operator asks; otherwise once in each round.
-//! 2. An [`Exchange`] is the comparison, a [`Work`](crate::core::transfer::Work) as those of a changing ring are. It begins with 16 bytes,
-//!    the root of the other's Merkle tree, and is at its end there if nothing differs. Else it descends to the leaves that differ, asks
-//!    for the versions of the keys in them, and brings each object to the one who lacks it, as an ordinary merge.
-//! 3. [`Throttle`] says how fast, and [`QuietHours`] when not. [`Rounds`] says which partition is read again, to find what rotted.
+//! 1. [`Schedule`] picks the next pair of primaries. One of the two leads each pair, so that routine work is not
+//!    duplicated. A pair is due immediately if the partition is marked as needing repair, after an unclean shutdown,
+//!    when the peer returns, or on an operator's request. Otherwise it is due once per round.
+//! 2. An [`Exchange`] is the comparison, a [`Work`](crate::core::transfer::Work) like a partition transfer. It fetches
+//!    the 16-byte root of the peer's Merkle tree and stops if that matches. Otherwise it descends to the differing
+//!    leaves, compares the versions of their keys, and merges each object into the side that lacks it.
+//! 3. [`Throttle`] limits the rate and [`QuietHours`] pauses rounds. [`Rounds`] picks the partitions to rescan for bit
+//!    rot.
 //!
-//! *A mark is taken away* when exchanges with all other owners, each begun after the mark was set, are complete: then every version
-//! that one of them held durably is held here durably, or covered. One that skipped anything does not count.
+//! **Repair marks.** A mark is cleared once exchanges with all other primaries have completed, each started after the
+//! mark was set and none skipping an object. This store then durably has, or supersedes, every version that they had
+//! persisted.
 //!
-//! *In motion.* While a partition changes hands no round looks at it: what arrives compares itself with its sources anyway
-//! ([`crate::core::transfer`]), what drains with all owners, and both are in more of a hurry. But a store that is marked exchanges with the
-//! other owners that are read from all the same, because whoever arrives waits for a source that is in sync. That is right on either
-//! side of the switch: a write that was acknowledged has its quorum among those who are read from, before, during and after the motion.
-//! An exchange belongs to one age of the partition; when owners or motion change it is cut off, and so is what it had shown for a mark.
+//! **Rebalancing.** Rounds skip a partition that is being moved, because transfers and drains compare it anyway
+//! ([`crate::core::transfer`]) and are more urgent. A marked store still exchanges with the primaries that serve reads,
+//! because the new primary needs a repaired source. This is correct before and after the switch, since every
+//! acknowledged write has a quorum among the primaries that serve reads. When the partition's ownership changes, its
+//! exchanges are cancelled and their progress towards clearing a mark is discarded.
 //!
-//! *Old news.* An exchange may hold an object in hand while it waits for its turn. A tombstone that covers the object may be
-//! reaped meanwhile, and then the object would be news again. So whoever executes an exchange cuts it off when what it has in hand
-//! was read a tenth of the time ago for which tombstones are kept at least.
+//! **Stale objects.** An exchange may keep an object in memory while it waits to run. If a tombstone covering that
+//! object were purged meanwhile, storing it would resurrect the key. The executor therefore aborts an exchange whose
+//! objects were read more than a tenth of the tombstone grace period ago.
 //!
-//! What is not here: trees of their own for buckets that have fewer owners than the cluster keeps. Two owners of which one has no place of
-//! such a bucket's keys differ in their roots for ever, and compare versions each time to find that nothing is lacking.
+//! **Limitation.** Buckets whose N is below the replication factor have no separate trees. If only one of two primaries
+//! stores such a bucket's keys, their roots always differ, and every exchange compares versions only to find nothing
+//! missing.
 
 mod descent;
 mod exchange;

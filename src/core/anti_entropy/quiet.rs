@@ -1,22 +1,22 @@
-//! When not.
+//! The daily period during which scheduled anti-entropy is paused.
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
-/// Minutes of a day.
+/// Minutes per day.
 const DAY: u16 = 24 * 60;
 
-/// A part of each day, by UTC, in which no round is made: `22:00-06:00`. It may pass midnight.
+/// A daily time range in UTC, such as `22:00-06:00`. It may span midnight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuietHours {
-    /// Minutes after midnight, the first one in it.
+    /// Minutes after midnight, inclusive.
     from: u16,
-    /// Minutes after midnight, the first one after it. Not the same as `from`.
+    /// Minutes after midnight, exclusive. Never equal to `from`.
     until: u16,
 }
 
 impl QuietHours {
-    /// Whether this moment, in milliseconds since 1970, lies in them.
+    /// Whether the range contains this Unix time.
     pub fn contain(&self, wall_ms: u64) -> bool {
         let minute = (wall_ms / 60_000 % u64::from(DAY)) as u16;
         if self.from < self.until {
@@ -34,7 +34,7 @@ impl Display for QuietHours {
     }
 }
 
-/// Why a text names no quiet hours.
+/// The text is not a valid time range.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{0}' is not a time range such as 22:00-06:00")]
 pub struct BadHours(String);
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn they_begin_and_end_at_the_minute() {
+    fn the_range_is_exact_to_the_minute() {
         let night: QuietHours = "22:00-06:30".parse().unwrap();
         for (moment, is_quiet) in
             [(at(21, 59), false), (at(22, 0), true), (at(0, 0), true), (at(6, 29), true), (at(6, 30), false)]
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_read_as_they_are_shown() {
+    fn parsing_and_display_round_trip() {
         for text in ["22:00-06:00", "00:00-23:59"] {
             assert_eq!(text.parse::<QuietHours>().unwrap().to_string(), text);
         }

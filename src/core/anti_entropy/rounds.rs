@@ -1,26 +1,26 @@
-//! Round and round, evenly.
+//! Spreads periodic work evenly over an interval.
 
 use std::time::Duration;
 
-/// Goes round a number of things once in each interval, at an even pace.
+/// Visits each of a number of items once per interval, at an even pace.
 #[derive(Clone, Debug)]
 pub struct Rounds {
     interval: Duration,
-    /// Where the first round begins, as a part of a round in 2^32.
+    /// The starting point of the first round, as a fraction of 2^32.
     offset: u32,
     count: u64,
-    /// Things that were due since the beginning.
+    /// Items that have been due so far.
     passed: u128,
 }
 
 impl Rounds {
-    /// Once in `interval`, beginning anywhere: `offset` is drawn at random, or who is restarted often would never come to the end.
+    /// `offset` should be random. Otherwise a node that restarts often would never reach the last items.
     pub fn new(interval: Duration, offset: u32) -> Rounds {
         Rounds { interval, offset, count: 0, passed: 0 }
     }
 
-    /// Which of `count` things have become due since this was last asked, one round of them at most. After a change of their number
-    /// the round goes on from about the same place.
+    /// The indexes that became due since the last call, at most one full round. If `count` changes, the round continues
+    /// from about the same fraction.
     pub fn due(&mut self, now: Duration, count: u64) -> Vec<u64> {
         let begun = (u128::from(count) * u128::from(self.offset)) >> 32;
         let passed = begun + now.as_micros() * u128::from(count) / self.interval.as_micros().max(1);
@@ -41,7 +41,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_comes_once_in_a_round(count in 1..300u64, offset: u32, steps in 1..500u32) {
+        fn each_item_is_due_once_per_round(count in 1..300u64, offset: u32, steps in 1..500u32) {
             let interval = Duration::from_secs(1000);
             let (mut rounds, mut seen) = (Rounds::new(interval, offset), vec![]);
             prop_assert!(rounds.due(Duration::ZERO, count).is_empty());
@@ -53,7 +53,7 @@ mod tests {
         }
 
         #[test]
-        fn who_asks_seldom_gets_one_round_and_changes_of_the_number_get_nothing(count in 1..300u64, other in 0..300u64) {
+        fn a_late_call_yields_one_round_and_a_new_count_none(count in 1..300u64, other in 0..300u64) {
             let mut rounds = Rounds::new(Duration::from_secs(10), 0);
             rounds.due(Duration::ZERO, count);
             prop_assert_eq!(rounds.due(Duration::from_secs(1000), count).len() as u64, count);

@@ -1,4 +1,4 @@
-//! Which pair of owners is compared next.
+//! Decides which pair of primaries anti-entropy compares next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,131 +8,125 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::ring::Ring;
 
-/// A pair that failed is left alone so long at first,
+/// The delay after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// and so long after many failures: it doubles with each in a row.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// A partition, and the other owner of it.
+/// A partition and one of its other primaries.
 pub type PairId = (Partition, StoreId);
 
-/// Why a pair is compared, the most urgent first.
+/// Why a pair is compared, most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Cause {
-    /// An operator asks.
+    /// An operator requested a repair.
     Asked,
-    /// This store may miss something of the partition.
+    /// The partition is marked as needing repair on this store.
     Marked,
-    /// This store was not stopped in order.
+    /// This store started after an unclean shutdown.
     Started,
-    /// The other one has come back, or this one has.
+    /// The peer or this store has come back.
     Returned,
-    /// It was some time ago.
+    /// The pair's periodic comparison is due.
     Round,
 }
 
-/// How an exchange came to its end.
+/// The result of a completed exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
-    /// Everything was compared, and what was lacking was brought.
+    /// Every key was compared and repaired.
     Whole,
-    /// Only some keys were asked for. That proves nothing of the others.
+    /// Only one bucket was compared.
     InPart,
-    /// Something could not be brought. It is tried again.
+    /// Some objects could not be stored. The exchange is retried.
     Skipping,
 }
 
-/// A mark on a partition. The number tells it from one that was set before or after it.
+/// The sequence number of a repair mark, which distinguishes it from earlier and later marks on the partition.
 pub type Mark = u64;
 
-/// What is so now.
+/// The current inputs of the schedule.
 pub struct Look<'a> {
-    /// Who owns what.
     pub ring: &'a Ring,
-    /// Who can be reached.
+    /// The reachable stores.
     pub live: &'a BTreeSet<StoreId>,
-    /// Whose data is gone for good: nothing can be compared with it.
+    /// Stores whose data is permanently lost.
     pub lost: &'a BTreeSet<StoreId>,
-    /// Partitions of which this store may miss something.
+    /// The partitions that need repair on this store.
     pub marks: &'a BTreeMap<Partition, Mark>,
 }
 
-/// A pair whose turn it is.
+/// A pair that is due for comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Due {
-    /// Which one.
     pub id: PairId,
-    /// Why.
     pub cause: Cause,
-    /// What is known of it.
     pub pair: Pair,
-    /// The partition's mark when the exchange begins.
+    /// The partition's mark when the exchange starts.
     pub mark: Option<Mark>,
 }
 
-/// Two owners of a partition, this store and another.
+/// The ring's facts about a pair of primaries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pair {
-    /// The partition's age.
+    /// The epoch of the partition's last ownership change.
     pub since: Epoch,
-    /// The later of both places.
+    /// The later of the two positions in the preference list.
     pub place: usize,
     in_motion: bool,
 }
 
-/// What is known of a pair.
 #[derive(Clone, Debug)]
 struct Entry {
     pair: Pair,
-    /// It is wanted before its round.
+    /// Set if the pair is due ahead of its round.
     urgent: Option<Cause>,
-    /// When its round is; none if the other one leads.
+    /// When its next round is due. `None` if the peer leads the pair.
     round: Option<Duration>,
     not_before: Duration,
     failures: u32,
     last: Option<Duration>,
 }
 
-/// How things stand, for operators.
+/// A summary of the schedule for status reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Standing {
     /// Pairs that this store leads.
     pub led: u64,
-    /// Of these, compared in the last round.
+    /// Led pairs that were compared within the last interval.
     pub compared: u64,
-    /// Pairs that are wanted at once, and why.
+    /// The number of pairs that are due immediately, by cause.
     pub urgent: BTreeMap<Cause, u64>,
-    /// When a pair was last compared.
+    /// When any pair was last compared.
     pub last: Option<Duration>,
-    /// The next round of a pair.
+    /// When the next pair's round is due.
     pub next: Option<Duration>,
 }
 
-/// All pairs of one store, and when they are to be compared.
+/// The comparison schedule of all of a store's pairs.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     own: StoreId,
     interval: Duration,
     ring: Option<Epoch>,
     pairs: BTreeMap<PairId, Entry>,
-    /// Whether pairs that appear are wanted at once because of an unclean start.
+    /// Whether the pairs of the first ring are due immediately because of an unclean shutdown.
     is_unclean: bool,
     live: BTreeSet<StoreId>,
-    /// Who has been live since this store started.
+    /// The stores that have been reachable at some time since this store started.
     met: BTreeSet<StoreId>,
-    /// With whom marked partitions were compared since the mark was set.
+    /// For each marked partition, its mark and the peers compared since the mark was set.
     synced: BTreeMap<Partition, (Mark, BTreeSet<StoreId>)>,
 }
 
 impl Schedule {
-    /// Of `own`, with rounds of `interval`. After an unclean start everything is compared at once.
+    /// Compares each led pair once per `interval`. After an unclean shutdown, all pairs are due immediately.
     pub fn new(own: StoreId, interval: Duration, is_unclean: bool) -> Schedule {
         let (pairs, synced) = (BTreeMap::new(), BTreeMap::new());
         Schedule { own, interval, ring: None, pairs, is_unclean, live: BTreeSet::new(), met: BTreeSet::new(), synced }
     }
 
-    /// Takes in what is so. Returns the marks that can be taken away: those of partitions that were compared with all other owners, and of
-    /// those that this store has no place in.
+    /// Updates the schedule. Returns the marks that can be cleared: the partition has been compared with all other
+    /// primaries, or this store is not a primary of it.
     pub fn look(&mut self, now: Duration, look: &Look) -> Vec<(Partition, Mark)> {
         if self.ring != Some(look.ring.epoch) {
             self.learn(now, look.ring);
@@ -142,8 +136,8 @@ impl Schedule {
         for ((partition, peer), entry) in &mut self.pairs {
             if returned.contains(peer) {
                 entry.not_before = now;
-                // It was this store that was away, if it meets the other one first now. That one may not have noticed: a start can be
-                // quicker than its looks.
+                // On first contact it was this store that was away. The peer may have missed a quick restart, so
+                // compare even if the peer leads the pair.
                 if entry.round.is_some() || !self.met.contains(peer) {
                     entry.wants(Cause::Returned);
                 }
@@ -158,12 +152,13 @@ impl Schedule {
         marks.filter(|(partition, mark)| self.is_in_sync(*partition, *mark, look)).collect()
     }
 
-    /// Whether a marked partition has been compared with all others; those with whom it has not are wanted.
+    /// Whether a marked partition has been compared with all other primaries. Schedules the remaining comparisons.
     fn is_in_sync(&mut self, partition: Partition, mark: Mark, look: &Look) -> bool {
         let slice = look.ring.slice(partition);
         let has_place = |stores: &[StoreId]| stores.contains(&self.own);
         if !has_place(&slice.owners) {
-            // What arrives here may have lost some of what it copied already: the mark stays until it owns the partition.
+            // An incoming partition may have lost data that was already copied, so the mark stays until this store is a
+            // primary.
             return !has_place(slice.others());
         }
         let (_, synced) = self.synced.entry(partition).or_insert((mark, BTreeSet::new()));
@@ -177,7 +172,8 @@ impl Schedule {
         missing.is_empty()
     }
 
-    /// Takes in a ring. What was compared at another age of a partition proves nothing for a mark.
+    /// Rebuilds the pairs for a new ring. Comparisons from before an ownership change do not count towards clearing a
+    /// mark.
     fn learn(&mut self, now: Duration, ring: &Ring) {
         let mut before = std::mem::take(&mut self.pairs);
         let number = ring.members().iter().position(|member| member.store == self.own);
@@ -202,7 +198,7 @@ impl Schedule {
         (self.ring, self.is_unclean) = (Some(ring.epoch), false);
     }
 
-    /// A pair that there was not. The first rounds are spread over the interval.
+    /// Creates the entry for a new pair. First rounds are spread over the interval.
     fn meet(&self, now: Duration, partition: Partition, peer: StoreId, pair: Pair) -> Entry {
         let spread = xxh3_64(&[&partition.0.to_be_bytes()[..], &peer.0.to_be_bytes()].concat()) >> 32;
         let first = now + self.interval.mul_f64(spread as f64 / (1u64 << 32) as f64);
@@ -216,7 +212,7 @@ impl Schedule {
         }
     }
 
-    /// An operator asks for these: all pairs, or those that this store leads.
+    /// Schedules a requested repair of all pairs, or only of those that this store leads.
     pub fn ask(&mut self, now: Duration, all: bool) -> Vec<PairId> {
         let asked = self.pairs.iter_mut().filter(|(_, entry)| all || entry.round.is_some());
         let wants = |(id, entry): (&PairId, &mut Entry)| {
@@ -227,8 +223,8 @@ impl Schedule {
         asked.map(wants).collect()
     }
 
-    /// The next pair, while `busy` are compared, for a cause that is at least as urgent as this: one whose other owner is the least busy
-    /// comes first among equally urgent ones.
+    /// The most urgent ready pair that is not in `busy` and whose cause is at least as urgent as `at_least`. Ties go to
+    /// the least busy peer.
     pub fn next(&self, now: Duration, at_least: Cause, busy: &BTreeSet<PairId>) -> Option<Due> {
         let load = |peer: StoreId| busy.iter().filter(|(_, other)| *other == peer).count();
         let ready = self.pairs.iter().filter_map(|(id, entry)| {
@@ -244,7 +240,7 @@ impl Schedule {
         Some(Due { id: *id, cause, pair: entry.pair, mark })
     }
 
-    /// When a pair may be next that is not yet: its round comes, or its pause ends.
+    /// The next time at which a pair's round is due or its backoff ends.
     pub fn wakes_at(&self, now: Duration) -> Option<Duration> {
         let at = |entry: &Entry| {
             let wanted = entry.urgent.map(|_| now).or(entry.round)?;
@@ -253,7 +249,7 @@ impl Schedule {
         self.pairs.values().filter_map(at).min()
     }
 
-    /// An exchange that began as `due` says is complete.
+    /// Records the completion of the exchange that was started for `due`.
     pub fn done(&mut self, now: Duration, due: &Due, ended: Ended) {
         let Some(entry) = self.pairs.get_mut(&due.id).filter(|entry| entry.pair.since == due.pair.since) else {
             return;
@@ -264,7 +260,7 @@ impl Schedule {
             Ended::InPart => return entry.urgent = entry.urgent.filter(|cause| *cause != Cause::Asked),
             Ended::Whole => entry.urgent = None,
         }
-        // Rounds keep their place in the interval, so that they stay spread over it.
+        // Keep each round's phase within the interval, so that rounds stay spread out.
         entry.round = entry.round.map(|round| {
             let late = now.saturating_sub(round).as_micros() / self.interval.as_micros().max(1);
             if round > now { round } else { round + self.interval.saturating_mul(late as u32 + 1) }
@@ -276,42 +272,40 @@ impl Schedule {
         }
     }
 
-    /// It could not be completed. What is urgent remains so.
+    /// Records a failed exchange. An urgent pair stays urgent.
     pub fn failed(&mut self, now: Duration, id: PairId) {
         if let Some(entry) = self.pairs.get_mut(&id) {
             entry.fails(now);
         }
     }
 
-    /// Whether an exchange that began as `due` says still makes sense.
+    /// Whether the exchange for `due` is still valid: ownership is unchanged and the peer is reachable.
     pub fn stands(&self, due: &Due) -> bool {
         self.pairs.get(&due.id).is_some_and(|entry| entry.pair.since == due.pair.since) && self.live.contains(&due.id.1)
     }
 
-    /// Whether a pair is still to be compared because an operator asked.
+    /// Whether a requested repair of the pair is still pending.
     pub fn is_asked(&self, id: &PairId) -> bool {
         self.pairs.get(id).is_some_and(|entry| entry.urgent == Some(Cause::Asked))
     }
 
-    /// Whether the other one can be reached.
     pub fn is_live(&self, id: &PairId) -> bool {
         self.live.contains(&id.1)
     }
 
-    /// With whom a marked partition is still to be compared.
+    /// The peers with which a marked partition still has to be compared.
     pub fn missing(&self, partition: Partition) -> impl Iterator<Item = StoreId> {
         let pairs = self.pairs.range((partition, StoreId(0))..=(partition, StoreId(u128::MAX)));
         pairs.filter(|(_, entry)| entry.urgent.is_some_and(|cause| cause <= Cause::Marked)).map(|((_, peer), _)| *peer)
     }
 
-    /// The partitions that this store has a place in, beside others.
+    /// The partitions for which this store is one of several primaries.
     pub fn partitions(&self) -> Vec<Partition> {
         let mut partitions: Vec<Partition> = self.pairs.keys().map(|(partition, _)| *partition).collect();
         partitions.dedup();
         partitions
     }
 
-    /// How things stand.
     pub fn standing(&self, now: Duration) -> Standing {
         let mut standing = Standing::default();
         for entry in self.pairs.values() {
@@ -330,7 +324,7 @@ impl Schedule {
 }
 
 impl Entry {
-    /// The most urgent cause stays.
+    /// Keeps the most urgent cause.
     fn wants(&mut self, cause: Cause) {
         self.urgent = Some(self.urgent.map_or(cause, |urgent| urgent.min(cause)));
     }
@@ -345,8 +339,8 @@ impl Entry {
     }
 }
 
-/// Which of both compares, when nobody is in a hurry: the lower store in even partitions, the higher one in odd ones, so that no store
-/// leads all its pairs. Which it is, is known to both.
+/// Whether `own` leads the pair's rounds: the lower store ID in even partitions and the higher in odd ones. Both sides
+/// compute the same result, and no store leads all its pairs.
 fn leads(own: StoreId, peer: StoreId, partition: Partition) -> bool {
     (own < peer) == partition.0.is_multiple_of(2)
 }

@@ -1,4 +1,4 @@
-//! Anti-entropy between stores in memory, and the order in which pairs come.
+//! Tests of anti-entropy exchanges between in-memory stores, and of the schedule.
 
 mod converging;
 mod scheduling;

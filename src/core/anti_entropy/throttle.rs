@@ -1,14 +1,13 @@
-//! How fast.
+//! The anti-entropy rate limit.
 
 use std::time::Duration;
 
 use crate::core::transfer::Pace;
 
-/// The most that load makes an exchange dearer, as a divisor of the rate: it goes on slowly even then, or a busy cluster would never
-/// be repaired.
+/// The largest factor by which load reduces the rate. Repair must continue even on a busy cluster.
 const SLOWEST: u64 = 10;
 
-/// Bounds keys and bytes a second, and gives way to requests: the busier the node, the dearer each key and byte.
+/// Limits keys and bytes per second. The busier the node is with requests, the lower the limits.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Throttle {
     bytes: Pace,
@@ -16,17 +15,17 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// At these rates when the node is idle.
+    /// The rates apply when the node is idle.
     pub fn new(bytes_per_s_max: u64, keys_per_s_max: u64, now: Duration) -> Throttle {
         Throttle { bytes: Pace::new(bytes_per_s_max, now), keys: Pace::new(keys_per_s_max, now) }
     }
 
-    /// How long nothing may begin; zero if it may.
+    /// How long to wait before the next step.
     pub fn wait(&mut self, now: Duration) -> Duration {
         self.bytes.wait(now).max(self.keys.wait(now))
     }
 
-    /// So many keys were compared and so many bytes moved, while the node was busy by so many percent of what it takes on.
+    /// Charges for work done while the node was at `busy_percent` of its capacity.
     pub fn spend(&mut self, keys: u64, bytes: u64, busy_percent: u8) {
         let idle = 100 - u64::from(busy_percent.min(100));
         let dearer = |amount: u64| amount.saturating_mul(100) / idle.max(100 / SLOWEST);

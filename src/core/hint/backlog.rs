@@ -1,49 +1,44 @@
-//! How much waits for whom, and whether there is room for more.
+//! Accounts for stored hints by target, and enforces the hint budget.
 
 use std::collections::BTreeMap;
 
 use super::Entry;
 use crate::core::id::StoreId;
 
-/// Ages are kept to the minute: what there is to keep is bounded by how long a target is away, not by the number of hints.
+/// Ages are tracked per minute, so memory grows with a target's downtime and not with the number of hints.
 const AGE_STEP_MS: u64 = 60_000;
 
-/// What a store keeps for others at most. A copy that would begin a new hint beyond it is refused, so that it is neither acknowledged nor
-/// counted; one that is kept stays, and may grow.
+/// The limits on stored hints. Beyond them a new hint is rejected, so the write is neither acknowledged nor counted
+/// towards W. An existing hint is never evicted, and may grow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
-    /// Bytes for one target.
+    /// Bytes per target.
     pub target_bytes_max: u64,
-    /// Bytes for all of them.
+    /// Bytes for all targets together.
     pub bytes_max: u64,
 }
 
 impl Budget {
-    /// No limit.
     pub const UNBOUNDED: Budget = Budget { target_bytes_max: u64::MAX, bytes_max: u64::MAX };
 }
 
-/// Which budget is used up.
+/// Which limit was reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Full {
-    /// That of the target.
     Target,
-    /// That of all together.
     All,
 }
 
-/// What waits for one target.
+/// The hints stored for one target.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backlog {
-    /// Hints.
     pub keys: u64,
-    /// What they weigh.
     pub bytes: u64,
-    /// How many were first kept in which step of time.
+    /// The number of hints by the minute in which they were first stored.
     ages: BTreeMap<u64, u64>,
 }
 
-/// What waits for all targets.
+/// The hints stored for all targets.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backlogs {
     targets: BTreeMap<StoreId, Backlog>,
@@ -51,27 +46,22 @@ pub struct Backlogs {
 }
 
 impl Backlog {
-    /// When the oldest hint was kept, in milliseconds since 1970, to the minute below. Of one whose entry does not say, it is zero.
+    /// When the oldest hint was stored, in Unix milliseconds rounded down to a minute. Zero if its entry has no time.
     pub fn oldest_ms(&self) -> u64 {
         self.ages.keys().next().map_or(0, |step| step * AGE_STEP_MS)
     }
 }
 
 impl Backlogs {
-    /// The targets for which something waits.
     pub fn targets(&self) -> impl Iterator<Item = (StoreId, &Backlog)> {
         self.targets.iter().map(|(target, backlog)| (*target, backlog))
     }
 
-    /// What all hints weigh.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether one more may be kept for `target`.
-    ///
-    /// # Errors
-    /// Which budget is used up.
+    /// Checks that the budget allows another hint for `target`.
     pub fn check(&self, target: StoreId, budget: &Budget) -> Result<(), Full> {
         let of_target = self.targets.get(&target).map_or(0, |backlog| backlog.bytes);
         if of_target >= budget.target_bytes_max {
@@ -83,7 +73,7 @@ impl Backlogs {
         }
     }
 
-    /// A hint for `target` was one thing, or not there, and is another, or there no more.
+    /// Records that a hint for `target` was added, updated or removed.
     pub fn change(&mut self, target: StoreId, before: Option<Entry>, after: Option<Entry>) {
         let backlog = self.targets.entry(target).or_default();
         if let Some(Entry { kept_ms, bytes }) = before {
@@ -136,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_is_what_is_left() {
+    fn the_oldest_age_follows_removals() {
         let mut backlogs = Backlogs::default();
         for minute in [7, 3, 5] {
             backlogs.change(A, None, entry(minute, 1));
@@ -153,7 +143,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_are_those_of_what_is_there(
+        fn totals_match_the_stored_hints(
             changes in proptest::collection::vec((1..4u128, 0..20usize, proptest::option::of((0..5u64, 1..100u64))), 0..200),
         ) {
             let mut backlogs = Backlogs::default();

@@ -1,20 +1,19 @@
-//! What a hint says beside whose it is.
+//! The stored value of a hint.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 const BYTES: usize = 16;
 
-/// The value of a hint's entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Entry {
-    /// When the copy was first kept for its target, in milliseconds since 1970 by the wall clock of the store that keeps it.
+    /// When the hint was first stored, in Unix milliseconds by the fallback's clock.
     pub kept_ms: u64,
-    /// What it weighs in the budget: the bytes of the stored key and of the record, when it was last written for the target.
+    /// The size charged to the budget: the stored key plus the record, as last written for the target.
     pub bytes: u64,
 }
 
 impl Entry {
-    /// The form in which it is kept.
+    /// Encodes both fields as big-endian `u64`s.
     pub fn encode(self) -> Bytes {
         let mut encoded = BytesMut::with_capacity(BYTES);
         encoded.put_u64(self.kept_ms);
@@ -22,7 +21,7 @@ impl Entry {
         encoded.freeze()
     }
 
-    /// The inverse. The hint is there whatever its value says: from a value of another form everything is zero.
+    /// Decodes an entry. A malformed value still counts as a hint; fields that cannot be read are zero.
     pub fn decode(encoded: &[u8]) -> Entry {
         let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or_default();
         match encoded.split_at_checked(BYTES / 2) {

@@ -1,7 +1,7 @@
-//! Hints: a fallback's copy and the owner that it waits for.
+//! Hints: records that a fallback stores a key on behalf of an unavailable primary.
 //!
-//! The copy is an ordinary record under its key. The hint is an [`Entry`] beside it, ordered by target, so that all that waits for a
-//! node is one range. [`Backlogs`] is the sum of all entries; it says whether a [`Budget`] leaves room for one more.
+//! The object is an ordinary record under its key. The hint is a separate [`Entry`], ordered by target, so that all
+//! hints for one store form a single range. [`Backlogs`] totals the entries and checks them against a [`Budget`].
 
 mod backlog;
 mod entry;
@@ -15,7 +15,7 @@ pub use entry::Entry;
 
 const TARGET_BYTES: usize = 16;
 
-/// The bytes under which a store keeps the hint that the key stored under `stored` waits for `target`.
+/// The storage key of a hint: the target's ID followed by the object's stored key.
 pub fn stored(target: StoreId, stored: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(TARGET_BYTES + stored.len());
     bytes.put_u128(target.0);
@@ -23,7 +23,7 @@ pub fn stored(target: StoreId, stored: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// What all hints for `target` begin with.
+/// The common prefix of all hints for `target`.
 pub fn prefix(target: StoreId) -> [u8; TARGET_BYTES] {
     target.0.to_be_bytes()
 }

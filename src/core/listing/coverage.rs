@@ -1,48 +1,47 @@
-//! Who is asked for a page, and whether enough have answered.
+//! The quorum state machine for one page of a listing.
 
 use super::OwnerPage;
 use crate::core::id::StoreId;
 
-/// The owners of one partition, asked for one page.
+/// Tracks which primaries of a partition have been asked for a page.
 ///
-/// As many as must answer are asked at once; for each that fails or is slow, the next one. As soon as enough cannot answer
-/// any more it is over: a page that not enough owners vouch for would be a silent gap.
+/// It asks the required number at once, and one more for each that fails or is slow. It fails as soon as the quorum is
+/// unreachable, because a page from fewer primaries could silently omit keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Coverage {
     needed: u8,
     owners: u8,
-    /// Not asked yet, the best last.
+    /// Not asked yet, with the most preferred last.
     spare: Vec<StoreId>,
-    /// Asked and not heard.
+    /// Awaiting a response.
     asked: Vec<StoreId>,
     pages: Vec<OwnerPage>,
     failed: Vec<(StoreId, String)>,
 }
 
-/// What to do now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CoverageStep {
-    /// Ask these, if any, and wait.
+    /// Ask these stores, if any, and wait.
     Ask(Vec<StoreId>),
-    /// Enough have answered: [`Coverage::into_pages`].
+    /// The quorum is met: call [`Coverage::into_pages`].
     Enough,
-    /// Not enough can: [`Coverage::shortfall`].
+    /// The quorum cannot be met: call [`Coverage::shortfall`].
     Short,
 }
 
-/// How a quorum was missed.
+/// The details of a missed quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shortfall {
-    /// Owners that had to answer.
+    /// The number of responses required.
     pub needed: u8,
-    /// Owners that there are.
+    /// The number of primaries.
     pub owners: u8,
-    /// Who did not, and why.
+    /// The primaries that failed, with the reasons.
     pub missing: Vec<(StoreId, String)>,
 }
 
 impl Coverage {
-    /// Begins with the `owners`, the best first, of whom `needed` must answer.
+    /// `owners` are in order of preference, and `needed` of them must respond.
     pub fn start(needed: u8, owners: impl IntoIterator<Item = StoreId>) -> (Coverage, CoverageStep) {
         let mut spare: Vec<StoreId> = owners.into_iter().collect();
         spare.reverse();
@@ -52,7 +51,7 @@ impl Coverage {
         (coverage, step)
     }
 
-    /// An owner answered. What comes from one that was not asked, or has answered, changes nothing.
+    /// Records a response. Duplicate and unsolicited responses are ignored.
     pub fn on_page(&mut self, from: StoreId, page: OwnerPage) -> CoverageStep {
         if self.heard(from) {
             self.pages.push(page);
@@ -60,7 +59,6 @@ impl Coverage {
         self.step()
     }
 
-    /// An owner will not answer.
     pub fn on_failed(&mut self, from: StoreId, reason: String) -> CoverageStep {
         if self.heard(from) {
             self.failed.push((from, reason));
@@ -68,28 +66,25 @@ impl Coverage {
         self.step()
     }
 
-    /// The others are slower than usual: one more is asked, if there is one.
+    /// Hedges by asking one more primary, if any is left.
     pub fn on_slow(&mut self) -> CoverageStep {
         CoverageStep::Ask(self.spare.pop().into_iter().inspect(|store| self.asked.push(*store)).collect())
     }
 
-    /// Whether this owner's answer is awaited.
     pub fn awaits(&self, store: StoreId) -> bool {
         self.asked.contains(&store)
     }
 
-    /// What was missed.
     pub fn shortfall(self) -> Shortfall {
         Shortfall { needed: self.needed, owners: self.owners, missing: self.failed }
     }
 
-    /// Time is up: whoever is still awaited counts as failed.
+    /// Counts every outstanding request as failed.
     pub fn on_deadline(&mut self) {
         let late = self.asked.drain(..).map(|store| (store, "no answer in time".to_string()));
         self.failed.extend(late);
     }
 
-    /// What the owners answered.
     pub fn into_pages(self) -> Vec<OwnerPage> {
         self.pages
     }
@@ -127,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_are_needed_are_asked_and_the_next_for_each_that_fails() {
+    fn a_failed_primary_is_replaced_by_the_next() {
         let (mut coverage, step) = start(2);
         assert_eq!(step, CoverageStep::Ask(vec![StoreId(1), StoreId(2)]));
         assert_eq!(coverage.on_failed(StoreId(1), "unreachable".into()), CoverageStep::Ask(vec![StoreId(3)]));
@@ -138,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_owner_is_helped_out_and_still_counts() {
+    fn a_slow_primary_is_hedged_and_still_counts() {
         let (mut coverage, _) = start(2);
         assert_eq!(coverage.on_slow(), CoverageStep::Ask(vec![StoreId(3)]));
         assert_eq!(coverage.on_slow(), CoverageStep::Ask(vec![]));
@@ -148,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_short_as_soon_as_enough_cannot_answer() {
+    fn it_fails_as_soon_as_the_quorum_is_unreachable() {
         let (mut coverage, _) = start(2);
         coverage.on_failed(StoreId(1), "unreachable".into());
         coverage.on_page(StoreId(2), OwnerPage::default());
@@ -162,7 +157,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the owners do, it ends, with enough answers or without a chance of them; nobody is asked twice.
+        /// For any behaviour of the primaries it ends with a quorum or without a chance of one, and asks no primary
+        /// twice.
         #[test]
         fn it_always_ends(needed in 1u8..5, behaviour in proptest::collection::vec((any::<bool>(), any::<bool>()), 1..6)) {
             let owners: Vec<StoreId> = (0..behaviour.len() as u128).map(StoreId).collect();

@@ -1,44 +1,40 @@
-//! Where a listing stands.
+//! The position of a key listing.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::core::id::Partition;
 
-/// First byte of an encoded cursor; the next format gets another.
+/// The first byte of an encoded cursor: its format version.
 const FORMAT: u8 = 1;
-/// Bytes before the name.
+/// The format byte and the partition number, which precede the key name.
 const HEADER: usize = 3;
 
-/// Everything before this place has been listed. Callers get it as opaque bytes; it holds for one bucket and one prefix, which
-/// they say again each time.
+/// A position before which everything has been listed. Clients receive it as opaque bytes and must send the same bucket
+/// and prefix with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// The partition that is being listed; those before it are done.
+    /// The partition being listed. Earlier partitions are complete.
     pub partition: Partition,
-    /// The last name that was looked at there; `None` at the partition's beginning.
+    /// The last key name scanned, or `None` at the start of the partition.
     pub after: Option<Bytes>,
 }
 
-/// Bytes that are no cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadCursor {
-    /// Too short to be one.
     #[error("the cursor is truncated")]
     Truncated,
-    /// Made by a later version.
     #[error("the cursor has unsupported format {0}")]
     Format(u8),
-    /// Beyond the last partition: it belongs to another cluster.
+    /// The cursor came from a cluster with more partitions.
     #[error("the cursor names partition {0}, which this cluster does not have")]
     Partition(Partition),
 }
 
 impl Cursor {
-    /// Nothing has been listed yet.
     pub const START: Cursor = Cursor { partition: Partition(0), after: None };
 
-    /// The place after this one if the partition was listed up to `end`, or to its own end if that is `None`. `None` after
-    /// the last of `partitions`.
+    /// The cursor after a page that ends at `end`, or at the end of the partition if that is `None`. Returns `None`
+    /// after the last partition.
     pub fn advance(&self, end: Option<Bytes>, partitions: u32) -> Option<Cursor> {
         if end.is_some() {
             return Some(Cursor { partition: self.partition, after: end });
@@ -47,7 +43,7 @@ impl Cursor {
         (next < partitions).then_some(Cursor { partition: Partition(next as u16), after: None })
     }
 
-    /// The same place in a listing of the names that begin so; `None` if all of them in its partition lie before it.
+    /// The same position in a listing of `prefix`. `None` if the partition's keys with that prefix all precede it.
     pub fn within(&self, prefix: &[u8]) -> Option<Cursor> {
         match &self.after {
             Some(after) if after.starts_with(prefix) => Some(self.clone()),
@@ -56,21 +52,17 @@ impl Cursor {
         }
     }
 
-    /// The opaque form.
     pub fn encode(&self) -> Bytes {
         let name = self.after.as_deref().unwrap_or_default();
         let mut out = BytesMut::with_capacity(HEADER + name.len());
         out.put_u8(FORMAT);
         out.put_u16(self.partition.0);
-        // No name is empty.
+        // Key names are never empty, so an empty name encodes `None`.
         out.put_slice(name);
         out.freeze()
     }
 
-    /// Reads the opaque form in a cluster of so many partitions.
-    ///
-    /// # Errors
-    /// [`BadCursor`] if it cannot be one that such a cluster gave out.
+    /// Decodes a cursor and validates it against the cluster's number of partitions.
     pub fn decode(bytes: &Bytes, partitions: u32) -> Result<Cursor, BadCursor> {
         let &[format, high, low, ..] = &bytes[..] else { return Err(BadCursor::Truncated) };
         if format != FORMAT {
@@ -107,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_cluster_gave_out_is_refused() {
+    fn invalid_cursors_are_rejected() {
         let beyond = Cursor { partition: Partition(64), after: None }.encode();
         assert_eq!(Cursor::decode(&beyond, 64), Err(BadCursor::Partition(Partition(64))));
         assert_eq!(Cursor::decode(&beyond.slice(..2), 64), Err(BadCursor::Truncated));

@@ -1,4 +1,4 @@
-//! From the pages of several owners to one.
+//! Merges the listing pages of several primaries.
 
 use std::collections::BTreeMap;
 
@@ -7,29 +7,29 @@ use bytes::Bytes;
 use crate::core::bucket::Conflict;
 use crate::core::version::{Object, Payload};
 
-/// What one owner holds of a bucket in a partition, from the cursor on.
+/// One primary's keys of a bucket and partition, starting after the cursor.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OwnerPage {
-    /// Names and objects, by name.
+    /// Sorted by name.
     pub entries: Vec<(Bytes, Object)>,
-    /// The last name that was looked at: what the owner holds up to it is here, of what is beyond nothing is known. `None` if
-    /// there is nothing beyond.
+    /// The last name scanned. The page is complete up to it and says nothing about later names. `None` if the scan
+    /// reached the end.
     pub end: Option<Bytes>,
 }
 
-/// What the owners hold together.
+/// The merged page.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// Names and merged objects, by name, each name once.
+    /// Sorted by name, without duplicates.
     pub entries: Vec<(Bytes, Object)>,
-    /// Where it ends; as in [`OwnerPage`].
+    /// As in [`OwnerPage`].
     pub end: Option<Bytes>,
 }
 
-/// Merges what owners answered to one question, as far as all of them reach, and at most `keys_max` keys.
+/// Merges pages up to the earliest `end` among them, returning at most `keys_max` keys.
 ///
-/// Beyond the nearest end the owner whose page ends there may hold something: a key could be shown in an old version, or not at
-/// all. Objects are merged as a read would merge them, so that one owner's tombstone is not another's live key.
+/// Beyond that end, one primary's keys are unknown, so a key could appear in a stale version or be missed. Objects are
+/// merged as in a read, so a tombstone on one primary hides the deleted value on another.
 pub fn merge(pages: Vec<OwnerPage>, keys_max: usize, conflict: Conflict) -> Page {
     let mut end = pages.iter().filter_map(|page| page.end.clone()).min();
     let mut merged = BTreeMap::<Bytes, Object>::new();
@@ -53,12 +53,12 @@ pub fn merge(pages: Vec<OwnerPage>, keys_max: usize, conflict: Conflict) -> Page
     Page { entries, end }
 }
 
-/// What a reader at this time finds: keys with a value that was neither deleted nor has expired.
+/// The entries that have a value that is neither deleted nor expired at `now_ms`.
 pub fn live(entries: Vec<(Bytes, Object)>, now_ms: u64) -> impl Iterator<Item = (Bytes, Object)> {
     entries.into_iter().filter(move |(_, object)| object.siblings.iter().any(|sibling| !sibling.is_deleted(now_ms)))
 }
 
-/// An object without the bytes of its values: it merges, and is live or not, as the whole one is.
+/// Strips an object's values and metadata. The result merges and expires like the full object.
 pub fn outline(mut object: Object) -> Object {
     for sibling in &mut object.siblings {
         if let Payload::Value(bytes) = &mut sibling.payload {
@@ -77,8 +77,8 @@ mod tests {
     use crate::core::version::{Actor, Dot, Sibling};
     use proptest::prelude::*;
 
-    /// What one owner holds: by name, the event it saw last, and whether that was a delete. All events are of one actor, so
-    /// the higher one covers the lower.
+    /// For each name, the last event seen and whether it was a delete. All events have one actor, so a higher one
+    /// supersedes a lower one.
     type Replica = BTreeMap<u8, (u64, bool)>;
 
     fn object(event: u64, deleted: bool) -> Object {
@@ -86,7 +86,7 @@ mod tests {
         let payload =
             if deleted { Payload::Tombstone } else { Payload::Value(Bytes::copy_from_slice(&event.to_be_bytes())) };
         let mut object = Object::default();
-        // What came before was seen and covered.
+        // The write supersedes all earlier events.
         (1..=event).for_each(|counter| object.context.add(Dot { counter, ..dot }, counter));
         object.siblings.push(Sibling { dot, time: event, payload, metadata: None, expires_ms: None });
         object
@@ -96,7 +96,7 @@ mod tests {
         Bytes::copy_from_slice(&[n])
     }
 
-    /// Answers as an owner does: what follows `after`, at most `limit` keys.
+    /// Responds like a replica: at most `limit` keys after `after`.
     fn answer(held: &Replica, after: Option<&Bytes>, limit: usize) -> OwnerPage {
         let mut rest = held.iter().filter(|(n, _)| after.is_none_or(|after| name(**n) > *after));
         let entries: Vec<_> =
@@ -110,8 +110,8 @@ mod tests {
     }
 
     proptest! {
-        /// Every key that any owner holds up to the end is there, once, in order; the end passes no owner's, and lies
-        /// beyond the cursor.
+        /// Every key that any primary has up to the end appears once, in order. The end is after the cursor and not
+        /// after any primary's end.
         #[test]
         fn a_page_is_complete_up_to_its_end(
             owners in proptest::collection::vec((held(), 1usize..10), 1..4), after in proptest::option::of(0u8..40), keys_max in 1usize..12,
@@ -136,13 +136,13 @@ mod tests {
             }
         }
 
-        /// Page after page, with another set of owners each time, a listing shows each live key once, in its newest version, if
-        /// each set has an owner that knows it.
+        /// With a different quorum for each page, a listing shows each live key once in its newest version, provided
+        /// that each quorum includes a primary that has it.
         #[test]
         fn a_listing_shows_each_live_key_once(
             newest in held(), stale in proptest::collection::vec(held(), 1..3), limits in proptest::collection::vec(1usize..6, 1..5), keys_max in 1usize..8,
         ) {
-            // An owner that is behind holds older events of the same keys.
+            // A stale primary has older events for the same keys.
             let behind = |held: &Replica| -> Replica {
                 let older = |(n, (event, deleted)): (&u8, &(u64, bool))| {
                     let (last, _) = *newest.get(n)?;
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_expired_is_not_live() {
+    fn expired_values_are_not_live() {
         let mut object = object(1, false);
         object.siblings[0].expires_ms = Some(1000);
         let entries = vec![(name(1), object)];

@@ -1,15 +1,14 @@
-//! Listing a bucket: a coverage query, page by page.
+//! Key listing as a paginated coverage query.
 //!
-//! No node holds all keys, so a listing visits the partitions one after the other. For each page a quorum of the partition's
-//! owners is asked for what it holds of the bucket after the last key ([`Coverage`] counts who answered); each answers with
-//! as much as it may ([`OwnerPage`]); the pages are merged as far as all of them reach ([`merge`]), and what is not live is
-//! left out ([`live`]). Where to go on is a [`Cursor`], which the caller keeps: no node remembers a listing, and any node
-//! can go on with it.
+//! No node has all keys, so a listing visits the partitions in order. For each page, a quorum of the partition's
+//! primaries ([`Coverage`]) returns its keys after the cursor ([`OwnerPage`]). The pages are combined ([`merge`]), and
+//! deleted and expired keys are removed ([`live`]). The client keeps the [`Cursor`], so nodes hold no listing state and
+//! any node can serve the next page.
 //!
-//! A key's place in the listing, its partition and then its name, never changes, and a cursor only moves forward. So no key
-//! comes twice, whatever happens to ring and nodes meanwhile, and none that lives throughout is left out. A key that
-//! is written or deleted meanwhile may come or not. Each page is as recent as a read at the same quorum; there is no
-//! snapshot over all of them.
+//! Keys are ordered by partition and then by name, which never changes, and a cursor only moves forward. Despite
+//! failures and rebalances, no key appears twice, and no key that exists throughout is omitted. A key written or
+//! deleted meanwhile may or may not appear. Each page is as recent as a read at the same quorum, but the pages do not
+//! form a snapshot.
 
 mod coverage;
 mod cursor;
@@ -19,9 +18,9 @@ pub use coverage::{Coverage, CoverageStep, Shortfall};
 pub use cursor::{BadCursor, Cursor};
 pub use merge::{OwnerPage, Page, live, merge, outline};
 
-/// Keys that are looked at for one page, deleted ones included; who asks for more gets so many.
+/// Keys scanned per page, including deleted ones. Larger requests are clamped to this.
 pub const PAGE_KEYS_MAX: u32 = 1000;
 
-/// Bytes of records that an owner reads for one page: it ends after the record that reaches them, so one record is always
-/// read. Bounds what a page costs in memory, and for how long an owner keeps others waiting.
+/// Record bytes that a primary reads per page, which bounds memory and time on the event loop. The page ends after the
+/// record that reaches the limit, so it always has at least one.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;

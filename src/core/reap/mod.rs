@@ -1,61 +1,69 @@
-//! When may what was deleted be forgotten?
+//! The protocol that decides when a tombstone can be purged (reaped).
 //!
-//! A delete writes a tombstone: it must outlive every copy of what it covers, or the next exchange brings the old value back. So a
-//! tombstone may go only when no such copy is left anywhere, on a disk or under way, and none can come to be. The same holds of
-//! context entries whose actor has no live sibling. An expired value is a tombstone from its expiry on.
+//! A tombstone must outlive every copy of the values that it covers, or anti-entropy would resurrect them. It may be
+//! purged only when no such copy exists on any disk or in flight, and none can be created. The same rule applies to
+//! version vector entries whose actor has no live sibling. An expired value counts as a tombstone from its expiry.
 //!
-//! # What is asked
+//! # Protocol
 //!
-//! Let `c` be the [clock](crate::core::version::Clock) of a record that nobody can read a value from. Each owner of the partition has a
-//! [queue] of such records, and works through it partition by partition, in a [`Round`]:
+//! Let `c` be the [clock](crate::core::version::Clock) of a record with no readable value. Each primary keeps a [queue]
+//! of such records and processes one partition per [`Round`]:
 //!
-//! 1. *Look.* The partition is at rest. Every member of the ring, and whoever was removed from it and may return, is asked how it stands to
-//!    the partition: it must go by the same ring, hold no hint of it, lack nothing of it (*needs sync*), and, if it owns no place of
-//!    it, hold nothing of it at all: no fallback's copy, no rest of a drain, nothing of an arrival that was turned back. Who cannot be
-//!    asked blocks the round. Who left by itself need not be asked: it went when it held nothing and took nothing any more.
-//! 2. *Rest*, until everything that was under way at the first look has arrived or is too old to be applied ([`Grace`]).
-//! 3. *Look again.* Everybody must have run without a break since the first look, for as long as that by a clock that stands still when
-//!    the store does; must stand as before; and must have taken no hint of the partition in between.
-//! 4. *Ask the owners* about keys, a page at a time: each must hold the version `c` since the grace before the first look, by its own
-//!    clock, or nothing of the key.
-//! 5. *Remove*: each owner drops the record with its mark, if its clock is still `c`; or prunes its context, and drops the mark.
+//! 1. *First check.* The partition must not be rebalancing. Every ring member, and every removed store that may return,
+//!    must confirm that it uses the same ring, has no hint in the partition and does not need it repaired. A store that
+//!    is not a primary must have no data in the partition at all: no fallback copy, unfinished drain or rolled-back
+//!    transfer. An unreachable store blocks the round. A store that left gracefully is not asked, because it was empty
+//!    and accepted no writes.
+//! 2. *Wait* until every message in flight at the first check has arrived or is too old to be applied ([`Grace`]).
+//! 3. *Second check.* Every store must pass the same check, must not have restarted or accepted a hint in the
+//!    partition, and must have run for the whole wait by a clock that stops when the store is paused.
+//! 4. *Ask the primaries* about the keys, a page at a time. Each must have nothing for the key, or must have had
+//!    version `c` since one grace period before the first check, by its own clock.
+//! 5. *Remove.* If its clock is still `c`, each primary drops the record or prunes its context. Both discard the
+//!    record's mark, which names the store's own actor for the key.
 //!
-//! # Why nothing comes back
+//! # Why deleted values do not return
 //!
-//! Call *stale* an object with a live sibling that the tombstone covers. Let T be the moment from which every owner has held `c` or
-//! nothing. An owner that holds `c` never again holds something stale: a merge with `c` takes it away.
+//! Call an object *stale* if it has a live sibling that the tombstone covers. Let T be the time from which every
+//! primary has had `c` or nothing. A primary that has `c` never becomes stale again, because merging with `c` removes
+//! the sibling.
 //!
-//! After T stale objects are therefore read only from stores that are not owners, or hold it as a hint, or from a message that was
-//! sent before. From T to the first look lies the grace. At the first look no store holds a hint or a copy without a place, and until
-//! the second one none has taken one: in between, nothing stale can be read from any disk. What had been read before may still be
-//! under way. But a version is applied no later than a tenth of the grace after it was read, and what was sent before a link
-//! broke is not heard longer than a link may be silent; so between the looks each such message was either applied, at an owner, since
-//! nobody else took anything, or never will be. A store that stood still (a paused process, a suspended machine) has its messages in its
-//! hands when it goes on; that is why the rest is counted by *its* clock. At an owner that held `c` a stale message changed nothing.
-//! At one that held nothing it left something, which the owner then names in step 4, and that keeps the tombstone. So when the owners
-//! have answered, no stale object is left anywhere, and none can be made: writers mint on what is held.
+//! After T, a stale object can therefore come only from a store that is not a primary, a hint, or a message sent
+//! earlier. The grace period lies between T and the first check. At the first check no store has a hint or a stray
+//! copy, and none accepts one before the second check, so no stale object can be read from a disk in between.
 //!
-//! That is a fact about the past. It does not matter how late the removal comes, nor that one owner removes before another does; while
-//! only some have removed, the tombstone may be sent to the others again by an exchange or a read's repair. It covers nothing that is
-//! there, it is the same tombstone, and it is reaped again. An owner that holds nothing is as good as one that holds `c`, so that a
-//! removal which some owners missed is completed by those, in the next round and not after another exchange.
+//! Objects read earlier may still be in flight. But a version is applied at most a tenth of the grace period after it
+//! was read, and a message on a broken link arrives no later than the link's silence timeout. By the second check, each
+//! such message has either been applied at a primary, since no other store accepted anything, or never will be. A
+//! paused process or suspended machine still holds its messages when it resumes, which is why the wait is measured by
+//! each store's own clock.
 //!
-//! # Why nothing is swallowed
+//! A stale message changes nothing at a primary that has `c`. At a primary that has nothing it leaves a record, which
+//! step 4 finds, and the tombstone is kept. Once the primaries have agreed, no stale object exists, and none can be
+//! created, because new writes build on stored state.
 //!
-//! A late tombstone covers the events that its context names. A write after the removal must not have such a name: it is minted by a new
-//! actor, since the mark went with the record ([`crate::core::version::mint`]); and a mark is kept only in the record. A write that is
-//! minted while the removal is decided changes the clock, and the removal finds another one. Pruning drops the mark too: else the
-//! next dot of a forgotten actor would be its first one again.
+//! That conclusion stays true, so the removal may be delayed and may reach the primaries at different times. Meanwhile
+//! anti-entropy or read repair may copy the tombstone back. It covers nothing and is purged again. Because a primary
+//! with nothing counts as agreeing, primaries that missed a removal finish it in their next round, without waiting for
+//! anti-entropy.
 //!
-//! # What it costs
+//! # Why new writes are not lost
 //!
-//! A put writes nothing more. A delete, or a value that expires, is entered in the queue in the same batch. A round asks each member
-//! twice, whatever the number of keys, and the owners twice for each page of keys.
+//! A delayed tombstone covers the events in its context, so a write after the removal must not reuse one of them. It
+//! cannot: the mark is stored only in the record and is removed with it, so the write starts a new actor
+//! ([`crate::core::version::mint`]). A write during the round changes the clock, and the conditional removal skips the
+//! key. Pruning also drops the mark, because the pruned actor's counter would otherwise restart from its first dot.
 //!
-//! # What is not covered
+//! # Cost
 //!
-//! Who insists on restoring a backup that is older than the grace ([`Grace::backup_age_max`]), or starts a store that was declared destroyed,
-//! brings back what was deleted since. A wall clock that jumps ahead by the grace takes it away at that owner; all owners must agree.
+//! An ordinary put writes nothing extra. A delete or a value with a TTL adds a queue entry in the same batch. A round
+//! sends two requests to each member regardless of the number of keys, and two to each primary per page of keys.
+//!
+//! # Limits
+//!
+//! Forcing the restore of a backup older than [`Grace::backup_age_max`], or starting a store that was declared lost,
+//! can resurrect deleted keys. A wall clock that jumps forward by the grace period cancels the grace at that primary,
+//! but all primaries must still agree.
 
 mod grace;
 mod question;

@@ -1,7 +1,7 @@
-//! What stores are asked before something is reaped, and what they answer.
+//! The requests and responses of the reap protocol.
 //!
-//! All questions carry the asker's ring; whoever goes by another one refuses. They change nothing but the last, which may be
-//! repeated: what was removed is not there to be removed again.
+//! Every request carries the sender's ring epoch, and a store with a different ring rejects it. Only `Remove` changes
+//! state, and it is idempotent.
 
 use std::time::Duration;
 
@@ -11,74 +11,73 @@ use serde::{Deserialize, Serialize};
 use crate::core::id::StoreId;
 use crate::core::version::Clock;
 
-/// About one partition.
+/// A request about one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ReapQuestion {
-    /// How do you stand to it? Answered by [`ReapAnswer::Looked`].
+    /// Asks for the store's state. The response is [`ReapAnswer::Looked`].
     Look,
-    /// Since when do you hold these versions of these keys? For an owner. Answered by [`ReapAnswer::Held`].
+    /// Asks a primary how long it has had these key versions. The response is [`ReapAnswer::Held`].
     Held(Vec<(Bytes, Clock)>),
-    /// Drop these, each if that is its version still. For an owner. Answered by [`ReapAnswer::Removed`] when it is durable.
+    /// Asks a primary to drop each key whose version is unchanged. The response is [`ReapAnswer::Removed`], sent once
+    /// the change is durable.
     Remove(Vec<Removal>),
 }
 
-/// One key of which something is to be forgotten.
+/// A key to purge or prune.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Removal {
     /// The stored key.
     pub stored: Bytes,
-    /// The version that every owner holds.
+    /// The version that all primaries agreed on.
     pub clock: Clock,
-    /// Only context entries are forgotten, and the mark with them; the siblings stay.
+    /// Removes only idle context entries and the mark, keeping the siblings.
     pub prunes: bool,
 }
 
-/// What a store answers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ReapAnswer {
-    /// To [`ReapQuestion::Look`].
     Looked(Vouched),
-    /// To [`ReapQuestion::Held`], in the order of the keys.
+    /// One entry per requested key, in order.
     Held(Vec<Standing>),
-    /// To [`ReapQuestion::Remove`]: for each in order, whether it is gone now.
+    /// For each requested key, in order, whether it is gone now.
     Removed(Vec<bool>),
 }
 
-/// How a store stands to a partition.
+/// A store's state with respect to a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Vouched {
-    /// Which of its starts this is; a number drawn at random.
+    /// A random number that identifies this start of the store.
     pub life: u64,
-    /// How long it has run since, by a clock that stands still when it does.
+    /// The store's running time since that start, excluding pauses.
     pub ran: Duration,
-    /// How many copies it has taken in place of an owner, of this partition, since that start.
+    /// The number of writes to this partition that it has accepted as a fallback since that start.
     pub taken: u64,
-    /// How long a version that it has read may be under way.
+    /// How long a version that it has read can remain in flight.
     pub lasting: Duration,
-    /// The grace that it is told to give.
+    /// Its configured grace period.
     pub grace: Duration,
-    /// What it holds that could bring something back.
+    /// Anything it has that could resurrect a deleted value.
     pub stray: Option<Stray>,
 }
 
-/// What keeps tombstones of a partition from being reaped.
+/// A store's state that blocks reaping in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Stray {
-    /// A copy that is kept for this store.
+    /// It has a hint for this target.
     Hint(StoreId),
-    /// A copy without a place, kept for nobody in particular: of a drain, an arrival that was turned back, an absence.
+    /// It has unhinted data without being a primary: from a drain, a rolled-back transfer or an absence.
     Copy,
-    /// It may have lost something of it.
+    /// The partition needs repair.
     NeedsSync,
 }
 
-/// How an owner stands to one version of a key.
+/// A primary's state for one version of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Standing {
-    /// It holds nothing of the key.
+    /// It has no record for the key.
     Nothing,
-    /// It holds that version, and its grace has counted for so long, by its own clock.
+    /// It has that version, and this much of the grace period has passed by its clock.
     Held(Duration),
-    /// It holds another one, or cannot say.
+    /// It has a different version, or cannot tell.
     Other,
 }

@@ -1,8 +1,8 @@
-//! The queue of what fades: tombstones, and values that expire.
+//! The on-disk queue of tombstones and values with a TTL.
 //!
-//! An entry beside the record, written with it in one batch, so that neither is there without the other. Entries are ordered by partition,
-//! then by the moment from which the grace counts: the first of a partition is the oldest one. An entry may be left over when a
-//! record that was never written takes another's place; whoever finds one that its record does not bear out drops it.
+//! Each entry is written in the same batch as its record. Entries are ordered by partition and then by the start of the
+//! grace period, so a partition's oldest entry comes first. An entry can become stale if the write that replaced its
+//! record failed. A reader that finds an entry that does not match its record drops it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -10,35 +10,34 @@ use crate::core::id::Partition;
 use crate::core::key::Key;
 use crate::core::version::{Clock, Record, Summary};
 
-/// What all keys of entries begin with, among the facts that a store keeps of itself.
+/// The prefix of all queue keys in the store's metadata space.
 const PREFIX: &[u8] = b"reap/";
-/// Bytes of the partition, with which a stored key begins.
+/// The length of the partition number at the start of a stored key.
 const PARTITION_BYTES: usize = 2;
 
-/// A record that fades.
+/// A queue entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     /// The stored key.
     pub stored: Bytes,
-    /// From when on its grace counts, in milliseconds since 1970 by the clock of the store that holds it.
+    /// The start of the grace period, in Unix milliseconds by this store's clock.
     pub since_ms: u64,
-    /// Its version.
     pub clock: Clock,
-    /// Whether it holds values, which expire; else only tombstones.
+    /// Whether the record has values with a TTL, as opposed to only tombstones.
     pub expires: bool,
 }
 
-/// What the keys of all entries begin with.
+/// The key prefix of all entries.
 pub fn all() -> &'static [u8] {
     PREFIX
 }
 
-/// What the keys of a partition's entries begin with.
+/// The key prefix of a partition's entries.
 pub fn of(partition: Partition) -> Bytes {
     [PREFIX, &partition.0.to_be_bytes()].concat().into()
 }
 
-/// The entry of a record; `None` if it does not fade. Costs nothing then.
+/// The entry for an encoded record. Returns `None`, without decoding it, if the record has a value that never expires.
 pub fn entry_of(stored: &Bytes, record: &Bytes) -> Option<Entry> {
     Record::fading_since_ms(record)?;
     Entry::of(stored, &Record::decode(record).ok()?.summary())
@@ -55,13 +54,13 @@ fn key(stored: &Bytes, since_ms: u64) -> Bytes {
 }
 
 impl Entry {
-    /// That of a record which says this; `None` if it does not fade.
+    /// The entry for a record with this summary. `None` if it has a value that never expires.
     pub fn of(stored: &Bytes, summary: &Summary) -> Option<Entry> {
         let Summary { clock, since_ms, fades, has_value } = *summary;
         fades.then(|| Entry { stored: stored.clone(), since_ms, clock, expires: has_value })
     }
 
-    /// The form in which it is kept: key and value.
+    /// Encodes the entry as a storage key and value.
     pub fn encode(&self) -> (Bytes, Bytes) {
         let mut value = BytesMut::with_capacity(17);
         value.put_u8(self.expires.into());
@@ -69,7 +68,6 @@ impl Entry {
         (key(&self.stored, self.since_ms), value.freeze())
     }
 
-    /// The inverse of [`Entry::encode`].
     pub fn decode(key: &Bytes, value: &[u8]) -> Option<Entry> {
         let rest = key.strip_prefix(PREFIX)?;
         let (partition, rest) = rest.split_first_chunk::<PARTITION_BYTES>()?;
@@ -83,7 +81,6 @@ impl Entry {
         })
     }
 
-    /// Whose it is.
     pub fn name(&self) -> Option<(Partition, Key)> {
         Key::from_stored(&self.stored)
     }
@@ -97,7 +94,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn entries_come_back_and_lie_in_the_order_of_their_age(
+        fn entries_round_trip_and_sort_by_age(
             partition: u16, name in proptest::collection::vec(any::<u8>(), 1..20), since: [u64; 2], clock: u128, expires: bool,
         ) {
             let stored = Key::bare(name).stored(Partition(partition));
@@ -110,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_entry_is_none() {
+    fn malformed_entries_decode_to_none() {
         assert_eq!(Entry::decode(&Bytes::from_static(b"reap/short"), &[0; 17]), None);
         let (key, _) =
             Entry { stored: Bytes::from_static(b"\0\0key"), since_ms: 1, clock: Clock(1), expires: false }.encode();

@@ -1,4 +1,4 @@
-//! One pass over a partition: see the [module](super) for what it asks, and why in this order.
+//! The state machine for one reap round over a partition. The [parent module](super) explains the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,67 +10,64 @@ use crate::core::id::{Epoch, StoreId};
 use crate::core::version::Clock;
 use crate::mutant;
 
-/// Why a round cannot go on. The next one begins from the first look.
+/// Why a round cannot continue. The next round starts again from the first check.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Block {
-    /// It was removed from the ring, may return with what it holds, and cannot be asked.
+    /// The store was removed from the ring, may return with its data, and cannot be asked.
     Absent(StoreId),
-    /// It did not answer.
     Unreachable(StoreId),
-    /// It goes by another ring.
+    /// The store is at a different ring epoch.
     OtherRing(StoreId),
-    /// It could not say, because it cannot read or takes no writes.
+    /// The store's storage is unreadable or read-only.
     Unable(StoreId),
-    /// It holds what could bring something back.
+    /// The store has data that could resurrect a deleted value.
     Holds(StoreId, Stray),
-    /// It has taken a copy in place of an owner since it was first asked.
+    /// The store accepted a write as a fallback after the first check.
     Took(StoreId),
-    /// It has been started again since it was first asked.
+    /// The store restarted after the first check.
     Restarted(StoreId),
-    /// Who is in the cluster, and who is absent, is not known yet.
+    /// The coordination service has not reported the membership yet.
     Unheard,
-    /// The partition changes hands.
+    /// The partition is being rebalanced.
     InMotion,
-    /// The ring has changed since the round began.
+    /// The ring changed during the round.
     RingChanged(Epoch),
 }
 
-/// A key that may be due.
+/// A key that may be ready to purge or prune.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
     /// The stored key.
     pub stored: Bytes,
-    /// The version that is held here.
+    /// The local version.
     pub clock: Clock,
-    /// Only its context is to be pruned.
+    /// Only the context is to be pruned.
     pub prunes: bool,
 }
 
-/// What a round wants next. The same until it is told enough.
+/// A round's next action. It stays the same until the round receives the required input.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RoundStep {
-    /// Ask each of these. Whoever has answered already is not among them.
+    /// Send the request to these stores, which have not responded yet.
     Ask(Vec<StoreId>, ReapQuestion),
-    /// Nothing before this time.
+    /// Wait until this time.
     Rest(Duration),
-    /// Give it the next candidates.
+    /// Supply the next candidates with [`Round::fill`].
     Fill,
-    /// It is over.
     Done,
 }
 
-/// A round over one partition. Times are the reaper's own, from any beginning, by a clock that does not jump.
+/// A reap round over one partition. Times come from the caller's monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Round {
     owners: Vec<StoreId>,
     everybody: Vec<StoreId>,
-    /// When it began to look.
     begun: Duration,
-    /// What everybody answered at the first look.
+    /// The responses to the first check.
     first: BTreeMap<StoreId, Vouched>,
     stage: Stage,
     waiting: BTreeSet<StoreId>,
-    /// How many keys each owner holds in another version.
+    /// For each primary, the number of keys that it has in a different version.
     differing: BTreeMap<StoreId, u64>,
 }
 
@@ -79,13 +76,13 @@ enum Stage {
     Look,
     Rest(Duration),
     LookAgain {
-        /// How much longer somebody must run who has not run for long enough.
+        /// The additional wait needed by the store that has run the least.
         lacking: Duration,
     },
     Fill,
     Owners {
         page: Vec<Candidate>,
-        /// For each, whether all agree who have answered.
+        /// For each candidate, whether all responses so far agree.
         agreed: Vec<bool>,
     },
     Remove(Vec<Removal>),
@@ -93,10 +90,8 @@ enum Stage {
 }
 
 impl Round {
-    /// A round that begins `now`. `owners` have a place of the partition, `others` are the rest of the ring, and `absent` were removed and may return.
-    ///
-    /// # Errors
-    /// [`Block::Absent`]: somebody cannot be asked.
+    /// Starts a round. `owners` are the partition's primaries, `others` the remaining ring members, and `absent` the
+    /// removed stores that may return. Fails with [`Block::Absent`] if any store is absent.
     pub fn new(owners: Vec<StoreId>, others: Vec<StoreId>, absent: &[StoreId], now: Duration) -> Result<Round, Block> {
         let asks_all = !mutant!(ReapWithoutAskingAll);
         if let Some(&absent) = absent.first()
@@ -117,7 +112,6 @@ impl Round {
         })
     }
 
-    /// What to do next.
     pub fn next(&self) -> RoundStep {
         let ask = |question| RoundStep::Ask(self.waiting.iter().copied().collect(), question);
         match &self.stage {
@@ -132,14 +126,14 @@ impl Round {
         }
     }
 
-    /// It is `now`: a rest may be over.
+    /// Ends the wait if it has elapsed by `now`.
     pub fn rested(&mut self, now: Duration) {
         if matches!(self.stage, Stage::Rest(until) if until <= now) {
             self.enter(Stage::LookAgain { lacking: Duration::ZERO });
         }
     }
 
-    /// Candidates, as asked for; none if there are no more.
+    /// Supplies the next page of candidates. An empty page ends the round.
     pub fn fill(&mut self, candidates: Vec<Candidate>) {
         if matches!(self.stage, Stage::Fill) {
             let agreed = vec![true; candidates.len()];
@@ -147,10 +141,7 @@ impl Round {
         }
     }
 
-    /// `from` has answered.
-    ///
-    /// # Errors
-    /// Why the round is over without an end.
+    /// Records a response. An error ends the round.
     pub fn answered(&mut self, from: StoreId, answer: ReapAnswer, now: Duration) -> Result<(), Block> {
         if !self.waiting.contains(&from) {
             return Ok(());
@@ -167,7 +158,7 @@ impl Round {
             }
             (Stage::Owners { page, agreed }, ReapAnswer::Held(standings)) => {
                 let grace = self.first.values().map(|vouched| vouched.grace).max().unwrap_or_default();
-                // Since the grace before the first look.
+                // The version must be a full grace period older than the first check.
                 let needed = grace + now.saturating_sub(self.begun);
                 let needed = if mutant!(ReapBeforeGrace) { Duration::ZERO } else { needed };
                 let standings = standings.into_iter().chain(std::iter::repeat(Standing::Other));
@@ -177,19 +168,19 @@ impl Round {
                 }
             }
             (Stage::Remove(_), ReapAnswer::Removed(_)) => {}
-            // To an earlier question.
+            // A late response to an earlier request.
             _ => return Ok(()),
         }
         self.heard(from, now);
         Ok(())
     }
 
-    /// How many keys owners hold in another version than this store, as far as was asked.
+    /// For each primary, the number of keys so far that it has in a different version than this store.
     pub fn differing(&self) -> &BTreeMap<StoreId, u64> {
         &self.differing
     }
 
-    /// One more has answered; if that was the last one, goes on.
+    /// Marks `from` as having responded, and advances after the last response.
     fn heard(&mut self, from: StoreId, now: Duration) {
         self.waiting.remove(&from);
         if !self.waiting.is_empty() {
@@ -230,7 +221,8 @@ fn stands_well(store: StoreId, vouched: &Vouched) -> Result<(), Block> {
     vouched.stray.map_or(Ok(()), |stray| Err(Block::Holds(store, stray)))
 }
 
-/// Whether nothing has happened to a store since the first look. Answers how long it has run since.
+/// Checks that a store has neither restarted nor accepted a hint since the first check. Returns its running time since
+/// then.
 fn still_stands(store: StoreId, first: Option<&Vouched>, again: &Vouched) -> Result<Duration, Block> {
     let first = first.filter(|first| first.life == again.life).ok_or(Block::Restarted(store))?;
     if first.taken != again.taken {
@@ -239,7 +231,7 @@ fn still_stands(store: StoreId, first: Option<&Vouched>, again: &Vouched) -> Res
     Ok(again.ran.saturating_sub(first.ran))
 }
 
-/// After so long nothing is under way any more that was at the first look.
+/// The time after which no message from before the first check can still be applied.
 fn rest(first: &BTreeMap<StoreId, Vouched>) -> Duration {
     first.values().map(|vouched| vouched.lasting).max().unwrap_or_default()
 }
@@ -247,7 +239,7 @@ fn rest(first: &BTreeMap<StoreId, Vouched>) -> Duration {
 fn agrees(standing: Standing, key: &Candidate, needed: Duration) -> bool {
     match standing {
         Standing::Held(since) => since >= needed,
-        // There is nothing to prune, and something to be repaired.
+        // A primary that lacks a key with live siblings needs repair before the key is pruned.
         Standing::Nothing => !key.prunes,
         Standing::Other => false,
     }

@@ -1,46 +1,44 @@
-//! How far a transfer is, kept over a restart.
+//! Transfer checkpoints, which let a transfer resume after a restart.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::{Epoch, Partition, StoreId};
 
-/// What all keys of checkpoints begin with, among the facts that a store keeps of itself.
+/// The prefix of all checkpoint keys in the store's metadata space.
 const PREFIX: &[u8] = b"transfer/";
-/// First byte of a kept checkpoint; the next format gets another.
+/// The first byte of an encoded checkpoint: its format version.
 const FORMAT: u8 = 1;
 
-/// One transfer: which partition, of which motion, from whom.
+/// Identifies the transfer of one partition from one source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TransferId {
-    /// Which.
     pub partition: Partition,
-    /// The epoch that set it in motion. Another motion of the same partition begins from nothing.
+    /// The epoch at which the partition started to move. A later move starts from scratch.
     pub since: Epoch,
-    /// Who is copied from.
     pub source: StoreId,
 }
 
-/// How far the bulk of a transfer is. Written after what it speaks of is durable, so it is never ahead.
+/// The progress of a transfer's bulk copy. It is written after the data that it covers is durable, so it is never
+/// ahead.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// Everything up to this stored key was copied.
     pub after: Option<Bytes>,
-    /// There was nothing more.
+    /// Whether the bulk copy reached the end of the partition.
     pub is_whole: bool,
-    /// Keys copied.
     pub keys: u64,
     /// Bytes of keys and objects copied.
     pub bytes: u64,
 }
 
 impl TransferId {
-    /// What the keys of all checkpoints begin with.
+    /// The key prefix of all checkpoints.
     pub fn prefix() -> &'static [u8] {
         PREFIX
     }
 
-    /// The key of its checkpoint.
+    /// The storage key of this transfer's checkpoint.
     pub fn stored(&self) -> Bytes {
         let mut key = BytesMut::with_capacity(PREFIX.len() + 30);
         key.put_slice(PREFIX);
@@ -66,7 +64,6 @@ impl TransferId {
 }
 
 impl Checkpoint {
-    /// The kept form.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(FORMAT);
@@ -74,7 +71,7 @@ impl Checkpoint {
         out.freeze()
     }
 
-    /// Reads the kept form. One that cannot be read is as good as none: the transfer begins again.
+    /// Returns `None` for an unreadable checkpoint, in which case the transfer starts over.
     pub fn decode(kept: &[u8]) -> Option<Checkpoint> {
         rmp_serde::from_slice(kept.strip_prefix(&[FORMAT])?).ok()
     }
@@ -87,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_kept_is_read_again(
+        fn checkpoints_round_trip(
             partition: u16, generation: u32, counter: u64, source: u128,
             after in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..40)), is_whole: bool, keys: u64, bytes: u64,
         ) {
@@ -101,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_checkpoint_is_none() {
+    fn malformed_checkpoints_decode_to_none() {
         assert_eq!(TransferId::from_stored(b"transfer/short"), None);
         assert_eq!(TransferId::from_stored(b"else"), None);
         assert_eq!(Checkpoint::decode(&[]), None);

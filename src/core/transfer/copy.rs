@@ -1,4 +1,4 @@
-//! An arriving store copies a partition from one source.
+//! The state machine that copies a partition to a new primary from one source.
 
 use bytes::Bytes;
 
@@ -11,74 +11,73 @@ use crate::core::key::Key;
 use crate::core::merkle::Leaves;
 use crate::mutant;
 
-/// A checkpoint is kept after so many bytes,
+/// A checkpoint is saved after this many bytes or `CHECKPOINT_PAGES` pages, which bounds the work repeated after a
+/// crash.
 const CHECKPOINT_BYTES: u64 = 1 << 20;
-/// or so many pages: what is copied again after a crash.
 const CHECKPOINT_PAGES: u32 = 16;
-/// If at most one leaf in so many differs, only what is in those is looked at: reading all again would be a waste.
+/// If at most one leaf in this many differs, the bulk copy is skipped and only those leaves are compared.
 const FEW: usize = 8;
 
-/// Where a transfer is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// The source's leaves are asked for: what it holds at this moment must be here in the end.
+    /// Fetching the source's Merkle leaves. The transfer must deliver everything that the source has at this moment.
     Freeze,
-    /// Pages are pulled in key order.
+    /// Copying pages in key order.
     Bulk,
-    /// What differs from the frozen leaves is looked for and copied.
+    /// Comparing against the frozen leaves and copying the differences.
     Compare,
-    /// All that was frozen is held, or covered, durably.
+    /// This store durably has, or supersedes, everything that was frozen.
     Done,
 }
 
-/// How far a transfer is, for operators.
+/// A transfer's progress, for status reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
-    /// Keys copied, those before a restart included.
+    /// Keys copied, including before a restart.
     pub keys: u64,
-    /// Bytes of keys and objects copied, those before a restart included.
+    /// Bytes of keys and objects copied, including before a restart.
     pub bytes: u64,
-    /// Bytes of those that were copied before a restart.
+    /// The part of `bytes` that was copied before a restart.
     pub bytes_before: u64,
-    /// Keys that the source held when it was frozen; zero before that.
+    /// The source's key count when it was frozen. Zero until then.
     pub keys_expected: u64,
-    /// Bytes of their records.
+    /// The size of those records.
     pub bytes_expected: u64,
-    /// Keys whose record no owner could read.
+    /// Keys with no readable copy on any primary.
     pub unreadable: u64,
 }
 
-/// The copying of one partition from one source.
+/// The transfer of one partition from one source.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transfer {
     id: TransferId,
     place: usize,
-    /// Who is asked for what the source cannot read.
+    /// The other primaries, which are asked for records that the source cannot read.
     elsewhere: Vec<StoreId>,
     checkpoint: Checkpoint,
     progress: Progress,
     stage: Stage,
-    /// Arrived, and to be made durable before anything else is asked.
+    /// Received objects that must be persisted before the next request.
     storing: Vec<(Key, Bytes)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Stage {
     Freeze,
-    /// The source is frozen; what is held here?
+    /// Fetch the local leaves, to compare with these frozen ones.
     Look(Leaves),
     Bulk(Bulk),
     Compare(Box<Compare>),
     Done,
 }
 
-/// Since the last checkpoint.
+/// `bytes` and `pages` count from the last checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Bulk {
     frozen: Leaves,
     bytes: u64,
     pages: u32,
-    /// Where the page that is being stored ends.
+    /// The end of the page being stored.
     next: Option<Bytes>,
 }
 
@@ -86,15 +85,14 @@ struct Bulk {
 struct Compare {
     leaves: Vec<u32>,
     join: Join,
-    /// To be asked of the source.
+    /// Keys to fetch from the source.
     wanted: Vec<Bytes>,
-    /// What the source cannot read.
     missing: UnreadableKeys,
 }
 
 impl Transfer {
-    /// A transfer to `place`, from where `checkpoint` ends. `owners` are all that are read from, the source and this store among
-    /// them or not.
+    /// Starts or resumes a transfer to preference list position `place`. `owners` are the primaries that serve reads;
+    /// they may include the source and this store.
     pub fn new(id: TransferId, place: usize, own: StoreId, owners: &[StoreId], checkpoint: Checkpoint) -> Transfer {
         let elsewhere = owners.iter().copied().filter(|&owner| owner != id.source && owner != own).collect();
         let Checkpoint { keys, bytes, .. } = checkpoint;
@@ -102,12 +100,10 @@ impl Transfer {
         Transfer { id, place, elsewhere, checkpoint, progress, stage: Stage::Freeze, storing: vec![] }
     }
 
-    /// Which one.
     pub fn id(&self) -> TransferId {
         self.id
     }
 
-    /// Where it is.
     pub fn phase(&self) -> Phase {
         match self.stage {
             Stage::Freeze => Phase::Freeze,
@@ -117,7 +113,6 @@ impl Transfer {
         }
     }
 
-    /// How far it is.
     pub fn progress(&self) -> Progress {
         self.progress
     }
@@ -135,7 +130,7 @@ impl Transfer {
         self.stage = Stage::Look(holding.leaves);
     }
 
-    /// Own leaves, before the bulk or after it.
+    /// Chooses the next stage from the local leaves, before or after the bulk copy.
     fn looked(&mut self, frozen: &Leaves, own: &Leaves) {
         let leaves = own.differing(frozen);
         let is_little = leaves.len() * FEW <= frozen.count();
@@ -149,7 +144,7 @@ impl Transfer {
         }
     }
 
-    /// Takes those of a page that belong to its place. Others hold the rest.
+    /// Queues the objects whose bucket's N includes this store's position.
     fn take(&mut self, objects: &[(Key, Bytes)], lookup: &dyn KeyLookup) {
         let belonging = objects.iter().filter(|(key, _)| self.place < lookup.replicas(key));
         self.storing.extend(belonging.cloned());
@@ -171,7 +166,7 @@ impl Transfer {
         }
     }
 
-    /// The page is durable: goes on to the next one, or to the proof.
+    /// Advances past a persisted page. Returns a checkpoint if one is due.
     fn turn_page(&mut self) -> Option<Checkpoint> {
         let Stage::Bulk(bulk) = &mut self.stage else { return None };
         let checkpoint = &mut self.checkpoint;
@@ -195,7 +190,7 @@ impl Transfer {
         self.take(&page.objects, lookup);
         match &mut self.stage {
             Stage::Bulk(bulk) => {
-                // What the source could not read differs in the leaves: the comparison sees to it.
+                // Records that the source could not read show up as differing leaves in the comparison.
                 bulk.next = page.next;
                 if self.storing.is_empty() {
                     return self.turn_page();
@@ -215,7 +210,7 @@ impl Transfer {
         let place = self.place;
         let Stage::Compare(compare) = &mut self.stage else { return };
         for Difference { stored, theirs, .. } in compare.join.read(page) {
-            // What only this store holds came by a write, and its quorum sees to it.
+            // A key that only this store has came from a later write, which has its own quorum.
             let Some(clock) = theirs else { continue };
             let belongs = Key::from_stored(&stored).is_some_and(|(_, key)| place < lookup.replicas(&key));
             match clock {
@@ -226,7 +221,8 @@ impl Transfer {
         }
     }
 
-    /// What was compared so far is settled as far as the source goes: turns to others for the rest, and ends when nothing is left.
+    /// Once the source has nothing more for this page, asks other primaries for unreadable keys. Finishes when no work
+    /// is left.
     fn settle(&mut self) {
         let Stage::Compare(compare) = &mut self.stage else { return };
         if !self.storing.is_empty() || !compare.wanted.is_empty() {

@@ -1,4 +1,4 @@
-//! A store gives back what it holds of a partition without a place.
+//! The state machine that hands a partition's data to its primaries and then drops the local copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,72 +13,72 @@ use crate::core::ring::Slice;
 use crate::core::version::Clock;
 use crate::mutant;
 
-/// Keys that are listed, compared and dropped together, roughly: what bounds the memory of a drain. A partition with more is gone through
-/// several times, some of its leaves each time.
+/// The approximate number of keys per pass, which bounds a drain's memory. A larger partition takes several passes,
+/// each over a range of leaves.
 const KEYS_AT_ONCE: u64 = if cfg!(test) { 16 } else { 1 << 16 };
-/// Keys dropped in one step.
+/// Keys dropped per step.
 const DROPS_MAX: usize = 128;
 
-/// What became of what was held when a drain began.
+/// The progress counters of a drain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Drained {
-    /// Keys that were held in the beginning.
+    /// Keys present at the start.
     pub keys: u64,
-    /// Dropped: every owner holds or covers them.
+    /// Keys dropped because every primary has or supersedes them.
     pub dropped: u64,
-    /// Objects sent to an owner that lacked them.
+    /// Objects sent to a primary that lacked them.
     pub sent: u64,
-    /// Their bytes.
     pub sent_bytes: u64,
-    /// Left, because they wait for somebody by a hint.
+    /// Keys kept because they have a hint.
     pub hinted: u64,
-    /// Left, because they changed meanwhile, or the store has a place of them by now.
+    /// Keys kept because they changed meanwhile, or this store became a primary for them.
     pub changed: u64,
-    /// Left, because all owners that are to have them are lost, and their heirs have no places yet.
+    /// Keys kept because all their primaries are lost and not yet replaced.
     pub orphaned: u64,
-    /// Left, because they cannot be read. Nothing can be done for them here, and nothing is deleted that cannot be read.
+    /// Keys kept because they are unreadable. A drain never deletes an unreadable record.
     pub unreadable: u64,
 }
 
 impl Drained {
-    /// Whether nothing is left that an owner could still get from here.
+    /// Whether nothing remains that a primary could still need.
     pub fn is_empty(&self) -> bool {
         self.hinted == 0 && self.changed == 0 && self.orphaned == 0
     }
 }
 
-/// The draining of one partition.
+/// The drain of one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Drain {
     partition: Partition,
     owners: Vec<Owner>,
     drained: Drained,
-    /// The leaves of this round.
+    /// The leaves of the current pass.
     round: std::ops::Range<usize>,
-    /// What is held in them: exactly what `sums` speaks of.
+    /// The keys in those leaves. `sums` covers exactly these.
     held: BTreeMap<Bytes, Clock>,
     sums: Leaves,
     stage: Stage,
 }
 
-/// Who must hold what is dropped.
+/// A primary that must have a version before it is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Owner {
     store: StoreId,
-    /// The first of its places, if it has one on each side of a motion.
+    /// Its position in the preference list; the earlier one if it has two during a rebalance.
     place: usize,
-    /// It is not waited for. What it held is gone for good, and its heir copies from the others; or this store leaves while it is down.
+    /// The drain skips it: either its data is lost and its replacement copies from the others, or it is down while this
+    /// store leaves.
     is_lost: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Stage {
     Look,
-    /// What is held is listed, after this key.
+    /// List the local keys after this one.
     List(Option<Bytes>),
-    /// One owner after the other is compared with that.
+    /// Compare the listing with the primary at this index.
     Owner(usize, Exchange),
-    /// What all of them hold is dropped.
+    /// Drop the versions that all primaries have.
     Drop,
     Done,
 }
@@ -86,21 +86,21 @@ enum Stage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Exchange {
     Leaves,
-    /// These leaves differ; after this key; it lacks these, as far as is lookup.
+    /// Fetch the primary's versions in the differing `leaves`. `lacking` shrinks as they match.
     Clocks {
         leaves: Vec<u32>,
         after: Option<Bytes>,
         lacking: BTreeSet<Bytes>,
     },
-    /// These are to be read here and sent.
+    /// Read these keys locally, to send them.
     Read(Vec<Bytes>),
-    /// These are under way, and those come next.
+    /// Send these objects, then read the remaining keys.
     Send(Vec<(Key, Bytes)>, Vec<Bytes>),
 }
 
 impl Drain {
-    /// A drain to the owners of `partition`, one of `partitions`; those of both sides if it is in motion. `lost` ones are not
-    /// waited for: what they held is gone for good, or they are told what they missed.
+    /// Drains to the partition's primaries, both old and new during a rebalance. Skips those in `lost`, which have lost
+    /// their data or will be notified of missed writes.
     pub fn new(partition: Partition, slice: &Slice, lost: &BTreeSet<StoreId>, partitions: u32) -> Drain {
         Drain {
             partition,
@@ -113,18 +113,16 @@ impl Drain {
         }
     }
 
-    /// Whether it goes to these owners, in whatever order.
+    /// Whether the drain has the same set of primaries as `slice` and `lost` describe.
     pub fn goes_to(&self, slice: &Slice, lost: &BTreeSet<StoreId>) -> bool {
         let set = |owners: &[Owner]| owners.iter().copied().collect::<BTreeSet<Owner>>();
         set(&self.owners) == set(&owners(slice, lost))
     }
 
-    /// Whether its next step drops something.
     pub fn is_dropping(&self) -> bool {
         self.stage == Stage::Drop
     }
 
-    /// How far it is; in the end, what became of everything.
     pub fn drained(&self) -> Drained {
         self.drained
     }
@@ -141,7 +139,7 @@ impl Drain {
         self.round.clone().map(|leaf| leaf as u32).collect()
     }
 
-    /// So many keys are held.
+    /// Starts the first pass, given the number of local keys.
     fn looked(&mut self, keys: u64) {
         self.drained.keys = self.drained.keys.max(keys);
         self.stage = if keys == 0 || self.owners.is_empty() { Stage::Done } else { Stage::List(None) };
@@ -174,13 +172,14 @@ impl Drain {
         self.end_of_round();
     }
 
-    /// Whether nobody is left of those who are to have a key.
+    /// Whether all of the key's primaries are skipped.
     fn is_orphaned(&self, stored: &Bytes, lookup: &dyn KeyLookup) -> bool {
         let places = Key::from_stored(stored).map_or(0, |(_, key)| lookup.replicas(&key));
         self.owners.iter().all(|owner| owner.is_lost || owner.place >= places)
     }
 
-    /// To the owner with this number, or the next one that is not lost, if there is anything for it.
+    /// The stage for the first primary from index `number` on that is not skipped, or `Drop` if there is none or
+    /// nothing to send.
     fn owner(&self, number: usize) -> Stage {
         match (number..self.owners.len()).find(|&number| !self.owners[number].is_lost) {
             Some(number) if !self.held.is_empty() => Stage::Owner(number, Exchange::Leaves),
@@ -188,7 +187,7 @@ impl Drain {
         }
     }
 
-    /// Where an owner's leaf agrees with what is listed here, it holds the same.
+    /// Compares a primary's leaves with the listing. A matching leaf proves that it has those keys.
     fn compared(&mut self, number: usize, theirs: &Leaves, lookup: &dyn KeyLookup) {
         let differing: BTreeSet<u32> = self.sums.differing(theirs).into_iter().collect();
         let place = self.owners[number].place;
@@ -229,7 +228,7 @@ impl Drain {
         if lacking.is_empty() { self.owner(number + 1) } else { Stage::Owner(number, Exchange::Read(lacking)) }
     }
 
-    /// Read here. What is not there any more, or cannot be read, is not dropped either.
+    /// Handles objects read locally. A key that has vanished or become unreadable is not dropped.
     fn objects(&mut self, page: Objects) {
         let Stage::Owner(number, Exchange::Read(keys)) = &self.stage else { return };
         let (number, rest) = (*number, left_of(keys, page.left_over.clone()));
@@ -248,7 +247,7 @@ impl Drain {
         };
     }
 
-    /// The owner holds durably what was sent.
+    /// The primary has persisted the objects sent.
     fn stored(&mut self) {
         let Stage::Owner(number, Exchange::Send(objects, rest)) = &mut self.stage else { return };
         self.drained.sent += objects.len() as u64;
@@ -270,7 +269,7 @@ impl Drain {
         self.drained.dropped += (some as u64).saturating_sub(kept);
     }
 
-    /// When everything of this round is dropped, goes on to the next one.
+    /// Starts the next pass once the current one has dropped all its keys.
     fn end_of_round(&mut self) {
         if self.stage != Stage::Drop || !self.held.is_empty() {
             return;
@@ -281,7 +280,7 @@ impl Drain {
     }
 }
 
-/// All owners of a partition.
+/// The partition's primaries, both old and new during a rebalance.
 fn owners(slice: &Slice, lost: &BTreeSet<StoreId>) -> Vec<Owner> {
     let mut owners: Vec<Owner> = vec![];
     for side in [&slice.owners[..], slice.others()] {
@@ -335,16 +334,16 @@ impl Work for Drain {
 
     fn failed(&mut self) {
         match &self.stage {
-            // A record may have become unreadable since it was listed: that must not keep the others. What else keeps them is found
-            // again.
+            // A record may have become unreadable since it was listed. List again, so that it does not block the other
+            // keys.
             Stage::Drop => self.begin_again(),
             Stage::Owner(_, Exchange::Read(_)) => {}
-            // Who does not answer is asked last, so that the others have everything soon.
+            // Move an unresponsive primary to the end, so that the others get the data first.
             &Stage::Owner(number, _) if self.owners[number + 1..].iter().any(|owner| !owner.is_lost) => {
                 self.owners[number..].rotate_left(1);
                 self.stage = self.owner(number);
             }
-            // A version must not be sent long after it was read.
+            // Read the objects again, because a version must not be sent long after it was read.
             Stage::Owner(number, Exchange::Send(objects, rest)) => {
                 let keys = objects.iter().map(|(key, _)| key.stored(self.partition)).chain(rest.iter().cloned());
                 self.stage = Stage::Owner(*number, Exchange::Read(keys.collect()));

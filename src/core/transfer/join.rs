@@ -1,4 +1,4 @@
-//! Two listings of the same leaves, in key order and in pages that end at different keys, seen side by side.
+//! A merge join of two sorted, paginated version listings whose pages end at different keys.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::work::Versions;
 use crate::core::version::Clock;
 
-/// How far a listing was read.
+/// How far a listing has been read.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Reach {
     Nothing,
@@ -15,8 +15,7 @@ enum Reach {
     Everything,
 }
 
-/// A key that is not held in the same version on both sides. A side that holds nothing of it has `None`, one whose record cannot be
-/// read no version.
+/// A key whose versions differ. For each side, `None` means no record and `Some(None)` an unreadable one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::core) struct Difference {
     pub stored: Bytes,
@@ -24,25 +23,24 @@ pub(in crate::core) struct Difference {
     pub ours: Option<Option<Clock>>,
 }
 
-/// Reads another store's listing to its end, with what is held here beside it. Holds about one page of each.
+/// Compares a peer's listing with the local one, keeping about one page of each in memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::core) struct Join {
     theirs: Vec<(Bytes, Option<Clock>)>,
     theirs_reach: Reach,
     ours: BTreeMap<Bytes, Option<Clock>>,
     ours_reach: Reach,
-    /// Whether what was read of theirs has been compared.
+    /// Whether the peer's current page has been compared.
     is_settled: bool,
 }
 
-/// What a join needs to go on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::core) enum NextPage {
-    /// Their next page, after this key.
+    /// The peer's next page, after this key.
     Theirs(Option<Bytes>),
-    /// The next page of what is held here, after this key.
+    /// The next local page, after this key.
     Ours(Option<Bytes>),
-    /// Nothing: everything was compared.
+    /// The comparison is complete.
     Nothing,
 }
 
@@ -78,8 +76,8 @@ impl Join {
         }
     }
 
-    /// The page that it needs. Returns what is not held in the same version on both sides, or cannot be read by them, once that is
-    /// known, in key order.
+    /// Takes the page that `needs` asked for. Once both sides cover the peer's page, returns in order the keys that
+    /// differ or that the peer cannot read.
     pub fn read(&mut self, page: Versions) -> Vec<Difference> {
         if self.is_settled {
             self.theirs = page.clocks;
@@ -145,7 +143,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_a_comparison_at_once_finds(
+        fn a_paged_join_matches_a_full_comparison(
             theirs in held(), ours in held(), sizes in proptest::collection::vec(1..7usize, 1..20),
         ) {
             let (mut join, mut found, mut sizes) = (Join::begin(), vec![], sizes.into_iter().cycle());

@@ -1,4 +1,4 @@
-//! Records that the source cannot read.
+//! Fetches records that a transfer's source cannot read from the other primaries.
 
 use std::collections::BTreeSet;
 
@@ -7,35 +7,36 @@ use bytes::Bytes;
 use super::work::{Objects, left_of};
 use crate::core::key::Key;
 
-/// How often another owner is asked before the next one is. Nobody who is away holds a transfer up for a bad record.
+/// Attempts per primary. An unavailable primary must not block a transfer over a corrupt record.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Keys of which the source has a record that it cannot read. All other owners are asked for them, one after the other: each may
-/// know of a write that the others do not.
+/// Keys whose records the source cannot read. Every other primary is asked in turn, because each may have a write that
+/// the others lack.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct UnreadableKeys {
     keys: Vec<Bytes>,
-    /// Of these, what the one who is asked has not answered for.
+    /// The keys that the current primary has not responded for.
     asking: Vec<Bytes>,
-    /// Of these, what nobody has given so far.
+    /// The keys that no primary has returned so far.
     ungiven: BTreeSet<Bytes>,
-    /// How many others have had their turn.
+    /// The number of primaries already asked.
     asked: usize,
     attempts: u32,
 }
 
 impl UnreadableKeys {
-    /// Some more; not while others are asked.
+    /// Adds keys. Must not be called while primaries are being asked.
     pub fn add(&mut self, keys: Vec<Bytes>) {
         self.keys.extend(keys);
     }
 
-    /// Who is asked, counted from zero, and for what.
+    /// The index of the primary being asked, and the keys to request.
     pub fn asking(&self) -> Option<(usize, &[Bytes])> {
         (!self.asking.is_empty()).then_some((self.asked, &self.asking))
     }
 
-    /// Turns to the next of `others`, unless one is being asked. Returns how many keys none of them gave, when all were asked.
+    /// Moves to the next of `others` primaries unless a request is outstanding. After the last one, returns the number
+    /// of keys that none had.
     pub fn ask(&mut self, others: usize) -> u64 {
         if self.keys.is_empty() || !self.asking.is_empty() {
             return 0;
@@ -50,7 +51,7 @@ impl UnreadableKeys {
         std::mem::take(self).ungiven.len() as u64
     }
 
-    /// What the one who is asked gave.
+    /// Records the current primary's response.
     pub fn given(&mut self, page: Objects) {
         let given: BTreeSet<&Key> = page.objects.iter().map(|(key, _)| key).collect();
         self.ungiven.retain(|stored| Key::from_stored(stored).is_none_or(|(_, key)| !given.contains(&key)));
@@ -60,7 +61,6 @@ impl UnreadableKeys {
         }
     }
 
-    /// The one who is asked did not answer.
     pub fn failed(&mut self) {
         if self.asking.is_empty() {
             return;
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_asked_for_everything() {
+    fn every_primary_is_asked_for_every_key() {
         let mut missing = UnreadableKeys::default();
         missing.add(vec![stored("a"), stored("b"), stored("c")]);
         assert_eq!(missing.ask(2), 0);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_answer_is_passed_over() {
+    fn an_unresponsive_primary_is_skipped() {
         let mut missing = UnreadableKeys::default();
         missing.add(vec![stored("a")]);
         assert_eq!(missing.ask(1), 0);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn without_others_they_are_counted() {
+    fn without_other_primaries_the_keys_count_as_unreadable() {
         let mut missing = UnreadableKeys::default();
         missing.add(vec![stored("a")]);
         assert_eq!(missing.ask(0), 1);

@@ -1,27 +1,27 @@
-//! Bringing a partition to where the ring says that it belongs, decided step by step.
+//! State machines that move partition data during a rebalance.
 //!
-//! A ring change gives a partition new owners before they hold anything of it. From then on writes go to old and new owners alike;
-//! what was there before must be copied. Two kinds of work do that, and a third store may be the victim of neither's haste:
+//! A rebalance assigns a partition to new primaries before they have its data. New writes go to both the old and the
+//! new primaries, and existing data must be copied. There are two kinds of work:
 //!
-//! 1. *A store arrives* ([`Transfer`]). [`sources`] says from whom it copies: from the owner that it replaces if that is live and
-//!    in sync, else from all others, since any of them may be the only one left to know of a write. It begins when every live node
-//!    works with the new ring, so that no write is under way that will end at the old owners alone. Then it asks the source for
-//!    its Merkle leaves. That is the *freezing*: whatever the source holds durably at that moment must be held, or covered, here
-//!    in the end; what is written later comes by its own quorum. It pulls the bulk in key order, keeping a [`Checkpoint`] of how
-//!    far it is, and then proves the result: own leaves against the frozen ones, the versions of all keys in those that differ,
-//!    and the objects whose version differs. A leaf that agrees, or whose keys were all compared, is proven; no leaf is left out, so
-//!    one pass is enough, however much is written meanwhile.
-//! 2. *A store drains* ([`Drain`]). It holds keys of which it has no place: it has left, its arrival was turned back, or it was absent for
-//!    long. It compares what it holds with every present owner, sends what an owner lacks, and when all owners of a
-//!    key have acknowledged its version as durable, it drops that version and no other. An owner that is lost for good is not waited
-//!    for, if there is another: whoever takes its place copies from all who remain.
+//! 1. A [`Transfer`] copies the partition to a new primary. [`sources`] picks the primary being replaced if it is live
+//!    and in sync, and otherwise all other primaries, since any of them may have the only surviving copy of a write.
+//!    The transfer starts once every live node has acknowledged the new ring, so that no write in flight can reach only
+//!    the old primaries. It first *freezes* the source by fetching its Merkle leaves: the new primary must end up with
+//!    everything that was durable on the source at that moment, and later writes arrive through their own quorums. It
+//!    copies the data in key order, saving a [`Checkpoint`] as it goes. Finally it compares its leaves with the frozen
+//!    ones, compares key versions in the leaves that differ, and copies the differing objects. Every leaf is either
+//!    equal or compared key by key, so one pass suffices under any write load.
+//! 2. A [`Drain`] removes keys for which this store is not a primary, because it gave up the partition, its transfer
+//!    was rolled back, or it was absent for long. It compares its keys with every current primary and sends what each
+//!    lacks. When all of a key's primaries have persisted a version, it drops exactly that version. It skips a
+//!    permanently lost primary if another remains, because the replacement copies from the survivors.
 //!
-//! Both are [`Work`]: values that say what they want next ([`WorkStep`]) and are told what came of it. They know neither time nor links.
-//! Whoever executes them repeats a step that failed, after a pause; asks of all works together no more than [`Pace`] and [`Share`] allow; and
-//! picks whose turn it is by [`turn`]. At most one step of a work is under way, which bounds what it can make this node, and
-//! the other one, hold in memory: one page.
+//! Both implement [`Work`]: they return their next [`WorkStep`] and are given its result, with no clock or I/O. The
+//! executor retries failed steps with backoff, limits the total rate with [`Pace`] and [`Share`], and picks the next
+//! task with [`turn`]. Each task has at most one step in flight, so it uses at most one page of memory on either node.
 //!
-//! A record that its holder cannot read stops nothing. It is asked for at the other owners; if nobody can read it, it is counted.
+//! An unreadable record does not stop a transfer. It is requested from the other primaries, and counted if none can
+//! read it.
 
 mod checkpoint;
 mod copy;

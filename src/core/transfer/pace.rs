@@ -1,23 +1,23 @@
-//! How fast.
+//! A token bucket rate limiter.
 
 use std::time::Duration;
 
-/// A bucket of bytes that fills at a rate. What a page weighs is known only when it is there, so it may be overdrawn by what was
-/// under way, and then nothing begins until it is above zero again: over time the rate holds.
+/// A token bucket of bytes. A page's size is known only once it arrives, so the bucket can go into debt. No step starts
+/// until the debt is repaid, which keeps the average rate within the limit.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Pace {
     bytes_per_s_max: u64,
-    /// Bytes that may be asked for now; debt if negative.
+    /// The available bytes. Negative when in debt.
     level: i64,
-    /// When the level was last right. The caller's clock, from a beginning of its own.
+    /// When `level` was last updated, by the caller's clock.
     at: Duration,
 }
 
-/// The bucket holds what comes in so long: after a pause no more than that comes at once.
+/// The bucket's capacity, as time at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 
 impl Pace {
-    /// Full at `now`.
+    /// Starts with a full bucket.
     pub fn new(bytes_per_s_max: u64, now: Duration) -> Pace {
         let mut pace = Pace { bytes_per_s_max, level: 0, at: now };
         pace.level = pace.burst();
@@ -32,10 +32,10 @@ impl Pace {
         (time.as_micros().saturating_mul(self.bytes_per_s_max.into()) / 1_000_000).try_into().unwrap_or(i64::MAX)
     }
 
-    /// How long nothing may begin; zero if it may.
+    /// How long to wait before the next step.
     pub fn wait(&mut self, now: Duration) -> Duration {
         let came = self.bytes_in(now.saturating_sub(self.at));
-        // A rate so low that not one byte came: count on from the same moment.
+        // If less than one byte has accrued, leave `at` unchanged so that the fraction is not lost.
         if came > 0 {
             self.level = self.level.saturating_add(came).min(self.burst());
             self.at = now;
@@ -47,7 +47,6 @@ impl Pace {
         Duration::from_micros((missing as u128 * 1_000_000).div_ceil(self.bytes_per_s_max.max(1).into()) as u64)
     }
 
-    /// So many bytes were moved.
     pub fn spend(&mut self, bytes: u64) {
         self.level = self.level.saturating_sub_unsigned(bytes);
     }
@@ -75,7 +74,7 @@ mod tests {
             }
             let seconds = (now - begun).as_secs_f64();
             let last = *pages.last().unwrap_or(&0) as f64;
-            // All but the last page, which was paid for by nobody yet, in the time at the rate, give or take a burst.
+            // All pages but the last, which is still unpaid, must match the rate to within one burst.
             let (least, most) = ((total as f64 - last) / rate as f64 - 0.11, total as f64 / rate as f64 + 0.01);
             prop_assert!(least <= seconds && seconds <= most, "{least} <= {seconds} <= {most}");
         }

@@ -1,55 +1,54 @@
-//! For how much of the time.
+//! Limits the share of time that transfers take from a node that is serving requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Pace, Whom};
 
-/// Limits for how much of the time steps keep stores busy, while there are requests. A step takes longer when one of its two stores has
-/// much else to do, and the pause that follows grows with it. What the quickest step with a store took is the way there and back, which
-/// keeps nobody busy: stores on another continent are not asked less often for that. Steps that are under way together count once: they wait
-/// for each other, too.
+/// A duty-cycle limit on steps, applied only while the node has requests.
+///
+/// A step takes longer when either store is busy, and the pause after it grows in proportion. The fastest step seen
+/// with a store is taken as the network round trip and is not charged, so distant stores are not slowed further.
+/// Overlapping steps are charged once, because they also wait for each other.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Share {
     busy_us: Pace,
     quickest: BTreeMap<Whom, Duration>,
-    /// How many requests there were, and when the last of them was noticed.
+    /// The request count, and when it last changed.
     requests: (u64, Duration),
-    /// Until when time was counted.
+    /// The time up to which steps have been charged.
     counted: Duration,
 }
 
-/// How much of a [`Share`] something may take.
+/// How much of a [`Share`] a task may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Haste {
-    /// All of it.
     Full,
-    /// Half of it.
     Half,
 }
 
 impl Share {
-    /// So many percent; with 100 there are no pauses.
+    /// At 100 percent there are no pauses.
     pub fn new(percent: u32, now: Duration) -> Share {
-        // A percent of a second are ten thousand microseconds.
+        // One percent of a second is 10,000 microseconds.
         let busy_us_per_s = if percent >= 100 { u64::MAX } else { u64::from(percent) * 10_000 };
         let busy_us = Pace::new(busy_us_per_s, now);
         Share { busy_us, quickest: BTreeMap::new(), requests: (0, now), counted: now }
     }
 
-    /// How long nothing may begin; zero if it may.
+    /// How long to wait before the next step.
     pub fn wait(&mut self, now: Duration) -> Duration {
         self.busy_us.wait(now)
     }
 
-    /// So many requests were served here, ever. To be said before each [`Share::spend`].
+    /// Updates the total number of requests served. Call it before each [`Share::spend`].
     pub fn served(&mut self, requests: u64, now: Duration) {
         if self.requests.0 != requests {
             self.requests = (requests, now);
         }
     }
 
-    /// A step with a store is over. It counts if requests came meanwhile: otherwise it kept nobody waiting.
+    /// Charges a finished step, unless no request arrived while it ran.
     pub fn spend(&mut self, whom: Whom, began: Duration, now: Duration, haste: Haste) {
         let took = now.saturating_sub(began);
         let quickest = self.quickest.entry(whom).or_insert(took);
@@ -78,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_follows_work_and_not_the_way() {
+    fn the_round_trip_is_not_charged() {
         let mut share = Share::new(50, ms(0));
         for _ in 0..100 {
             share.spend(STORE, ms(0), ms(80), Haste::Full);
@@ -86,14 +85,14 @@ mod tests {
         assert_eq!(share.wait(ms(0)), ms(0), "it is far away");
         share.served(1, ms(100));
         share.spend(STORE, ms(0), ms(230), Haste::Half);
-        // 150 ms of work count twice. 50 were saved up, and each of the other 250 takes two.
+        // 150 ms of work is charged twice. The burst covers 50 ms, and the other 250 ms take twice as long to repay.
         let wait = share.wait(ms(0));
         assert!((ms(500)..ms(501)).contains(&wait), "{wait:?}");
         assert_eq!(share.wait(wait), ms(0));
     }
 
     #[test]
-    fn what_happens_at_once_counts_once() {
+    fn overlapping_steps_are_charged_once() {
         let mut share = Share::new(50, ms(0));
         share.served(1, ms(1));
         share.spend(STORE, ms(0), ms(10), Haste::Full);
@@ -101,13 +100,13 @@ mod tests {
         for end in [200, 210, 250] {
             share.spend(STORE, ms(100), ms(end), Haste::Full);
         }
-        // From 110 to 250, less the 50 that were saved up.
+        // From 110 to 250 ms, less the burst of 50 ms.
         let wait = share.wait(ms(0));
         assert!((ms(180)..ms(181)).contains(&wait), "{wait:?}");
     }
 
     #[test]
-    fn all_of_the_time_is_all_of_it() {
+    fn a_full_share_never_pauses() {
         let mut share = Share::new(100, ms(0));
         share.served(1, ms(1));
         share.spend(STORE, ms(0), ms(1), Haste::Full);

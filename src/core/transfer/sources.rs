@@ -1,47 +1,45 @@
-//! From whom an arriving store copies.
+//! Chooses the stores from which a new primary copies a partition.
 //!
-//! Its place in a quorum could have acknowledged any write that its predecessor acknowledged. So it must come to hold what the
-//! predecessor holds; or, if that cannot be had, what all others hold together, because each write that the predecessor
-//! acknowledged was acknowledged by some of them as well, nobody knows which. Who is lost for good is not waited for: what it alone
-//! held is gone. An empty set of sources proves nothing and never completes a transfer.
+//! The new primary inherits its predecessor's role in past quorums, so it needs every write that the predecessor
+//! acknowledged. It copies from the predecessor if possible. Otherwise it copies from all other primaries, because it
+//! is unknown which of them also acknowledged each write. A permanently lost store is not waited for, and data that
+//! only it had is gone. An empty set of sources never completes a transfer.
 
 use std::collections::BTreeSet;
 
 use crate::core::id::StoreId;
 use crate::core::ring::{Motion, Slice};
 
-/// Whether a store can be copied from.
+/// Whether a store can be a source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// It is live, and holds what it acknowledged.
+    /// It is live and has every write that it acknowledged.
     Good,
-    /// It is not live.
     Down,
-    /// It may have lost what it acknowledged, and has not yet compared itself with the other owners.
+    /// It may have lost acknowledged writes and has not been repaired yet.
     NeedsSync,
-    /// What it held is gone for good: its node came with another store, or an operator declared it destroyed.
+    /// Its data is permanently lost: it was replaced, or an operator declared it lost.
     Lost,
 }
 
-/// From whom to copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Sources {
-    /// From each of these, all they hold. Never empty.
+    /// Copy everything from each of these. Never empty.
     From(Vec<StoreId>),
-    /// From nobody yet: these are needed, and each is not as it should be.
+    /// Wait, because these stores are needed and are not usable.
     Waiting(Vec<(StoreId, Condition)>),
-    /// There is no owner left to copy from. Only an operator can decide what to do.
+    /// No primary is left to copy from. An operator must intervene.
     Nobody,
 }
 
-/// The place at which `store` arrives in a partition: it is to have it, and has it not yet.
+/// The preference list position that `store` is moving into, if any.
 pub fn arrival_place(slice: &Slice, store: StoreId) -> Option<usize> {
     let Some(Motion::Pending(arriving)) = &slice.motion else { return None };
     let place = arriving.iter().position(|&member| member == store)?;
     (slice.owners.get(place) != Some(&store)).then_some(place)
 }
 
-/// From whom `store`, which arrives at `place`, is to copy.
+/// The sources for `store`, which is moving into position `place`.
 pub fn sources(slice: &Slice, store: StoreId, place: usize, condition: impl Fn(StoreId) -> Condition) -> Sources {
     let predecessor = predecessor(slice, store, place);
     if let Some(predecessor) = predecessor
@@ -55,7 +53,7 @@ pub fn sources(slice: &Slice, store: StoreId, place: usize, condition: impl Fn(S
     let unfit: Vec<_> = remaining.iter().map(|&owner| (owner, condition(owner))).collect();
     let unfit: Vec<_> = unfit.into_iter().filter(|(_, condition)| *condition != Condition::Good).collect();
     match (remaining.is_empty(), predecessor) {
-        // Nobody else ever had it: the predecessor may come back.
+        // No other primary has the data, so wait for the predecessor to return.
         (true, Some(predecessor)) => Sources::Waiting(vec![(predecessor, condition(predecessor))]),
         (true, None) => Sources::Nobody,
         (false, _) if unfit.is_empty() => Sources::From(remaining),
@@ -66,7 +64,7 @@ pub fn sources(slice: &Slice, store: StoreId, place: usize, condition: impl Fn(S
     }
 }
 
-/// Whether a store that arrives at `place` holds everything that is not lost, when its transfers from `done` are complete.
+/// Whether the completed transfers from `done` give `store` all data that is not lost.
 pub fn has_arrived(
     slice: &Slice,
     store: StoreId,
@@ -82,7 +80,7 @@ pub fn has_arrived(
     !remaining.is_empty() && remaining.iter().all(|owner| done.contains(owner))
 }
 
-/// Who has the place now. A place that is new has nobody.
+/// The store currently at `place`. A newly added position has none.
 fn predecessor(slice: &Slice, store: StoreId, place: usize) -> Option<StoreId> {
     slice.owners.get(place).copied().filter(|&owner| owner != store)
 }
@@ -120,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_to_have_a_place_that_it_has_not_arrives() {
+    fn only_a_store_with_a_new_position_arrives() {
         let slice = pending(&[1, 2, 3], &[1, 9, 3]);
         let place = |store| arrival_place(&slice, StoreId(store));
         assert_eq!((place(9), place(1), place(2), place(7)), (Some(1), None, None, None));
@@ -130,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn it_copies_from_its_predecessor_or_from_everybody_else() {
+    fn the_source_is_the_predecessor_or_all_other_primaries() {
         let slice = pending(&[1, 2, 3], &[1, 9, 3]);
         assert_eq!(from(&slice, &[]), Sources::From(stores(&[2])));
         assert_eq!(from(&slice, &[(1, Down), (3, Down)]), Sources::From(stores(&[2])), "it alone is enough");
@@ -141,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_lost_is_not_waited_for() {
+    fn lost_stores_are_not_waited_for() {
         let slice = pending(&[1, 2, 3], &[1, 9, 3]);
         assert_eq!(from(&slice, &[(2, Lost), (3, Lost)]), Sources::From(stores(&[1])));
         assert_eq!(from(&slice, &[(2, Down), (3, Lost)]), Sources::From(stores(&[1])));
@@ -150,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_place_copies_from_everybody() {
+    fn a_new_position_copies_from_all_primaries() {
         let slice = pending(&[1, 2], &[1, 2, 9]);
         assert_eq!(from(&slice, &[]), Sources::From(stores(&[1, 2])));
         assert_eq!(from(&slice, &[(1, Down)]), Sources::Waiting(vec![(StoreId(1), Down)]));
     }
 
     #[test]
-    fn nobody_is_no_source() {
+    fn an_empty_source_set_never_completes() {
         let alone = pending(&[1], &[9]);
         assert_eq!(from(&alone, &[(1, Down)]), Sources::Waiting(vec![(StoreId(1), Down)]));
         let nothing = pending(&[], &[9]);

@@ -1,4 +1,4 @@
-//! Simulated stores, between which works go on while others write and everything may fail.
+//! Tests of transfers and drains between simulated stores, with concurrent writes and failures.
 
 mod copying;
 mod draining;

@@ -1,29 +1,28 @@
-//! Whose turn it is.
+//! Picks the next background task to run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::work::Whom;
 
-/// A work that has no step under way.
+/// A task with no step in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Candidate<I> {
-    /// Which one.
     pub id: I,
-    /// Whose disk it burdens most: a transfer's source; this store, for a drain.
+    /// The store whose disk it loads most: the source for a transfer, this store for a drain.
     pub burdens: Whom,
-    /// Whether it has done anything yet.
     pub is_begun: bool,
-    /// It failed, or must wait, and is to be left alone until then.
+    /// The end of its backoff.
     pub not_before: Duration,
-    /// When its last step ended. Who has waited longest comes first.
+    /// When its last step ended.
     pub idle_since: Duration,
 }
 
-/// The next one to do a step, while steps that burden `busy` are under way; `None` while `at_once_max` are, or nobody can.
+/// Picks a ready task. `busy` lists the store that each step in flight loads. Returns `None` if `at_once_max` steps are
+/// in flight or no task is ready.
 ///
-/// Whoever burdens the least burdened store comes first, so that no source is asked by all while another is idle. Among those,
-/// what is begun goes before what is not: at most `at_once_max` are half done, unless some of them must wait.
+/// The task on the least loaded store wins, so that no source is overloaded while another is idle. Ties go to started
+/// tasks, so that at most `at_once_max` are partly done unless some are blocked, and then to the longest idle.
 pub fn turn<I: Copy + Ord>(
     now: Duration,
     candidates: impl IntoIterator<Item = Candidate<I>>,
@@ -60,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_begun_is_finished_first() {
+    fn started_tasks_go_first() {
         let waiting = [candidate(1, 1, false), candidate(2, 1, true)];
         assert_eq!(pick(&waiting, &[], 2), Some(2));
     }
@@ -73,21 +72,21 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_binds() {
+    fn the_concurrency_limit_applies() {
         let waiting = [candidate(1, 1, true)];
         assert_eq!(pick(&waiting, &[1, 2], 2), None);
         assert_eq!(pick(&waiting, &[1], 2), Some(1));
     }
 
     #[test]
-    fn who_must_wait_is_passed_over() {
+    fn tasks_in_backoff_are_skipped() {
         let waits = Candidate { not_before: Duration::from_secs(2), ..candidate(1, 1, true) };
         assert_eq!(pick(&[waits, candidate(2, 1, false)], &[], 2), Some(2));
         assert_eq!(pick(&[waits], &[], 2), None);
     }
 
     #[test]
-    fn who_has_waited_longest_comes_first() {
+    fn the_longest_idle_task_goes_first() {
         let later = Candidate { idle_since: Duration::from_millis(5), ..candidate(1, 1, true) };
         assert_eq!(pick(&[later, candidate(2, 1, true)], &[], 2), Some(2));
     }

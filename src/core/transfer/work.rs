@@ -1,7 +1,6 @@
-//! What works want and are told.
+//! The interface between the transfer, drain and anti-entropy state machines and their executor.
 //!
-//! The questions are those that stores answer each other about a whole partition. Keys are named in their
-//! [stored form](crate::core::key::Key::stored), in whose order a partition is read.
+//! Keys are given in their [stored form](crate::core::key::Key::stored), which is also the scan order of a partition.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,108 +11,95 @@ use crate::core::key::Key;
 use crate::core::merkle::{Leaves, Sums};
 use crate::core::version::Clock;
 
-/// Keys that one question names at most.
+/// Keys per request.
 const KEYS_MAX: usize = 512;
 
-/// The first of these keys, as many as one question names.
+/// As many leading keys as fit in one request.
 pub(in crate::core) fn page_of(keys: &[Bytes]) -> Vec<Bytes> {
     keys[..keys.len().min(KEYS_MAX)].to_vec()
 }
 
-/// What is left of these keys when the first ones were asked for, and some of them did not fit into the answer.
+/// The keys still to fetch after one request: those that did not fit in the response, then those not yet requested.
 pub(in crate::core) fn left_of(keys: &[Bytes], left_over: Vec<Bytes>) -> Vec<Bytes> {
     let unasked = &keys[keys.len().min(KEYS_MAX)..];
     left_over.into_iter().chain(unasked.iter().cloned()).collect()
 }
 
-/// Who is meant.
+/// The store that a step addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Whom {
-    /// This store.
     Own,
-    /// Another one.
     Peer(StoreId),
 }
 
-/// A question about a partition.
+/// A read request about a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ask {
-    /// What do you hold, in leaves? Answered by [`WorkAnswer::Holding`].
+    /// All Merkle leaves. The result is [`WorkAnswer::Holding`].
     Leaves,
-    /// What are the sums of these nodes of your tree? Answered by [`WorkAnswer::Sums`].
+    /// The sums of some Merkle tree nodes. The result is [`WorkAnswer::Sums`].
     Sums {
-        /// Which level, counted from the root.
+        /// The level, counted from the root.
         depth: u32,
-        /// The nodes' numbers in it.
+        /// Node indexes within that level.
         nodes: Vec<u32>,
     },
-    /// Which versions do you hold of the keys in these leaves, after this one? Answered by [`WorkAnswer::Versions`].
+    /// A page of the key versions in some leaves. The result is [`WorkAnswer::Versions`].
     Clocks {
-        /// The leaves, in order.
+        /// In ascending order.
         leaves: Vec<u32>,
-        /// Begin after this stored key.
         after: Option<Bytes>,
     },
-    /// What do you hold after this key, whole? Answered by [`WorkAnswer::Objects`].
-    Pull {
-        /// Begin after this stored key.
-        after: Option<Bytes>,
-    },
-    /// What do you hold of these keys, whole? Answered by [`WorkAnswer::Objects`].
-    Objects {
-        /// Stored keys.
-        keys: Vec<Bytes>,
-    },
+    /// A page of whole objects in key order. The result is [`WorkAnswer::Objects`].
+    Pull { after: Option<Bytes> },
+    /// The whole objects of these stored keys. The result is [`WorkAnswer::Objects`].
+    Objects { keys: Vec<Bytes> },
 }
 
-/// What a work wants next. The same until it is told what came of it; each step may be repeated.
+/// A state machine's next step. It stays the same until the result is supplied, and is safe to repeat.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WorkStep {
-    /// Ask this.
     Ask(Whom, Ask),
-    /// Have these merged and held durably. Answered by [`WorkAnswer::Stored`] when all of them are.
+    /// Merge and persist these objects. The result is [`WorkAnswer::Stored`] once all are durable.
     Store(Whom, Vec<(Key, Bytes)>),
-    /// Drop these versions here, unless a key has another one by now or waits for somebody. Answered by [`WorkAnswer::Dropped`].
+    /// Drop these local versions, except keys that have changed or have a hint. The result is [`WorkAnswer::Dropped`].
     Drop(Vec<(Key, Clock)>),
-    /// It is complete.
     Done,
 }
 
-/// What a store holds of a partition, durably and at one moment.
+/// A point-in-time summary of a store's durable data in a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Holding {
-    /// In leaves.
     pub leaves: Leaves,
-    /// Keys.
     pub keys: u64,
     /// Bytes of keys and records.
     pub bytes: u64,
 }
 
-/// Durable versions of some keys, in key order.
+/// A page of durable key versions, in key order.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Versions {
-    /// The stored key and its version; `None` for a record that cannot be read.
+    /// Each stored key with its version, or `None` if its record is unreadable.
     pub clocks: Vec<(Bytes, Option<Clock>)>,
-    /// Where to go on; `None` at the end. A page may be empty and yet have one.
+    /// The cursor for the next page, or `None` at the end. An empty page can have one.
     pub next: Option<Bytes>,
 }
 
-/// Objects of some keys, in key order if a partition was pulled, else in the order asked for.
+/// A page of objects, in key order for [`Ask::Pull`] and otherwise in request order.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Objects {
-    /// Each with its object, encoded. What is not there is not here.
+    /// The encoded objects. Keys that do not exist are omitted.
     pub objects: Vec<(Key, Bytes)>,
-    /// Stored keys of records that cannot be read.
+    /// The stored keys of unreadable records.
     pub unreadable: Vec<Bytes>,
-    /// Stored keys that were asked for and did not fit.
+    /// Requested keys that did not fit in the page.
     pub left_over: Vec<Bytes>,
-    /// Where to go on pulling; `None` at the end, and if keys were asked for. A page may be empty and yet have one.
+    /// The cursor for the next [`Ask::Pull`]. `None` at the end and for [`Ask::Objects`]. An empty page can have one.
     pub next: Option<Bytes>,
 }
 
 impl Objects {
-    /// Bytes of its keys and objects.
+    /// The size of the keys and objects in bytes.
     pub fn weight(&self) -> usize {
         let object = |(key, object): &(Key, Bytes)| key.bucket.len() + key.name.len() + object.len();
         let named = self.unreadable.iter().chain(&self.left_over);
@@ -121,45 +107,38 @@ impl Objects {
     }
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WorkAnswer {
-    /// Of [`Ask::Leaves`].
     Holding(Holding),
-    /// Of [`Ask::Sums`].
     Sums(Sums),
-    /// Of [`Ask::Clocks`].
     Versions(Versions),
-    /// Of [`Ask::Pull`] and [`Ask::Objects`].
     Objects(Objects),
-    /// Of [`WorkStep::Store`]: all of it is durable.
     Stored,
-    /// Of [`WorkStep::Drop`]: done, but for so many keys that were not as expected.
     Dropped {
-        /// How many are held as before.
+        /// The number of keys that were not dropped.
         kept: u64,
     },
 }
 
-/// What a work may look up.
+/// The facts about a key that a state machine needs from its executor.
 pub trait KeyLookup {
-    /// How many owners the key's bucket has: those of the first places.
+    /// The N of the key's bucket. The first N primaries of the partition store the key.
     fn replicas(&self, key: &Key) -> usize;
 
-    /// Whether this store keeps the key for somebody, by a hint. It stays until that one has it.
+    /// Whether this store has a hint for the key. A hinted key stays until it is delivered.
     fn is_hinted(&self, stored: &Bytes) -> bool;
 }
 
-/// Something that is done step by step.
+/// A state machine that an executor runs one step at a time.
 pub trait Work {
-    /// What to do next.
     fn next(&self) -> WorkStep;
 
-    /// What came of it. What is returned speaks only of what is durable already, and should be kept, now or a little later.
+    /// Supplies the step's result. A returned checkpoint covers only durable data and may be saved asynchronously.
     fn answered(&mut self, answer: WorkAnswer, lookup: &dyn KeyLookup) -> Option<Checkpoint>;
 
-    /// It failed, and [`Work::next`] says what to do after a pause: mostly the same again. What was to be sent to another store is read
-    /// anew: a version must not be sent long after it was read ([`crate::core::reap`]). What arrives here is stored as long as the
-    /// partition is in motion, when nothing of it is reaped.
+    /// Reports that the step failed. [`Work::next`] then returns the step to try after a delay, usually the same one.
+    /// Objects bound for a peer are read again, because a version must not be sent long after it was read
+    /// ([`crate::core::reap`]). Incoming transfer data need not be, because a partition is not reaped while it moves.
     fn failed(&mut self);
 }

@@ -1,7 +1,8 @@
-//! The audit log: the target `kv::audit` of the node's own.
+//! The audit log, written to the log target `kv::audit`.
 //!
-//! Strangers must not fill a disk, nor crowd out what users do: each kind of event has so many lines a second, and what is beyond is summed up.
-//! Administrative changes are never left out, and everything is counted.
+//! Each kind of event has its own limit of lines per second, so that unauthenticated clients can neither fill the disk
+//! nor crowd out other events. Suppressed lines are summarized. Administrative changes are never suppressed, and every
+//! event is counted in the metrics.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +16,6 @@ use crate::node::stats::{Counter, Stats};
 const TARGET: &str = "kv::audit";
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// What is told.
 #[derive(Clone, Copy)]
 pub(super) enum Event {
     Handshake,
@@ -28,7 +28,7 @@ pub(super) enum Event {
 impl Event {
     const ALL: [Event; 5] = [Event::Handshake, Event::Refused, Event::Login, Event::Denied, Event::Change];
 
-    /// Its first word, how grave it is, what counts it, and its lines in a window.
+    /// The line's first word, its log level, the event's counter and the line limit per window.
     fn kind(self) -> (&'static str, Level, Counter, u64) {
         match self {
             Event::Handshake => ("handshake", Level::Info, Counter::HandshakesFailed, 20),
@@ -42,7 +42,7 @@ impl Event {
 
 pub(super) struct Audit {
     stats: Arc<Stats>,
-    /// For each kind: when its window began, and the events since.
+    /// For each kind of event: the start of its current window and the number of events since.
     windows: [Mutex<(Moment, u64)>; Event::ALL.len()],
 }
 
@@ -63,7 +63,7 @@ impl Audit {
         Event::ALL.into_iter().for_each(|event| _ = self.add(event, 0));
     }
 
-    /// Answers the events of the present window, after summing up one that is over.
+    /// Adds events and returns the current window's total. An expired window is summarized and reset first.
     fn add(&self, event: Event, more: u64) -> u64 {
         let (word, level, _, lines_max) = event.kind();
         let mut window = self.windows[event as usize].lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Identity is at the other end of a connection.
+//! The identity and permissions of a connection's client.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,23 +14,25 @@ use crate::wire::access::{Login, Straggler};
 use crate::wire::net::Stream;
 use crate::wire::tls::Holder;
 
-/// Characters that are kept of what a program calls itself.
+/// A client's self-reported program name is truncated to this length.
 const PROGRAM_CHARS_MAX: usize = 64;
 
-/// Somebody identity asks. Cheap to clone; identity logs in anew is another one, so what he asked before is judged as whose it was.
+/// The identity under which requests are made. Cheap to clone.
+///
+/// Authenticating again creates a new `Caller`, so requests in flight keep the identity that they were sent with.
 #[derive(Clone)]
 pub struct Caller(Arc<Inner>);
 
 struct Inner {
     connection: Arc<Connection>,
     identity: Identity,
-    /// As what he is noted until he goes.
+    /// This caller's entry in the straggler list, released on drop.
     straggler: Option<Straggler>,
-    /// A restore is a request for each key, and one connection of the log.
+    /// A restore sends one request per key but gets a single audit log line.
     restores: Once,
 }
 
-/// What a connection shows by itself.
+/// What is known about a connection before authentication.
 struct Connection {
     guard: Arc<Guard>,
     door: &'static str,
@@ -40,23 +42,22 @@ struct Connection {
 }
 
 enum Identity {
-    /// Not logged in.
     Unauthenticated,
-    /// Nameless, on a node that is not locked.
+    /// Admitted without credentials by a node that does not require authentication.
     Anonymous,
-    /// By a certificate that says so.
+    /// Authenticated by an administrator certificate.
     Administrator(String),
     User {
         name: String,
-        /// `None`: by a certificate.
+        /// `None` if authenticated by certificate.
         secret: Option<Digest>,
-        /// Only under a planted fault.
+        /// Set only by the mutant `JudgeAtLoginOnly`.
         frozen: Option<Arc<Users>>,
     },
 }
 
 impl Caller {
-    /// A stranger identity has come to a door.
+    /// An unauthenticated caller on the listener named `door`.
     pub fn new(guard: &Arc<Guard>, door: &'static str, from: SocketAddr, stream: &Stream) -> Caller {
         let is_encrypted = matches!(stream, Stream::Encrypted(_));
         let connection = Connection { guard: guard.clone(), door, from, is_encrypted, holder: stream.holder() };
@@ -68,15 +69,12 @@ impl Caller {
         Caller(Arc::new(Inner { connection, identity, straggler, restores: Once::new() }))
     }
 
-    /// A stranger again.
+    /// An unauthenticated caller on the same connection.
     pub fn logged_out(&self) -> Caller {
         Caller::on(self.0.connection.clone(), Identity::Unauthenticated, None)
     }
 
-    /// Whether he is listened to at all.
-    ///
-    /// # Errors
-    /// [`Denied::Plain`].
+    /// Fails with [`Denied::Plain`] if the node requires TLS and the connection is unencrypted.
     pub fn is_heard(&self) -> Result<(), Denied> {
         match self.0.connection.guard.is_locked && !self.is_encrypted() {
             true => Err(self.refuse(None, Denied::Plain)),
@@ -107,10 +105,8 @@ impl Caller {
         Ok(caller)
     }
 
-    /// Lets him in as a node of this cluster, or of any while this one does not know its own. What is answered is kept while the link is open.
-    ///
-    /// # Errors
-    /// If he has not proven that, or has proven to be something else.
+    /// Authenticates the caller as a node of `cluster`, or of any cluster if that is `None`. Keep the returned caller
+    /// for as long as the connection is open.
     pub fn as_node(&self, cluster: Option<&str>, program: &str) -> Result<Caller, Denied> {
         self.is_heard()?;
         match &self.0.connection.holder {
@@ -133,10 +129,7 @@ impl Caller {
         Caller::on(connection, identity, straggler)
     }
 
-    /// Judges what he asks for; a denial is logged and counted.
-    ///
-    /// # Errors
-    /// If he is no user, or no longer, or lacks a grant.
+    /// Checks a permission against the current users. A denial is logged and counted.
     pub fn may(&self, need: Need) -> Result<(), Denied> {
         let denied = match self.with_grants(|grants| grants.meet(need)) {
             Ok(true) => return Ok(()),
@@ -147,7 +140,7 @@ impl Caller {
         Err(denied)
     }
 
-    /// The same in silence, to leave out of an answer what he has not asked for by name.
+    /// Like [`Caller::may`], but without logging. Used to filter results that the caller did not ask for by name.
     pub fn could(&self, need: Need) -> bool {
         self.with_grants(|grants| grants.meet(need)).unwrap_or(false)
     }
@@ -169,15 +162,15 @@ impl Caller {
         }
     }
 
-    /// Notes an administrative change in the audit log, with what connected of it.
+    /// Records an administrative change and its result in the audit log.
     pub fn changed<T>(&self, what: &str, result: &Result<T, impl fmt::Display>) {
         let outcome = result.as_ref().map_or_else(|error| format!("failed: {error}"), |_| "done".into());
         self.began(&format!("{what}: {outcome}"));
     }
 
-    /// The same for one that goes on after it is answered.
+    /// Records an administrative operation that continues after the response.
     pub fn began(&self, what: &str) {
-        // Paths and names are the caller's: none of them begins a connection.
+        // The text contains client input, which must not be able to forge a log line.
         self.record(Event::Change, self.name(), format_args!("{}", what.replace(char::is_control, " ")));
     }
 
@@ -185,7 +178,7 @@ impl Caller {
         self.0.restores.call_once(|| self.began("restore"));
     }
 
-    /// Notes that he is not let in, under the name that he gave.
+    /// Records a failed authentication under the user name that the client gave.
     pub fn refuse(&self, name: Option<&str>, denied: Denied) -> Denied {
         self.record(Event::Refused, name, format_args!("{denied}"));
         denied
@@ -193,32 +186,30 @@ impl Caller {
 
     fn record(&self, event: Event, name: Option<&str>, what: fmt::Arguments) {
         let Connection { guard, from, door, .. } = &*self.0.connection;
-        // What is no name may be a secret in the wrong place.
+        // An invalid user name may be a secret sent in the wrong field, so it is not logged.
         let name = name.map_or("-", |name| if is_name(name) { name } else { "?" });
         guard.audit.record(event, format_args!("user={name} from={from} door={door}: {what}"));
     }
 
-    /// Identity he has proven to be.
+    /// The authenticated name, if any.
     pub fn name(&self) -> Option<&str> {
         self.0.identity.name()
     }
 
-    /// Whether he has yet to log in.
+    /// Whether the caller has not authenticated yet.
     pub fn is_stranger(&self) -> bool {
         matches!(self.0.identity, Identity::Unauthenticated)
     }
 
-    /// Whether he speaks TLS.
     pub fn is_encrypted(&self) -> bool {
         self.0.connection.is_encrypted
     }
 
-    /// Whose certificate he has shown.
+    /// The subject of the client's certificate.
     pub fn holder(&self) -> Option<&Holder> {
         self.0.connection.holder.as_ref()
     }
 
-    /// Where he comes from.
     pub fn from(&self) -> SocketAddr {
         self.0.connection.from
     }

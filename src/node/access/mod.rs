@@ -1,13 +1,16 @@
-//! The one place that every door passes: who is there, and whether he may.
+//! Authentication and authorization, shared by the native, HTTP and Redis listeners.
 //!
-//! 1. A door shows each connection to the [`Guard`], and gets a [`Caller`] who is a stranger and may do nothing.
-//! 2. He [logs in](super::NodeHandle::log_in): by a name and a secret, by his certificate, or as anybody where the node is not locked.
-//! 3. Whatever a door wants of the node it asks in a caller's name (`requests`), and each time [`Caller::may`] judges by the users of
-//!    that moment. They are a published snapshot, as the ring is: no message is sent for them, and a change holds at once for connections that are open.
-//! 4. Logins, refusals and administrative changes go to the `audit` log. While a cluster is on its way to being locked, those who would then
-//!    be shut out are noted as `stragglers`.
+//! 1. A listener creates an unauthenticated [`Caller`] for each connection. It has no permissions.
+//! 2. The caller [authenticates](super::NodeHandle::log_in) with a user name and secret or with a client certificate. A
+//!    node that does not require authentication also admits anonymous callers.
+//! 3. The listener makes each request on behalf of a caller (`requests`), and [`Caller::may`] checks it against the
+//!    current users. Users are published as a snapshot, like the ring, so a check sends no message and a change applies
+//!    immediately to open connections.
+//! 4. Logins, denials and administrative changes go to the `audit` log. A node with TLS that does not require
+//!    authentication yet lists the clients that the requirement would lock out (`stragglers`).
 //!
-//! Requests that other nodes pass on were judged where they connected in. Certificates are verified at the handshake, and not again.
+//! A forwarded request is authorized only by the node that first received it. Certificates are verified only during the
+//! TLS handshake.
 
 mod audit;
 mod caller;
@@ -29,11 +32,11 @@ use crate::wire::tls::Tls;
 
 pub use caller::Caller;
 
-/// What all doors of a node judge by.
+/// The access control state that all of a node's listeners share.
 pub struct Guard {
-    /// The MembershipWatcher publishes them.
+    /// Published by the `MembershipWatcher`.
     pub(super) users: SharedUsers,
-    /// What they may do who are let in and are no users.
+    /// The grants of administrators and of admitted anonymous callers.
     everything: Grants,
     tls: Option<Tls>,
     is_locked: bool,
@@ -42,7 +45,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Knows no users yet.
+    /// A guard with no users yet.
     pub fn new(config: &NodeConfig, stats: Arc<Stats>) -> Arc<Guard> {
         Arc::new(Guard {
             users: SharedUsers::default(),
@@ -54,12 +57,12 @@ impl Guard {
         })
     }
 
-    /// Whether somebody is called so.
+    /// Whether a user with this name exists.
     pub fn knows(&self, user: &str) -> bool {
         self.users.load().by_name.contains_key(user)
     }
 
-    /// A connection has ended before it was known who is there.
+    /// Records a connection that ended before authentication.
     pub fn turned_away(&self, door: &str, from: SocketAddr, why: &dyn fmt::Display) {
         let why = why.to_string();
         self.audit.record(
@@ -68,7 +71,7 @@ impl Guard {
         );
     }
 
-    /// Tells the log what was left out of it, if that is due and no other line has done so.
+    /// Logs the summary of suppressed audit lines for every window that has expired.
     pub fn sum_up(&self) {
         self.audit.sum_up();
     }

@@ -1,6 +1,6 @@
-//! What doors ask of a node, each in a caller's name, and what it takes.
+//! The operations that listeners request on behalf of a caller, and the permission that each needs.
 //!
-//! The matches here name every case: a new kind of request does not compile before somebody has said who may make it.
+//! The matches here are exhaustive, so a new kind of request does not compile until it is assigned a permission.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,18 +30,19 @@ const ADMIN: Need = Need::All(Right::Admin);
 const WATCH: Need = Need::All(Right::Watch);
 
 impl NodeHandle {
-    /// Finds out who a caller is: by his name and secret, else by his certificate. `program` is what he calls himself.
+    /// Authenticates a caller by `login` if given, otherwise by its certificate. `program` is the client's
+    /// self-reported name.
     ///
     /// # Errors
-    /// If that is no user, or he shows neither to a node that is locked.
+    /// If the credentials match no user, or there are none and the node requires authentication.
     pub fn log_in(&self, caller: &Caller, program: &str, login: Option<&Login>) -> Result<Caller, Denied> {
         caller.log_in(&self.config.cluster.name, program, login)
     }
 
-    /// Makes a call of a request that has just come, for a Coordinator.
+    /// Authorizes a new request and reserves capacity for it, returning the call to pass to a coordinator.
     ///
     /// # Errors
-    /// A denial, or [`Failure::Overloaded`] if as much is in flight as may be.
+    /// A denial, or [`Failure::Overloaded`] if too many requests are in flight.
     pub fn admit(
         &self,
         caller: &Caller,
@@ -60,13 +61,13 @@ impl NodeHandle {
         Ok(Call { id, request, caller: answers, permit, arrived, deadline, forwarded: None })
     }
 
-    /// A page of the keys that the caller may read, with those that were `deleted` or without.
+    /// Lists one page of the keys that the caller may read, including deleted keys if `deleted` is set.
     ///
-    /// Others are not looked at, rather than left out: a cursor names the last key that was looked at. So a partition is listed once for
-    /// each prefix of his, in their order.
+    /// Forbidden keys must not be scanned at all, because a cursor reveals the last key scanned. Each partition is
+    /// therefore listed once per readable prefix, in prefix order.
     ///
     /// # Errors
-    /// A denial if he may read none of them, and those of [`List`].
+    /// A denial if the caller may read none of the keys, and the errors of [`List`].
     pub async fn list(
         &self,
         caller: &Caller,
@@ -96,10 +97,8 @@ impl NodeHandle {
         Ok(ListPage { keys: vec![], next, partitions_done: partitions_done + 1, partitions })
     }
 
-    /// A page of the names in all buckets, to find buckets by. Not for the caller's eyes: he is told of those that he [could](Caller::could) list.
-    ///
-    /// # Errors
-    /// As [`NodeHandle::list`].
+    /// Lists one page across all buckets, to discover bucket names. The result is unfiltered: show the caller only the
+    /// buckets that [`Caller::could`] allows.
     pub async fn survey(&self, caller: &Caller, request: ListRequest, deadline: Moment) -> Result<ListPage, Failure> {
         caller.may(Need::Buckets)?;
         self.page(request, false, deadline).await
@@ -113,10 +112,8 @@ impl NodeHandle {
         self.lister.send(List { request, deleted, deadline, permit }).await.unwrap_or(Err(Failure::ShuttingDown))
     }
 
-    /// How many keys a bucket has. Owners count whole buckets: who may read less is left to list what he may.
-    ///
-    /// # Errors
-    /// While the node stops.
+    /// Counts a bucket's keys. Replicas keep counts only for whole buckets, so for a caller with narrower read access
+    /// every partition is reported as unknown and has to be listed.
     pub async fn count(&self, caller: &Caller, bucket: Bytes, deadline: Moment) -> Result<Counted, Failure> {
         if !caller.could(Need::Bucket(Right::Read, &bucket)) {
             let unknown = (0..self.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
@@ -125,13 +122,10 @@ impl NodeHandle {
         self.lister.send(Count { bucket, deadline }).await.map_err(|_| Failure::ShuttingDown)
     }
 
-    /// A report.
-    ///
-    /// # Errors
-    /// A denial, and while the node stops.
+    /// Produces a report, or starts a repair or backup, if the caller has the permission.
     pub async fn show(&self, caller: &Caller, what: Inspect) -> Result<Inspection, Failure> {
         caller.may(match &what {
-            // Every client finds its way by it.
+            // Every client needs the ring to route requests.
             Inspect::Ring => Need::Login,
             Inspect::Locate(key) => Need::key(Right::Read, key),
             Inspect::Status | Inspect::Stats | Inspect::Tombstones(_) => WATCH,
@@ -152,22 +146,19 @@ impl NodeHandle {
         Ok(shown)
     }
 
-    /// How the node is, for a door's own use: whether it is ready is told to anybody.
+    /// The node's status without a permission check, for readiness probes.
     pub async fn own_status(&self) -> Option<Inspection> {
         self.inspector.send(Show(Inspect::Status)).await.ok()
     }
 
-    /// Asks the coordination service.
-    ///
-    /// # Errors
-    /// A denial, and those of [`GatewayConnection::perform`].
+    /// Authorizes a request to the coordination service and runs it with [`GatewayConnection::perform`].
     pub async fn ask_tree(
         caller: &Caller,
         gateway: &GatewayConnection,
         request: TreeRequest,
         within: Duration,
     ) -> Result<TreeAnswer, TreeFailure> {
-        // Without data, which may be anybody's secret.
+        // The audit text omits znode data, which may be secret.
         let (need, change) = match &request {
             TreeRequest::Buckets => (Need::Login, None),
             TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
@@ -185,24 +176,21 @@ impl NodeHandle {
         match (&mut answer, change) {
             (answer, Some(change)) => caller.changed(&change, answer),
             (Ok(TreeAnswer::Buckets(report)), _) => hide_others(caller, &mut report.buckets),
-            // It tells of what happened long after it was asked for.
+            // The permission may have been revoked while the watch was waiting.
             (Ok(TreeAnswer::Watched(_)), _) => caller.may(ADMIN)?,
             _ => {}
         }
         answer
     }
 
-    /// Shows or changes who comes in.
-    ///
-    /// # Errors
-    /// A denial, and those of the coordination service.
+    /// Shows or changes users and permissions, or reports on the listeners.
     pub async fn access(
         &self,
         caller: &Caller,
         request: AccessRequest,
         within: Duration,
     ) -> Result<AccessAnswer, TreeFailure> {
-        // The answer that names who is missing must arrive in time, too.
+        // Leave time to send the response that lists the nodes still missing the change.
         let until = now() + within.mul_f64(0.9);
         let (users, wait) = match request {
             AccessRequest::Doors => {
@@ -225,7 +213,7 @@ impl NodeHandle {
     }
 }
 
-/// Leaves out the buckets that the caller has nothing to do with.
+/// Removes the buckets on which the caller has no permission.
 fn hide_others(caller: &Caller, buckets: &mut Vec<(String, Bucket)>) {
     buckets.retain(|(name, _)| caller.could(Need::Properties(name.as_bytes())));
 }

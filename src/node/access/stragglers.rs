@@ -1,4 +1,5 @@
-//! Who still comes plain or nameless to a node that has a certificate, and would be shut out by locking it.
+//! Tracks clients that still connect unencrypted or anonymously to a node with TLS. Requiring authentication would lock
+//! them out.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,14 +8,14 @@ use std::time::Duration;
 use crate::node::env::{Moment, now};
 use crate::wire::access::{Straggler, StragglerReport};
 
-/// How long one is named after its last connection: some programs have one for each request.
+/// How long a client stays listed after its last connection closed. Some clients connect once per request.
 const REMEMBERED: Duration = Duration::from_secs(600);
-/// How many are remembered without a connection; those with one are bounded by `limits.connections_max`.
+/// Limit on disconnected clients. Connected ones are bounded by `limits.connections_max`.
 const GONE_MAX: usize = 256;
 
 type Clients = BTreeMap<Straggler, (u32, Moment)>;
 
-/// Each with its open connections, and when it closed one last.
+/// Each client with its number of open connections and the time it last closed one.
 #[derive(Default)]
 pub(super) struct Stragglers(Mutex<Clients>);
 

@@ -1,4 +1,4 @@
-//! An exchange that is carried out.
+//! An anti-entropy session as a task of the step executor.
 
 use std::time::Duration;
 
@@ -8,10 +8,9 @@ use crate::core::transfer::{Whom, Work};
 use crate::node::work::{AsWork, Id, Task};
 use crate::wire::report::ExchangeReport;
 
-/// An exchange that failed so often in a row is put off, for others to have its place.
+/// After this many consecutive failures an exchange is postponed, to free its slot.
 const FAILURES_MAX: u32 = 4;
 
-/// Which exchange.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ExchangeId {
     pub partition: Partition,
@@ -39,17 +38,16 @@ impl Id for ExchangeId {
     }
 }
 
-/// The exchange, and why.
 #[derive(Debug)]
 pub(super) struct Job {
     pub exchange: Box<Exchange>,
     pub due: Due,
-    /// Whether it looks at some keys only.
+    /// Whether the exchange is limited to one bucket.
     pub is_in_part: bool,
 }
 
 impl Job {
-    /// What a completed one comes to.
+    /// The result of a completed exchange.
     pub fn ended(&self) -> Ended {
         match self.exchange.is_whole() {
             _ if self.is_in_part => Ended::InPart,
@@ -65,7 +63,7 @@ impl AsWork for Job {
     }
 }
 
-/// What operators call a cause.
+/// These labels appear as values in JSON reports and must not change.
 pub(super) fn cause_label(cause: Cause) -> &'static str {
     match cause {
         Cause::Asked => "asked for",
@@ -77,17 +75,16 @@ pub(super) fn cause_label(cause: Cause) -> &'static str {
 }
 
 impl Task<ExchangeId, Job> {
-    /// Whether another one should have its place.
+    /// Whether the exchange has failed too often to keep its slot.
     pub(super) fn is_hopeless(&self) -> bool {
         self.failures >= FAILURES_MAX
     }
 
-    /// Whether it is about to store what was read too long ago.
+    /// Whether the next step would store objects that were read too long ago.
     pub(super) fn is_stale(&self, clock: Duration, version_age_max: Duration) -> bool {
         self.job.exchange.is_storing() && clock >= self.read_at + version_age_max
     }
 
-    /// As operators see it.
     pub(super) fn report(&self, with: NodeId) -> ExchangeReport {
         let exchanged = self.job.exchange.exchanged();
         ExchangeReport {

@@ -1,26 +1,25 @@
-//! What anti-entropy is told and asked.
+//! Messages of the anti-entropy actor.
 
 use actix::prelude::*;
 use bytes::Bytes;
 
 use crate::wire::report::AntiEntropyReport;
 
-/// Compare now, whatever the hour. Answered by how many pairs are to be compared.
+/// Starts a repair now, even during quiet hours. Returns the number of pairs to compare.
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "u64")]
 pub struct StartRepair {
-    /// Only keys of this bucket.
+    /// Limits the repair to this bucket.
     pub bucket: Option<Bytes>,
-    /// All pairs of this store, not only those that it leads.
+    /// Compares all of this store's pairs, not only those that it leads.
     pub all: bool,
 }
 
-/// How do things stand?
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "AntiEntropyReport")]
 pub struct ReportAntiEntropy;
 
-/// Look again, after what is being done.
+/// Re-evaluates the schedule after the messages already in the mailbox.
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "()")]
 pub(super) struct LookAgain;

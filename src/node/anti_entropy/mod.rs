@@ -1,12 +1,13 @@
-//! Anti-entropy: keeps what this store owns equal to what the other owners hold.
+//! The anti-entropy actor: repairs this store's partitions by comparing Merkle trees with the other primaries.
 //!
-//! It decides nothing by itself. [`Schedule`] says which pair of owners is compared next, from the ring, from who can be reached and from
-//! the marks in [`needs_sync`](super::replica::needs_sync); the exchange says what it wants, and [`super::work`] executes that (`steps`).
-//! What the actor adds is the clock: looks every second and whenever an exchange has ended, paces, keeps quiet hours, cuts off what
-//! has become too old, and has partitions read again to find what rotted.
+//! [`Schedule`] picks the next pair of primaries from the ring, reachability and the repair marks in
+//! [`needs_sync`](super::replica::needs_sync). The exchange state machine decides each step, and [`super::work`]
+//! executes it (`steps`). This actor adds timing. It checks the schedule every second and after each exchange, applies
+//! the throttle and quiet hours, aborts exchanges whose data is too old, and has partitions rescanned to detect bit
+//! rot.
 //!
-//! When a marked partition was compared with all others its mark is taken away, on disk as well, and the coordination service is reported,
-//! as it was of the mark.
+//! Once a marked partition has been compared with all its other primaries, the mark is cleared in memory, on disk and
+//! in the coordination service.
 
 mod job;
 pub mod messages;
@@ -42,46 +43,29 @@ use crate::core::anti_entropy::{Cause, Look, Mark, Rounds, Schedule, Throttle};
 use crate::core::id::{Partition, StoreId};
 use crate::storage::{Batch, Engine};
 
-/// How often it looks without being reported to.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it tells the coordination service again what is marked, in case that it was not reached.
+/// How often the marks are reported again while the coordination service disagrees.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What an AntiEntropy is made of.
 pub struct AntiEntropyParts {
-    /// This store.
     pub own: StoreId,
-    /// Limits and hours.
     pub config: Arc<Config>,
-    /// Whether the last stop was not an orderly one.
+    /// Whether the previous shutdown was unclean.
     pub is_unclean: bool,
-    /// The ring.
     pub ring: SharedRing,
-    /// Who can be reached.
     pub health: SharedHealth,
-    /// Whose data is gone.
     pub presence: Watched,
-    /// The partitions of which this store may miss something.
     pub needs_sync: Arc<NeedsSync>,
-    /// Where this store keeps things.
     pub engine: Arc<dyn Engine>,
-    /// The way to write to it.
     pub disk: Disk,
-    /// Keys that wait for others.
     pub hints: Arc<HintGauge>,
-    /// Who holds what is compared.
     pub replicas: Arc<Vec<Addr<Replica>>>,
-    /// Requests in flight.
     pub admission: Arc<Admission>,
-    /// Who tells the others what is marked.
     pub reports: Arc<dyn Reports>,
-    /// What it counts.
     pub stats: Arc<Stats>,
-    /// Its surroundings.
     pub env: Env,
 }
 
-/// The actor.
 pub struct AntiEntropy {
     parts: AntiEntropyParts,
     started: Moment,
@@ -92,15 +76,15 @@ pub struct AntiEntropy {
     run: Option<Run>,
     runs: u64,
     ticket: Ticket,
-    /// What the coordination service was reported, and when.
+    /// The marks last reported to the coordination service, and when.
     reported: (BTreeSet<Partition>, Duration),
-    /// Whether it is going to look, after what it is doing.
+    /// Whether a `LookAgain` is already queued.
     looks_soon: bool,
     alarm: Option<SpawnHandle>,
 }
 
 impl AntiEntropy {
-    /// Compares nothing until it knows a pool.
+    /// The actor is idle until `AskThrough` gives it a connection pool.
     pub fn new(parts: AntiEntropyParts) -> AntiEntropy {
         let config = &parts.config.node.anti_entropy;
         let ms = Duration::from_millis;
@@ -125,12 +109,11 @@ impl AntiEntropy {
         &self.parts.config.node.anti_entropy
     }
 
-    /// Since it started.
     fn clock(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// How urgent a comparison must be now.
+    /// The least urgent cause for which an exchange may start now.
     fn at_least(&self) -> Cause {
         let is_quiet = |hours: &crate::core::anti_entropy::QuietHours| hours.contain(self.parts.env.wall_ms());
         match self.config() {
@@ -140,7 +123,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Looks at the ring, at who can be reached and at the marks, ends what has no sense any more, and goes on.
+    /// Updates the schedule from the ring, reachability and marks, cancels obsolete exchanges and advances the rest.
     fn look(&mut self, ctx: &mut Context<Self>) {
         if !self.works.stores.can_ask() {
             return;
@@ -166,7 +149,7 @@ impl AntiEntropy {
         self.advance(ctx);
     }
 
-    /// These partitions hold what the others hold, durably.
+    /// Clears the marks of partitions that are durably in sync again.
     fn clear(&mut self, in_sync: Vec<(Partition, Mark)>, ctx: &mut Context<Self>) {
         let cleared = in_sync.iter().filter_map(|(partition, mark)| {
             let change = self.parts.needs_sync.clear(*partition, *mark)?;
@@ -180,7 +163,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Tells the others which partitions are marked, if the coordination service says otherwise; again after a while.
+    /// Reports the marked partitions if the coordination service has a different set.
     fn report_marks(&mut self, clock: Duration) {
         let marked: BTreeSet<Partition> = self.parts.needs_sync.list().keys().copied().collect();
         self.parts.stats.set(Gauge::NeedsSync, marked.len() as u64);
@@ -193,7 +176,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Has partitions read again whose turn it is.
+    /// Requests a rescan of the partitions that are due for verification.
     fn verify(&mut self) {
         let partitions = self.schedule.partitions();
         for number in self.verifying.due(self.clock(), partitions.len() as u64) {
@@ -205,13 +188,11 @@ impl AntiEntropy {
         self.works.stores.send();
     }
 
-    /// Every now and then.
     fn tick(&mut self, ctx: &mut Context<Self>) {
         self.look(ctx);
         self.verify();
     }
 
-    /// Looks when all that was sent to it before is done.
     fn look_soon(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.looks_soon, true) {
             ctx.notify(LookAgain);
@@ -251,7 +232,6 @@ impl Handler<StartRepair> for AntiEntropy {
     fn handle(&mut self, start: StartRepair, ctx: &mut Context<Self>) -> u64 {
         let clock = self.clock();
         let pairs = self.schedule.ask(clock, start.all);
-        // What is under way would not be compared as it is asked for now.
         self.works.retain(|_, _| false);
         self.runs += 1;
         let asked = pairs.len() as u64;
@@ -278,7 +258,7 @@ impl Handler<StoreEvent> for AntiEntropy {
     }
 }
 
-/// A mark is off the disk, or is not: then the next start makes one exchange too many.
+/// If clearing a mark was not persisted, the only cost is a redundant exchange after the next start.
 impl Handler<Flushed> for AntiEntropy {
     type Result = ();
 

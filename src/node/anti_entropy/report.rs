@@ -1,4 +1,4 @@
-//! How things stand, for operators.
+//! The anti-entropy status report.
 
 use super::AntiEntropy;
 use super::job::cause_label;
@@ -42,7 +42,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Why nothing goes on by itself.
+    /// Why scheduled exchanges are paused, if they are.
     fn waits_for(&self) -> Option<String> {
         match self.at_least() {
             Cause::Asked => Some("anti_entropy.enabled is false".into()),

@@ -1,4 +1,4 @@
-//! What an operator asked for, and how far it is.
+//! Progress of a repair requested by an operator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use bytes::Bytes;
 use crate::core::anti_entropy::{Exchanged, PairId, Schedule};
 use crate::wire::report::RepairReport;
 
-/// One demand. The next one takes its place.
+/// One requested repair. A new request replaces it.
 #[derive(Debug)]
 pub(super) struct Run {
     number: u64,
-    /// Only keys of this bucket.
+    /// Limits the repair to this bucket.
     pub bucket: Option<Bytes>,
     begun: Duration,
-    /// What came before the restart of the count is not here.
+    /// The number of pairs requested.
     all: u64,
     left: BTreeSet<PairId>,
     exchanged: Exchanged,
@@ -29,7 +29,7 @@ impl Run {
         Run { number, bucket, begun: now, all, left, exchanged: Exchanged::default(), ended }
     }
 
-    /// A pair was compared, whatever for. Counted if it was asked for.
+    /// Records a completed exchange if its pair is part of this repair.
     pub fn compared(&mut self, id: &PairId, exchanged: Exchanged, now: Duration) {
         if self.left.remove(id) {
             let sum = &mut self.exchanged;
@@ -44,7 +44,7 @@ impl Run {
         self.end(now);
     }
 
-    /// Pairs that there are no more need not be compared.
+    /// Drops the pairs that the schedule no longer lists as requested.
     pub fn look(&mut self, schedule: &Schedule, now: Duration) {
         self.left.retain(|id| schedule.is_asked(id));
         self.end(now);

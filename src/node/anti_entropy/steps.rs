@@ -1,4 +1,4 @@
-//! Carrying exchanges out.
+//! Starts anti-entropy exchanges, runs their steps and handles the results.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::core::transfer::Whom;
 use crate::node::stats::Counter;
 use crate::node::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, weight};
 
-/// Bytes of objects asked for at once.
+/// Bytes of objects per request.
 const PAGE_BYTES_MAX: u32 = 1 << 20;
 
 impl AntiEntropy {
-    /// Begins as much as may be under way now, and sees to it that it looks again when more may begin.
+    /// Starts as many steps as the limits allow, then sets a timer for the next opportunity.
     pub(super) fn advance(&mut self, ctx: &mut Context<Self>) {
         let at_once_max = self.config().at_once_max as usize;
         let mut wait = self.throttle.wait(self.clock());
@@ -29,7 +29,6 @@ impl AntiEntropy {
         self.set_alarm(wait, ctx);
     }
 
-    /// Begins exchanges that are due, as many as there is room for.
     fn begin(&mut self, at_once_max: usize) {
         while self.works.tasks.len() < at_once_max {
             let (clock, at_least) = (self.clock(), self.at_least());
@@ -63,7 +62,7 @@ impl AntiEntropy {
         Duration::from_millis(self.parts.config.node.timing.request_timeout_ms)
     }
 
-    /// Does what an exchange wants next, unless what it has in hand is too old: then it begins again after a pause.
+    /// Runs an exchange's next step, or postpones the exchange if the objects it has read are too old to store.
     fn step(&mut self, id: ExchangeId, ctx: &mut Context<Self>) {
         let (clock, patience) = (self.clock(), self.patience());
         let version_age_max = self.parts.config.node.reap.grace().version_age_max();
@@ -83,7 +82,7 @@ impl AntiEntropy {
         }
     }
 
-    /// These steps are over; others may follow.
+    /// Handles finished steps and starts the next ones.
     pub(super) fn landed(&mut self, landed: Vec<Landed<ExchangeId>>, ctx: &mut Context<Self>) {
         landed.into_iter().for_each(|landed| self.on_step_finished(landed));
         self.advance(ctx);
@@ -139,7 +138,6 @@ impl AntiEntropy {
         stats.add(Counter::ExchangeBytes, bytes);
     }
 
-    /// An exchange has come to its end.
     fn complete(&mut self, id: ExchangeId, ctx: &mut Context<Self>) {
         let (clock, Some(task)) = (self.clock(), self.works.tasks.remove(&id)) else { return };
         let Job { exchange, due, .. } = &task.job;
@@ -168,7 +166,7 @@ impl AntiEntropy {
         self.look_soon(ctx);
     }
 
-    /// How busy the node is with requests, of what it takes on at most.
+    /// The node's load: the fuller of the request limit and the disk queue, in percent.
     fn busy_percent(&self) -> u8 {
         let limits = &self.parts.config.node.limits;
         let part = |of: u64, all: u64| (of.saturating_mul(100) / all.max(1)).min(100) as u8;

@@ -1,4 +1,4 @@
-//! A AntiEntropy between real Replicas on disks in memory, with a ring made by hand and a pool that knows no sockets.
+//! Tests of the anti-entropy actor with real replicas, in-memory disks, a fixed ring and a fake connection pool.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ fn after_an_unclean_start_everything_is_compared() {
         world.reach(&[second, third]);
         let anti_entropy = world.anti_entropy(OLD, true, |_| {});
         world.until(|| world.counted(OLD, Counter::Exchanges) >= 17).await;
-        // One of both was first, and lacks what came from the other one.
+        // The peer that was compared first still lacks the objects received from the second.
         anti_entropy.send(StartRepair { bucket: None, all: true }).await.expect("it runs");
         world.until_async(async || are_equal(&world).await).await;
         assert_eq!(world.object(second, &keys[0]).await, Some(object(1)));
@@ -61,7 +61,7 @@ fn after_an_unclean_start_everything_is_compared() {
 }
 
 #[test]
-fn equal_owners_pay_a_root_each() {
+fn equal_primaries_exchange_only_roots() {
     run(async {
         let world = world(at_rest());
         for store in owners() {
@@ -69,7 +69,7 @@ fn equal_owners_pay_a_root_each() {
         }
         world.reach(&owners()[1..]);
         let _repairer = world.anti_entropy(OLD, true, |_| {});
-        // The other partitions have two owners each.
+        // The other partitions have two primaries each.
         world.until(|| world.counted(OLD, Counter::Exchanges) >= 17).await;
         assert_eq!(
             (world.counted(OLD, Counter::ExchangeBytes), world.counted(OLD, Counter::ExchangeKeys)),
@@ -79,7 +79,7 @@ fn equal_owners_pay_a_root_each() {
 }
 
 #[test]
-fn a_record_that_rotted_is_found_by_a_read_and_replaced() {
+fn a_corrupt_record_is_found_by_a_read_and_replaced() {
     run(async {
         let world = world(at_rest());
         let keys = keys(50);
@@ -90,7 +90,7 @@ fn a_record_that_rotted_is_found_by_a_read_and_replaced() {
         let anti_entropy = world.anti_entropy(OLD, false, |_| {});
         world.until(|| world.counted(OLD, Counter::Exchanges) >= 8).await;
         world.rot(OLD, &keys[7]);
-        // What others ask for is read from the disk.
+        // A peer's request is served from disk.
         world.pull(OLD).await;
         world.until(|| world.counted(OLD, Counter::DamagedMended) == 1).await;
         world.until(|| !world.is_marked(OLD) && world.unsynced().is_empty()).await;
@@ -103,18 +103,18 @@ fn a_record_that_rotted_is_found_by_a_read_and_replaced() {
 }
 
 #[test]
-fn a_record_whose_replacement_is_on_its_way_to_the_disk_is_not_damaged_anew() {
+fn a_record_being_replaced_is_not_reported_corrupt_again() {
     run(async {
         let (world, key) = (world(at_rest()), keys(1));
         world.rot(OLD, &key[0]);
-        // Both arrive before anything is flushed, and what is read is what is durable.
+        // Both arrive before the flush, and the read sees only durable data.
         tokio::join!(world.store(OLD, &key, 1), world.pull(OLD));
         assert_eq!((world.counted(OLD, Counter::DamagedRecords), world.counted(OLD, Counter::DamagedMended)), (1, 1));
     });
 }
 
 #[test]
-fn a_record_that_rotted_is_found_by_reading_everything_again() {
+fn a_corrupt_record_is_found_by_verification() {
     run(async {
         let world = world(at_rest());
         let keys = keys(50);
@@ -165,7 +165,7 @@ fn a_mark_waits_for_every_other_owner() {
 }
 
 #[test]
-fn who_is_cut_off_is_tried_again() {
+fn an_unreachable_peer_is_retried() {
     run(async {
         let world = world(at_rest());
         world.store(STAYS, &keys(10), 1).await;
@@ -180,7 +180,7 @@ fn who_is_cut_off_is_tried_again() {
     });
 }
 
-/// A version may not grow older than a tenth of the grace: here that is less than a request may take.
+/// The version age limit, a tenth of the grace period, is shorter than the request timeout here.
 #[test]
 fn a_short_grace_leaves_time_to_compare() {
     run(async {
@@ -193,7 +193,7 @@ fn a_short_grace_leaves_time_to_compare() {
 }
 
 #[test]
-fn an_operator_gets_one_bucket_even_if_it_is_switched_off_and_the_hours_are_quiet() {
+fn a_requested_bucket_repair_runs_when_disabled_and_in_quiet_hours() {
     run(async {
         let world = world(at_rest());
         world.store(STAYS, &keys(10), 1).await;
@@ -219,14 +219,14 @@ fn an_operator_gets_one_bucket_even_if_it_is_switched_off_and_the_hours_are_quie
 }
 
 #[test]
-fn what_changes_hands_is_left_to_those_who_bring_it() {
+fn moving_partitions_are_skipped() {
     run(async {
         let motion = Some(Motion::Pending(vec![OLD, STAYS, NEW]));
         let world = world(Slice { motion, ..at_rest() });
         world.store(STAYS, &keys(10), 1).await;
         world.reach(&[STAYS, Place::Third.store(), NEW]);
         let _repairer = world.anti_entropy(OLD, true, |_| {});
-        // All but that one.
+        // All partitions except the moving one.
         world.until(|| world.counted(OLD, Counter::Exchanges) >= 15).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
         assert_eq!((world.counted(OLD, Counter::Exchanges), world.holding(OLD).await.1), (15, 0));

@@ -1,4 +1,4 @@
-//! The member's side: answering a newcomer that asks to join, and serving the links of members.
+//! The server side of joining: answers join requests and accepts coordination links from members.
 
 use std::io;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use crate::wire::handshake::Keeper;
 use crate::wire::join::{Admission, Join, Joined};
 use crate::wire::net::{Detached, Stream};
 
-/// A newcomer that was told who is here asks at once, or only wanted to know.
+/// A joining node sends its request right after the handshake. A probe sends none.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Of the session in which a newcomer is registered, should it not be closed.
+/// The timeout of the temporary session in which a joining node is registered.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Reception {
-    /// Serves a coordination link to its end, or passes it on to where the service runs.
+    /// Answers a join request, or hands a member's coordination link to the embedded service.
     pub async fn serve(&self, from: Keeper, stream: Detached, wall_ms: u64) -> io::Result<()> {
         match self.nookeeper.get() {
-            // Whoever has no cluster has one question.
+            // A node without a cluster can only ask to join.
             _ if from.cluster.is_none() => self.answer(stream.attach()?, wall_ms).await,
             Some(nookeeper) => {
                 nookeeper.serve(from, stream);
@@ -33,7 +33,6 @@ impl Reception {
         }
     }
 
-    /// Answers one question of a store that belongs to no cluster.
     async fn answer(&self, stream: Stream, wall_ms: u64) -> io::Result<()> {
         let mut reader = FrameReader::new(stream, GREETING);
         let Ok(question) = timeout(IO_TIMEOUT, reader.read_one::<Join>()).await else { return Ok(()) };
@@ -61,7 +60,7 @@ impl Reception {
             Err(error) => return Joined::NotYet { reason: error.to_string() },
         };
         let registered = register(&*session, join, &self.vacancies, wall_ms).await;
-        // It ends by itself as well.
+        // If closing fails, the session expires.
         let _ = session.close().await;
         match registered {
             Ok(admission) => Joined::Admitted(admission),
@@ -70,7 +69,8 @@ impl Reception {
         }
     }
 
-    /// Who belongs to no cluster is asked by whoever is about to make one. Were both to make one, each would have half of the nodes.
+    /// Answers a node that is about to create a cluster. Refuses if this node's configuration names a different
+    /// founder: two founders would each get some of the nodes.
     fn judge_founder(&self, join: &Join) -> Joined {
         match (self.founder, self.me().node) {
             (Some(founder), Some(own)) if join.node != Some(founder) => Joined::Refused {
@@ -82,8 +82,8 @@ impl Reception {
         }
     }
 
-    /// A store that the replicated service was made with takes part under its own id, whether it knows already or not. Without
-    /// it there may be no majority that could say so.
+    /// Admits a store that is already in the Raft membership, without a Raft write. The store may not know that it is a
+    /// founding member, and without it there may be no majority to register it.
     fn admit_founding_member(&self, join: &Join) -> Option<Admission> {
         let me = self.me();
         let (cluster, name) = (me.cluster?, self.name()?.to_string());

@@ -1,6 +1,6 @@
-//! Who is on a link now: a second process on a copy of a store shows up beside the first.
+//! Tracks which stores have open peer links, to detect a second process running on a clone of a data directory.
 //!
-//! Only links for data count: they carry heartbeats, so a dead one is noticed within seconds.
+//! Only data links count. They carry heartbeats, so a dead one is noticed within seconds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::core::id::{Start, StoreId};
 use crate::wire::handshake::Refusal;
 
-/// The stores whose links are open, each with the start that opened them.
+/// The stores with open links, each with the start that opened them.
 #[derive(Clone, Default)]
 pub struct Callers(Arc<Mutex<BTreeMap<StoreId, Caller>>>);
 
@@ -18,18 +18,15 @@ struct Caller {
     links: usize,
 }
 
-/// Stands for one open link; dropped with it.
+/// A guard for one open link. Drop it when the link closes.
 pub struct Present {
     callers: Callers,
     store: StoreId,
 }
 
 impl Callers {
-    /// Whether nobody else is here with the store of `start`.
-    ///
-    /// # Errors
-    /// [`Refusal::Cloned`] while a link of another start of the same store is open. After a crash that may be so until the
-    /// old link is noticed to be dead, so the caller tries again for a while before it believes it.
+    /// Fails with [`Refusal::Cloned`] while another start of the same store has an open link. After a crash this can
+    /// last until the old link times out, so a refused node retries for a while.
     pub fn check(&self, start: Start) -> Result<(), Refusal> {
         match self.lock().get(&start.store) {
             Some(caller) if caller.start != start => {
@@ -39,10 +36,7 @@ impl Callers {
         }
     }
 
-    /// Notes a link that `start` opens from an address.
-    ///
-    /// # Errors
-    /// As [`Callers::check`].
+    /// Registers a link from `start` at address `from`. Fails like [`Callers::check`].
     pub fn enter(&self, start: Start, from: &str) -> Result<Present, Refusal> {
         self.check(start)?;
         let mut callers = self.lock();
@@ -77,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_told_while_the_original_is_there() {
+    fn a_clone_is_refused_while_the_original_is_connected() {
         let callers = Callers::default();
         let (first, second) = (callers.enter(start(5, 1), "a:1").unwrap(), callers.enter(start(5, 1), "a:1").unwrap());
         let cloned = || Refusal::Cloned { store: StoreId(1), address: "a:1".into() };

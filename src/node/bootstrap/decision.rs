@@ -1,47 +1,42 @@
-//! Whether to make a cluster, to join one, or to wait.
+//! Decides whether to create a cluster, join one or wait.
 //!
-//! A cluster is made once. Only the voter with the lowest number makes it, and only when a majority of the voters, itself
-//! included, answer that their stores belong to no cluster: whoever takes part was asked while fresh, under a store id of its
-//! own, so nobody can have been promised to two clusters. What was made elsewhere shows in the answers, and then there is
-//! nothing to make.
+//! Only the voter with the lowest ID creates the cluster, and only when a majority of voters, including itself, report
+//! that their stores belong to no cluster. Each founding member takes part under the store ID that it reported while
+//! fresh, so no store can be committed to two clusters. If any response shows an existing cluster, the node joins that
+//! instead.
 
 use std::collections::BTreeMap;
 
 use crate::core::id::{ClusterId, NodeId, StoreId};
 
-/// What a listed node says of itself.
+/// The result of probing a configured node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Probe {
-    /// Its store belongs to no cluster.
+    /// The node's store belongs to no cluster.
     Fresh(StoreId),
-    /// It belongs to one.
     Member(ClusterId),
-    /// It says nothing that could be used, and why.
+    /// There was no usable response, for this reason.
     Silent(String),
 }
 
-/// What to do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Make the cluster: enough voters answer, and all that may still come have been waited for.
+    /// Create the cluster: every configured node responded.
     Found,
-    /// Enough voters answer; others may be on their way.
+    /// A majority of voters responded, but other nodes may still be starting.
     Soon,
-    /// There is a cluster: join it.
+    /// Join the existing cluster.
     Join,
-    /// Somebody else makes the cluster.
+    /// Wait for this node to create the cluster.
     Await(NodeId),
-    /// Too few answer.
-    Wait {
-        /// Voters that do not answer.
-        silent: Vec<NodeId>,
-    },
+    /// Fewer than a majority of voters responded.
+    Wait { silent: Vec<NodeId> },
 }
 
-/// What to make of the answers of all listed nodes, this one's included. `own` is this node.
+/// Decides from the probes of all configured nodes, including this node, `own`.
 ///
-/// If this node's store belongs to a cluster already, it may have begun to make that one and have been interrupted. Another
-/// member, of that cluster too, says that it was made: whoever belongs to it was admitted by its service.
+/// If only this node's store belongs to a cluster, it may have been interrupted while creating it. Any other member
+/// proves that creation finished, because that member was admitted by the cluster's coordination service.
 pub fn decide(own: NodeId, voters: &[NodeId], seen: &BTreeMap<NodeId, Probe>) -> Decision {
     if seen.iter().any(|(node, seen)| *node != own && matches!(seen, Probe::Member(_))) {
         return Decision::Join;
@@ -66,12 +61,12 @@ mod tests {
 
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-    /// Of nodes 1 to 4, those not named are silent.
+    /// Nodes 1 to 4 are configured. Those not in `seen` do not respond.
     fn decide_at(own: u32, seen: &[(u32, Probe)]) -> Decision {
         let silent = (1..=4).map(|node| (NodeId(node), Probe::Silent("it is off".into())));
         let seen = silent.chain(seen.iter().map(|(node, seen)| (NodeId(*node), seen.clone()))).collect();
         let decided = decide(NodeId(own), &VOTERS, &seen);
-        // In whatever order a file lists them.
+        // The order in the configuration must not matter.
         assert_eq!(decide(NodeId(own), &[VOTERS[2], VOTERS[0], VOTERS[1]], &seen), decided);
         decided
     }
@@ -94,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_lowest_voter_makes_it() {
+    fn only_the_lowest_voter_creates_the_cluster() {
         for own in 2..=4 {
             assert_eq!(decide_at(own, &[fresh(1), fresh(2), fresh(3), fresh(4)]), Decision::Await(NodeId(1)));
             assert_eq!(decide_at(own, &[fresh(2), fresh(3), fresh(4)]), Decision::Await(NodeId(1)), "it is waited for");
@@ -103,15 +98,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_where_something_is() {
+    fn an_existing_cluster_is_joined() {
         assert_eq!(decide_at(1, &[fresh(1), fresh(2), member(3, 7)]), Decision::Join);
         assert_eq!(decide_at(1, &[member(1, 8), fresh(2), member(3, 7)]), Decision::Join);
-        // It was wiped and admitted again, and the service that it is to learn from has not reached it yet.
+        // This node was wiped and readmitted, and the Raft group has not contacted it yet.
         assert_eq!(decide_at(1, &[member(1, 8), member(2, 8), member(3, 8)]), Decision::Join);
     }
 
     #[test]
-    fn who_was_interrupted_goes_on() {
+    fn an_interrupted_founder_resumes() {
         assert_eq!(decide_at(1, &[member(1, 8), fresh(2)]), Decision::Soon);
         assert_eq!(decide_at(1, &[member(1, 8), fresh(2), fresh(3), fresh(4)]), Decision::Found);
     }

@@ -1,4 +1,4 @@
-//! Who is there while there is no cluster yet, and what is said of who is not.
+//! The result of probing the configured nodes before a cluster exists, and the messages about missing nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,15 @@ use crate::core::id::{NodeId, StoreId};
 use crate::wire::dial::DialError;
 use crate::wire::handshake::Keeper;
 
-/// What one round of asking all listed nodes came to.
 pub struct Discovery {
-    /// What to do.
     pub decision: Decision,
-    /// What each said.
     pub seen: BTreeMap<NodeId, Probe>,
-    /// The nodes as they are listed.
     pub nodes: Vec<NodeEntry>,
-    /// This node.
     pub own: Keeper,
 }
 
 impl Probe {
-    /// What a listed node answered, or whoever is at its address.
+    /// Classifies the response from the address of `node`, which may have come from another node.
     pub fn of(node: NodeId, answer: Result<Keeper, DialError>) -> Probe {
         match answer {
             Ok(keeper) if keeper.node == Some(node) => {
@@ -35,7 +30,7 @@ impl Probe {
 }
 
 impl Discovery {
-    /// The stores that a cluster would be made with.
+    /// The stores that a new cluster would be created with.
     pub fn founders(&self) -> BTreeMap<NodeId, StoreId> {
         let fresh = self.seen.iter().filter_map(|(node, seen)| match seen {
             Probe::Fresh(store) => Some((*node, *store)),
@@ -44,13 +39,11 @@ impl Discovery {
         fresh.chain(self.own.node.map(|node| (node, self.own.start.store))).collect()
     }
 
-    /// What the node that makes the cluster waits for.
     pub fn waits_for_voters(&self, silent: &[NodeId]) -> String {
         let silent: Vec<String> = silent.iter().map(|node| self.describe(*node)).collect();
         format!("waiting for a majority of voters to create the cluster; missing: {}", silent.join(", "))
     }
 
-    /// What the others wait for.
     pub fn waits_for_founder(&self, founder: NodeId) -> String {
         let waits = format!("waiting for {} to create the cluster", self.describe(founder));
         match self.seen.get(&founder) {

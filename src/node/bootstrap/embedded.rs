@@ -1,4 +1,4 @@
-//! Entering a cluster whose coordination service is in its nodes.
+//! Creates or joins a cluster that uses the embedded Raft coordination service.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::coordination::tree::Path;
 use crate::core::id::{ClusterId, NodeId, StoreId};
 use crate::wire::join::{Admission, Join, Joined};
 
-/// Between two rounds of looking who is there.
+/// The mean delay between rounds of probing.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
-/// When enough voters are there to make the cluster, the other nodes get so long to show up with stores of their own.
+/// Once a majority of voters is up, the founder waits this long for the remaining nodes.
 const GRACE: Duration = Duration::from_secs(3);
 
 impl Bootstrap {
-    /// Becomes a member if the store is not one, and starts the replica.
+    /// Makes the store a member if it is not one yet, and starts the local Raft replica.
     pub(super) async fn enter_embedded(&mut self) -> Result<Nookeeper, BootstrapError> {
         let was_member = self.is_member();
         let founders = if was_member { None } else { self.find_cluster().await? };
@@ -34,7 +34,7 @@ impl Bootstrap {
         if let Some(founders) = founders {
             self.found(&nookeeper, founders).await?;
         } else if was_member && self.makes_cluster() && !nookeeper.is_founded() {
-            // It may have been interrupted in making it.
+            // A previous start may have been interrupted while creating the cluster.
             let founders = self.find_voters(&nookeeper).await;
             self.found(&nookeeper, founders).await?;
         }
@@ -47,8 +47,7 @@ impl Bootstrap {
         Ok(nookeeper)
     }
 
-    /// Looks discovery until the store belongs to a cluster. If this node is to make it, answers the stores of those who are
-    /// there.
+    /// Retries until the store belongs to a cluster. Returns the founding stores if this node created it.
     async fn find_cluster(&mut self) -> Result<Option<BTreeMap<NodeId, StoreId>>, BootstrapError> {
         let mut enough_since = None;
         loop {
@@ -69,7 +68,7 @@ impl Bootstrap {
                 Some((discovery, Decision::Wait { silent })) => {
                     self.reception.wait_for(discovery.waits_for_voters(silent))
                 }
-                // A disk that is only not mounted is never given up.
+                // Never replace a disk that is known to be merely unmounted.
                 _ if lock(&self.home).is_unmounted() && !self.config.node.new_disk => {
                     self.reception.wait_for_a_hand(missing.unwrap_or_default());
                 }
@@ -93,7 +92,7 @@ impl Bootstrap {
         }
     }
 
-    /// The store that belongs in this node's folder and is not there, in words.
+    /// A message about the store that should be in the data directory, if it is missing.
     fn missing(&self) -> Option<String> {
         let missing = lock(&self.home).missing().filter(|_| !self.config.node.new_disk)?;
         Some(format!(
@@ -101,7 +100,7 @@ impl Bootstrap {
         ))
     }
 
-    /// For a founder that was interrupted: the voters that are still there to be founded with, unless the cluster reaches
+    /// Finds the stores with which an interrupted founder can finish. Returns none if an existing Raft group contacts
     /// this node first.
     async fn find_voters(&mut self, nookeeper: &Nookeeper) -> BTreeMap<NodeId, StoreId> {
         loop {
@@ -118,7 +117,6 @@ impl Bootstrap {
         }
     }
 
-    /// Asks all listed nodes who they are.
     async fn probe_nodes(&self) -> Discovery {
         let (cluster, me) = (&self.config.cluster, self.reception.me());
         let own = self.config.node.id;
@@ -137,7 +135,7 @@ impl Bootstrap {
         Discovery { decision, seen, own: me, nodes: cluster.nodes.clone() }
     }
 
-    /// Whether all who are to take part would have this node make the cluster: their configurations may list others.
+    /// Checks that every founding node accepts this node as the founder. Their node lists may differ.
     async fn is_agreed(&self, discovery: &Discovery) -> Result<(), String> {
         let join = self.join();
         for node in discovery.nodes.iter().filter(|node| node.id != self.config.node.id) {
@@ -153,7 +151,8 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Asks whoever might be a member to let this node in. If none does, answers what members said, and why others said nothing.
+    /// Sends a join request to each seed. Returns `None` once admitted; otherwise the members' reasons for waiting and
+    /// the connection errors.
     async fn request_join(&mut self) -> Result<Option<(Vec<String>, Vec<String>)>, BootstrapError> {
         let own = self.config.node.id;
         let listed = self.config.cluster.nodes.iter().filter(|node| node.id != own).map(|node| node.address.clone());
@@ -166,7 +165,7 @@ impl Bootstrap {
         for seed in seeds {
             match self.join_client().ask(&seed, &join).await {
                 Ok(Joined::Admitted(admission)) => return self.adopt(admission).map(|()| None),
-                // Members say the same.
+                // Members usually give the same reason.
                 Ok(Joined::NotYet { reason }) if refusals.contains(&reason) => {}
                 Ok(Joined::NotYet { reason }) => refusals.push(reason),
                 Ok(Joined::Refused { reason }) => return Err(BootstrapError::Refused(reason)),
@@ -203,12 +202,12 @@ impl Bootstrap {
             cluster: self.reception.name().map(|name| name.to_string()),
         };
         let nookeeper = self.thread.run(Nookeeper::start(parts)).await?;
-        // It is set here alone.
+        // This is the only place that sets it.
         let _ = self.reception.nookeeper.set(nookeeper.clone());
         Ok(nookeeper)
     }
 
-    /// Makes the voters that are there the first members of the replicated service.
+    /// Initializes the Raft group with the voters among `founders`.
     async fn found(&self, nookeeper: &Nookeeper, founders: BTreeMap<NodeId, StoreId>) -> Result<(), BootstrapError> {
         let voters = self.config.cluster.voters();
         let is_voter = |node: &NodeId| voters.contains(node);
@@ -227,8 +226,8 @@ impl Bootstrap {
         Ok(self.thread.run(async move { nookeeper.found(members).await }).await?)
     }
 
-    /// Writes into the tree what the configuration says of the cluster, unless somebody has. Any voter may have to: the one
-    /// that made the cluster may be gone.
+    /// Writes the initial cluster metadata from the configuration, unless it exists. Every voter does this, because the
+    /// founder may have stopped.
     fn write_founding(&mut self, nookeeper: &Nookeeper) {
         let Some(cluster) = self.reception.me().cluster else { return };
         let (nookeeper, config, mut rng) = (nookeeper.clone(), self.config.cluster.clone(), self.rng.clone());
@@ -247,7 +246,7 @@ impl Bootstrap {
                     let founding = founding(&config, cluster, &stores);
                     let founded =
                         registry::found(&*session, &founding, env.wall_ms(), &mut || super::draw(&mut rng)).await;
-                    // It ends by itself as well.
+                    // If closing fails, the session expires.
                     let _ = session.close().await;
                     match founded {
                         Ok(_) => return,
@@ -262,8 +261,8 @@ impl Bootstrap {
         });
     }
 
-    /// After a forced recovery, raises the generation of the ring, so that no epoch that was given before passes for newer.
-    /// Any node of the new generation may have to.
+    /// Raises the ring's generation after a forced recovery, so that no earlier epoch can appear newer. Every node of
+    /// the new generation attempts this.
     fn write_generation(&self, nookeeper: &Nookeeper) {
         let (nookeeper, generation) = (nookeeper.clone(), self.reception.me().generation);
         let timeout = Duration::from_millis(self.config.cluster.coordination.session_timeout_ms);
@@ -271,7 +270,7 @@ impl Bootstrap {
             loop {
                 if let Ok(session) = nookeeper.open(timeout).await {
                     let raised = registry::recovered(&*session, generation).await;
-                    // It ends by itself as well.
+                    // If closing fails, the session expires.
                     let _ = session.close().await;
                     match raised {
                         Ok(()) => return,
@@ -311,13 +310,12 @@ impl Bootstrap {
         Join { node, start: self.start(), address: self.config.node.advertise.clone(), zone, weight, new_disk }
     }
 
-    /// Between rounds, each of another length, so that nodes that start together do not go on in step.
+    /// Sleeps with jitter, so that nodes that start together do not retry in lockstep.
     pub(super) async fn pause(&mut self) {
         sleep(PAUSE.mul_f64(self.rng.random_range(0.5..1.5))).await;
     }
 }
 
-/// The embedded service's pace.
 fn timing(config: &CoordinationConfig, connect_timeout_ms: u64) -> nookeeper::Timing {
     nookeeper::Timing {
         heartbeat_ms: config.heartbeat_ms,

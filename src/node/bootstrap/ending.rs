@@ -1,4 +1,4 @@
-//! Why a node cannot go on as it is, and what is done with its store then.
+//! The conditions that force a node to stop or restart, and how its data directory is prepared for the restart.
 
 use std::time::Duration;
 
@@ -11,61 +11,53 @@ use crate::storage::StorageError;
 use crate::storage::home::Home;
 use crate::wire::handshake::Refusal;
 
-/// A copy is told so for as long as its original runs, a store that was restarted only until its old links are noticed to be dead.
+/// A clone is refused for as long as the original runs. A restarted store is refused only until its old links time out,
+/// which takes less than this.
 pub(super) const CLONE_CONFIRMED_AFTER: Duration = Duration::from_secs(15);
-/// Refusals further apart than this are about different matters.
+/// Refusals further apart than this are treated as unrelated.
 const REFUSAL_GAP_MAX: Duration = Duration::from_secs(5);
 
-/// What the node learnt of itself.
+/// Why a node must stop or restart.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Ending {
-    /// The store forgot what it promised. Its bytes are set aside, and the node begins again with a fresh one.
+    /// The store is an old copy and may have lost acknowledged writes. Its data is quarantined, and the node restarts
+    /// with an empty store.
     #[error(
         "store {store} was rolled back: the cluster has seen a later start of it ({seen}). Its data is quarantined, not merged, \
          and the node restarts with an empty store"
     )]
     RolledBack {
-        /// The store.
         store: StoreId,
-        /// The latest start that is known.
+        /// The latest start number that the cluster has seen.
         seen: u64,
     },
-    /// The coordination service was recovered by force. The node takes part in it anew; the store's data stays.
+    /// The coordination service was forcibly recovered. The node rejoins it and keeps its data.
     #[error(
         "the coordination service was forcibly recovered and is at generation {generation}; this node is rejoining it"
     )]
-    Recovered {
-        /// The present generation.
-        generation: u32,
-    },
-    /// Its store took no writes any more after one failed for want of room, and now there is some.
+    Recovered { generation: u32 },
+    /// The store became read-only when the disk filled up, and there is free space again.
     #[error("the disk has free space again; this node is restarting to reopen its storage and accept writes")]
     RoomAgain,
-    /// It handed over all it had and went out of the ring, as an operator wished.
+    /// The node has handed off all its data and left the ring.
     #[error(
         "node {node} has left the cluster and can be shut down: its store {store} has no partitions and no data. If restarted, \
          it joins as a new node"
     )]
-    Left {
-        /// The store.
-        store: StoreId,
-        /// Its node.
-        node: NodeId,
-    },
-    /// Another folder is found where the store's was, which has served nothing yet: a disk was mounted there. The node goes on with that.
+    Left { store: StoreId, node: NodeId },
+    /// A disk was mounted over the data directory before the node served anything. The node restarts with that disk.
     #[error("a disk was mounted over the data directory; the node is restarting with that disk")]
     Covered,
-    /// An operator has to decide.
+    /// An operator must intervene.
     #[error("{0}")]
     GiveUp(String),
 }
 
 impl Ending {
-    /// Makes the home of the node that has ended ready for another start, should the store be replaced by `fresh`, drawn at
-    /// random. Answers whether there is to be one; if not, the home is left as it is, for an operator.
+    /// Prepares the data directory for a restart. `fresh` is a random ID to use if the store is replaced. Returns
+    /// `false`, leaving the directory untouched, if the node must not restart.
     ///
-    /// # Errors
-    /// Those of the home. Nobody else may hold its engine or the coordination service's database any more.
+    /// The storage engine and the coordination database must be closed first.
     pub fn make_ready(&self, home: &mut dyn Home, fresh: StoreId) -> Result<bool, StorageError> {
         match self {
             Ending::RolledBack { .. } => home.set_aside(fresh)?,
@@ -79,7 +71,7 @@ impl Ending {
         Ok(true)
     }
 
-    /// Tells operators: what they wished for is no trouble.
+    /// Logs the reason at a level that matches its severity.
     pub fn tell(&self) {
         match self {
             Ending::Left { .. } | Ending::Covered => log::info!("{self}"),
@@ -88,7 +80,7 @@ impl Ending {
         }
     }
 
-    /// The same, with what the store holds: whoever decides about a folder must know.
+    /// Appends a summary of the store's contents to a `GiveUp` reason, so that an operator knows what is at stake.
     pub fn with_holdings(self, home: &mut dyn Home) -> Ending {
         match self {
             Ending::GiveUp(reason) => Ending::GiveUp(format!("{reason}. {}", home.holdings())),
@@ -96,7 +88,7 @@ impl Ending {
         }
     }
 
-    /// All who answer belong to a cluster of the same name that was made without this store, or an operator sent it to one.
+    /// The nodes at `addresses` belong to a different cluster with the same name.
     pub(super) fn made_apart(addresses: &[&str], refusal: &Refusal) -> Ending {
         Ending::GiveUp(format!(
             "{}: {refusal}. Nothing here was changed. To keep this data directory's cluster, stop the nodes of the other cluster, \
@@ -105,7 +97,7 @@ impl Ending {
         ))
     }
 
-    /// What a refusal in a greeting means. `None`: try again.
+    /// Maps a handshake refusal to a final outcome. `None` means retry.
     pub(super) fn of_refusal(refusal: &Refusal) -> Option<Ending> {
         match refusal {
             Refusal::RolledBack { store, seen } => Some(Ending::RolledBack { store: *store, seen: *seen }),
@@ -114,12 +106,12 @@ impl Ending {
                 "{refusal}. The new store has copied this one's partitions from the other nodes. Nothing here was changed. To use \
                  store {by}, set data_dir to its directory or unmount the disk that hides it"
             ))),
-            // It says nothing of this store if somebody else has the address of a member now.
+            // Other refusals may only mean that another process now has a member's address.
             _ => None,
         }
     }
 
-    /// What it means to be taken for a copy for so long that it must be true.
+    /// The outcome once this store is confirmed to be a clone.
     pub(super) fn copy(refusal: &Refusal) -> Ending {
         Ending::GiveUp(format!("{refusal}. Give this node its own ID and data directory"))
     }
@@ -135,7 +127,7 @@ impl From<Verdict> for Ending {
     }
 }
 
-/// Waits until a refusal by another node is one that no further attempt will change.
+/// Waits for a peer refusal that retrying cannot change.
 pub async fn refused_for_good(mut refused: watch::Receiver<Option<Refusal>>) -> Ending {
     let mut copy: Option<(Instant, Instant)> = None;
     loop {
@@ -180,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_copy_is_believed_when_it_is_told_again_and_again() {
+    async fn repeated_refusals_confirm_a_clone() {
         let said = watch::channel(None).0;
         assert_eq!(told(&said, Duration::from_secs(1), 10).await, None);
         assert!(matches!(told(&said, Duration::from_secs(1), 20).await, Some(Ending::GiveUp(_))));
@@ -188,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn who_has_left_may_be_switched_off() {
+    fn a_node_that_left_can_be_shut_down() {
         let ending = Ending::from(Verdict::Left { store: StoreId(1), node: NodeId(4) });
         assert_eq!(ending, Ending::Left { store: StoreId(1), node: NodeId(4) });
         assert!(ending.to_string().contains("node 4 has left the cluster and can be shut down"), "{ending}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_rolled_back_store_is_told_once() {
+    async fn one_refusal_confirms_a_rollback() {
         let said = watch::channel(None).0;
         let waiting = tokio::spawn(refused_for_good(said.subscribe()));
         said.send_replace(Some(Refusal::RolledBack { store: StoreId(1), seen: 7 }));

@@ -1,4 +1,4 @@
-//! Entering a cluster whose coordination service is elsewhere: a ZooKeeper, or whatever a test provides.
+//! Creates or joins a cluster that uses an external coordination service: ZooKeeper, or one supplied by a test.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,6 @@ use crate::core::id::ClusterId;
 use crate::wire::join::Admission;
 
 impl Bootstrap {
-    /// The ZooKeeper that the configuration names.
     pub(super) fn zookeeper(&self) -> Result<ZooKeeper, BootstrapError> {
         let config = &self.config.cluster;
         let root = config
@@ -23,19 +22,19 @@ impl Bootstrap {
             .map_err(|error: PathError| BootstrapError::Service(error.to_string()))?;
         let servers = config.coordination.servers.join(",");
         let zookeeper = ZooKeeper::new(&servers, root).map_err(|error| BootstrapError::Service(error.to_string()))?;
-        // Servers that are silent are found out one after the other, and meanwhile an operator looks at the log.
+        // Unresponsive servers time out one after another, so log the reason for the delay first.
         self.reception.wait_for(format!("waiting for ZooKeeper at {servers}"));
         Ok(zookeeper)
     }
 
-    /// Becomes a member if the store is not one.
+    /// Makes the store a member if it is not one yet.
     pub(super) async fn enter_external(&mut self, service: &dyn Service) -> Result<(), BootstrapError> {
         let timeout = Duration::from_millis(self.config.cluster.coordination.session_timeout_ms);
         while !self.is_member() {
             let reason = match service.open(timeout).await {
                 Ok(session) => {
                     let entered = self.enter_through(&*session).await;
-                    // It ends by itself as well.
+                    // If closing fails, the session expires.
                     let _ = session.close().await;
                     match entered {
                         Ok(admission) => {
@@ -55,7 +54,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Makes the cluster if the configuration says so and there is none, then has the store admitted.
+    /// Creates the cluster if `bootstrap` is set and none exists, then registers the store.
     async fn enter_through(&mut self, session: &dyn Session) -> Result<Admission, registry::Error> {
         if self.config.cluster.coordination.bootstrap {
             let (own, store) = (self.config.node.id, self.start().store);
@@ -63,7 +62,7 @@ impl Bootstrap {
             let founding = founding(&self.config.cluster, id, &BTreeMap::from([(own, store)]));
             let now_ms = self.env.wall_ms();
             match registry::found(session, &founding, now_ms, &mut || draw(&mut self.rng)).await {
-                // Somebody was faster.
+                // `OtherCluster`: another node created it first.
                 Ok(_) | Err(registry::Error::OtherCluster { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -86,7 +85,7 @@ mod tests {
     use crate::node::env::Env;
     use crate::storage::home::memory::MemoryDirectory;
 
-    /// A service whose first session has ended before it is used.
+    /// A service whose first session expires before it is used.
     #[derive(Default)]
     struct Hasty {
         local: Local,

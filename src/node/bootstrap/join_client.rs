@@ -1,4 +1,4 @@
-//! The newcomer's side: who is there, and may I join?
+//! The client side of joining: probes other nodes and sends join requests.
 
 use std::io;
 use std::time::Duration;
@@ -14,26 +14,24 @@ use crate::wire::join::{Join, Joined};
 use crate::wire::net::Stream;
 use crate::wire::tls::Transport;
 
-/// What a newcomer says of itself, and how long it waits for an answer.
 #[derive(Clone, Debug)]
 pub struct JoinClient {
-    /// The cluster's name that its configuration says, if it does.
+    /// The cluster name, if known.
     pub cluster: Option<String>,
-    /// Itself.
+    /// This node's identity.
     pub keeper: Keeper,
-    /// For dialling and greeting together, and again for an answer.
+    /// Applies to connecting plus the handshake, and separately to the response.
     pub timeout: Duration,
-    /// How it calls others.
     pub transport: Transport,
 }
 
 impl JoinClient {
-    /// Who is at an address.
+    /// Returns the identity of the node at `address`.
     pub async fn probe(&self, address: &str) -> Result<Keeper, DialError> {
         self.greet(address).await.map(|(keeper, _)| keeper)
     }
 
-    /// Asks whoever is at an address to let it join.
+    /// Sends a join request to the cluster member at `address`.
     pub async fn ask(&self, address: &str, join: &Join) -> Result<Joined, DialError> {
         let (keeper, stream) = self.greet(address).await?;
         if keeper.cluster.is_none() {
@@ -42,7 +40,7 @@ impl JoinClient {
         self.exchange(stream, join).await
     }
 
-    /// Asks one that belongs to no cluster whether it would have this node make it. Who knows no such question agrees.
+    /// Asks a node without a cluster whether this node may create one. A release without this check never objects.
     pub async fn consult(&self, address: &str, join: &Join) -> Result<Joined, DialError> {
         let (_, stream) = self.greet(address).await?;
         self.exchange(stream, join).await
@@ -74,7 +72,8 @@ impl JoinClient {
     }
 }
 
-/// Who waits for others says in brackets what they said. Nodes that wait for each other would say ever more.
+/// Removes the parenthesized part of a peer's wait reason. That part quotes other peers, so nodes that wait for each
+/// other would otherwise produce ever longer messages.
 fn strip_details(error: DialError) -> DialError {
     match error {
         DialError::Refused(Refusal::Starting { reason }) => {

@@ -1,17 +1,15 @@
-//! From a data directory to a member of a cluster.
+//! Start-up: turns a data directory into a cluster member with a running coordination service.
 //!
-//! 1. A store that belongs to a cluster already knows who it is. A fresh one finds out (`embedded`, `external`): it looks who
-//!    is there (`around`), and makes the cluster if its configuration says so and nobody has (`found`), or asks any member to let it in
-//!    (`ask`, answered by `admit`). If its node had another store before, that is first waited for (`vacancy`).
-//!    A store that was a member first shows itself to the others (`shown`): it may be an old copy.
-//! 2. The coordination service starts: the replica of the embedded one on a `thread` of its own, or the client of
-//!    an external one.
-//! 3. From then on the node is judged at every greeting, and judges (`reception`): a store that was rolled back to an older
-//!    copy of itself, a copy that runs beside its original (`callers`), a cluster made apart are told so and get no
-//!    further. Operators are told of copies by whoever refuses them (`suspects`).
+//! 1. A fresh store finds a cluster (`embedded`, `external`). It probes the configured nodes (`discovery`) and either
+//!    creates the cluster (`decision`) or asks a member to admit it (`join_client`, answered by `admit`). If the node
+//!    had another store before, admission is delayed in case that disk returns (`vacancy`). A store that is already a
+//!    member instead checks with its peers that it is not a stale copy (`peer_check`).
+//! 2. The coordination service starts: either the embedded Raft replica, on its own `thread`, or a ZooKeeper client.
+//! 3. From then on, both sides validate every handshake between nodes (`reception`). They refuse a store that was
+//!    rolled back, a clone that runs beside its original (`callers`) and a member of another cluster. The refusing node
+//!    raises an alarm about such copies (`suspects`).
 //!
-//! None of this is on the way of a request, and a node that once was a member needs nobody's answer to serve: it has the
-//! last known ring.
+//! None of this is on the request path. An existing member can serve from its last known ring even if no peer responds.
 
 mod admit;
 mod callers;
@@ -52,36 +50,32 @@ use crate::storage::home::{Home, Joined};
 use crate::wire::handshake::Keeper;
 use crate::wire::join::{Admission, Join};
 
-/// A home that the node and its coordination thread share.
+/// The data directory, shared by the node and its coordination thread.
 pub type SharedHome = Arc<Mutex<Box<dyn Home>>>;
 
-/// Looks into a shared home.
 pub fn lock(home: &SharedHome) -> MutexGuard<'_, Box<dyn Home>> {
     home.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Why a node does not become a member.
+/// Why a node failed to become a cluster member.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// Its home cannot be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The coordination service does not start.
+    /// The embedded coordination service failed to start.
     #[error(transparent)]
     Nookeeper(Box<nookeeper::StartError>),
-    /// The coordination service is there already, with others.
+    /// The Raft group could not be initialized with the founding members.
     #[error(transparent)]
     Found(Box<nookeeper::FoundError>),
-    /// The external coordination service cannot be used as it is configured.
+    /// The configuration of the external coordination service is invalid.
     #[error("cannot use the coordination service: {0}")]
     Service(String),
-    /// The cluster does not take it.
     #[error("the cluster refused to admit this node: {0}")]
     Refused(String),
-    /// It was a member, and those who know it do not take it as it is.
+    /// The store was a member, but its peers refuse it.
     #[error(transparent)]
     Ended(#[from] Ending),
-    /// There is no thread for the coordination service.
     #[error("cannot start the coordination thread: {0}")]
     Thread(std::io::Error),
 }
@@ -98,25 +92,20 @@ impl From<nookeeper::FoundError> for BootstrapError {
     }
 }
 
-/// A member of a cluster, with its coordination service.
+/// A cluster member whose coordination service has started.
 pub struct ClusterMember {
-    /// The configuration, completed by what was learnt in joining.
+    /// The configuration, completed with the node ID and cluster name learned while joining.
     pub config: Arc<Config>,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// This start of its store.
     pub start: Start,
-    /// How the service is, for operators.
     pub status: SharedStatus,
-    /// Where sessions are opened.
     pub service: Arc<dyn Service>,
-    /// Where the node's own is published, once it holds one.
+    /// The node's own session, once it has one.
     pub session: SharedSession,
-    /// Where the service runs.
     pub thread: Thread,
 }
 
-/// What making a member of a node takes.
+/// The state of a node that is becoming a cluster member.
 pub struct Bootstrap {
     config: Config,
     home: SharedHome,
@@ -128,7 +117,7 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Prepares a node that starts; the door may be opened with [`Bootstrap::reception`].
+    /// Prepares the start-up. Once this returns, the listener can accept connections using [`Bootstrap::reception`].
     pub fn new(config: Config, home: SharedHome, env: Env) -> Result<Bootstrap, BootstrapError> {
         let thread = Thread::start(&env).map_err(BootstrapError::Thread)?;
         let mut rng = env.rng(0, Purpose::Bootstrap);
@@ -141,13 +130,12 @@ impl Bootstrap {
         Ok(Bootstrap { config, home, env, reception: Arc::new(reception), thread, rng, nonce })
     }
 
-    /// What the door asks.
     pub fn reception(&self) -> Arc<Reception> {
         self.reception.clone()
     }
 
-    /// Makes the node a member, however long that takes. Its coordination service is the one that is `given`, or else that of the
-    /// configuration, which is started.
+    /// Makes the node a member, waiting indefinitely if necessary. Uses the `given` coordination service, or starts the
+    /// configured one.
     pub async fn run(mut self, given: Option<Arc<dyn Service>>) -> Result<ClusterMember, BootstrapError> {
         self.remember();
         if self.is_member() {
@@ -173,7 +161,7 @@ impl Bootstrap {
                 Arc::new(nookeeper)
             }
         };
-        // It is set here alone.
+        // This is the only place that sets it.
         let _ = self.reception.service.set(service.clone());
         let (start, cluster) = (self.start(), self.reception.me().cluster.unwrap_or_default());
         Ok(ClusterMember {
@@ -187,12 +175,10 @@ impl Bootstrap {
         })
     }
 
-    /// This start of this store.
     fn start(&self) -> Start {
         start(&self.home, self.nonce)
     }
 
-    /// The node's number, once it has one.
     fn node(&self) -> Option<NodeId> {
         self.reception.me().node
     }
@@ -201,7 +187,7 @@ impl Bootstrap {
         self.reception.me().cluster.is_some()
     }
 
-    /// From now on the store belongs to a cluster, for good.
+    /// Durably and permanently assigns the store to a cluster.
     fn adopt(&mut self, admission: Admission) -> Result<(), BootstrapError> {
         let Admission { cluster, name, node, store, generation } = admission;
         {
@@ -214,7 +200,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// The configuration of a node that joined says neither its number nor the cluster's name.
+    /// Fills in the node ID and cluster name, which a node started with `--join` may not have configured.
     fn learn(&mut self, name: String, node: NodeId) {
         self.config.cluster.name.clone_from(&name);
         self.config.node.id = node;
@@ -222,7 +208,7 @@ impl Bootstrap {
         lock(&self.home).note_beside();
     }
 
-    /// Learns what the home knows already.
+    /// Loads the membership recorded in the data directory.
     fn remember(&mut self) {
         let joined = lock(&self.home).identity().joined.clone();
         if let Some(Joined { name, node, .. }) = joined {
@@ -237,7 +223,7 @@ fn start(home: &SharedHome, nonce: u64) -> Start {
     Start { store: identity.store, number: identity.start, nonce }
 }
 
-/// The node as it presents itself.
+/// The identity that this node presents in coordination handshakes.
 fn keeper(config: &Config, home: &SharedHome, nonce: u64) -> Keeper {
     let start = start(home, nonce);
     let home = lock(home);
@@ -252,7 +238,7 @@ fn keeper(config: &Config, home: &SharedHome, nonce: u64) -> Keeper {
     }
 }
 
-/// What the configuration says of a new cluster, with the stores that are known.
+/// The initial cluster metadata, from the configuration and the known stores.
 fn founding(config: &ClusterConfig, id: ClusterId, stores: &BTreeMap<NodeId, StoreId>) -> Founding {
     let nodes = config.nodes.iter().map(|node| (node.clone(), stores.get(&node.id).copied()));
     Founding {
@@ -267,8 +253,8 @@ fn founding(config: &ClusterConfig, id: ClusterId, stores: &BTreeMap<NodeId, Sto
     }
 }
 
-/// Registers a newcomer, in a session that ends afterwards: it holds its own once it runs. Who would take the place of a store that may
-/// return has to wait.
+/// Registers a joining node using a temporary session; the node opens its own later. A store that would replace one
+/// that may still return has to wait.
 async fn register(
     session: &dyn Session,
     join: &Join,
@@ -284,7 +270,6 @@ async fn register(
     Ok(Admission { cluster, name, node, store, generation: epoch.generation })
 }
 
-/// A store id that nobody has.
 fn draw(rng: &mut StdRng) -> StoreId {
     StoreId(rng.random())
 }

@@ -1,8 +1,7 @@
-//! Showing oneself to the others before serving anything.
+//! Checks with peers, before serving, that this store is neither rolled back nor a clone.
 //!
-//! A store that was a member before may serve by the ring it remembers, without anybody's answer. But if it is an old copy of
-//! itself, or runs beside its original, what it acknowledges is lost. So it first calls whoever it knows, and is judged at
-//! the greeting. Nobody's silence keeps it from serving.
+//! An existing member may serve from its last known ring. But writes acknowledged by a stale copy or a clone would be
+//! lost, so it first performs a handshake with every known peer. Unreachable peers do not block the start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +15,15 @@ use crate::storage::StorageError;
 use crate::wire::dial::DialError;
 use crate::wire::handshake::Refusal;
 
-/// What those who answer say, by their addresses.
+/// Handshake results by address, for the peers that responded.
 type Answers = BTreeMap<String, Result<(), Refusal>>;
 
 impl Bootstrap {
-    /// Calls everybody once, and again for as long as somebody takes this store for a copy. If it is one, this start of it
-    /// does not count.
+    /// Probes all known peers, and repeats while any of them reports this store as a clone. If it is a copy, this start
+    /// is withdrawn.
     ///
     /// # Errors
-    /// [`BootstrapError::Ended`] if one of them refuses it for good.
+    /// [`BootstrapError::Ended`] if a peer refuses the store permanently.
     pub(super) async fn check_with_peers(&mut self) -> Result<(), BootstrapError> {
         let others = self.known_others();
         let (began, mut counts) = (Instant::now(), true);
@@ -33,8 +32,8 @@ impl Bootstrap {
             let refusals =
                 || answers.iter().filter_map(|(address, answer)| Some((address.as_str(), answer.as_ref().err()?)));
             if refusals().any(|(_, refusal)| matches!(refusal, Refusal::RolledBack { .. })) {
-                // Nothing changes that any more. Were it killed while it waits, its next start would have a number that nobody
-                // has seen, and pass.
+                // Withdraw now. If the process were killed while waiting, its next start would have a number that no
+                // peer has seen, and would pass the check.
                 discount(&self.home, &mut counts)?;
             }
             let Some((_, cloned)) = refusals().find(|(_, refusal)| matches!(refusal, Refusal::Cloned { .. })) else {
@@ -54,8 +53,8 @@ impl Bootstrap {
         }
     }
 
-    /// Whether most of the others are of another cluster. A few may merely have the addresses of members now, unless an operator has sent
-    /// this node there.
+    /// Detects a separately created cluster: most peers belong to it, or a `join` address does. A minority may merely
+    /// have taken over members' addresses.
     fn made_apart(&self, answers: &Answers, others: usize) -> Option<Ending> {
         let is_foreign = |answer: &Result<(), Refusal>| matches!(answer, Err(Refusal::OtherCluster { .. }));
         let foreign: Vec<&str> =
@@ -69,8 +68,8 @@ impl Bootstrap {
         None
     }
 
-    /// Where other nodes are by the last known ring and by the configuration: they may all have moved since. Whoever is to be joined is
-    /// asked in any case: it may be of another cluster, and an operator who says so is told.
+    /// Peer addresses from the last known ring and the configuration; any of them may be out of date. The `join`
+    /// addresses are included so that an attempt to join another cluster is reported.
     fn known_others(&self) -> BTreeSet<String> {
         let config = &self.config;
         let ring = lock(&self.home)
@@ -83,7 +82,6 @@ impl Bootstrap {
         known.chain(listed).filter(|address| *address != config.node.advertise).collect()
     }
 
-    /// What those who answer say to this store: whether it is welcome.
     async fn call(&self, others: &BTreeSet<String>) -> Answers {
         let mut calls = JoinSet::new();
         for address in others {
@@ -102,7 +100,7 @@ impl Bootstrap {
     }
 }
 
-/// This start counts no more, if it did: the next one will have its number.
+/// Withdraws this start, at most once, so that the next start reuses its number.
 fn discount(home: &SharedHome, counts: &mut bool) -> Result<(), StorageError> {
     if std::mem::take(counts) { lock(home).withdraw_start() } else { Ok(()) }
 }

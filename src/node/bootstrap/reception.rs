@@ -1,4 +1,4 @@
-//! Who is let in: what the door asks before a link of another node is served.
+//! Validates handshakes from other nodes before their links are served.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,41 +17,35 @@ use crate::coordination::registry::{self, StoreRecord, Verdict};
 use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 use crate::wire::handshake::{Keeper, Refusal};
 
-/// What is waited for is said in a greeting, which is short.
+/// The wait reason is sent in a handshake, which has a small size limit.
 const REASON_BYTES_MAX: usize = 700;
-/// What is waited for is said again so often: whoever looks at the log later is to find it near its end.
+/// An unchanged wait reason is logged again at this interval, so that it stays near the end of the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the coordination service knows of stores.
 pub type StoreRecords = BTreeMap<StoreId, StoreRecord>;
 
-/// What is said of this node, and asked of others, at every greeting. Shared by the door, the dialling of coordination links and
-/// whoever makes the node a member.
+/// This node's identity and the checks that it applies to peers. Shared by the listener, outgoing coordination links
+/// and the bootstrap code.
 pub struct Reception {
-    /// This node.
     me: ArcSwap<Keeper>,
-    /// The cluster's name, once it is known.
     name: ArcSwapOption<String>,
-    /// What the node waits for before it serves, and when that was logged.
+    /// What the node is waiting for before it serves, and when that was last logged.
     waits_for: ArcSwap<(String, Instant)>,
-    /// Whether the disk of this node may not be mounted yet: its empty store takes no part in making a cluster.
+    /// Whether this node's disk may be unmounted. Its empty store must not help to create a cluster.
     is_vacant: AtomicBool,
-    /// The node that makes the cluster by this node's configuration, if that says so.
+    /// The node that creates the cluster according to this node's configuration.
     pub(super) founder: Option<NodeId>,
-    /// Newcomers that wait for the disks of their nodes.
     pub(super) vacancies: Vacancies,
     registered: ArcSwap<StoreRecords>,
     callers: Callers,
-    /// Copies that were refused.
     pub suspects: Suspects,
-    /// Where newcomers are registered, once it can be used.
+    /// Set once the coordination service can register joining nodes.
     pub service: OnceLock<Arc<dyn Service>>,
-    /// The embedded service, once it runs.
+    /// Set once the embedded service is running.
     pub nookeeper: OnceLock<Nookeeper>,
 }
 
 impl Reception {
-    /// For a node that is `me`, in the cluster of that name, made by that `founder`, if its configuration says so.
     pub(super) fn new(me: Keeper, name: Option<String>, founder: Option<NodeId>, vacancies: Vacancies) -> Reception {
         Reception {
             me: ArcSwap::from_pointee(me),
@@ -68,35 +62,32 @@ impl Reception {
         }
     }
 
-    /// This node as it presents itself.
     pub fn me(&self) -> Keeper {
         Keeper::clone(&self.me.load())
     }
 
-    /// The cluster's name, once it is known.
     pub fn name(&self) -> Option<Arc<String>> {
         self.name.load_full()
     }
 
-    /// The node belongs to a cluster now.
     pub fn become_member(&self, me: Keeper, name: String) {
         self.me.store(me.into());
         self.name.store(Some(name.into()));
     }
 
-    /// What the node waits for before it serves.
+    /// What the node is waiting for, truncated to fit a handshake.
     pub fn waits_for(&self) -> String {
         let waits_for = self.waits_for.load();
         let end = waits_for.0.floor_char_boundary(REASON_BYTES_MAX);
         waits_for.0[..end].to_owned()
     }
 
-    /// Says what the node waits for, in the log as well if that is new, and now and then if it stays so.
+    /// Sets the wait reason. It is logged when it changes, and then periodically as a warning.
     pub fn wait_for(&self, what: String) {
         self.say(what, log::Level::Info);
     }
 
-    /// The same where somebody has to do something.
+    /// Like [`Reception::wait_for`], for a wait that needs an operator. Always logs a warning.
     pub fn wait_for_a_hand(&self, what: String) {
         self.say(what, log::Level::Warn);
     }
@@ -110,18 +101,19 @@ impl Reception {
         }
     }
 
-    /// Says whether the disk of this node may not be mounted yet.
+    /// Records whether this node's disk may be unmounted.
     pub fn set_vacant(&self, is_vacant: bool) {
         self.is_vacant.store(is_vacant, Ordering::Relaxed);
     }
 
-    /// Learns what is registered.
+    /// Replaces the cached store records.
     pub fn learn(&self, registered: StoreRecords) {
         self.registered.store(registered.into());
     }
 
-    /// Judges whoever is at the other end of a coordination link, whichever side opened it. A store without a cluster passes:
-    /// it may ask who is here, and to join; but where a disk may be missing it is told so, and counts on nobody.
+    /// Validates the peer of an incoming or outgoing coordination link. A store without a cluster passes, so that it
+    /// can probe and join. The exception is when this node has no cluster either and its disk may be unmounted: the
+    /// peer must not count it as a founding member.
     pub fn judge_keeper(&self, other: &Keeper) -> Result<(), Refusal> {
         let me = self.me.load();
         if me.cluster.is_none() && other.cluster.is_none() && self.is_vacant.load(Ordering::Relaxed) {
@@ -135,7 +127,7 @@ impl Reception {
         self.judge_start(other.start)
     }
 
-    /// [`Reception::judge_keeper`] of one that calls. A copy is noted, to be told of.
+    /// [`Reception::judge_keeper`] for an incoming link. A refused copy is recorded so that an alarm is raised.
     pub fn judge_caller(&self, caller: &Keeper, now_ms: u64) -> Result<(), Refusal> {
         self.judge_keeper(caller).inspect_err(|refusal| {
             let registered = self.registered.load().get(&caller.start.store).map(|record| record.start);
@@ -143,19 +135,19 @@ impl Reception {
         })
     }
 
-    /// Judges a link for data.
+    /// Validates the peer of a data link.
     pub fn judge_peer(&self, cluster: ClusterId, start: Start) -> Result<(), Refusal> {
         let own = self.me.load().cluster;
         self.judge_cluster(own.ok_or_else(|| self.starting())?, cluster)?;
         self.judge_start(start)
     }
 
-    /// Notes an open data link of a store that calls from `from`.
+    /// Registers an open data link from the address `from`.
     pub fn enter(&self, start: Start, from: &str) -> Result<Present, Refusal> {
         self.callers.enter(start, from)
     }
 
-    /// The node does not serve yet.
+    /// The refusal to send while the node is not serving yet.
     pub fn starting(&self) -> Refusal {
         Refusal::Starting { reason: self.waits_for() }
     }
@@ -164,8 +156,9 @@ impl Reception {
         if own == theirs { Ok(()) } else { Err(Refusal::OtherCluster { id: own }) }
     }
 
-    /// By the tree of the embedded service, which is there before any leader is; else by what was last learnt. A store that
-    /// is not known here may be known to those who heard later, and is no copy of one that is.
+    /// Checks a start against the embedded service's local state, which is available without a leader, or else against
+    /// the cached records. An unknown store passes: it may have registered recently, and it is not a copy of a known
+    /// one.
     fn judge_start(&self, start: Start) -> Result<(), Refusal> {
         let me = self.me.load();
         if start.store == me.start.store && start != me.start {

@@ -1,7 +1,7 @@
-//! Copies that called and were refused: whoever refuses them tells the operators.
+//! Alarms about refused copies of stores.
 //!
-//! A copy gets no session of the coordination service, so it cannot register and be named by the registry. The member that
-//! refuses it at the door raises the alarm instead, with its own session.
+//! A copy gets no coordination session, so it cannot report itself. The member that refuses its handshake raises the
+//! alarm in its own session instead.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,15 +14,15 @@ use crate::coordination::registry::{Alarm, AlarmKind, Rest};
 use crate::core::id::{NodeId, StoreId};
 use crate::wire::handshake::{Keeper, Refusal};
 
-/// A copy beside its original is named once it was refused for so long. Before that it may be a node that was restarted so
-/// quickly that links of its earlier start were not known to be dead.
+/// A clone is reported only after being refused for this long. Until then it may be a node that restarted before its
+/// old links timed out.
 const CLONE_ALARM_AFTER: Duration = Duration::from_secs(5);
-/// Refusals further apart than this are about different matters.
+/// Refusals further apart than this are treated as unrelated.
 const REFUSAL_GAP_MAX: Duration = Duration::from_secs(5);
-/// The most stores that are kept in mind. Others have to wait until these are raised of.
+/// Further stores are ignored until an entry expires.
 const SUSPECTS_MAX: usize = 64;
 
-/// Who was refused, until it is raised.
+/// The queue of alarms to raise.
 #[derive(Default)]
 pub struct Suspects {
     refused: Mutex<BTreeMap<StoreId, Suspect>>,
@@ -37,8 +37,8 @@ struct Suspect {
 }
 
 impl Suspects {
-    /// Notes that a caller was refused; `registered` is the latest start of its store that is known, `now_ms` the time since
-    /// 1970. Refusals that say nothing of copies are not noted.
+    /// Records a refusal if it indicates a copy. `registered` is the store's latest known start number, and `now_ms` is
+    /// Unix time.
     pub fn note(&self, caller: &Keeper, refusal: &Refusal, registered: Option<u64>, now_ms: u64) {
         let kind = match refusal {
             Refusal::RolledBack { .. } => AlarmKind::RolledBack,
@@ -71,7 +71,7 @@ impl Suspects {
         self.news.notify_one();
     }
 
-    /// Waits for one that is to be raised of.
+    /// Waits for the next alarm to raise.
     pub async fn next(&self) -> (StoreId, Alarm) {
         loop {
             if let Some(next) = self.take() {
@@ -81,7 +81,7 @@ impl Suspects {
         }
     }
 
-    /// It was not raised after all.
+    /// Requeues an alarm that could not be raised.
     pub fn put_back(&self, store: StoreId) {
         if let Some(suspect) = self.lock().get_mut(&store) {
             suspect.raised = false;
@@ -98,7 +98,7 @@ impl Suspects {
         Some((*store, suspect.alarm.clone()))
     }
 
-    /// Nothing under this lock can panic half-way.
+    /// No panic can leave the map inconsistent, so poisoning is ignored.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Suspect>> {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_store_that_was_rolled_back_is_told_once() {
+    async fn a_rollback_is_reported_once() {
         let suspects = Suspects::default();
         let refusal = Refusal::RolledBack { store: StoreId(3), seen: 9 };
         suspects.note(&caller(4), &refusal, Some(9), 1);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_copy_is_told_when_it_keeps_calling() {
+    async fn a_clone_is_reported_after_repeated_refusals() {
         let suspects = Suspects::default();
         let refusal = Refusal::Cloned { store: StoreId(3), address: "n3:1".into() };
         for _ in 0..5 {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn other_refusals_are_nobody_s_alarm() {
+    async fn other_refusals_raise_no_alarm() {
         let suspects = Suspects::default();
         suspects.note(&caller(4), &Refusal::Recovered { generation: 1 }, None, 1);
         assert_eq!(raised(&suspects).await, None);

@@ -1,4 +1,5 @@
-//! Where the coordination service runs: on a thread of its own, since it waits for its disk, or on the simulated host's loop.
+//! The thread that runs the coordination service, which blocks on disk I/O. A simulation uses the host's event loop
+//! instead.
 
 use std::future::Future;
 use std::io;
@@ -10,19 +11,19 @@ use tokio::sync::oneshot;
 
 use crate::node::env::Env;
 
-/// A place for the coordination service. When its last clone is dropped the thread ends.
+/// A handle to the coordination thread. The thread stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Thread(Option<Arc<Worker>>);
 
 struct Worker {
     runtime: Handle,
-    /// Dropped, it ends the thread.
+    /// Dropping this stops the thread.
     run: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for Worker {
-    /// What ran there is gone when this returns: its database may be opened again.
+    /// Joins the thread, so that its database can be reopened afterwards.
     fn drop(&mut self) {
         drop(self.run.take());
         let thread = self.thread.take().filter(|thread| thread.thread().id() != thread::current().id());
@@ -33,7 +34,7 @@ impl Drop for Worker {
 }
 
 impl Thread {
-    /// A thread of its own where there are threads, else the loop that is running.
+    /// Starts a thread, or uses the current event loop if `env` has no threads.
     pub fn start(env: &Env) -> io::Result<Thread> {
         if !env.has_threads() {
             return Ok(Thread(None));
@@ -43,16 +44,13 @@ impl Thread {
         let handle = runtime.handle().clone();
         handle.spawn(env.watchdog().heartbeat("coordination".into()));
         let thread = thread::Builder::new().name("coordination".into()).spawn(move || {
-            // An error says that the last clone is gone, which is the sign to end.
+            // The sender is never used: dropping it is the stop signal.
             let _ = runtime.block_on(ended);
         })?;
         Ok(Thread(Some(Arc::new(Worker { runtime: handle, run: Some(run), thread: Some(thread) }))))
     }
 
-    /// Runs a future there and waits for it.
-    ///
-    /// # Panics
-    /// If the future does.
+    /// Runs a future on the thread and waits for its result. Panics if the future panics.
     pub async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         match &self.0 {
             None => future.await,
@@ -60,7 +58,7 @@ impl Thread {
         }
     }
 
-    /// Runs a future there to its end, or to that of the thread.
+    /// Runs a future on the thread in the background.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         match &self.0 {
             None => drop(tokio::spawn(future)),
@@ -74,7 +72,7 @@ mod tests {
     use super::*;
 
     #[actix_rt::test]
-    async fn what_it_held_is_free_when_it_is_gone() {
+    async fn dropping_the_thread_releases_its_resources() {
         let thread = Thread::start(&Env::real(1)).unwrap();
         let held = Arc::new(());
         let task = held.clone();

@@ -1,9 +1,9 @@
-//! A node comes with an empty folder, and the cluster knows a store of it: is its disk lost, or only not mounted yet?
+//! Delays the replacement of a store when its node starts with an empty data directory.
 //!
-//! Nobody can tell. Once another store has taken the place of the old one, that is refused for good; so the newcomer waits, outside the
-//! cluster, and as long as it does the old one may return as if nothing had been. It waits until an operator says that the disk is
-//! lost (`kv-server --new-disk`), or for `coordination.replace_after`, and then only if what the old store held can be copied. Each member counts that for
-//! itself, from the first time that the newcomer asked it.
+//! The cluster cannot tell a lost disk from an unmounted one, and a replaced store is refused permanently. The new
+//! store therefore waits outside the cluster, while the old one can still return unharmed. The wait ends when an
+//! operator passes `kv-server --new-disk`, or after `coordination.replace_after` provided that other replicas have the
+//! old store's data. Each member measures that time itself, from the first join request that it received.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -14,27 +14,23 @@ use tokio::time::Instant;
 use crate::coordination::registry::Predecessor;
 use crate::core::id::StoreId;
 
-/// Who asks further apart than this was away, and begins anew.
+/// A longer gap between join requests restarts the wait.
 const REQUEST_GAP_MAX: Duration = Duration::from_secs(30);
-/// Newcomers that are kept in mind. One more has to wait.
+/// The wait of any further store does not start until there is room.
 const WAITING_MAX: usize = 64;
 
-/// Stores that would take the place of others, each with when it asked first and last.
+/// The stores waiting to replace others, each with the time of its first and latest join request.
 pub struct Vacancies {
     after: Option<Duration>,
     waiting: Mutex<BTreeMap<StoreId, (Instant, Instant)>>,
 }
 
 impl Vacancies {
-    /// With the time after which a disk counts as lost.
     pub fn new(replace_after_ms: Option<u64>) -> Vacancies {
         Vacancies { after: replace_after_ms.map(Duration::from_millis), waiting: Mutex::default() }
     }
 
-    /// Whether a newcomer has waited for long enough.
-    ///
-    /// # Errors
-    /// What is waited for, and what to do.
+    /// Succeeds if `newcomer` may replace `before` now. The error explains the wait and what an operator can do.
     pub fn ask(&self, newcomer: StoreId, before: &Predecessor) -> Result<(), String> {
         let Predecessor { store, node, is_held_elsewhere } = before;
         let waited = self.waited(newcomer);
@@ -55,7 +51,7 @@ impl Vacancies {
 
     fn waited(&self, newcomer: StoreId) -> Duration {
         let now = Instant::now();
-        // Nothing under this lock can panic half-way.
+        // No panic can leave the map inconsistent, so poisoning is ignored.
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, (_, last)| now - *last < REQUEST_GAP_MAX);
         if waiting.len() >= WAITING_MAX && !waiting.contains_key(&newcomer) {
@@ -76,7 +72,7 @@ mod tests {
     const OLD: Predecessor = Predecessor { store: StoreId(1), node: NodeId(3), is_held_elsewhere: true };
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_is_lost_when_it_was_waited_for() {
+    async fn a_store_is_replaced_after_the_wait() {
         let vacancies = Vacancies::new(Some(60_000));
         for _ in 0..60 {
             let told = vacancies.ask(StoreId(9), &OLD).unwrap_err();
@@ -85,13 +81,13 @@ mod tests {
         }
         vacancies.ask(StoreId(9), &Predecessor { is_held_elsewhere: false, ..OLD }).unwrap_err();
         assert_eq!(vacancies.ask(StoreId(9), &OLD), Ok(()));
-        // Its folder was found again beneath the disk, a month later.
+        // A month later the node starts on the empty mount point again.
         advance(Duration::from_secs(30 * 86_400)).await;
         vacancies.ask(StoreId(9), &OLD).unwrap_err();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_may_be_left_to_operators() {
+    async fn automatic_replacement_can_be_disabled() {
         let vacancies = Vacancies::new(None);
         vacancies.ask(StoreId(9), &OLD).unwrap_err();
         advance(Duration::from_secs(20)).await;

@@ -1,12 +1,12 @@
-//! Finding what this store holds and does not own.
+//! Finds keys in partitions for which this store is not a primary.
 //!
-//! A store that leaves a partition is named in the ring as draining, and delivers and drops what it holds of it. But there may be more:
-//! of a node that was absent while others took over its partitions, of a drain that was cut short by a crash, of an operator's
-//! experiment. So a [`Sweep`] goes slowly round all partitions that this store has no place in, and looks whether there is a first
-//! key. Copies that are kept for an owner by a hint are not meant: they go when their target has them.
+//! The ring lists a store that gives up a partition as draining. Other leftovers are not listed: they come from a node
+//! that was absent while its partitions moved, a drain interrupted by a crash, or manual changes. A [`Sweep`] therefore
+//! cycles slowly through the other partitions and checks each for keys. It ignores hinted keys, which hinted handoff
+//! removes.
 //!
-//! What is found drains as what is named does ([`crate::core::transfer::Drain`]), executed by [`super::transfer`]: nothing is dropped that
-//! not every owner holds or covers.
+//! [`super::transfer`] then runs a normal [`crate::core::transfer::Drain`], which drops a version only when every
+//! primary has it or a newer one.
 
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ use crate::core::ring::Ring;
 use crate::core::version::Record;
 use crate::storage::{Engine, Space, StorageError};
 
-/// Keys read at once of a partition.
+/// Keys per storage scan.
 const SCAN: usize = 64;
-/// If so many keys in a row are kept for others, the rest is not looked at one by one: the drain does that.
+/// After this many hinted keys, the partition is reported as found and the drain checks the rest.
 const KEYS_MAX: usize = 512;
 
-/// Goes round all partitions.
+/// A cursor that cycles through all partitions.
 #[derive(Debug)]
 pub struct Sweep {
     round: Duration,
@@ -32,13 +32,13 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Goes round once in `round`.
+    /// `round` is the duration of one full cycle.
     pub fn new(round: Duration) -> Sweep {
         Sweep { round, next: 0 }
     }
 
-    /// Looks at as many partitions as are due after `since_last`, and returns those of which `own` holds something and has no
-    /// place.
+    /// Checks the partitions that became due during `since_last`. Returns those in which `own` has keys without being a
+    /// primary.
     pub fn look(
         &mut self,
         since_last: Duration,
@@ -68,7 +68,6 @@ impl Sweep {
     }
 }
 
-/// Whether a partition has a key that is kept for nobody.
 fn holds_unhinted(engine: &dyn Engine, partition: Partition, targets: &[StoreId]) -> Result<bool, StorageError> {
     let (mut after, mut seen): (Option<Bytes>, usize) = (None, 0);
     loop {
@@ -86,7 +85,7 @@ fn holds_unhinted(engine: &dyn Engine, partition: Partition, targets: &[StoreId]
     }
 }
 
-/// Whether a store holds any record that can be read.
+/// Whether the store has any readable record.
 pub(super) fn holds_any(engine: &dyn Engine) -> Result<bool, StorageError> {
     let mut after: Option<Bytes> = None;
     loop {
@@ -101,7 +100,7 @@ pub(super) fn holds_any(engine: &dyn Engine) -> Result<bool, StorageError> {
     }
 }
 
-/// Whether a key is kept for one of these.
+/// Whether the key has a hint for one of `targets`.
 pub(super) fn is_hinted(engine: &dyn Engine, stored: &[u8], targets: &[StoreId]) -> Result<bool, StorageError> {
     for target in targets {
         if engine.get(Space::Hints, &hint::stored(*target, stored))?.is_some() {
@@ -148,7 +147,7 @@ mod tests {
         engine.apply(batch).expect("applied");
         let gauge = HintGauge::count(&engine, Budget::UNBOUNDED).expect("counted");
         let mut sweep = Sweep::new(Duration::from_secs(4));
-        // Two of the eight partitions each second.
+        // The sweep covers two of the eight partitions per second.
         let mut look = || sweep.look(Duration::from_secs(1), &ring(), OWN, &engine, &gauge);
         let round: Vec<Vec<Partition>> = (0..4).map(|_| look()).collect();
         assert!(round.iter().all(|found| found.len() <= 2));
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn it_finds_what_has_no_place_and_waits_for_nobody() {
+    fn the_sweep_finds_unowned_keys_without_hints() {
         assert!(found(&[], &[]).is_empty());
         assert_eq!(found(&[(0, "a"), (3, "owned"), (6, "b")], &[(5, "c")]), [0, 6]);
         assert_eq!(found(&[(5, "b")], &[(5, "a"), (5, "c")]), [5]);

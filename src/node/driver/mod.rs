@@ -1,12 +1,12 @@
-//! The driver: takes ring changes on.
+//! Drives rebalances by writing their next step to the coordination service.
 //!
-//! Every node has one, and each does the same: it looks at what the MembershipWatcher reads of the registry, and if a write is due
-//! ([`registry::change::next`]), makes it. Nothing hangs on one node, and since each write is made under the versions of all that it
-//! was decided on, two that drive at once do no harm. So that they do not get in each other's way all the same, they take turns
-//! ([`turn`]): the live node with the lowest number drives at once, the others if nothing moved for a while.
+//! Every node runs a driver. It follows the registry as read by the `MembershipWatcher` and makes any write that is due
+//! ([`registry::change::next`]). Each write is conditional on the versions of all its inputs, so concurrent drivers are
+//! safe and no node is essential. To avoid conflicts they are staggered ([`turn`]): the live node with the lowest ID
+//! acts immediately, and the others only if there is no progress.
 //!
-//! A pause before each write gathers what comes in together: acknowledgements and reports of many nodes become one ring. It is short if
-//! partitions would have to wait for that ring, and longer while nodes have enough to copy without it.
+//! A delay before each write batches the acknowledgements and reports of many nodes into one new ring. The delay is
+//! short if transfers are waiting for that ring, and longer while nodes have other partitions to copy.
 
 #[cfg(test)]
 mod tests;
@@ -28,27 +28,27 @@ use crate::core::ring::change::WINDOW_DEFAULT;
 
 use turn::{Turn, delay};
 
-/// What comes in within it becomes one ring. Each ring costs every node some milliseconds.
+/// The batching delay. Each new ring costs every node a few milliseconds.
 const GATHER: Duration = Duration::from_millis(250);
-/// The same, while copying goes on without that ring.
+/// The longest batching delay, used while transfers can continue without the new ring.
 const GATHER_MAX: Duration = Duration::from_secs(10);
-/// Between two looks while something is due.
+/// The polling interval while a write is due.
 const BUSY: Duration = Duration::from_millis(200);
-/// Between two looks while nothing is: time alone may make a removal due.
+/// The polling interval otherwise. An automatic removal can become due without any registry change.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Where a node's driver is told what the registry says. It ends when this is dropped.
+/// A handle to the driver task, which stops when this is dropped.
 pub struct Driver(watch::Sender<Option<Arc<View>>>);
 
 impl Driver {
-    /// Begins to drive for the node with this store, in whatever session is published.
+    /// Starts the driver, which uses whichever session is current.
     pub fn start(store: StoreId, session: SharedSession, env: Env) -> Driver {
         let (views, seen) = watch::channel(None);
         actix_rt::spawn(drive(store, session, env, seen));
         Driver(views)
     }
 
-    /// The registry, as it was just read. Does not block.
+    /// Passes on the latest registry contents. Does not block.
     pub fn seen(&self, view: &Arc<View>) {
         self.0.send_replace(Some(view.clone()));
     }
@@ -65,7 +65,7 @@ async fn drive(store: StoreId, session: SharedSession, env: Env, mut views: watc
         let (Some(mut view), Some(session)) = (view, session.load_full()) else { continue };
         let Some(node) = view.stores.get(&store).map(|record| record.node) else { continue };
         if !delay(&view, node).is_zero() {
-            // Somebody else sees to it at once. What he leaves undone is still there a little later.
+            // Another node acts first. Check later whether anything is left to do.
             sleep(IDLE).await;
             view = views.borrow_and_update().clone().unwrap_or(view);
         }
@@ -87,7 +87,7 @@ async fn drive(store: StoreId, session: SharedSession, env: Env, mut views: watc
     }
 }
 
-/// Waits until the write that is due should be made; answers whether nobody else made it while it could wait.
+/// Waits out the batching delay. Returns `false` if another node wrote a new ring meanwhile.
 async fn gather(views: &watch::Receiver<Option<Arc<View>>>, settings: &Settings, env: &Env) -> bool {
     let (began, mut ring) = (now(), None);
     loop {
@@ -103,7 +103,7 @@ async fn gather(views: &watch::Receiver<Option<Arc<View>>>, settings: &Settings,
     }
 }
 
-/// Makes the write that is due by a fresh reading.
+/// Reads the registry again and makes the write that is due.
 async fn advance(session: &dyn Session, settings: &Settings, env: &Env) -> Driven {
     let advanced = change::advance_once(session, settings, env.wall_ms());
     match timeout(session.timeout(), advanced).await {

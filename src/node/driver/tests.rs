@@ -1,4 +1,4 @@
-//! Drivers on a service in this process, under virtual time. The nodes around them acknowledge and copy within moments.
+//! Tests of the rebalance driver with an in-process coordination service, simulated nodes and virtual time.
 
 use std::sync::atomic::AtomicU64;
 
@@ -15,7 +15,7 @@ use crate::core::ring::change::{Action, Marks, arrivals};
 use crate::core::version::{Dot, Object};
 use crate::node::env::{Moment, Observer, Simulated};
 
-/// How often a node looks at the registry.
+/// How often a simulated node polls the registry.
 const LOOK: Duration = Duration::from_millis(50);
 
 struct NullObserver;
@@ -39,7 +39,8 @@ async fn open(service: &Local) -> Arc<Box<dyn Session>> {
     Arc::new(service.open(Duration::from_secs(10)).await.unwrap())
 }
 
-/// A node that does what it should, except perhaps drive. For each partition that it copies it takes so many looks; none: all at once.
+/// Simulates a node, with or without a driver. Copying a partition takes `looks` polls; with zero, all are copied at
+/// once.
 async fn run(service: Local, node: u32, drives: bool, looks: usize) {
     let session = open(&service).await;
     let joiner = joiner(node);
@@ -70,8 +71,7 @@ async fn run(service: Local, node: u32, drives: bool, looks: usize) {
     }
 }
 
-/// Node 4 joins three others, of whom these do not drive, and takes so many looks for each partition. Answers how long all took, and how
-/// many rings.
+/// Joins node 4 to three others, of which `silent` run no driver. Returns the duration and the number of rings written.
 async fn join(silent: &[u32], looks: usize) -> (Duration, u64) {
     let service = Local::new();
     let operator = open(&service).await;
@@ -116,20 +116,20 @@ async fn until(session: &dyn Session, holds: impl Fn(&View) -> bool) -> View {
 async fn one_node_drives_and_the_others_need_not() {
     let (took, rings) = LocalSet::new().run_until(join(&[], 0)).await;
     assert!(took < Duration::from_secs(2), "{took:?}");
-    // Pending, switched, at rest, drained: who reports alone does not make a ring alone.
+    // The phases are pending, switched, at rest and drained. Individual reports must not each produce a ring.
     assert!(rings <= 8, "{rings} rings");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_ring_waits_while_copying_goes_on() {
-    // Twelve partitions, one each half second.
+    // Twelve partitions, one every half second.
     let (took, rings) = LocalSet::new().run_until(join(&[], 10)).await;
     assert!(took < Duration::from_secs(9), "{took:?}");
     assert!(rings <= 9, "{rings} rings in {took:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_is_left_drives() {
+async fn any_remaining_node_drives() {
     for silent in [&[1][..], &[1, 2, 3]] {
         let (took, _) = LocalSet::new().run_until(join(silent, 0)).await;
         assert!(took > Duration::from_secs(1), "{took:?} without {silent:?}: somebody else drove");

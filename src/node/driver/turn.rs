@@ -1,4 +1,4 @@
-//! Whose turn it is.
+//! Staggers the nodes' drivers so that normally only one of them writes.
 
 use std::time::Duration;
 
@@ -6,20 +6,20 @@ use crate::coordination::registry::View;
 use crate::core::id::{Epoch, NodeId};
 use crate::node::env::Moment;
 
-/// How much longer each node waits than the live one before it: so long may a write take that is on its way.
+/// The extra delay per live node with a lower ID: enough for that node's write to complete.
 const STAGGER: Duration = Duration::from_secs(1);
 
-/// For how long something must have been due before a node sees to it: nothing for the live one with the lowest number.
+/// How long a write must have been due before `node` makes it. Zero for the live node with the lowest ID.
 pub(super) fn delay(view: &View, node: NodeId) -> Duration {
     let before = view.live.keys().filter(|live| **live < node).count();
     STAGGER.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX))
 }
 
-/// How long something has been due without anything being done.
+/// Measures how long a write has been due without progress.
 #[derive(Default)]
 pub(super) struct Turn(Option<(Progress, Moment)>);
 
-/// What changes when somebody drives, beside the records of single stores.
+/// The registry fields that a driver's write changes, apart from individual store records.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Progress {
     ring: Epoch,
@@ -27,12 +27,11 @@ struct Progress {
 }
 
 impl Turn {
-    /// Nothing is due, or it was just done.
     pub fn nothing_is_due(&mut self) {
         self.0 = None;
     }
 
-    /// Something is due by this view; answers whether it has been for so long.
+    /// Notes that a write is due in `view`, and returns whether it has been due for `delay`.
     pub fn has_come(&mut self, view: &View, delay: Duration, now: Moment) -> bool {
         let change = view.change.as_ref().map(|change| (change.number, change.is_running()));
         let progress = Progress { ring: view.ring.epoch, change };

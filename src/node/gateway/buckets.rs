@@ -1,17 +1,17 @@
-//! The buckets as the service has them. What may be set is the registry's to judge.
+//! Reads and sets bucket properties in the coordination service. The registry validates them.
 
 use super::Gateway;
 use crate::coordination::api::Session;
 use crate::coordination::registry::{self, BucketChanges};
 use crate::wire::tree::{BucketsReport, TreeAnswer, TreeFailure};
 
-/// Properties in one request; a bucket has fewer.
+/// More than the number of properties that a bucket has.
 const PROPERTIES_MAX: usize = 16;
 
 impl Gateway {
-    /// All buckets with properties of their own.
+    /// Lists the buckets that have their own properties.
     pub(super) async fn buckets(&self, session: &dyn Session) -> Result<TreeAnswer, TreeFailure> {
-        // An operator may have set one through another node a moment ago.
+        // Sync first, to see changes just made through another node.
         session.sync().await.map_err(|error| self.service_failure(error))?;
         let view = registry::read(session).await.map_err(|error| self.registry_failure(error))?;
         Ok(TreeAnswer::Buckets(BucketsReport {
@@ -21,7 +21,6 @@ impl Gateway {
         }))
     }
 
-    /// Changes properties of a bucket.
     pub(super) async fn set_bucket(
         &self,
         session: &dyn Session,

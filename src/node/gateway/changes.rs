@@ -1,4 +1,4 @@
-//! Changes of the ring, for operators. What may be changed is the registry's to judge.
+//! Operator requests to stage, commit and inspect rebalances. The registry validates them.
 
 use super::Gateway;
 use crate::coordination::api::Session;
@@ -7,7 +7,6 @@ use crate::wire::change::{ChangeAnswer, ChangeRequest};
 use crate::wire::tree::{TreeAnswer, TreeFailure};
 
 impl Gateway {
-    /// Carries out what is asked about ring changes.
     pub(super) async fn change(
         &self,
         session: &dyn Session,
@@ -51,7 +50,7 @@ async fn progress(session: &dyn Session) -> Result<ChangeAnswer, registry::Error
     Ok(ChangeAnswer::Change(change::progress(&current(session).await?).map(Box::new)))
 }
 
-/// The registry with all that was written through other nodes a moment ago.
+/// Reads the registry, including changes just made through other nodes.
 async fn current(session: &dyn Session) -> Result<registry::View, registry::Error> {
     session.sync().await?;
     registry::read(session).await

@@ -1,4 +1,4 @@
-//! Ring changes through the gateway, over a service in this process.
+//! Tests of rebalance requests through the gateway, with an in-process coordination service.
 
 use super::connection::GatewayConnection;
 use super::tests::{SECOND, connection, done, found, refused};
@@ -10,7 +10,7 @@ use crate::core::ring::change::{Action, Direction, Origin, Refusal};
 use crate::wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
-/// A cluster of three nodes and a guest, all alive as long as the sessions are kept.
+/// Three nodes and a member without partitions, all live while the returned sessions exist.
 async fn cluster(service: &Local) -> Vec<Box<dyn Session>> {
     found(service).await;
     let mut sessions = vec![];
@@ -56,7 +56,7 @@ fn join() -> ChangeRequest {
 }
 
 #[tokio::test]
-async fn what_is_staged_is_planned_committed_and_turned_back() {
+async fn staged_actions_are_planned_committed_and_rolled_back() {
     let service = Local::new();
     let (_sessions, connection) = (cluster(&service).await, connection(&service).await);
     assert_eq!(progress(&connection).await, None);
@@ -117,7 +117,7 @@ async fn a_store_is_forgotten_only_if_it_is_lost() {
 }
 
 #[test]
-fn only_what_changes_nothing_may_be_asked_twice() {
+fn only_reads_may_be_retried() {
     let writes = |request| TreeRequest::Change(request).is_write();
     assert!(!writes(ChangeRequest::Plan) && !writes(ChangeRequest::Progress));
     let commit = ChangeRequest::Commit { version: 1, force: false };

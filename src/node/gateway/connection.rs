@@ -1,4 +1,4 @@
-//! What one connection asks, and what must end with it.
+//! Runs one connection's coordination requests, and cleans up its watches and ephemeral znodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,28 +14,26 @@ use crate::coordination::tree::{CreateMode, Path, Stat};
 use crate::node::admission::Admission;
 use crate::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 
-/// Watches of one connection that wait at once.
+/// Concurrent watches per connection.
 pub(super) const WATCHES_MAX: u32 = 16;
-/// Nodes that one connection may hold.
+/// Ephemeral znodes per connection.
 pub(super) const EPHEMERAL_MAX: u32 = 64;
-/// How long a watch waits, at most, before it says that nothing changed.
+/// The longest time that a watch waits before it reports no change.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long anything else takes, at most.
+/// The longest timeout for a request, excluding a watch's wait.
 const WITHIN_MAX: Duration = Duration::from_secs(60);
-/// How long the end of a connection tries to delete what was held.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One connection's dealings with the [`Gateway`].
+/// The per-connection state of the [`Gateway`].
 pub struct GatewayConnection {
     gateway: Arc<Gateway>,
     watches: Arc<Admission>,
     held: EphemeralNodes,
-    /// Set once no watch shall wait any more.
+    /// Set to cancel all current and future watches.
     hurry: watch::Sender<bool>,
 }
 
 impl GatewayConnection {
-    /// Begins.
     pub fn new(gateway: Arc<Gateway>) -> GatewayConnection {
         GatewayConnection {
             gateway,
@@ -45,10 +43,7 @@ impl GatewayConnection {
         }
     }
 
-    /// Carries out a request, in so much time at most.
-    ///
-    /// # Errors
-    /// [`TreeFailure`]; *outcome unknown* for a write whose time was over before its answer came.
+    /// Runs a request with the timeout `within`. A write that times out fails with an unknown outcome.
     pub async fn perform(&self, request: TreeRequest, within: Duration) -> Result<TreeAnswer, TreeFailure> {
         let _permit = self.gateway.admit()?;
         let mut within = within.min(WITHIN_MAX);
@@ -63,12 +58,12 @@ impl GatewayConnection {
         })
     }
 
-    /// Answers the watches that wait, now and from now on: the connection or the node ends.
+    /// Cancels current and future watches, because the connection is closing or the node is stopping.
     pub fn hurry(&self) {
         self.hurry.send_replace(true);
     }
 
-    /// Ends: deletes what was held.
+    /// Cancels the watches and deletes the connection's ephemeral znodes.
     pub async fn leave(&self) {
         self.hurry();
         let held = self.held.close();
@@ -160,7 +155,7 @@ impl GatewayConnection {
                 Ok(Err(not)) => Err(not.into_failure(|error| self.gateway.service_failure(error))),
                 Err(_) => Ok(TreeAnswer::Unchanged),
             },
-            // The sender lives as long as this.
+            // `self` owns the sender, so this cannot fail.
             _ = hurry.wait_for(|hurry| *hurry) => Err(TreeFailure::ShuttingDown),
         }
     }

@@ -1,14 +1,14 @@
-//! Ephemeral nodes that are held for a connection.
+//! Ephemeral znodes created on behalf of a client connection.
 //!
-//! They belong to the node's session, which outlives the connection; so the connection deletes them when it ends. A node
-//! that stops or loses its session needs no help: the service removes them.
+//! They belong to the node's session, which outlives the connection, so the connection deletes them when it closes. If
+//! the node stops or loses its session, the coordination service deletes them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::coordination::api::Session;
 use crate::coordination::tree::{Path, Revision, SessionId};
 
-/// One of them. Another node of that path, made later, has another revision.
+/// `created` distinguishes this znode from a later one at the same path.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct EphemeralNode {
     pub path: Path,
@@ -16,7 +16,6 @@ pub(super) struct EphemeralNode {
     pub session: SessionId,
 }
 
-/// Those of one connection.
 #[derive(Default)]
 pub(super) struct EphemeralNodes(Mutex<Inner>);
 
@@ -27,12 +26,11 @@ struct Inner {
 }
 
 impl EphemeralNodes {
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.lock().nodes.len()
     }
 
-    /// Adds one; hands it back if the connection is over, for then nobody else will let it go.
+    /// Returns the znode as an error if the connection has already closed. The caller must then delete it.
     pub fn add(&self, node: EphemeralNode) -> Result<(), EphemeralNode> {
         let mut inner = self.lock();
         if inner.is_closed {
@@ -42,20 +40,20 @@ impl EphemeralNodes {
         Ok(())
     }
 
-    /// Takes all, and takes no more.
+    /// Takes all znodes and rejects further ones.
     pub fn close(&self) -> Vec<EphemeralNode> {
         let mut inner = self.lock();
         inner.is_closed = true;
         std::mem::take(&mut inner.nodes)
     }
 
-    /// Nothing panics while it is locked.
+    /// No panic can occur under this lock.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Deletes a node if it is still the one that was held. Whatever goes wrong, it ends with the session.
+/// Deletes the znode unless it was replaced. On failure it remains until the session ends.
 pub(super) async fn delete(session: &dyn Session, node: &EphemeralNode) {
     if session.id() != node.session {
         return;

@@ -1,4 +1,4 @@
-//! From the service's errors to what operators read.
+//! Converts coordination service errors into the failures that clients receive.
 
 use super::Gateway;
 use crate::coordination::api::{Error, Session};
@@ -6,18 +6,17 @@ use crate::coordination::registry;
 use crate::coordination::tree::{Path, Refusal};
 use crate::wire::tree::TreeFailure;
 
-/// Reads a path as an operator wrote it.
 pub(super) fn path(text: &str) -> Result<Path, TreeFailure> {
     text.parse()
         .map_err(|error: crate::coordination::tree::PathError| TreeFailure::Invalid { reason: error.to_string() })
 }
 
 impl Gateway {
-    /// What to service_failure of an error; looks up what the operator would ask next.
+    /// Like `service_failure`, but adds the current version to a version mismatch.
     pub(super) async fn explain(&self, session: &dyn Session, error: Error) -> TreeFailure {
         match error {
             Error::Refused(Refusal::BadVersion { path, expected }) => {
-                // The refusal stands also if it cannot be read any more.
+                // The mismatch is reported even if the znode can no longer be read.
                 let present = session.exists(&path).await.ok().and_then(|read| read.value).map(|stat| stat.version);
                 TreeFailure::BadVersion { path: path.to_string(), expected, present }
             }
@@ -25,7 +24,6 @@ impl Gateway {
         }
     }
 
-    /// What to service_failure of the registry's error.
     pub(super) fn registry_failure(&self, error: registry::Error) -> TreeFailure {
         match error {
             registry::Error::Service(error) => self.service_failure(error),
@@ -35,7 +33,6 @@ impl Gateway {
         }
     }
 
-    /// What to service_failure of an error.
     pub(super) fn service_failure(&self, error: Error) -> TreeFailure {
         match error {
             Error::Refused(refusal) => refused(refusal),

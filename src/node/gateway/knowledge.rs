@@ -1,4 +1,4 @@
-//! What the service and its tree say of the cluster, gathered for a report.
+//! Collects the coordination service's view of the cluster for status reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,31 +12,29 @@ use crate::coordination::tree::Path;
 use crate::core::id::NodeId;
 use crate::wire::report::{ServiceReport, SessionState};
 
-/// A report is given without what takes longer than this: operators ask above all when something does not answer.
+/// The timeout for reading the registry. A status report matters most when something is unresponsive.
 const WITHIN: Duration = Duration::from_secs(2);
 
-/// All of it.
+/// The state of the coordination service as this node sees it.
 #[derive(Debug, Default)]
 pub struct Knowledge {
-    /// The provider's own report; `None` if the node uses none yet.
+    /// `None` if no service status is available.
     pub service: Option<ServiceReport>,
-    /// The node's session, if it has one.
     pub session: Option<SessionState>,
-    /// What the nodes keep in the tree; `None` without a session, and the reason if it cannot be read.
+    /// `None` without a session; an error message if the registry cannot be read.
     pub registry: Option<Result<Registry, String>>,
 }
 
-/// What the nodes keep in the tree.
+/// The cluster metadata.
 #[derive(Debug)]
 pub struct Registry {
-    /// The records.
     pub view: View,
-    /// The sessions of the nodes that are alive.
+    /// The session ID of each live node.
     pub sessions: BTreeMap<NodeId, u64>,
 }
 
 impl Gateway {
-    /// Asks the provider, and reads the node's own copy of the tree: it may be old.
+    /// Collects the state without syncing first, so it may be stale.
     pub async fn knowledge(&self) -> Knowledge {
         let service = self.service();
         let Some(session) = self.shared_session().load_full() else {
@@ -61,7 +59,7 @@ async fn read(session: &dyn Session) -> Result<Registry, registry::Error> {
     let mut sessions = BTreeMap::new();
     for node in view.live.keys() {
         let Ok(path) = format!("{}/{node}", registry::LIVE).parse::<Path>() else { continue };
-        // It may have vanished since.
+        // The entry may have been deleted since the registry was read.
         let owner = session.exists(&path).await?.value.and_then(|stat| stat.owner);
         sessions.extend(owner.map(|owner| (*node, owner.0)));
     }

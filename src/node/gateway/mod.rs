@@ -1,11 +1,11 @@
-//! The gateway: carries out what operators ask of the coordination service, with the node's own session.
+//! Runs operators' requests against the coordination service, using the node's own session.
 //!
-//! It is no actor, for it holds nothing: the session and the provider's status are published by whoever keeps them, and
-//! a node without them answers *not connected*. Each connection that asks makes a [`GatewayConnection`]; what must end with the
-//! connection, watches that wait and nodes that are held, belongs to that.
+//! The gateway is not an actor, because it owns no session: it uses whichever one is currently published, and fails
+//! with `NotConnected` if there is none. Each client connection gets a [`GatewayConnection`], which owns its watches
+//! and ephemeral znodes.
 //!
-//! Everything is bounded: requests at once of all connections, watches and held nodes of one, names in a listing, nodes in a
-//! watch, and the time that anything takes.
+//! There are limits on concurrent requests, watches and ephemeral znodes per connection, names per listing, znodes per
+//! watch, and the duration of every request.
 
 mod buckets;
 mod changes;
@@ -34,10 +34,10 @@ use crate::wire::tree::TreeFailure;
 pub use connection::GatewayConnection;
 pub use knowledge::{Knowledge, Registry};
 
-/// Requests that are carried out at once; an operator's, so few, and each may hold a watch of the service.
+/// Concurrent requests across all connections. Each may hold a watch in the coordination service.
 const REQUESTS_MAX: u32 = 256;
 
-/// Shared by all connections.
+/// The entry point for administrative requests, shared by all connections.
 pub struct Gateway {
     node: NodeId,
     session: SharedSession,
@@ -47,7 +47,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// For this node, with whatever session and provider are published there. `wall_ms` tells the time in milliseconds since 1970.
+    /// `wall_ms` returns Unix time in milliseconds.
     pub fn new(
         node: NodeId,
         session: SharedSession,
@@ -57,12 +57,11 @@ impl Gateway {
         Arc::new(Gateway { node, session, status, admission: Admission::new(REQUESTS_MAX), wall_ms: Box::new(wall_ms) })
     }
 
-    /// Where the node's session is published.
     pub fn shared_session(&self) -> &SharedSession {
         &self.session
     }
 
-    /// How the service is; `None` of one that the node was started with by the program around it, which tells nothing of itself.
+    /// The coordination service's status. `None` for a service supplied by the embedding program.
     pub fn service(&self) -> Option<ServiceReport> {
         Some(self.status.load_full()?.report())
     }
@@ -72,7 +71,7 @@ impl Gateway {
         self.admission.admit().ok_or_else(|| TreeFailure::TooMany { what: what.into(), limit: REQUESTS_MAX })
     }
 
-    /// The session of now. It may end while it is used; who asks next gets the one that follows.
+    /// The current session. It may expire while in use; a later call returns its successor.
     fn session(&self) -> Result<Arc<Box<dyn Session>>, TreeFailure> {
         self.session.load_full().ok_or_else(|| self.not_connected("it has no session"))
     }

@@ -1,13 +1,12 @@
-//! Reading the tree: one node, its children, all that is below it.
+//! Reads a znode, its children or its whole subtree.
 
 use crate::coordination::api::{Error, Session};
 use crate::coordination::tree::{Path, Refusal, Revision, Stat};
 use crate::wire::tree::{NodeStat, TreeAnswer, TreeNode};
 
-/// Names that one listing gives.
+/// Names per listing.
 pub(super) const LISTED_MAX: usize = 10_000;
 
-/// A node's data.
 pub(super) async fn get(session: &dyn Session, path: &Path) -> Result<TreeAnswer, Error> {
     let read = session.get(path).await?;
     Ok(TreeAnswer::Node(TreeNode {
@@ -18,7 +17,6 @@ pub(super) async fn get(session: &dyn Session, path: &Path) -> Result<TreeAnswer
     }))
 }
 
-/// The names of a node's children.
 pub(super) async fn list(session: &dyn Session, path: &Path) -> Result<TreeAnswer, Error> {
     let read = session.children(path).await?;
     let mut names = read.value.names;
@@ -27,7 +25,7 @@ pub(super) async fn list(session: &dyn Session, path: &Path) -> Result<TreeAnswe
     Ok(TreeAnswer::Listing { stat: stat(&read.value.stat), names, left_off, revision: read.revision.0 })
 }
 
-/// The relative paths of all that is below a node.
+/// Lists all descendants, with paths relative to `path`.
 pub(super) async fn list_all(session: &dyn Session, path: &Path) -> Result<TreeAnswer, Error> {
     let walk = walk(session, path, LISTED_MAX + 1).await?;
     let relative = |below: &Path| below.as_str()[path.as_str().len()..].trim_start_matches('/').to_string();
@@ -42,18 +40,18 @@ pub(super) async fn list_all(session: &dyn Session, path: &Path) -> Result<TreeA
     })
 }
 
-/// A node and all below it, read one after the other: each as it was at some moment of the walk.
+/// A subtree read one znode at a time. It is not an atomic snapshot.
 #[derive(Debug, Default)]
 pub(super) struct Walk {
-    /// Parents before their children, children by name. Empty if there is no such node.
+    /// In depth-first order, with children sorted by name. Empty if the root does not exist.
     pub nodes: Vec<(Path, Stat)>,
-    /// Whether there are more than was asked for.
+    /// Whether the limit cut the walk short.
     pub left_off: bool,
     /// The newest revision that was read.
     pub revision: Revision,
 }
 
-/// Walks down from `top` until `most` nodes were read. What vanishes meanwhile is not in it.
+/// Reads at most `most` znodes, starting at `top`. Skips znodes that are deleted meanwhile.
 pub(super) async fn walk(session: &dyn Session, top: &Path, most: usize) -> Result<Walk, Error> {
     let mut walk = Walk::default();
     let mut ahead = vec![top.clone()];
@@ -68,14 +66,14 @@ pub(super) async fn walk(session: &dyn Session, top: &Path, most: usize) -> Resu
             Err(error) => return Err(error),
         };
         walk.revision = walk.revision.max(read.revision);
-        // A name that makes no path is none that the service gave.
+        // Names from the service always form valid paths.
         ahead.extend(read.value.names.iter().rev().filter_map(|name| path.child(name).ok()));
         walk.nodes.push((path, read.value.stat));
     }
     Ok(walk)
 }
 
-/// A node's numbers as they travel.
+/// Converts znode metadata to its wire form.
 pub(super) fn stat(stat: &Stat) -> NodeStat {
     NodeStat {
         created: stat.created.0,

@@ -1,4 +1,4 @@
-//! The gateway over a service in this process.
+//! Tests of the gateway with an in-process coordination service.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,9 @@ use crate::core::id::{ClusterId, Epoch, NodeId, StoreId};
 use crate::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest, Watched};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
-/// Longer than any test may take: who waits so long fails.
+/// Longer than any test should take.
 const LONG: Duration = Duration::from_secs(20);
 
-/// A node with a session.
 async fn gateway(service: &Local) -> Arc<Gateway> {
     let gateway = Gateway::new(NodeId(1), SharedSession::default(), SharedStatus::default(), || 0);
     connect(&gateway, service).await;
@@ -77,7 +76,7 @@ async fn is_there(service: &Local, path: &str) -> bool {
 }
 
 #[tokio::test]
-async fn without_a_session_it_says_so() {
+async fn requests_fail_without_a_session() {
     let connection =
         GatewayConnection::new(Gateway::new(NodeId(7), SharedSession::default(), SharedStatus::default(), || 0));
     for request in [get("/"), set("/a", None), watch("/", false, None, LONG), TreeRequest::Buckets] {
@@ -88,7 +87,7 @@ async fn without_a_session_it_says_so() {
 }
 
 #[tokio::test]
-async fn a_session_that_ended_is_no_end() {
+async fn an_expired_session_is_not_fatal() {
     let service = Local::new();
     let gateway = gateway(&service).await;
     let connection = GatewayConnection::new(gateway.clone());
@@ -115,7 +114,7 @@ async fn nodes_are_made_read_set_and_deleted() {
 }
 
 #[tokio::test]
-async fn refusals_say_what_is_there() {
+async fn refusals_describe_the_current_state() {
     let connection = connection(&Local::new()).await;
     done(&connection, create("/a", false)).await;
     done(&connection, set("/a", None)).await;
@@ -132,7 +131,7 @@ async fn refusals_say_what_is_there() {
 }
 
 #[tokio::test]
-async fn listings_go_down_if_asked() {
+async fn listings_can_be_recursive() {
     let connection = connection(&Local::new()).await;
     for path in ["/a", "/a/c", "/a/b", "/a/b/d"] {
         done(&connection, create(path, false)).await;
@@ -148,7 +147,7 @@ async fn listings_go_down_if_asked() {
 }
 
 #[tokio::test]
-async fn a_watch_tells_what_was_not_seen() {
+async fn a_watch_reports_unseen_changes() {
     let service = Local::new();
     let (connection, other) = (connection(&service).await, connection(&service).await);
     let absent = watched(&connection, "/a", false, None).await;
@@ -158,7 +157,7 @@ async fn a_watch_tells_what_was_not_seen() {
     let (made, _) = tokio::join!(waiting, done(&other, create("/a", false)));
     assert_eq!(made.nodes[0].data.as_deref(), Some(&b"data"[..]));
 
-    // A change between two questions is not missed, and another node can be asked.
+    // A change between two requests is not missed, even through another node.
     done(&connection, create("/a/b", false)).await;
     let grown = watched(&other, "/a", false, Some(made.seen)).await;
     assert_eq!(grown.children, ["b"]);
@@ -183,7 +182,7 @@ async fn a_subtree_is_watched_to_its_leaves() {
 }
 
 #[tokio::test]
-async fn watches_are_bounded_and_end_with_the_visit() {
+async fn watches_are_bounded_and_end_with_the_connection() {
     let service = Local::new();
     let connection = Arc::new(connection(&service).await);
     let seen = watched(&connection, "/a", false, None).await.seen;
@@ -203,7 +202,7 @@ async fn watches_are_bounded_and_end_with_the_visit() {
 }
 
 #[tokio::test]
-async fn what_is_held_goes_with_the_visit_and_nothing_else_does() {
+async fn closing_deletes_only_the_connections_ephemeral_znodes() {
     let service = Local::new();
     let gateway = gateway(&service).await;
     let (connection, other) = (GatewayConnection::new(gateway.clone()), GatewayConnection::new(gateway));
@@ -223,13 +222,13 @@ async fn what_is_held_goes_with_the_visit_and_nothing_else_does() {
         is_there(&service, "/others").await,
     ];
     assert_eq!(there, [false, false, true, true]);
-    // A request that was on its way when the connection ended leaves nothing behind.
+    // A request still in flight when the connection closed leaves no znode behind.
     done(&connection, create("/late", true)).await;
     assert!(!is_there(&service, "/late").await);
 }
 
 #[tokio::test]
-async fn held_nodes_are_bounded() {
+async fn ephemeral_znodes_are_bounded() {
     let connection = connection(&Local::new()).await;
     for number in 0..super::connection::EPHEMERAL_MAX {
         done(&connection, create(&format!("/n{number}"), true)).await;
@@ -263,7 +262,7 @@ async fn buckets_are_set_with_a_new_epoch() {
     }
 }
 
-/// A cluster of three nodes.
+/// Creates a cluster of three nodes.
 pub(super) async fn found(service: &Local) {
     let node = |id: u32| (NodeEntry::new(NodeId(id), format!("localhost:{id}")), Some(StoreId(id.into())));
     let founding = Founding {

@@ -1,4 +1,4 @@
-//! The users as the service has them, and waiting until nodes go by them.
+//! Reads and changes users in the coordination service, and waits for nodes to apply the changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,11 @@ use crate::core::id::NodeId;
 use crate::node::env::Moment;
 use crate::wire::tree::TreeFailure;
 
-/// How often it is looked who is missing.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LATE: &str = "timed out";
 
 impl Gateway {
-    /// All users, with every change that was acknowledged before.
+    /// Reads all users, including every change acknowledged before the call.
     pub(in crate::node) async fn users(&self, until: Moment) -> Result<Arc<Users>, TreeFailure> {
         let (_permit, session) = (self.admit()?, self.session()?);
         let read = async {
@@ -28,7 +27,7 @@ impl Gateway {
         read.map_err(|error| self.registry_failure(error))
     }
 
-    /// Changes one; answers all as they are then.
+    /// Changes one user and returns the resulting set of users.
     pub(in crate::node) async fn change_user(
         &self,
         name: &str,
@@ -42,7 +41,7 @@ impl Gateway {
             .map_err(|error| self.registry_failure(error))
     }
 
-    /// The nodes that may go by users before this version: now, or after waiting for them.
+    /// The nodes that may not have applied `version` yet. With `wait`, polls until there are none or `until` passes.
     pub(in crate::node) async fn missing(
         &self,
         version: u64,
@@ -51,7 +50,7 @@ impl Gateway {
     ) -> Result<Vec<(NodeId, String)>, TreeFailure> {
         let (mut reader, mut missing) = (Reader::default(), None);
         let looking = async {
-            // Another session may not have seen the nodes that came before this version.
+            // A new session may not have seen the nodes that registered before this version.
             let session = self.session().ok()?;
             session.sync().await.ok()?;
             loop {
@@ -62,7 +61,7 @@ impl Gateway {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        // What was seen last is the answer.
+        // On a timeout, the last observation is the result.
         _ = timeout_at(until, looking).await;
         let reason = format!(
             "the users are stored, but node {} cannot check which nodes have applied them; run `kv-cli user wait`",

@@ -1,8 +1,7 @@
-//! Watching for somebody who comes back with what was seen last.
+//! Long-polling watches: a client sends the state it last saw and waits for a different one.
 //!
-//! Watch first, then read, then wait, as the service asks of a watcher: a change between the read and the wait watches it.
-//! Whether there is something new is told by a digest of what was read, not by the wake, so that watches for nothing and
-//! changes that were undone are not told.
+//! The watch is set before the read, so a change between the read and the wait is not missed. Changes are detected by
+//! comparing digests, so spurious wake-ups and reverted changes are not reported.
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -12,14 +11,11 @@ use crate::coordination::tree::{Path, Refusal};
 use crate::coordination::watch::Watched as Scope;
 use crate::wire::tree::{NodeStat, Seen, TreeFailure, Watched, WatchedNode};
 
-/// Nodes below a watch of a subtree: all of them are read at each change.
+/// The largest subtree that can be watched. The whole subtree is read again on each change.
 pub(super) const WATCHED_MAX: usize = 1_000;
 
-/// Why nothing could be watched.
 pub(super) enum WatchError {
-    /// The service says so.
     Service(Error),
-    /// There is too much of it.
     TooMany,
 }
 
@@ -30,7 +26,6 @@ impl From<Error> for WatchError {
 }
 
 impl WatchError {
-    /// What to to_failure of it.
     pub fn into_failure(self, to_failure: impl FnOnce(Error) -> TreeFailure) -> TreeFailure {
         match self {
             WatchError::Service(error) => to_failure(error),
@@ -42,7 +37,7 @@ impl WatchError {
     }
 }
 
-/// Returns as soon as what is watched differs from what was seen. May be dropped at any time.
+/// Returns as soon as the watched state differs from `seen`. Cancel-safe.
 pub(super) async fn watch(
     session: &dyn Session,
     path: &Path,
@@ -53,7 +48,8 @@ pub(super) async fn watch(
     loop {
         let mut watched = read(session, path, subtree).await?;
         if seen.is_some_and(|seen| watched.seen.revision < seen.revision) {
-            // Another node, further ahead, was asked before: what was seen there was acknowledged, so this shows it.
+            // The client last asked a node that was further ahead. That state was committed, so a sync catches up with
+            // it.
             session.sync().await?;
             watched = read(session, path, subtree).await?;
         }
@@ -64,10 +60,9 @@ pub(super) async fn watch(
     }
 }
 
-/// What the service is asked to watch.
 struct Watches {
     first: Box<dyn Watch>,
-    /// A node alone is watched for its data and for its children.
+    /// A single znode needs two watches: one for its data and one for its children.
     second: Option<Box<dyn Watch>>,
 }
 
@@ -114,7 +109,7 @@ async fn read(session: &dyn Session, path: &Path, subtree: bool) -> Result<Watch
     Ok(Watched { seen: Seen { revision, digest }, nodes, children })
 }
 
-/// `None` of what is not there.
+/// Maps a missing znode to `None`.
 fn present<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Ok(read) => Ok(Some(read)),
@@ -123,7 +118,7 @@ fn present<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-/// Equal for equal states of what is watched, on every node. Data counts by the revision that set it.
+/// A digest of the watched state that is the same on every node. Data is represented by its revision.
 fn digest(nodes: &[WatchedNode], children: &[String], subtree: bool) -> u64 {
     let mut hash = Xxh3::new();
     let mut text = |text: &str| {

@@ -1,4 +1,4 @@
-//! One target's hints on their way, a page at a time.
+//! The state of one target's hint delivery, and the rules that choose a hint's recipients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,76 +12,71 @@ use crate::node::env::Moment;
 use crate::node::transfer::Presence;
 use crate::node::view::RingView;
 
-/// All hints of a target that is not reachable are not looked through again for the sake of a few new ones before this has passed,
+/// New hints for an unreachable target cause a rescan of all its hints no sooner than this.
 const RESCAN_DELAY_MIN: Duration = Duration::from_secs(10);
-/// nor before so many times what it took: they may be many.
+/// The rescan delay is also at least this multiple of the last scan's duration.
 const RESCAN_DELAY_FACTOR: u32 = 20;
 
-/// The delivery of the hints for one target.
+/// One pass over a target's hints, a page at a time.
 pub(super) struct Delivery {
-    /// The ring when it began; some of what it looked at was judged by that.
+    /// The ring epoch at the start of the pass.
     epoch: Epoch,
-    /// The Replica whose hints are being delivered,
+    /// The index of the replica being scanned.
     pub arbiter: usize,
-    /// and where in them.
+    /// The scan position within that replica.
     pub after: Option<Bytes>,
-    /// Sent and not acknowledged by all.
+    /// Hints that some recipient has not acknowledged yet, by request ID.
     pub waiting: BTreeMap<u64, SentHint>,
-    /// When to give this round up.
+    /// When the pass is abandoned unless it makes progress.
     pub deadline: Moment,
-    /// When it began,
     pub begun: Moment,
-    /// and the bytes acknowledged since.
+    /// Bytes acknowledged during this pass.
     pub bytes: u64,
-    /// Whether a copy stays because not everybody who must have it can be reached, or took it.
+    /// Whether a hint needs another pass because a recipient was unreachable or rejected it.
     pub leaves_some: bool,
-    /// Hints that wait for nobody but their target, which is not reachable.
+    /// Hints that are only waiting for their unreachable target.
     pub kept: u64,
 }
 
-/// That all hints of a target were looked through, and none was left that goes to others.
+/// A full pass over a target's hints that left none to redirect.
 pub(super) struct CompletedScan {
-    /// By this ring, or later ones.
+    /// The oldest ring epoch that the pass used.
     epoch: Epoch,
-    /// So many wait for nobody but their target.
+    /// Hints that were only waiting for their target.
     kept: u64,
     again: Moment,
 }
 
-/// A copy that was sent.
 pub(super) struct SentHint {
     pub key: Key,
     /// The version that was sent.
     pub clock: Clock,
-    /// Its size.
     pub bytes: u64,
-    /// Who has not acknowledged it.
+    /// The recipients that have not acknowledged it.
     pub to: BTreeSet<StoreId>,
-    /// Whether it went to others than its target.
+    /// Whether the recipients are primaries other than the original target.
     pub is_redirected: bool,
-    /// Who is down, and is to be told that it missed this.
+    /// Primaries that are down and must be notified later that they missed this write.
     pub missing: Vec<StoreId>,
 }
 
 impl Delivery {
-    /// From the first hint on.
     pub fn new(epoch: Epoch, begun: Moment, deadline: Moment) -> Delivery {
         let (waiting, leaves_some) = (BTreeMap::new(), false);
         Delivery { epoch, arbiter: 0, after: None, waiting, deadline, begun, bytes: 0, leaves_some, kept: 0 }
     }
 
-    /// All hints were read; `None` if some are left that go to others.
+    /// Finishes the pass. Returns `None` if some hints need another one.
     pub fn ended(&self, now: Moment) -> Option<CompletedScan> {
         let again = now + RESCAN_DELAY_MIN.max(now.duration_since(self.begun).saturating_mul(RESCAN_DELAY_FACTOR));
         (!self.leaves_some).then_some(CompletedScan { epoch: self.epoch, kept: self.kept, again })
     }
 
-    /// Whether an answer from this store is waited for.
     pub fn waits_for(&self, store: StoreId) -> bool {
         self.waiting.values().any(|waiting| waiting.to.contains(&store))
     }
 
-    /// A store has acknowledged a copy. Returns it when that was the last one.
+    /// Records an acknowledgement. Returns the hint once all recipients have acknowledged it.
     pub fn acknowledged(&mut self, id: u64, by: StoreId) -> Option<SentHint> {
         let waiting = self.waiting.get_mut(&id)?;
         waiting.to.remove(&by);
@@ -91,16 +86,16 @@ impl Delivery {
 }
 
 impl CompletedScan {
-    /// Whether to look again, now that `count` hints are held for the target: the ring is another one, or there are some that were not
-    /// seen. Those may have been on their way to the disk, or have come since from somebody who went by an older ring, or be of a newer
-    /// version than was delivered.
+    /// Whether to rescan, given that the target now has `count` hints: the ring changed, or there are hints that the
+    /// pass did not see. Those may have been unflushed, sent by a node with an older ring, or newer than the delivered
+    /// version.
     pub fn is_due_again(&self, epoch: Epoch, count: u64, now: Moment) -> bool {
         self.epoch < epoch || count > self.kept && now >= self.again
     }
 }
 
-/// To whom a hint goes: to its target, as long as that has a place of the key; else to all who have one now, on both sides if the
-/// partition is in motion. Whoever holds the hint is not among them: it has the copy. The flag says whether it is the latter.
+/// A hint's recipients, and whether it is redirected. It goes to its target if that is still a primary of the key.
+/// Otherwise it goes to all current primaries except this store, both old and new during a rebalance.
 pub(super) fn recipients(view: &RingView, own: StoreId, target: StoreId, key: &Key) -> (BTreeSet<StoreId>, bool) {
     let mut places = places(view, key);
     if places.contains(&target) {
@@ -110,8 +105,8 @@ pub(super) fn recipients(view: &RingView, own: StoreId, target: StoreId, key: &K
     (places, true)
 }
 
-/// To whom a store that leaves gives a hint when an owner of the key is down: to all the others; and who is to be told later that it
-/// missed something. `None` if nobody would have it, or if more than one is down: one copy less for each would be too few.
+/// The recipients that a leaving store uses when a primary is down, and the primary to notify later. Returns `None` if
+/// no primary would have the hint, or if more than one is down, which would leave too few copies.
 pub(super) fn around(
     view: &RingView,
     own: StoreId,
@@ -124,12 +119,12 @@ pub(super) fn around(
     (down.len() <= 1 && (is_held_here || !up.is_empty())).then(|| (up.into_iter().collect(), down))
 }
 
-/// Whether a store can be taken to be down: it is not reachable, and its node holds no session.
+/// Whether a store is both unreachable and without a coordination session.
 pub(super) fn is_down(store: StoreId, reachable: &[StoreId], presence: Option<&Presence>) -> bool {
     reachable.binary_search(&store).is_err() && presence.is_some_and(|presence| !presence.is_live(store))
 }
 
-/// Who has a place of a key, on both sides if its partition is in motion.
+/// A key's primaries, both old and new during a rebalance.
 fn places(view: &RingView, key: &Key) -> BTreeSet<StoreId> {
     let ring = &view.ring;
     let partition = ring.partition_of(key);
@@ -163,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_seen_is_looked_for_again() {
+    fn unseen_hints_trigger_a_rescan() {
         let (begun, epoch) = (crate::node::env::now(), Epoch { generation: 0, counter: 5 });
         let mut delivery = Delivery::new(epoch, begun, begun);
         delivery.kept = 3;
@@ -179,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_goes_to_its_target_or_to_all_who_have_the_key_now() {
+    fn a_hint_goes_to_its_target_or_the_current_primaries() {
         let at_rest = view(Slice::at_rest(vec![0, 1]));
         assert_eq!(to(&at_rest, 1), (vec![1], false));
         assert_eq!(to(&at_rest, 3), (vec![0, 1], true));
@@ -191,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_gives_a_hint_to_those_who_are_up() {
+    fn a_leaving_store_sends_hints_to_the_live_primaries() {
         let around = |slice, down: &[u128]| {
             let is_down = |store: StoreId| down.contains(&store.0);
             let (to, missing) = around(&view(slice), StoreId(4), &Key::bare("key"), is_down)?;

@@ -1,4 +1,4 @@
-//! PendingNotices owners that are back what could not be kept for them.
+//! Notifies primaries of partitions in which they missed writes that could not be stored as hints.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,9 @@ use crate::core::ring::StandIn;
 use crate::node::replica::messages::OwnQuestion;
 use crate::wire::message::ToReplica;
 
-/// Partitions of which a target is notice at once.
+/// Notices per target and round.
 const NOTICES_MAX: usize = 64;
 
-/// What was said and is not acknowledged.
 #[derive(Clone, Copy)]
 pub(super) struct Notice {
     target: StoreId,
@@ -20,14 +19,14 @@ pub(super) struct Notice {
     count: u64,
 }
 
-/// By the number of the message.
+/// Unacknowledged notices by request ID.
 pub(super) type PendingNotices = BTreeMap<u64, Notice>;
 
 impl Handoff {
-    /// Tells the targets that are reachable of the next partitions. Who owns one no more need not be notice: who does has copied it. If this
-    /// store leaves, the other owners are to tell those who are down.
+    /// Sends the next notices to reachable targets. A target that is no longer a primary needs none, because its
+    /// successor has copied the partition. A leaving store passes notices for a down target to the other primaries.
     pub(super) fn send_notices(&mut self, reachable: &[StoreId]) {
-        // What was not acknowledged by now is said again.
+        // Unacknowledged notices are sent again.
         self.notices.clear();
         let (view, presence) = (self.parts.ring.load_full(), self.parts.presence.borrow().clone());
         let (ring, own) = (&view.ring, self.parts.own);
@@ -52,7 +51,7 @@ impl Handoff {
         self.stores.send();
     }
 
-    /// A message was acknowledged; false if it was another's.
+    /// Returns `false` if `id` does not belong to a notice.
     pub(super) fn on_notice_acknowledged(&mut self, id: u64) -> bool {
         let notice = self.notices.remove(&id);
         let is_one = notice.is_some();

@@ -1,19 +1,19 @@
-//! Handoff: delivers to returned owners what fallbacks kept for them.
+//! Hinted handoff: delivers the writes that this node accepted as a fallback to their primaries.
 //!
-//! At an interval it looks for targets that are reachable and have hints waiting here. For each it reads a page of hints from each
-//! Replica in turn, sends the copies, and has the Replica drop each one that the target acknowledged as durable, provided
-//! that it is still the same version. Whatever goes wrong, the hint stays and the next round tries again.
+//! The actor periodically looks for reachable targets that have hints. For each target it reads pages of hints from
+//! each local replica in turn and sends the objects. A hint is dropped once the target has persisted the object,
+//! provided that the local version has not changed. After any failure the hint remains and a later round retries.
 //!
-//! How many bytes a second leave for all targets together is limited ([`Pace`]), so that what was kept over days does not crowd out
-//! requests. A target that does not take what it is sent is left alone for a while that grows (`retry`). What could not be kept for
-//! a target it is told when it is back (`notices`).
+//! One rate limit ([`Pace`]) covers all targets, so that a large backlog does not crowd out requests. A failing target
+//! is retried with exponential backoff (`retry`). A target is also notified of writes for which no hint could be stored
+//! (`missed_writes`).
 //!
-//! A target may have lost its place of a key to others meanwhile, or be no member any more. Then the copy goes to all who have a
-//! place of it now, and is dropped when all of them have acknowledged it. To find such hints, those of a target that is not
-//! reachable are looked through once for each ring, and again when there are more than were seen to wait for their target alone.
+//! If a target is no longer a primary of the key, the object goes to all current primaries and is dropped when all have
+//! acknowledged it. To find such hints, an unreachable target's hints are scanned once per ring, and again when their
+//! number grows.
 //!
-//! A store that leaves the cluster does not wait for an owner that is down: the others get the copy, and tell that one later that it missed
-//! something.
+//! A leaving store does not wait for a primary that is down. It sends the object to the other primaries, which later
+//! notify the missing one.
 
 mod delivery;
 mod missed_writes;
@@ -46,52 +46,40 @@ use crate::wire::message::{ToCoordinator, ToReplica};
 
 pub use report::ReportHints;
 
-/// Hints delivered at once to one target.
+/// Hints per page.
 const PAGE: usize = 64;
 
-/// What a Handoff is made of.
 pub struct HandoffParts {
-    /// This store.
     pub own: StoreId,
-    /// Timing.
     pub config: Arc<Config>,
-    /// The ring.
     pub ring: SharedRing,
-    /// Who is reachable.
     pub health: SharedHealth,
-    /// Who is live, as the coordination service has it.
     pub presence: Watched,
-    /// What waits here.
     pub hints: Arc<HintGauge>,
-    /// What could not be kept.
+    /// Writes for which no hint could be stored.
     pub missed: Arc<Missed>,
-    /// Who holds it.
     pub replicas: Arc<Vec<Addr<Replica>>>,
-    /// What it counts.
     pub stats: Arc<Stats>,
-    /// Its surroundings.
     pub env: Env,
 }
 
-/// The actor.
+/// The hinted handoff actor.
 pub struct Handoff {
     parts: HandoffParts,
     stores: Stores,
     deliveries: BTreeMap<StoreId, Delivery>,
-    /// When all hints of a target were last looked through without leaving any that goes to others.
     completed_scans: BTreeMap<StoreId, CompletedScan>,
-    /// The targets of the pages that are being read.
+    /// The target of each page being read, by request ID.
     scans: BTreeMap<u64, StoreId>,
-    /// Targets that did not take what they were sent last.
     retries: BTreeMap<StoreId, Retry>,
     notices: PendingNotices,
-    /// How fast all of them are served, by the time since this began.
+    /// The rate limit for all targets, on a clock that starts at `began`.
     pace: Pace,
     began: Moment,
 }
 
 impl Handoff {
-    /// Delivers nothing until it knows a pool.
+    /// The actor is idle until `AskThrough` gives it a connection pool.
     pub fn new(parts: HandoffParts) -> Handoff {
         let pace = Pace::new(parts.config.node.hints.bytes_per_s_max, Duration::ZERO);
         Handoff {
@@ -134,7 +122,7 @@ impl Handoff {
         self.send_notices(&reachable);
     }
 
-    /// A target does not take what it is sent: it is left alone for a while.
+    /// Abandons a target's delivery and backs off.
     fn give_up(&mut self, target: StoreId, reason: String) {
         self.deliveries.remove(&target);
         let longest = Duration::from_millis(self.parts.config.node.hints.retry_max_ms);
@@ -142,7 +130,7 @@ impl Handoff {
         self.retries.insert(target, retry);
     }
 
-    /// Reads the next page for a target as soon as the pace allows it.
+    /// Reads a target's next page as soon as the rate limit allows.
     fn advance(&mut self, target: StoreId, ctx: &mut Context<Self>) {
         let wait = self.pace.wait(self.began.elapsed());
         if wait.is_zero() {
@@ -159,7 +147,6 @@ impl Handoff {
         now() + Duration::from_millis(self.parts.config.node.timing.request_timeout_ms)
     }
 
-    /// Reads the next page for a target.
     fn scan(&mut self, target: StoreId) {
         let deadline = self.deadline();
         let Some(delivery) = self.deliveries.get_mut(&target) else { return };
@@ -173,7 +160,7 @@ impl Handoff {
         delivery.deadline = deadline;
         let (id, after) = (self.stores.number(), delivery.after.clone());
         self.scans.insert(id, target);
-        // Each arbiter has the partition of its own number.
+        // Partition `n` is pinned to arbiter `n`, so this addresses that arbiter's replica.
         let partition = Partition(delivery.arbiter as u16);
         self.stores.ask_own(partition, OwnQuestion::ScanHints { id, target, after, limit: PAGE });
         self.stores.send();
@@ -202,7 +189,7 @@ impl Handoff {
                 ((to, missing), is_redirected) = (around, true);
             }
             if to.iter().any(|store| reachable.binary_search(store).is_err()) {
-                // One whose target is merely down waits for that; one that goes to others is to be looked for again.
+                // A hint for a down target just waits. A redirected hint needs another pass.
                 delivery.leaves_some |= is_redirected || leaves;
                 delivery.kept += u64::from(!is_redirected);
                 continue;
@@ -230,7 +217,7 @@ impl Handoff {
         }
     }
 
-    /// These are durable wherever they belong.
+    /// Drops hints that all their recipients have persisted.
     fn settle(&mut self, target: StoreId, settled: Vec<SentHint>) {
         let view = self.parts.ring.load_full();
         for SentHint { key, clock, is_redirected, missing, .. } in settled {

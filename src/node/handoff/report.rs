@@ -1,4 +1,4 @@
-//! How far the deliveries are, and why they wait.
+//! The hinted handoff status report.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,6 @@ use crate::node::env::now;
 use crate::node::stats::Counter;
 use crate::wire::report::{HintReport, HintsReport};
 
-/// How is it?
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "HintsReport")]
 pub struct ReportHints;
@@ -44,14 +43,14 @@ impl Handoff {
         }
     }
 
-    /// How fast a target takes what it is sent, if it is sent anything.
+    /// The delivery rate in bytes per second, if a delivery is running.
     fn rate(&self, target: StoreId) -> Option<u64> {
         let delivery = self.deliveries.get(&target)?;
         let seconds = delivery.begun.elapsed().as_secs_f64();
         Some((delivery.bytes as f64 / seconds.max(0.001)) as u64)
     }
 
-    /// Why nothing is being delivered to a target.
+    /// Why nothing is being delivered to a target. `kv-cli` recognizes a leading `node N`.
     fn why(&self, target: StoreId) -> String {
         let is_reachable = self.parts.health.load().binary_search(&target).is_ok();
         match (self.retries.get(&target), self.parts.ring.load().ring.member(target)) {

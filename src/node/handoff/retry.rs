@@ -1,24 +1,23 @@
-//! When a target that did not take what it was sent is tried again.
+//! Exponential backoff for hint targets whose delivery failed.
 
 use std::time::Duration;
 
 use crate::node::env::Moment;
 
-/// The pause after the first failure.
+/// The delay after the first failure.
 const FIRST: Duration = Duration::from_secs(1);
 
-/// A target that failed, and has not taken anything since.
+/// A target that failed and has not accepted a hint since.
 #[derive(Clone, Debug)]
 pub(super) struct Retry {
     failures: u32,
-    /// Not before this.
+    /// The earliest time of the next attempt.
     pub at: Moment,
-    /// What went wrong last.
     pub reason: String,
 }
 
 impl Retry {
-    /// The pause after `before`, twice as long as the one before it, but not longer than `longest`.
+    /// The state after another failure. The delay doubles, up to `longest`.
     pub fn after(before: Option<&Retry>, reason: String, now: Moment, longest: Duration) -> Retry {
         let failures = before.map_or(0, |retry| retry.failures.saturating_add(1));
         let pause = FIRST.saturating_mul(1 << failures.min(20)).min(longest);

@@ -1,7 +1,8 @@
-//! How the cluster is: what the coordination service says, put beside what this node's links say.
+//! Builds the cluster status report from the coordination service's view and this node's peer links.
 //!
-//! Everything is judged here, from facts, so that every interface tells the same. Two kinds of absence are kept apart:
-//! without a link a member's data is out of reach now, without a session it will not be waited for.
+//! All findings are derived here, so that every interface reports the same. The report distinguishes two kinds of
+//! failure: a member without a link is unreachable from this node, and a member without a session is no longer waited
+//! for by the cluster.
 
 #[cfg(test)]
 mod tests;
@@ -21,28 +22,22 @@ use crate::wire::report::{
     StoreFate, UnderReplicated,
 };
 
-/// What a report is made of.
+/// The inputs of the report.
 pub(super) struct Facts<'a> {
-    /// The cluster's name.
     pub cluster: &'a str,
-    /// This node.
+    /// This node's ID.
     pub asked: NodeId,
-    /// The ring it works with.
     pub view: &'a RingView,
-    /// The others, as its links see them.
     pub peers: Vec<PeerReport>,
-    /// How long its lease is still held.
+    /// The time left on this node's lease.
     pub lease: Duration,
-    /// Its clock, in milliseconds since 1970.
     pub wall_ms: u64,
-    /// What is wrong with that.
+    /// A description of this node's clock skew, if it is excessive.
     pub clock: Option<String>,
-    /// What the coordination service says.
     pub knowledge: Knowledge,
 }
 
 impl Facts<'_> {
-    /// The report.
     pub fn report(self) -> ClusterReport {
         let ring = &self.view.ring;
         let mut members: Vec<MemberReport> = ring.members().iter().map(|member| self.member(member)).collect();
@@ -100,7 +95,7 @@ impl Facts<'_> {
         MemberReport { node, store, address, zone, weight, standing, partitions: 0, up, trouble, liveness }
     }
 
-    /// What the registry says; without one, what follows from the ring.
+    /// The member's standing in the registry, or inferred from the ring if the registry is unavailable.
     fn standing(&self, member: &Member) -> Standing {
         if let Some(Ok(registry)) = &self.knowledge.registry
             && let Some(known) = registry.view.ring.members.iter().find(|known| known.store == member.store)
@@ -128,7 +123,7 @@ impl Facts<'_> {
         }
     }
 
-    /// How much each store owns, and what lacks an owner.
+    /// Counts each store's partitions and the under-replicated partitions.
     fn shares(&self, members: &[MemberReport]) -> (BTreeMap<StoreId, u32>, UnderReplicated) {
         let ring = &self.view.ring;
         let up: BTreeMap<StoreId, bool> = members.iter().map(|member| (member.store, member.up)).collect();
@@ -155,7 +150,7 @@ impl Facts<'_> {
     }
 }
 
-/// What keeps requests or changes from being served.
+/// Findings that block requests or rebalances.
 fn urgent(report: &ClusterReport) -> Vec<Finding> {
     let mut findings = vec![];
     if report.under_replicated.without_owner > 0 {
@@ -173,19 +168,19 @@ fn urgent(report: &ClusterReport) -> Vec<Finding> {
     match &report.service {
         Some(ServiceReport::Nookeeper(service)) => {
             let (reached, needed) = voters(report, service);
-            // A leader that hears no majority goes on calling itself one.
+            // A leader that has lost its majority still reports itself as leader.
             if service.leader.is_none() || (reached < needed && !connected) {
                 findings.push(Finding::NoLeader { reached, needed });
             }
             findings.extend(service.trouble.clone().map(|reason| Finding::ServiceTrouble { reason }));
         }
-        // Its own operators see more of it.
+        // ZooKeeper's health is left to its own monitoring.
         Some(ServiceReport::ZooKeeper(_)) | None => {}
     }
     findings
 }
 
-/// Stores that were left behind, and copies that were refused.
+/// Findings about replaced stores and refused copies.
 fn stores(registry: &Registry) -> Vec<Finding> {
     let view = &registry.view;
     let alarms = view.alarms.iter().map(|(store, alarm)| {
@@ -206,7 +201,7 @@ fn stores(registry: &Registry) -> Vec<Finding> {
     alarms.chain(replaced).collect()
 }
 
-/// Members that are not as they should be.
+/// Findings about members that are down, unreachable or behind.
 fn nodes(report: &ClusterReport) -> Vec<Finding> {
     let others = report.members.iter().filter(|member| member.node != report.asked && member.node != NodeId(0));
     others.filter_map(|member| node(report, member)).collect()
@@ -227,11 +222,11 @@ fn node(report: &ClusterReport, member: &MemberReport) -> Option<Finding> {
     }
 }
 
-/// Members that stand in for others and own nothing, where that is left to an operator.
+/// Findings about members that have no partitions and will get none without an operator.
 fn guests(report: &ClusterReport, view: &View) -> Vec<Finding> {
     let running = report.change.iter().flat_map(|change| &change.actions);
     let asked_for: Vec<_> = running.chain(&report.staged).flat_map(Action::nodes).collect();
-    // The cluster itself gives a new store the places of the one that its node lost.
+    // A replacement store takes over its predecessor's partitions automatically.
     let is_heir = |node| view.ring.members.iter().any(|m| m.node == node && m.standing == Standing::Replaced);
     let guests = report.members.iter().filter(|member| member.standing == Standing::Guest && member.up);
     let idle = guests.filter(|member| !asked_for.contains(&member.node) && !is_heir(member.node));
@@ -245,7 +240,7 @@ fn spare_voters(report: &ClusterReport) -> Option<Finding> {
     tight.then_some(Finding::NoVoterToSpare { reached, needed })
 }
 
-/// How many voters this node reaches, and how many make a majority.
+/// The number of reachable voters, and the size of a majority.
 fn voters(report: &ClusterReport, service: &NookeeperReport) -> (u32, u32) {
     let up = |store: StoreId| report.members.iter().any(|member| member.store == store && member.up);
     let reached = service.voters.iter().filter(|voter| up(voter.store)).count();

@@ -1,4 +1,4 @@
-//! From what actors know to what operators read.
+//! Converts internal state into the types used in reports.
 
 use crate::core::id::{Partition, StoreId};
 use crate::core::ring::{Member, Motion, Route, Slice};
@@ -7,7 +7,7 @@ use crate::node::view::RingView;
 use crate::wire::message::Examined;
 use crate::wire::report::{HeldReport, PeerReport, Phase, ReplicaReport, Role, SiblingReport};
 
-/// A peer is as well as the worst of its links.
+/// Merges one event loop's links into `peers`. A peer is reported with the state of its worst link.
 pub fn add_links(peers: &mut Vec<PeerReport>, links: Vec<PeerReport>) {
     for link in links {
         match peers.iter_mut().find(|peer| peer.node == link.node) {
@@ -22,7 +22,7 @@ pub fn add_links(peers: &mut Vec<PeerReport>, links: Vec<PeerReport>) {
     }
 }
 
-/// Everybody who may hold something of a partition, with what he is to it.
+/// Every store that may have data of a partition, with its role.
 pub fn roles(slice: &Slice, route: &Route, replication: u8) -> Vec<(StoreId, Role)> {
     let others = slice.others();
     let is_both = |store: &StoreId| slice.owners.contains(store) && others.contains(store);
@@ -45,7 +45,6 @@ pub fn roles(slice: &Slice, route: &Route, replication: u8) -> Vec<(StoreId, Rol
     roles
 }
 
-/// How far a partition is on its way to other owners.
 pub fn phase(slice: &Slice) -> Phase {
     match slice.motion {
         None => Phase::AtRest,
@@ -54,7 +53,7 @@ pub fn phase(slice: &Slice) -> Phase {
     }
 }
 
-/// What one member answered about a key.
+/// Describes one member's copy of a key.
 pub fn replica(
     view: &RingView,
     member: &Member,

@@ -1,4 +1,4 @@
-//! The Inspector: answers what operators ask, from all actors of the node and, for `locate`, from other nodes.
+//! Answers operators' status requests by querying the node's actors and, for `locate`, other nodes.
 
 mod cluster;
 mod describe;
@@ -43,66 +43,48 @@ use crate::wire::report::{
     RingReport, Role, StatsReport, StatusReport, TransfersReport,
 };
 
-/// Show this.
+/// Requests a report.
 #[derive(Message)]
 #[rtype(result = "Inspection")]
 pub struct Show(pub Inspect);
 
-/// Show through these.
+/// Gives the inspector the addresses of the actors to query.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ShowThrough {
-    /// One for each arbiter.
+    /// One per arbiter.
     pub pools: Vec<Addr<ConnectionPool>>,
-    /// One for each arbiter.
+    /// One per arbiter.
     pub coordinators: Vec<Addr<Coordinator>>,
-    /// What moves partitions.
     pub mover: Addr<Mover>,
-    /// What delivers hints.
     pub handoff: Addr<Handoff>,
-    /// What forgets deletes.
     pub reaper: Addr<Reaper>,
-    /// What keeps owners equal.
     pub anti_entropy: Addr<AntiEntropy>,
 }
 
-/// What an Inspector looks at.
 pub struct InspectorParts {
-    /// This store.
     pub store: StoreId,
-    /// How often it was started.
+    /// The store's start number.
     pub start: u64,
-    /// The configuration.
     pub config: Arc<Config>,
-    /// The ring.
     pub ring: SharedRing,
-    /// Where things are kept.
     pub engine: Arc<dyn Engine>,
-    /// Whether writes are taken.
+    /// Whether the store accepts writes.
     pub gate: Arc<Gate>,
-    /// What waits for others.
     pub hints: Arc<HintGauge>,
-    /// What was counted.
     pub stats: Arc<Stats>,
-    /// Calls in flight.
     pub admission: Arc<Admission>,
-    /// Who holds it.
     pub replicas: Arc<Vec<Addr<Replica>>>,
-    /// What it knows of the coordination service.
     pub gateway: Arc<Gateway>,
-    /// Who holds snapshots.
     pub archivist: Addr<Archivist>,
-    /// Its right to serve strict requests.
     pub lease: Lease,
-    /// Its surroundings.
     pub env: Env,
-    /// When the node started.
     pub started: Moment,
 }
 
 type Examination = oneshot::Sender<Result<Examined, ReplicaError>>;
 
-/// The actor.
+/// The actor that produces reports.
 pub struct Inspector {
     parts: Arc<InspectorParts>,
     pools: Vec<Addr<ConnectionPool>>,
@@ -116,7 +98,7 @@ pub struct Inspector {
 }
 
 impl Inspector {
-    /// Shows nothing of pools and coordinators until it knows them.
+    /// Reports omit the other actors' state until [`ShowThrough`] arrives.
     pub fn new(parts: InspectorParts) -> Inspector {
         let stores = Stores::new(Origin::Inspector, parts.store, parts.replicas.clone());
         let (asked, parts) = (BTreeMap::new(), Arc::new(parts));
@@ -125,7 +107,7 @@ impl Inspector {
         Inspector { parts, pools, coordinators, mover, handoff, reaper, anti_entropy, stores, asked }
     }
 
-    /// Asks a store what it holds of a key.
+    /// Requests a store's copy of a key.
     fn examine(
         &mut self,
         store: StoreId,
@@ -140,7 +122,7 @@ impl Inspector {
 
     fn answered(&mut self, id: u64, result: Result<Examined, ReplicaError>) {
         if let Some((_, answer)) = self.asked.remove(&id) {
-            // Who asked may have gone.
+            // The requester may have timed out.
             drop(answer.send(result));
         }
     }
@@ -172,7 +154,7 @@ impl Inspector {
         })
     }
 
-    /// The other nodes, as all links of this one see them.
+    /// The state of each peer, merged over the links of all event loops.
     fn peers(&self) -> impl Future<Output = Vec<PeerReport>> + use<> {
         let (parts, pools, coordinators) = (self.parts.clone(), self.pools.clone(), self.coordinators.clone());
         async move {
@@ -203,7 +185,7 @@ impl Inspector {
         let mover = self.mover.clone();
         Box::pin(async move {
             let report = match mover {
-                // A node that stops moves nothing any more.
+                // The actor has stopped if the node is shutting down.
                 Some(mover) => mover.send(ReportTransfers).await.unwrap_or_default(),
                 None => TransfersReport::default(),
             };
@@ -226,7 +208,6 @@ impl Inspector {
         let anti_entropy = self.anti_entropy.clone();
         Box::pin(async move {
             let report = match anti_entropy {
-                // A node that stops compares nothing any more.
                 Some(anti_entropy) => anti_entropy.send(ReportAntiEntropy).await.unwrap_or_default(),
                 None => AntiEntropyReport::default(),
             };

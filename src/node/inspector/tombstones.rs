@@ -1,4 +1,4 @@
-//! What was deleted and is not forgotten yet.
+//! Counts the tombstones and expiring values that have not been purged yet.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::node::stats::Counter;
 use crate::storage::{Space, StorageError};
 use crate::wire::report::{Inspection, ReapReport, TombstonesReport};
 
-/// Entries of the queue read in one go; others have their turn in between.
+/// Queue entries read before yielding to the event loop.
 const SCAN: usize = 1024;
 
 impl Inspector {
@@ -20,7 +20,7 @@ impl Inspector {
         let (parts, reaper) = (self.parts.clone(), self.reaper.clone());
         Box::pin(async move {
             let reaping = match reaper {
-                // A node that stops reaps nothing any more.
+                // The reaper has stopped if the node is shutting down.
                 Some(reaper) => reaper.send(ReportReaping).await.unwrap_or_default(),
                 None => ReapReport::default(),
             };

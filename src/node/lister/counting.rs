@@ -1,7 +1,7 @@
-//! How many keys a bucket has, by the counts that owners keep.
+//! Counts a bucket's keys from the counters that replicas maintain.
 //!
-//! One owner of each partition is asked, this node first. Who does not know, because it still counts, is gone or runs an older release, leaves
-//! his partitions to be listed by who asked.
+//! One primary of each partition is asked, preferably this node. If it has no count, because it is still counting, is
+//! down or runs an older release, the partition is reported as unknown and the caller has to list it.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::core::id::{Partition, StoreId};
 use crate::node::env::{Moment, now};
 use crate::wire::message::ToReplica;
 
-/// A bucket that is being counted. Its number is that of the calls to all owners.
+/// A count in progress. All its requests share one ID.
 pub(super) struct PendingCount {
     counted: Counted,
-    /// Partitions whose count is missing, and who was asked.
+    /// The partitions still awaited, each with the store that was asked.
     missing: BTreeMap<Partition, StoreId>,
     alarm: SpawnHandle,
     answer: oneshot::Sender<Counted>,
@@ -56,7 +56,7 @@ impl Lister {
         answered
     }
 
-    /// An owner has told how many keys there are, if it knows.
+    /// Records a partition's count. `None` means that the primary does not know it.
     pub(super) fn on_counted(&mut self, id: u64, partition: Partition, keys: Option<u64>, ctx: &mut Context<Self>) {
         let Some(counting) = self.counting.get_mut(&id) else { return };
         if counting.missing.remove(&partition).is_none() {
@@ -69,7 +69,7 @@ impl Lister {
         self.end_count(id, ctx);
     }
 
-    /// What these stores were asked will not be answered.
+    /// Marks as unknown the partitions requested from stores that match `is_out`.
     pub(super) fn count_without(&mut self, id: u64, is_out: impl Fn(StoreId) -> bool, ctx: &mut Context<Self>) {
         let Some(counting) = self.counting.get_mut(&id) else { return };
         let out = counting.missing.extract_if(.., |_, store| is_out(*store));
@@ -82,7 +82,7 @@ impl Lister {
             && let Some(PendingCount { counted, alarm, answer, .. }) = self.counting.remove(&id)
         {
             ctx.cancel_future(alarm);
-            // Who asked may have gone.
+            // The requester may have disconnected.
             drop(answer.send(counted));
         }
     }

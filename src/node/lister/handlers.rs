@@ -1,4 +1,4 @@
-//! Which message leads where.
+//! The lister's message handlers.
 
 use actix::prelude::*;
 

@@ -1,4 +1,4 @@
-//! What a Lister is asked and told.
+//! Messages of the lister.
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -9,35 +9,31 @@ use crate::node::admission::Permit;
 use crate::node::env::Moment;
 use crate::wire::list::{ListPage, ListRequest};
 
-/// Gather this page. Fails with [`Failure::NotCovered`] if too few owners answer; the same can be asked again.
+/// Requests one page of a listing. Fails with [`Failure::NotCovered`] if too few primaries respond; retrying is safe.
 #[derive(Message)]
 #[rtype(result = "Result<ListPage, Failure>")]
 pub struct List {
-    /// Which page.
     pub request: ListRequest,
-    /// Whether to name keys as well that were deleted, or have expired, as long as their owners remember them.
+    /// Whether to include deleted and expired keys that have not been purged yet.
     pub deleted: bool,
-    /// When it is too late.
     pub deadline: Moment,
-    /// Goes back with the answer.
+    /// Released when the page is complete.
     pub permit: Permit,
 }
 
-/// How many keys does this bucket have?
+/// Requests the number of keys in a bucket.
 #[derive(Message)]
 #[rtype(result = "Counted")]
 pub struct Count {
-    /// Which.
     pub bucket: Bytes,
-    /// When it is too late.
     pub deadline: Moment,
 }
 
-/// So many, as far as that is known.
+/// A possibly partial key count.
 #[derive(Clone, PartialEq, Eq, Debug, Default, MessageResponse)]
 pub struct Counted {
-    /// Keys that have a value; some may have expired.
+    /// Keys that have a value. Some may have expired.
     pub keys: u64,
-    /// Partitions in which nobody has counted them yet.
+    /// Partitions that `keys` does not include.
     pub unknown: Vec<Partition>,
 }

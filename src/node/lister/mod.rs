@@ -1,13 +1,13 @@
-//! The Lister: gathers one page of a listing from the owners of a partition.
+//! Serves key listings, one page at a time, from a quorum of a partition's primaries.
 //!
-//! It holds nothing between pages: the cursor that comes with each says where to go on. For a page it asks as many of the
-//! partition's owners as the bucket's r says, this node first, then those that it reaches; [`Coverage`] counts them, replaces
-//! those that fail, and asks one more when they are slow. What they hold is merged as far as all of them reach, and keys
-//! that were deleted or have expired by this node's clock are left out. If too few owners answer, the caller is told which
-//! partition and whom it lacks: never is a part left out in silence.
+//! The lister keeps no state between pages: each request carries a cursor. It asks as many primaries as the bucket's R
+//! requires, preferring this node and then reachable ones. [`Coverage`] counts the responses, replaces primaries that
+//! fail and hedges when they are slow. The responses are merged up to the last key that all of them cover, and keys
+//! that are deleted or have expired by this node's clock are removed. If too few primaries respond, the request fails
+//! and names the partition and the missing nodes; results are never silently incomplete.
 //!
-//! An owner that has moved away, or does not know yet that it owns the partition, refuses; if the ring has changed meanwhile
-//! the page is begun again under the new one.
+//! A replica whose ring does not make it a primary rejects the request. If this node's ring has changed meanwhile, the
+//! page restarts under the new ring.
 
 mod counting;
 mod handlers;
@@ -36,28 +36,20 @@ use crate::core::request::{Failure, Options};
 use crate::wire::list::{ListPage, ListRequest, Scanned};
 use crate::wire::message::{ReplicaError, ToReplica};
 
-/// When to try again, if as many pages are being gathered as may be.
+/// The retry delay suggested when `limits.listings_max` is reached.
 const BUSY_MS: u32 = 50;
 
-/// What a Lister is made of.
 pub struct ListerParts {
-    /// This store.
     pub store: StoreId,
-    /// Limits and timing.
     pub config: Arc<Config>,
-    /// The ring.
     pub ring: SharedRing,
-    /// Whom its pool reaches.
     pub health: SharedHealth,
-    /// Who holds it, here.
     pub replicas: Arc<Vec<Addr<Replica>>>,
-    /// What it counts.
     pub stats: Arc<Stats>,
-    /// Its surroundings.
     pub env: Env,
 }
 
-/// The actor.
+/// The actor that serves listings and key counts.
 pub struct Lister {
     parts: ListerParts,
     stores: Stores,
@@ -65,13 +57,11 @@ pub struct Lister {
     counting: BTreeMap<u64, PendingCount>,
 }
 
-/// What becomes of a page.
 type Outcome = Result<ListPage, Failure>;
 
-/// A page on its way.
 struct PendingPage {
     asked: PageRequest,
-    /// The ring by which the owners were chosen.
+    /// The ring from which the primaries were chosen.
     view: Arc<RingView>,
     coverage: Coverage,
     deadline: Moment,
@@ -79,13 +69,13 @@ struct PendingPage {
     answer: oneshot::Sender<Outcome>,
 }
 
-/// The stores whose answers count when a partition is read for a bucket with `n` replicas, in the order of their places.
+/// The first `n` primaries that serve reads of a partition, in preference list order.
 fn reading_set(view: &RingView, partition: Partition, n: u8) -> impl Iterator<Item = StoreId> + '_ {
     view.ring.owners(partition).take(n as usize).map(|owner| owner.store)
 }
 
 impl Lister {
-    /// Asks nobody until it knows a pool.
+    /// The actor cannot reach other nodes until `AskThrough` gives it a connection pool.
     pub fn new(parts: ListerParts) -> Lister {
         let stores = Stores::new(Origin::Lister, parts.store, parts.replicas.clone());
         Lister { parts, stores, gathering: BTreeMap::new(), counting: BTreeMap::new() }
@@ -110,7 +100,7 @@ impl Lister {
         Ok(answered)
     }
 
-    /// Begins a page by the present ring.
+    /// Starts a page under the current ring.
     fn gather(
         &mut self,
         asked: PageRequest,
@@ -122,7 +112,7 @@ impl Lister {
         let bucket = view.buckets.get(&asked.request.bucket);
         let sizes = match read_sizes(&Options::default(), bucket, view.ring.replication) {
             Ok(sizes) => sizes,
-            // Who asked may have gone, here and below.
+            // Here and below, the requester may have disconnected.
             Err(failure) => return drop(answer.send(Err(failure))),
         };
         let mut owners: Vec<StoreId> = reading_set(&view, asked.cursor.partition, sizes.n).collect();
@@ -193,7 +183,7 @@ impl Lister {
         }
     }
 
-    /// The link to `store` is gone: whoever waits for it waits in vain.
+    /// Fails every outstanding request to `store`, whose link was lost.
     fn on_lost(&mut self, store: StoreId, ctx: &mut Context<Self>) {
         let awaits = |(id, gathering): (&u64, &PendingPage)| gathering.coverage.awaits(store).then_some(*id);
         let waiting: Vec<u64> = self.gathering.iter().filter_map(awaits).collect();
@@ -205,7 +195,7 @@ impl Lister {
         }
     }
 
-    /// Answers that too few owners did.
+    /// Fails a page because too few primaries responded.
     fn fall_short(&mut self, id: u64, ctx: &mut Context<Self>) {
         let Some(PendingPage { asked, view, coverage, answer, .. }) = self.remove(id, ctx) else { return };
         self.parts.stats.count(Counter::QuorumFailures);

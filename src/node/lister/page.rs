@@ -1,4 +1,4 @@
-//! From what was asked to what owners are asked, and from what they hold to what is answered.
+//! Validates a listing request, turns it into replica scans, and builds the page from their results.
 
 use crate::core::key::Key;
 use crate::core::limits::Limits;
@@ -9,17 +9,14 @@ use crate::node::view::RingView;
 use crate::wire::list::{ListPage, ListRequest, Listed, Scan, Scanned, ScannedKey};
 use crate::wire::message::ReplicaError;
 
-/// A page that can be gathered.
 pub(super) struct PageRequest {
     pub request: ListRequest,
-    /// Whether what is not live is named too.
+    /// Whether to include deleted and expired keys.
     deleted: bool,
-    /// Where it begins.
     pub cursor: Cursor,
 }
 
 impl PageRequest {
-    /// Refuses what no cluster with so many partitions can answer.
     pub fn check(
         mut request: ListRequest,
         deleted: bool,
@@ -39,14 +36,14 @@ impl PageRequest {
         Ok(PageRequest { request, deleted, cursor })
     }
 
-    /// What each owner is asked.
+    /// The scan to send to each primary.
     pub fn scan(&self) -> Scan {
         let ListRequest { bucket, prefix, keys_max, values, .. } = self.request.clone();
         let Cursor { partition, after } = self.cursor.clone();
         Scan { partition, bucket, prefix, after, keys_max, values }
     }
 
-    /// The answer, at this time by the wall clock.
+    /// Merges the primaries' pages. `now_ms` decides which values have expired.
     pub fn page(self, view: &RingView, pages: Vec<OwnerPage>, now_ms: u64) -> ListPage {
         let PageRequest { request, deleted, cursor } = self;
         let conflict = view.buckets.get(&request.bucket).conflict;
@@ -73,14 +70,13 @@ impl PageRequest {
         }
     }
 
-    /// Why there is no answer.
     pub fn not_covered(&self, view: &RingView, short: Shortfall) -> Failure {
         let missing = short.missing.into_iter().map(|(store, why)| (view.ring.node_of(store), why)).collect();
         Failure::NotCovered { partition: self.cursor.partition, needed: short.needed, owners: short.owners, missing }
     }
 }
 
-/// What an owner answered, in words of `core`.
+/// Decodes a replica's scan result.
 pub(super) fn owner_page(scanned: Scanned) -> Result<OwnerPage, ReplicaError> {
     let entry = |ScannedKey { name, object }: ScannedKey| Ok((name, Object::decode(&object.0)?));
     let entries: Result<Vec<_>, Malformed> = scanned.entries.into_iter().map(entry).collect();

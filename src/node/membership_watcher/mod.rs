@@ -1,22 +1,24 @@
-//! The MembershipWatcher: holds the node's session with the coordination service.
+//! Maintains the node's coordination session and follows the cluster metadata.
 //!
-//! For as long as the node runs it goes round in this circle (`session`):
+//! The watcher repeats these steps for as long as the node runs (`session`):
 //!
-//! 1. open a session, catch up, register this start of the store; the live entry that comes with it tells the others that the node
-//!    is there;
-//! 2. read the registry, hand the ring to the RingManager, keep it on disk, acknowledge its epoch; likewise the users;
-//! 3. only now extend the lease: from here on strict requests are served;
-//! 4. follow every change of the registry in the same way, and renew the session every quarter of its timeout. A renewal that
-//!    fails or comes late ends nothing by itself: the lease runs out, strict requests are refused, sloppy ones go on;
-//! 5. when the session has ended, end the lease and begin again.
+//! 1. Open a session, sync, and register this start of the store. The ephemeral entry shows peers that the node is
+//!    live.
+//! 2. Read the registry, pass the ring to the `RingManager`, save it and acknowledge its epoch. Do the same for the
+//!    users.
+//! 3. Only then extend the lease, which enables strict requests.
+//! 4. Apply every registry change in the same way, and renew the session every quarter of its timeout. If renewals
+//!    fail, the lease expires and strict requests are refused, while sloppy requests continue.
+//! 5. When the session ends, end the lease and start over.
 //!
-//! A ring is acknowledged when all that was accepted by an older one is durable, and ring changes wait for that. A disk that hangs would hold
-//! them up for ever: if it takes longer than a session may be silent, the node gives its session up, and comes back when that is done.
+//! A ring is acknowledged only when all writes accepted under older rings are durable, and rebalances wait for that. So
+//! that a hung disk cannot block them forever, a node that needs longer than the session timeout gives up its session
+//! and reconnects when the writes have finished.
 //!
-//! It ends for good when the registry says that this store is not the node's any more: it was rolled back or cloned, another
-//! start of it was registered since, or the node came with another store. The [`Listener`] then ends the node.
+//! The watcher stops permanently if the registry rejects this store: it was rolled back or cloned, a later start has
+//! registered, or it was replaced. The [`Listener`] then stops the node.
 //!
-//! Nobody waits for it. While the service is away, the node serves by the ring and the users that it has.
+//! Requests never wait for the watcher. While the service is unavailable, the node uses its current ring and users.
 
 mod session;
 #[cfg(test)]
@@ -38,64 +40,58 @@ use crate::coordination::registry::{Joiner, Verdict, View};
 use crate::coordination::{Membership, SharedSession};
 use crate::core::access::Users;
 
-/// How long [`Leave`] waits for the service to end the session; after that it ends by its timeout.
+/// How long [`Leave`] waits for the session to close. After that the session is left to expire.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Keeps the last known membership and users, for a start without the service.
+/// Persists the last known membership and users, so that the node can start without the coordination service.
 pub trait LastKnown: Send + Sync {
-    /// Keeps them instead of those before, and says so once they are durable. Called on an arbiter: must not wait for a disk.
+    /// Replaces the saved state. The receiver completes once it is durable. Called on an event loop, so it must not
+    /// block.
     fn save(&self, membership: Membership, users: Arc<Users>) -> oneshot::Receiver<()>;
 }
 
-/// Is told what the watcher sees. Called on an arbiter: must not block.
+/// Receives the watcher's events. Called on an event loop, so it must not block.
 pub trait Listener: Send + Sync {
-    /// The registry, each time it was read; its ring is published already.
+    /// Called after each read of the registry. The ring in `view` is already published.
     fn seen(&self, view: &Arc<View>);
 
-    /// This store is not the node's any more. The watcher has stopped, and the node should.
+    /// The registry rejected this store. The watcher has stopped, and the node must stop too.
     fn refused(&self, verdict: &Verdict);
 }
 
-/// What the watcher is made of.
 #[derive(Clone)]
 pub struct WatcherParts {
-    /// Where to open sessions.
     pub service: Arc<dyn Service>,
-    /// This start of the store.
+    /// The identity to register.
     pub joiner: Joiner,
-    /// The timeout to ask for.
+    /// The session timeout to request.
     pub timeout: Duration,
-    /// What the operator wrote; differences are logged.
+    /// Compared with the cluster metadata; differences are logged.
     pub config: Arc<Config>,
-    /// The lease. Nobody else extends or ends it.
+    /// Only the watcher extends or ends the lease.
     pub lease: Lease,
-    /// Where the session is published while there is one.
+    /// Where the watcher publishes its current session.
     pub session: SharedSession,
-    /// Where the users are published.
+    /// Where the watcher publishes the users.
     pub users: SharedUsers,
-    /// Who keeps ring and users for the next start.
     pub last_known: Arc<dyn LastKnown>,
-    /// Who owns the ring.
     pub ring_manager: Addr<RingManager>,
-    /// Who else wants to know.
     pub listener: Arc<dyn Listener>,
-    /// The surroundings.
     pub env: Env,
 }
 
-/// Gives the session back, so that the others learn at once that the node is gone. Nothing is watched afterwards.
+/// Closes the session, so that peers learn immediately that the node has stopped, and stops watching.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Leave;
 
-/// The actor.
+/// The actor that owns the session loop.
 pub struct MembershipWatcher {
     running: Option<SpawnHandle>,
     parts: Option<WatcherParts>,
 }
 
 impl MembershipWatcher {
-    /// Holds a session, and another one when that has ended.
     pub fn new(parts: WatcherParts) -> MembershipWatcher {
         MembershipWatcher { running: None, parts: Some(parts) }
     }
@@ -118,7 +114,7 @@ impl Handler<Leave> for MembershipWatcher {
             ctx.cancel_future(running);
         }
         let Some(parts) = self.parts.take() else { return Box::pin(std::future::ready(())) };
-        // What could extend it was cancelled above.
+        // The only task that could extend the lease was cancelled above.
         parts.lease.end();
         let session = parts.session.swap(None);
         Box::pin(async move {

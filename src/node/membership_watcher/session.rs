@@ -1,4 +1,4 @@
-//! One session after the other.
+//! The session loop: opens a session, follows the registry, renews the lease and reconnects.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,29 +17,27 @@ use crate::mutant;
 use crate::node::env::{Purpose, now};
 use crate::node::ring_manager::{Adopt, NewMembership};
 
-/// The first pause after a failure; each further one is twice as long.
+/// The delay after a first failure. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A session is renewed so often within its timeout.
+/// Renewals per session timeout.
 const RENEWALS: u32 = 4;
-/// After a renewal that failed the next one comes so much sooner.
+/// The same, after a failed renewal.
 const RENEWALS_IN_TROUBLE: u32 = 16;
-/// A new ring is read at once. Other news, mostly how far nodes are with one, may wait for more of its kind: to read all costs a
-/// millisecond or two, on all nodes in the same moment.
+/// A new ring is read immediately. Other changes, mostly progress reports, are batched for this long, because a full
+/// read costs every node a millisecond or two at the same moment.
 const GATHER: Duration = Duration::from_millis(200);
-/// The random stream of the backoff, apart from those of the links.
+/// Selects a random stream that no peer link uses.
 const PLACE: u64 = u64::MAX;
 
-/// Why a session is given up.
 #[derive(Debug, thiserror::Error)]
 enum SessionEnd {
     #[error(transparent)]
     Registry(#[from] Error),
     #[error("no answer in {} s", .0.as_secs_f32())]
     NoAnswer(Duration),
-    /// What it accepted by an older ring is not durable yet. The others must not wait for it for ever, and may go on without it
-    /// once it has no lease.
+    /// Writes accepted under an older ring are not durable yet. Giving up the lease lets the cluster proceed without
+    /// this node.
     #[error("writes accepted under an older ring were not persisted within {} s; the cluster continues without this node", .0.as_secs_f32())]
     Behind(Duration),
     #[error("{0}")]
@@ -54,7 +52,7 @@ impl From<api::Error> for SessionEnd {
     }
 }
 
-/// Holds sessions until the registry says that this store is not the node's any more, or the node stops.
+/// Opens one session after another until the registry rejects this store or the node stops.
 pub(super) async fn hold_sessions(parts: WatcherParts) {
     let rng = parts.env.rng(PLACE, Purpose::Reconnect);
     let mut watcher = Watcher {
@@ -68,7 +66,7 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
     };
     loop {
         let Err(ended) = watcher.hold_session().await;
-        // All that could extend it is gone with the session.
+        // Everything that could extend the lease was dropped with the session's future.
         watcher.parts.lease.end();
         let session = watcher.parts.session.swap(None);
         match ended {
@@ -82,7 +80,7 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
         }
         let is_behind = matches!(ended, SessionEnd::Behind(_));
         if let Some(session) = session.filter(|session| *session.state().borrow() != SessionState::Expired) {
-            // Whatever is left of it is of no use any more; the service ends it by its timeout if this does not reach it.
+            // If the close request is lost, the session expires.
             drop(timeout(PAUSE_MAX, session.close()).await);
         }
         if is_behind && watcher.parts.ring_manager.send(Adopt).await.is_err() {
@@ -95,20 +93,19 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
 struct Watcher {
     parts: WatcherParts,
     backoff: Backoff,
-    /// The newest ring that was passed on and kept.
+    /// The newest epoch passed to the `RingManager`.
     published: Option<Epoch>,
-    /// The newest ring by which alone this node works.
+    /// The newest epoch for which no work under an older ring remains.
     adopted: Option<Epoch>,
-    /// Whether the published users are those on the disk.
+    /// Whether the published users are saved on disk.
     are_users_kept: bool,
-    /// Whether the configuration was compared with what the service keeps.
+    /// Whether the configuration has been compared with the cluster metadata.
     compared: bool,
-    /// What was read last.
     reader: registry::Reader,
 }
 
 impl Watcher {
-    /// Opens a session and takes part until it ends. It is published from the beginning, so that it can be closed.
+    /// Opens a session and uses it until it ends. It is published immediately, so that `Leave` can close it.
     async fn hold_session(&mut self) -> Result<Infallible, SessionEnd> {
         let patience = self.parts.timeout;
         let opened = timeout(patience, self.parts.service.open(patience)).await;
@@ -136,8 +133,7 @@ impl Watcher {
         }
     }
 
-    /// What comes before the first strict request: the service is caught up with, the start registered, the ring loaded and
-    /// acknowledged, and only then the lease extended.
+    /// Syncs, registers this start, loads and acknowledges the ring, and only then extends the lease.
     async fn arrive(&mut self, session: &dyn Session) -> Result<(Admitted, Box<dyn Watch>), SessionEnd> {
         session.sync().await?;
         let admitted = registry::register(session, &self.parts.joiner, self.parts.env.wall_ms()).await?;
@@ -158,7 +154,7 @@ impl Watcher {
         loop {
             match self.are_users_kept {
                 true => watch.changed().await?,
-                // A disk that was full may have room again.
+                // Retry the save periodically, because a full disk may have space again.
                 false => timeout(session.timeout(), watch.changed()).await.unwrap_or(Ok(()))?,
             }
             self.gather(session, &mut *watch).await?;
@@ -175,10 +171,10 @@ impl Watcher {
         }
     }
 
-    /// Something has changed: returns when it should be read.
+    /// Waits after a change until the ring is new or the batching delay has passed.
     async fn gather(&self, session: &dyn Session, watch: &mut dyn Watch) -> Result<(), SessionEnd> {
         let until = now() + GATHER;
-        // Whoever reads all tells what is wrong.
+        // On an error, let the full read report it.
         while !self.reader.is_ring_new(session).await.unwrap_or(true) {
             match timeout_at(until, watch.changed()).await {
                 Ok(changed) => changed?,
@@ -188,13 +184,14 @@ impl Watcher {
         Ok(())
     }
 
-    /// Reads the registry, judges oneself, and passes on what is new. The ring is acknowledged once this node works by it alone.
+    /// Reads the registry, checks that this store is still valid, and publishes changes. Acknowledges the ring once no
+    /// work under an older one remains.
     async fn refresh(&mut self, session: &dyn Session, admitted: &Admitted) -> Result<(), SessionEnd> {
         let start = Start { store: admitted.store, ..self.parts.joiner.start };
         loop {
             let view = Arc::new(self.reader.read(session).await?);
             registry::judge(view.stores.get(&start.store), start).map_err(Error::from)?;
-            // Before the ring: with its first one a node begins to serve.
+            // Publish the users first, because a node starts serving with its first ring.
             self.publish_users(session).await?;
             let (parts, epoch) = (&self.parts, view.ring.epoch);
             if self.published != Some(epoch) {
@@ -217,7 +214,7 @@ impl Watcher {
             if is_member && registry::acknowledge(session, admitted.node, epoch).await? {
                 return self.confirm_users(session, admitted, &view).await;
             }
-            // Somebody deleted the live entry, or took this node for gone and out of the ring.
+            // The live entry was deleted, or this node was removed from the ring while it was presumed down.
             registry::register(session, &parts.joiner, parts.env.wall_ms()).await?;
         }
     }
@@ -233,7 +230,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Says by which users this node goes, once no restart can take it back to earlier ones.
+    /// Acknowledges the users' version once it is saved, so that a restart cannot revert it.
     async fn confirm_users(
         &mut self,
         session: &dyn Session,
@@ -253,7 +250,8 @@ impl Watcher {
     }
 }
 
-/// Renews the session, and with it the lease, from the sending of each renewal. One without an answer is given up and sent anew.
+/// Renews the session and the lease, which is measured from when each renewal is sent. A renewal that times out is
+/// abandoned and retried.
 async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -> Result<Infallible, SessionEnd> {
     let (usual, in_trouble) = (granted / RENEWALS, granted / RENEWALS_IN_TROUBLE);
     let mut pause = usual;
@@ -275,7 +273,7 @@ async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -
     }
 }
 
-/// Growing backoff with jitter, so that nodes that failed together do not try again together.
+/// Exponential backoff with jitter, so that nodes that failed together do not retry together.
 struct Backoff {
     rng: StdRng,
     next: Duration,

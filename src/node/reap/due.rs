@@ -1,4 +1,5 @@
-//! Finding what is due: in the queue of what fades, and by a slow look through all keys for contexts to prune.
+//! Finds reap candidates: due entries in the tombstone queue, and causal contexts to prune from a slow scan of all
+//! keys.
 
 use std::collections::BTreeMap;
 
@@ -9,27 +10,27 @@ use crate::core::reap::{Candidate, queue};
 use crate::core::version::Record;
 use crate::storage::{Engine, Space, StorageError};
 
-/// Records read at once as long as their size is not known: the engine reads them whatever it is.
+/// Records per storage scan while their size is unknown. The engine reads whole records, however large.
 const CHUNK: usize = 8;
-/// And at most. Each time costs as much as some records.
+/// The most records per storage scan. Each scan has a fixed cost of several records.
 const CHUNK_MAX: usize = 64;
-/// Bytes that one look reads, and one chunk more.
+/// Bytes per search step. The last chunk may exceed it.
 const BYTES_MAX: usize = 128 << 10;
-/// Keys remembered of each partition. What is more is found again.
+/// Candidates remembered per partition. A later pass finds the rest.
 const PRUNABLE_MAX: usize = 4096;
 
-/// A page of a partition's queue.
+/// A page of a partition's tombstone queue.
 #[derive(Debug, Default)]
 pub(super) struct Page {
-    /// What is due, the oldest first.
+    /// Oldest first.
     pub due: Vec<Candidate>,
-    /// Keys of entries that no record bears out.
+    /// The keys of queue entries that no longer match their record.
     pub stale: Vec<Bytes>,
-    /// Where to go on; `None` at the end.
+    /// The cursor for the next page, or `None` at the end.
     pub next: Option<Bytes>,
 }
 
-/// What of a partition's queue, after `after`, has counted its grace since `until_ms` or longer.
+/// Reads the queue entries after `after` whose grace period started at or before `until_ms`.
 pub(super) fn queued(
     engine: &dyn Engine,
     partition: Partition,
@@ -44,7 +45,7 @@ pub(super) fn queued(
         if entry.since_ms > until_ms {
             return Ok(page);
         }
-        // Both are written in one batch.
+        // A record and its queue entry are written in one batch, so a mismatch means that the entry is stale.
         let record = engine.get(Space::Objects, &entry.stored)?;
         if record.and_then(|record| queue::entry_of(&entry.stored, &record)).as_ref() == Some(&entry) {
             page.due.push(Candidate { stored: entry.stored, clock: entry.clock, prunes: false });
@@ -56,14 +57,14 @@ pub(super) fn queued(
     Ok(page)
 }
 
-/// Whether a partition's queue has anything that has counted its grace since `until_ms` or longer.
+/// Whether the partition has a queue entry whose grace period started at or before `until_ms`.
 pub(super) fn is_any(engine: &dyn Engine, partition: Partition, until_ms: u64) -> Result<bool, StorageError> {
     let first = engine.scan(Space::Meta, &queue::of(partition), None, 1)?;
     let entry = first.first().and_then(|(key, value)| queue::Entry::decode(key, value));
     Ok(entry.is_some_and(|entry| entry.since_ms <= until_ms))
 }
 
-/// The look through all keys.
+/// An incremental scan of all keys for contexts to prune.
 #[derive(Debug, Default)]
 pub(super) struct Search {
     partition: u32,
@@ -72,18 +73,17 @@ pub(super) struct Search {
     entries_most: usize,
 }
 
-/// What a search looks for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PruneCriteria {
-    /// Contexts with so many idle entries or more,
+    /// The minimum number of idle entries in the context.
     pub entries_min: usize,
-    /// of versions held since then or longer.
+    /// The version must have been stored at or before this time.
     pub until_ms: u64,
 }
 
 impl Search {
-    /// Reads on, at most so many keys of the partitions that are `owned`, and fewer where partitions are small: each costs as much as a
-    /// chunk. Answers, when it has come round, the entries of the largest context.
+    /// Scans up to `keys` more keys of the `owned` partitions; a small partition counts as a full chunk. At the end of
+    /// a pass, returns the number of entries in the largest context.
     pub fn look(
         &mut self,
         engine: &dyn Engine,
@@ -118,10 +118,10 @@ impl Search {
     }
 
     fn see(&mut self, partition: Partition, stored: &Bytes, record: &Bytes, criteria: PruneCriteria) {
-        // What cannot be read is the business of repair.
+        // Anti-entropy repairs unreadable records.
         let Ok(Record { since_ms, object, .. }) = Record::decode(record) else { return };
         self.entries_most = self.entries_most.max(object.context.entries());
-        // What fades goes whole.
+        // Tombstones and expiring values are purged whole instead.
         if object.fades() || since_ms > criteria.until_ms || object.idle_entries() < criteria.entries_min {
             return;
         }
@@ -132,12 +132,11 @@ impl Search {
         }
     }
 
-    /// Whether something was found in a partition.
     pub fn has(&self, partition: Partition) -> bool {
         self.prunable.contains_key(&partition)
     }
 
-    /// Up to so many keys that were found in a partition. They are found again if nothing comes of it.
+    /// Takes up to `limit` candidates. If they are not pruned, a later pass finds them again.
     pub fn take(&mut self, partition: Partition, limit: usize) -> Vec<Candidate> {
         let Some(known) = self.prunable.get_mut(&partition) else { return vec![] };
         let taken = known.drain(..known.len().min(limit)).collect();

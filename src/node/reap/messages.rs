@@ -1,10 +1,10 @@
-//! What the Reaper is told and asked.
+//! Messages of the reaper.
 
 use actix::prelude::*;
 
 use crate::wire::report::ReapReport;
 
-/// What keeps tombstones here?
+/// Requests the reaper's status, including what blocks it.
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "ReapReport")]
 pub struct ReportReaping;

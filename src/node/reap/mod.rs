@@ -1,14 +1,14 @@
-//! The Reaper: forgets what was deleted, when nothing can bring it back.
+//! Purges tombstones once the deleted values can no longer reappear. [`crate::core::reap`] explains the protocol.
 //!
-//! It looks through the partitions that this store owns, some of them each second, for what is due (`due`): tombstones and expired values
-//! whose grace is over, from their queue, and contexts to prune. Each partition that has something gets a
-//! [`Round`], which says whom to ask what; here the questions are sent, the answers brought, and the pace
-//! is kept (`asking`). A round that cannot go on ends with the reason, which operators see (`report`), and the next one begins anew.
+//! Each second the reaper checks some of this store's partitions for candidates (`due`): tombstones and expired values
+//! past their grace period, and causal contexts to prune. A partition with candidates gets a [`Round`], whose requests
+//! this actor sends under a rate limit (`requests`). A blocked round ends with a reason that operators can see
+//! (`report`), and the next one starts from the beginning.
 //!
-//! Owners begin one after the other in the order of their places, a quarter of the grace apart: mostly the first one does all, and the
-//! others find their queues empty. If it is down it cannot be asked either; once it is there again whoever is due first goes on.
+//! Primaries start in preference list order, a quarter of the grace period apart. Usually the first does all the work
+//! and the others find empty queues. While any primary is down, no round can complete.
 //!
-//! Nothing is kept over a restart but the queue itself, which is written with the records.
+//! Only the tombstone queue, which is written together with the records, survives a restart.
 
 mod due;
 pub mod messages;
@@ -40,73 +40,60 @@ use crate::core::ring::Ring;
 use crate::core::transfer::Pace;
 use crate::storage::Engine;
 
-/// How often it looks for what is due, in a part of the partitions.
+/// The interval at which a share of the partitions is checked.
 const TICK: Duration = Duration::from_secs(1);
-/// How often the slow look for contexts goes on, and how much it reads then, in keys. That takes about a millisecond, for which requests
-/// wait.
+/// The interval and size of a step of the context scan. A step blocks the event loop for about a millisecond.
 const SEARCH_EVERY: Duration = Duration::from_millis(100);
 const SEARCHED_MAX: usize = 100;
-/// Rounds under way at once. The others wait for the next look.
+/// Concurrent rounds. Other partitions wait for their next check.
 const ROUNDS_MAX: usize = 256;
 
-/// What a Reaper is made of.
 pub struct ReaperParts {
-    /// This store.
     pub own: StoreId,
-    /// Limits.
     pub config: Arc<Config>,
-    /// The ring.
     pub ring: SharedRing,
-    /// Who is absent.
     pub presence: Watched,
-    /// Where this store keeps things.
     pub engine: Arc<dyn Engine>,
-    /// The way to write to it.
     pub disk: Disk,
-    /// Who holds what is reaped.
     pub replicas: Arc<Vec<Addr<Replica>>>,
-    /// What it counts.
     pub stats: Arc<Stats>,
-    /// Its surroundings.
     pub env: Env,
 }
 
-/// The actor.
+/// The actor that purges tombstones.
 pub struct Reaper {
     parts: ReaperParts,
     stores: Stores,
     started: Moment,
-    /// The partition that is looked at next.
+    /// The next partition to check.
     next: u32,
     rounds: BTreeMap<Partition, ActiveRound>,
-    /// Of each question that was not answered, the partition and who was asked.
+    /// The partition and recipient of each outstanding request.
     questions: BTreeMap<u64, (Partition, StoreId)>,
     search: Search,
     pace: Pace,
-    /// What kept the last round of a partition that has something due.
+    /// What blocked each partition's last round.
     blocked: BTreeMap<Partition, Block>,
-    /// Keys that another owner held in another version, at the last round of each partition.
+    /// For each partition's last round, how many keys each other primary had in a different version.
     differing: BTreeMap<Partition, BTreeMap<StoreId, u64>>,
 }
 
-/// A round and how far its present step is.
 struct ActiveRound {
     round: Round,
-    /// The ring by which it asks.
+    /// The ring epoch that the round's requests carry.
     epoch: Epoch,
-    /// What has counted its grace for so long was due when it began.
+    /// Entries whose grace period started at or before this time are due.
     until_ms: u64,
-    /// Where it is in the queue.
+    /// The position in the tombstone queue.
     after: Option<Bytes>,
-    /// Whether the queue is at its end.
     at_end: bool,
-    /// Questions that were not answered, and until when they are waited for.
+    /// The outstanding requests, which time out at `deadline`.
     waiting: BTreeSet<u64>,
     deadline: Duration,
 }
 
 impl Reaper {
-    /// Reaps nothing until it knows a pool.
+    /// The actor is idle until `AskThrough` gives it a connection pool.
     pub fn new(parts: ReaperParts) -> Reaper {
         let pace = Pace::new(parts.config.node.reap.keys_per_s_max.into(), Duration::ZERO);
         Reaper {
@@ -123,17 +110,16 @@ impl Reaper {
         }
     }
 
-    /// Since it started.
     fn clock(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// Before this time something must have begun to count, to be due at the owner with this place.
+    /// The latest start of a grace period that is due at this position in the preference list.
     fn until_ms(&self, place: usize) -> u64 {
         self.parts.config.node.reap.grace().since_ms(place, self.parts.env.wall_ms())
     }
 
-    /// Looks at as many partitions as are due in a tick.
+    /// Checks this tick's share of the partitions.
     fn tick(&mut self, tick: Duration, ctx: &mut Context<Self>) {
         if !self.stores.can_ask() {
             return;
@@ -149,7 +135,6 @@ impl Reaper {
         }
     }
 
-    /// Looks a little further for contexts to prune.
     fn search(&mut self) {
         let (view, own, reap) = (self.parts.ring.load(), self.parts.own, &self.parts.config.node.reap);
         let ring = &view.ring;
@@ -162,7 +147,7 @@ impl Reaper {
         }
     }
 
-    /// Begins a round if a partition has something due.
+    /// Starts a round if the partition has candidates.
     fn consider(&mut self, ring: &Ring, partition: Partition, ctx: &mut Context<Self>) {
         if self.rounds.contains_key(&partition) {
             return;
@@ -205,13 +190,13 @@ impl Reaper {
         }
         let presence = self.parts.presence.borrow().clone().ok_or(Block::Unheard)?;
         let absent: Vec<StoreId> = presence.absent().keys().copied().collect();
-        // What a replaced store held is gone for good: its node response with another one.
+        // A replaced store (node 0) is never asked, because its data is permanently lost.
         let served = ring.members().iter().filter(|member| member.node != NodeId(0)).map(|member| member.store);
         let others = served.filter(|store| !owners.contains(store)).collect();
         Round::new(owners, others, &absent, self.clock())
     }
 
-    /// Something keeps what is due in a partition.
+    /// Ends the partition's round and records what blocked it.
     fn blocks(&mut self, partition: Partition, block: Block) {
         log::debug!("reaping is blocked in partition {partition}: {block:?}");
         self.parts.stats.count(Counter::ReapsBlocked);
@@ -219,7 +204,6 @@ impl Reaper {
         self.blocked.insert(partition, block);
     }
 
-    /// Forgets a round and its questions.
     fn end(&mut self, partition: Partition) {
         let Some(running) = self.rounds.remove(&partition) else { return };
         self.questions.retain(|id, _| !running.waiting.contains(id));
@@ -276,7 +260,7 @@ impl Handler<StoreEvent> for Reaper {
     }
 }
 
-/// Entries that no record bore out are gone, or are found again.
+/// If removing stale queue entries failed, a later round finds them again.
 impl Handler<Flushed> for Reaper {
     type Result = ();
 

@@ -1,4 +1,4 @@
-//! What operators see of reaping.
+//! The reaper's status report.
 
 use super::Reaper;
 use crate::core::id::StoreId;

@@ -1,4 +1,4 @@
-//! Doing what rounds want, and bringing them what comes back.
+//! Sends the requests of reap rounds and feeds the responses back to them.
 
 use std::time::Duration;
 
@@ -10,10 +10,9 @@ use crate::core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
 use crate::storage::{Batch, Space, StorageError};
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
-/// What response of a question.
 type Response = Result<ReapAnswer, ReplicaError>;
 
-/// What a store's answer says; `None` for what is never asked.
+/// Extracts the request ID and result. `None` for a message that cannot answer a reap request.
 pub(super) fn response_of(answer: ToCoordinator) -> Option<(u64, Response)> {
     match answer {
         ToCoordinator::Reap { id, result } => Some((id, result)),
@@ -33,7 +32,7 @@ fn block(store: StoreId, error: &ReplicaError) -> Block {
 }
 
 impl Reaper {
-    /// Goes on with a round as far as it can.
+    /// Advances a round until it has to wait.
     pub(super) fn advance(&mut self, partition: Partition, ctx: &mut Context<Self>) {
         let (clock, epoch) = (self.clock(), self.parts.ring.load().ring.epoch);
         while let Some(running) = self.rounds.get_mut(&partition) {
@@ -70,12 +69,11 @@ impl Reaper {
         }
     }
 
-    /// Goes on after a while.
     fn again(&self, partition: Partition, wait: Duration, ctx: &mut Context<Self>) {
         ctx.run_later(wait, move |this, ctx| this.advance(partition, ctx));
     }
 
-    /// The next keys of a partition that are due.
+    /// The partition's next page of candidates: due tombstones first, then contexts to prune.
     fn fill(&mut self, partition: Partition, ctx: &mut Context<Self>) -> Result<Vec<Candidate>, StorageError> {
         let limit = self.parts.config.node.reap.batch.into();
         while let Some(running) = self.rounds.get_mut(&partition).filter(|running| !running.at_end) {
@@ -109,7 +107,7 @@ impl Reaper {
         ctx.run_later(patience, move |this, _| this.give_up(partition));
     }
 
-    /// A step that was not answered in time ends its round.
+    /// Ends the round if its current step has timed out.
     fn give_up(&mut self, partition: Partition) {
         let clock = self.clock();
         let Some(running) = self.rounds.get(&partition).filter(|running| running.deadline <= clock) else { return };
@@ -119,7 +117,6 @@ impl Reaper {
         }
     }
 
-    /// What one question response to.
     pub(super) fn on_response(&mut self, id: u64, response: Response, ctx: &mut Context<Self>) {
         let Some((partition, store)) = self.questions.remove(&id) else { return };
         let clock = self.clock();
@@ -135,7 +132,7 @@ impl Reaper {
         }
     }
 
-    /// Nobody of those who were asked there will answer.
+    /// Blocks every round that is waiting for `store`, whose link was lost.
     pub(super) fn lost(&mut self, store: StoreId) {
         let asked = self.questions.values().filter(|(_, asked)| *asked == store);
         let partitions: Vec<Partition> = asked.map(|(partition, _)| *partition).collect();

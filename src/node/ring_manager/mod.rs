@@ -1,12 +1,12 @@
-//! The RingManager: owns the ring.
+//! Builds the ring from the cluster membership and publishes it.
 //!
-//! It turns a membership into a ring and publishes it as an immutable snapshot ([`super::view::RingView`]) that everybody reads
-//! without a message. Whoever must act on a change is told that there is one: the pools dial new members, the coordinators carry
-//! their operations over, the replicas serve what waited for it. An
-//! older epoch than the published one is refused: rings never go back, not even if whoever keeps them has lost some.
+//! The ring is an immutable snapshot ([`super::view::RingView`]) that actors read without a message. Followers are
+//! notified of each change: pools connect to new members, coordinators move their operations to the new ring, and
+//! replicas serve the requests that were waiting for it. An epoch older than the published one is rejected, even if the
+//! coordination service has lost data.
 //!
-//! Before the node may acknowledge a ring it must work by it alone ([`Adopt`]): nothing that was begun by an older one may still be on
-//! its way to a disk, here or elsewhere.
+//! Before the node acknowledges a ring, it must [`Adopt`] it: no write started under an older ring may still be on its
+//! way to a local or remote disk.
 
 use std::sync::Arc;
 
@@ -20,49 +20,34 @@ use crate::coordination::Membership;
 use crate::core::id::Epoch;
 use crate::core::ring::{Ring, RingError};
 
-/// A membership to make a ring of. When the answer comes, everybody who looks sees that ring, or one of the same epoch.
+/// Publishes the ring for a membership. When the reply arrives, all readers see a ring of that epoch.
 #[derive(Message)]
 #[rtype(result = "Result<(), NotPublished>")]
 pub struct NewMembership(pub Membership);
 
-/// Why a membership was not made the ring.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotPublished {
-    /// A newer one was published.
     #[error("ring {epoch} is older than this node's current ring {published}")]
-    Older {
-        /// Of the membership.
-        epoch: Epoch,
-        /// Of the ring.
-        published: Epoch,
-    },
-    /// There is no ring over these members. The published one stays.
+    Older { epoch: Epoch, published: Epoch },
+    /// The membership does not form a valid ring. The published ring is unchanged.
     #[error("ring {epoch} is invalid: {error}")]
-    Impossible {
-        /// Of the membership.
-        epoch: Epoch,
-        /// What is wrong with it.
-        error: RingError,
-    },
+    Impossible { epoch: Epoch, error: RingError },
 }
 
-/// The ring has changed: look at it again. Answered when that is done.
+/// Notifies a follower of a new ring. The reply means that the follower has applied it.
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct RingChanged;
 
-/// Tell this one of changes, and at once of the ring that there is.
+/// Registers a follower and immediately notifies it of the current ring.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Follow(pub Follower);
 
-/// Who acts on a change of the ring.
+/// An actor that reacts to ring changes.
 pub enum Follower {
-    /// Links to its members.
     Pool(Recipient<RingChanged>),
-    /// Carries operations over to it.
     Coordinator(Recipient<RingChanged>),
-    /// Serves what waited for it, and knows what was accepted by an older one.
     Replica(Recipient<RingChanged>, Recipient<Settle>),
 }
 
@@ -73,35 +58,32 @@ impl Follower {
     }
 }
 
-/// Answered when this node works by the published ring alone: no operation here goes by an older one and could still succeed by it, and
-/// what its replicas accepted by an older one is durable or will never be. Only then its epoch may be acknowledged.
+/// Replies when no operation on this node can still succeed under an older ring, and every write that its replicas
+/// accepted under one is durable or has failed. Only then may the published epoch be acknowledged.
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct Adopt;
 
-/// Where rings are published.
 enum RingSlot {
-    /// There was none yet; whoever waits is given the place with the first one in it.
+    /// No ring yet. The sender receives the shared pointer with the first ring.
     Empty(Option<oneshot::Sender<SharedRing>>),
-    /// Here.
     Filled(SharedRing),
 }
 
-/// The actor.
+/// The actor that owns the ring.
 pub struct RingManager {
     published: RingSlot,
     followers: Vec<Follower>,
-    /// Told of each ring, before anybody can go by it.
+    /// Called with each ring before it is published.
     tell: Box<dyn Fn(&Ring)>,
 }
 
 impl RingManager {
-    /// Tells `first` where rings are published, when there is one, and calls `tell` with each.
+    /// Sends the shared ring to `first` once there is one, and calls `tell` with every ring.
     pub fn new(first: oneshot::Sender<SharedRing>, tell: impl Fn(&Ring) + 'static) -> RingManager {
         RingManager { published: RingSlot::Empty(Some(first)), followers: vec![], tell: Box::new(tell) }
     }
 
-    /// The ring of a membership, ready to be published.
     pub fn view(membership: Membership) -> Result<RingView, RingError> {
         Ok(RingView::new(membership.ring()?, membership.buckets))
     }
@@ -119,7 +101,7 @@ impl RingManager {
         match &mut self.published {
             RingSlot::Empty(first) => {
                 let ring: SharedRing = Arc::new(ArcSwap::from_pointee(make()?));
-                // Nobody waits for it any more if the node is stopping.
+                // The receiver is gone if the node is stopping.
                 first.take().map(|first| first.send(ring.clone()));
                 self.published = RingSlot::Filled(ring);
             }
@@ -156,7 +138,7 @@ impl Handler<Follow> for RingManager {
     type Result = ();
 
     fn handle(&mut self, follow: Follow, _: &mut Context<Self>) {
-        // It may have looked before the last ring was published, and not have been told of that.
+        // A ring may have been published between the follower's last read and its registration.
         follow.0.tell();
         self.followers.push(follow.0);
     }
@@ -175,13 +157,13 @@ impl Handler<Adopt> for RingManager {
             }
         }
         Box::pin(async move {
-            // Whoever does not answer has stopped, and everything that it had begun with it. All are asked before the first is
-            // waited for.
+            // An actor that does not reply has stopped, along with its operations. Send to all before awaiting any.
             let rebased: Vec<_> = coordinators.iter().map(|coordinator| coordinator.send(RingChanged)).collect();
             for rebased in rebased {
                 let _ = rebased.await;
             }
-            // Coordinators first: what they have asked by the older ring until now is in the replicas' mailboxes, before this.
+            // Coordinators go first, so that their requests under the old ring are ahead of `Settle` in the replicas'
+            // mailboxes.
             let settled: Vec<_> = replicas.iter().map(|replica| replica.send(Settle)).collect();
             for settled in settled {
                 let _ = settled.await;
@@ -224,7 +206,7 @@ mod tests {
         assert_eq!(manager.publish(membership(0, 5, &[1, 1])), Ok(()));
         assert!(matches!(manager.publish(membership(0, 6, &[0])), Err(NotPublished::Impossible { .. })));
         assert_eq!(ring.load().ring.epoch, epoch);
-        // A forced recovery may have lost some, and says so by its generation.
+        // A forced recovery may reset the counter, but raises the generation.
         assert_eq!(manager.publish(membership(1, 3, &[1, 1, 0])), Ok(()));
         assert_eq!(ring.load().ring.epoch, Epoch { generation: 1, counter: 3 });
         assert_eq!(ring.load().ring.members().len(), 3, "who owns nothing is a member");

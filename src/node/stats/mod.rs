@@ -1,4 +1,4 @@
-//! What a node counts.
+//! The node's counters, gauges and histograms.
 
 mod names;
 
@@ -13,19 +13,18 @@ use crate::wire::report::LatencyReport;
 
 pub use names::{Counter, Gauge, Latency, Outcome, Size};
 
-/// Longest latency told apart, in microseconds.
+/// Larger latencies are recorded as this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
-/// Largest size told apart.
+/// Larger sizes are recorded as this value.
 const SIZE_MAX: u64 = 1 << 32;
 
-/// How measurements are spread.
+/// A histogram's samples, grouped into buckets.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Distribution {
-    /// How many there are.
     pub count: u64,
-    /// Their sum, as exactly as they are kept.
+    /// Approximate, within the histogram's precision.
     pub sum: f64,
-    /// How many are above one bound and not above the next.
+    /// For each bound, the samples above the previous bound and at most this one.
     pub between: Vec<u64>,
 }
 
@@ -33,7 +32,7 @@ impl Distribution {
     fn of(histogram: &Mutex<Histogram<u64>>, bounds: &[u64]) -> Distribution {
         let histogram = histogram.lock().expect("no panic while a histogram is locked");
         let mut below = 0;
-        // Values that are kept as one may lie on both sides of a bound: counted from 0 each time, they are counted once.
+        // An HDR bucket can straddle a bound. Differences of cumulative counts count its samples only once.
         let between = bounds.iter().map(|bound| {
             let up_to = histogram.count_between(0, *bound);
             up_to - std::mem::replace(&mut below, up_to)
@@ -43,14 +42,14 @@ impl Distribution {
     }
 }
 
-/// One node's counters, gauges and latencies. Shared by all its arbiters.
+/// A node's metrics, shared by all its event loops.
 #[derive(Debug)]
 pub struct Stats {
     counters: Vec<AtomicU64>,
     gauges: Vec<AtomicI64>,
     latencies: Vec<Mutex<Histogram<u64>>>,
     sizes: Vec<Mutex<Histogram<u64>>>,
-    /// Reads by outcome, then writes.
+    /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
 }
 
@@ -68,80 +67,73 @@ impl Default for Stats {
 }
 
 impl Stats {
-    /// One more.
+    /// Increments a counter.
     pub fn count(&self, counter: Counter) {
         self.add(counter, 1);
     }
 
-    /// So many more.
     pub fn add(&self, counter: Counter, by: u64) {
         self.counters[counter as usize].fetch_add(by, Ordering::Relaxed);
     }
 
-    /// How often.
+    /// A counter's current value.
     pub fn counted(&self, counter: Counter) -> u64 {
         self.counters[counter as usize].load(Ordering::Relaxed)
     }
 
-    /// How high it is.
     pub fn gauge(&self, gauge: Gauge) -> u64 {
         self.gauges[gauge as usize].load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// A gauge stands at so much.
     pub fn set(&self, gauge: Gauge, to: u64) {
         self.gauges[gauge as usize].store(to as i64, Ordering::Relaxed);
     }
 
-    /// A gauge has risen by so much, or fallen.
+    /// Adds a signed amount to a gauge.
     pub fn shift(&self, gauge: Gauge, by: i64) {
         self.gauges[gauge as usize].fetch_add(by, Ordering::Relaxed);
     }
 
-    /// One more measurement.
     pub fn measure(&self, latency: Latency, took: Duration) {
         let mut histogram = self.latencies[latency as usize].lock().expect("no panic while a histogram is locked");
         histogram.saturating_record(took.as_micros() as u64);
     }
 
-    /// One more of what reads find.
+    /// Records a size sample.
     pub fn size(&self, size: Size, is: u64) {
         let mut histogram = self.sizes[size as usize].lock().expect("no panic while a histogram is locked");
         histogram.saturating_record(is);
     }
 
-    /// A request has ended.
+    /// Counts a finished request by its outcome.
     pub fn ended(&self, kind: Kind, result: &Result<Answer, Failure>) {
         self.requests[place(kind, Outcome::of(result))].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many requests have ended so.
     pub fn requests(&self, kind: Kind, outcome: Outcome) -> u64 {
         self.requests[place(kind, outcome)].load(Ordering::Relaxed)
     }
 
-    /// All counters, in a fixed order.
+    /// All counters, in declaration order.
     pub fn counters(&self) -> Vec<(String, u64)> {
         let value = |c: &Counter| (c.name().to_string(), self.counted(*c));
         Counter::ALL.iter().map(value).collect()
     }
 
-    /// All gauges, in a fixed order.
     pub fn gauges(&self) -> Vec<(String, u64)> {
         Gauge::ALL.iter().map(|gauge| (gauge.name().to_string(), self.gauge(*gauge))).collect()
     }
 
-    /// How a latency's measurements are spread between rising bounds in microseconds; the last one is to be above all.
+    /// Groups latency samples by ascending bounds. The last bound must exceed all samples.
     pub fn latency(&self, latency: Latency, bounds_us: &[u64]) -> Distribution {
         Distribution::of(&self.latencies[latency as usize], bounds_us)
     }
 
-    /// How sizes are spread between rising bounds; the last one is to be above all.
+    /// Groups size samples by ascending bounds. The last bound must exceed all samples.
     pub fn sizes(&self, size: Size, bounds: &[u64]) -> Distribution {
         Distribution::of(&self.sizes[size as usize], bounds)
     }
 
-    /// All latencies, in a fixed order.
     pub fn latencies(&self) -> Vec<(String, LatencyReport)> {
         let report = |l: &Latency| {
             let histogram = self.latencies[*l as usize].lock().expect("no panic while a histogram is locked");
@@ -168,13 +160,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_has_a_name_and_says_what_it_is() {
+    fn counters_have_names_and_descriptions() {
         assert_eq!((Counter::Reads.name(), Counter::Reads.help()), ("reads", "Reads coordinated."));
         assert!(Counter::ALL.iter().all(|counter| counter.help().ends_with('.')));
     }
 
     #[test]
-    fn every_measurement_is_in_one_place() {
+    fn every_sample_is_in_one_bucket() {
         let stats = Stats::default();
         for us in [1, 100, 101, 5_000] {
             stats.measure(Latency::Read, Duration::from_micros(us));
@@ -185,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_at_a_bound_is_counted_once() {
+    fn samples_at_a_bound_are_counted_once() {
         let (stats, bounds) = (Stats::default(), [500, 10_000, 1_000_000, u64::MAX]);
         let near = |bound: &u64| (bound.saturating_sub(20)..=bound.saturating_add(20)).step_by(5);
         bounds.iter().flat_map(near).for_each(|bytes| stats.size(Size::ObjectBytes, bytes));

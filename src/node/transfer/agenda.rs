@@ -1,4 +1,4 @@
-//! What there is to do, by the ring and by who is live.
+//! Derives the partitions to copy and to drain from the ring and node liveness.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,69 +8,65 @@ use crate::core::ring::{Ring, Slice, StandIn};
 use crate::core::transfer::{Condition, Sources, TransferId, arrival_place, has_arrived, sources};
 use crate::mutant;
 
-/// A partition at one age of it.
+/// A partition with the epoch of its last ownership change.
 pub type Aged = (Partition, Epoch);
 
-/// What a store has to do.
+/// A store's rebalancing work.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Agenda {
-    /// Where it arrives.
+    /// Partitions for which this store is becoming a primary.
     pub arriving: BTreeMap<Aged, Arrival>,
-    /// What it holds without a place of it.
+    /// Partitions in which this store has data without being a primary.
     pub draining: BTreeMap<Aged, Delivery>,
 }
 
-/// One partition that it drains.
+/// The destination of a drain.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delivery {
-    /// To whose owners it goes.
+    /// The partition's primaries.
     pub slice: Slice,
-    /// Of these, who is lost for good.
+    /// Primaries whose data is permanently lost.
     pub lost: BTreeSet<StoreId>,
-    /// The one who is down, if this store leaves: it is not waited for, and the others tell it later that it missed something.
+    /// A down primary that this store skips because it is leaving. The other primaries notify it later.
     pub down: BTreeSet<StoreId>,
 }
 
 impl Delivery {
-    /// To whom it does not go.
+    /// The primaries that the drain skips.
     pub fn without(&self) -> BTreeSet<StoreId> {
         &self.lost | &self.down
     }
 }
 
-/// One partition that it arrives in.
+/// A partition for which this store is becoming a primary.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Arrival {
-    /// The place that it is to have.
+    /// This store's future position in the preference list.
     pub place: usize,
-    /// Whom it replaces, and the others.
+    /// The current primaries, including the one being replaced.
     pub owners: Vec<StoreId>,
-    /// How it stands.
     pub state: ArrivalState,
 }
 
-/// How an arrival stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ArrivalState {
-    /// Copy from these.
+    /// These transfers are still needed.
     From(Vec<TransferId>),
-    /// Nothing can be done yet, for this reason.
+    /// Blocked, for this reason.
     Waits(String),
-    /// Everything is here.
     Complete,
 }
 
-/// What is inputs beside the ring.
+/// The inputs of an agenda other than the ring.
 pub struct AgendaInputs<'a> {
-    /// This store.
     pub own: StoreId,
-    /// Who is live; `None` before the coordination service has told.
+    /// `None` until the coordination service has responded.
     pub presence: Option<&'a Presence>,
-    /// The sources that were copied from.
+    /// The sources whose transfers are complete.
     pub done: &'a BTreeMap<Aged, BTreeSet<StoreId>>,
-    /// What was begun, after everybody had acknowledged it.
+    /// Arrivals that have started, which implies that all live nodes had acknowledged their epoch.
     pub begun: &'a BTreeSet<Aged>,
-    /// Partitions of which something was found here.
+    /// Partitions in which the sweep found keys.
     pub found: &'a BTreeSet<Partition>,
 }
 
@@ -78,7 +74,6 @@ pub struct AgendaInputs<'a> {
 pub use AgendaInputs as Known;
 
 impl Agenda {
-    /// Of one ring.
     pub fn of(ring: &Ring, inputs: &AgendaInputs) -> Agenda {
         let mut agenda = Agenda::default();
         let number = ring.members().iter().position(|member| member.store == inputs.own);
@@ -101,7 +96,7 @@ impl Agenda {
                 let lost: BTreeSet<StoreId> = owners().filter(|&owner| inputs.is_lost(owner)).collect();
                 let leaves = ring.stands_in(inputs.own) != StandIn::InTurn;
                 let down: BTreeSet<StoreId> = owners().filter(|&owner| leaves && inputs.is_down(owner)).collect();
-                // Without more than one of them there would be too few copies.
+                // Skipping more than one primary would leave too few copies.
                 let down = if lost.len() + down.len() > 1 { BTreeSet::new() } else { down };
                 agenda.draining.insert(aged, Delivery { slice, lost, down });
             }
@@ -109,12 +104,12 @@ impl Agenda {
         agenda
     }
 
-    /// What is complete of what it arrives in.
+    /// The arrivals that are complete.
     pub fn arrived(&self) -> impl Iterator<Item = Aged> {
         self.arriving.iter().filter(|(_, arrival)| arrival.state == ArrivalState::Complete).map(|(aged, _)| *aged)
     }
 
-    /// Whom to copy from now.
+    /// The transfers that can run now.
     pub fn transfers(&self) -> impl Iterator<Item = (TransferId, &Arrival)> {
         self.arriving.values().flat_map(|arrival| {
             let ids: &[TransferId] = if let ArrivalState::From(ids) = &arrival.state { ids } else { &[] };
@@ -214,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_who_is_live_must_work_by_the_ring() {
+    fn all_live_nodes_must_acknowledge_the_ring() {
         let waits = |presence| match state(&agenda(presence, &[], false, &[])) {
             ArrivalState::Waits(reason) => reason.clone(),
             other => panic!("{other:?}"),
@@ -225,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn it_copies_from_whom_it_replaces_or_from_the_others() {
+    fn the_source_is_the_predecessor_or_all_other_primaries() {
         let id = |source| TransferId { partition: Partition(1), since: SINCE, source: StoreId(source) };
         let all = presence(&[(0, 5), (1, 5), (2, 6), (4, 5)]);
         assert_eq!(*state(&agenda(Some(&all), &[], false, &[])), ArrivalState::From(vec![id(1)]));
@@ -238,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn it_waits_for_nobody_who_is_lost() {
+    fn lost_stores_are_not_waited_for() {
         let one_left = presence(&[(0, 5), (4, 5)]).without([StoreId(1), StoreId(2)]);
         let id = TransferId { partition: Partition(1), since: SINCE, source: StoreId(0) };
         assert_eq!(*state(&agenda(Some(&one_left), &[], false, &[])), ArrivalState::From(vec![id]));
@@ -246,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_begun_does_not_wait_for_who_comes_later() {
+    fn a_started_transfer_ignores_nodes_that_connect_later() {
         let new = presence(&[(0, 5), (1, 5), (2, 5), (3, 2), (4, 5)]);
         assert!(matches!(state(&agenda(Some(&new), &[], true, &[])), ArrivalState::From(_)));
         let agenda = agenda(None, &[1], true, &[]);
@@ -255,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn it_knows_whom_a_drain_need_not_reach() {
+    fn a_drain_skips_lost_primaries() {
         let lost = |presence: Option<&Presence>| {
             agenda(presence, &[], false, &[]).draining[&(Partition(2), SINCE)].lost.clone()
         };
@@ -265,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_does_not_wait_for_one_that_is_down() {
+    fn a_leaving_store_skips_one_down_primary() {
         let down = |stands_in, live: &[(u128, u64)]| {
             let mut members = ring(&slices()).members().to_vec();
             members[4].stands_in = stands_in;
@@ -282,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn it_drains_what_it_is_named_for_and_what_is_found() {
+    fn listed_and_swept_partitions_are_drained() {
         let keys = |found| agenda(None, &[], false, found).draining.keys().map(|(p, _)| p.0).collect::<Vec<_>>();
         assert_eq!(keys(&[]), [2]);
         assert_eq!(keys(&[0, 1]), [0, 2], "it arrives in 1");

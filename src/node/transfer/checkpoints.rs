@@ -1,4 +1,4 @@
-//! The checkpoints of transfers, on disk.
+//! Persists transfer checkpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,9 @@ use crate::node::disk::{Disk, Ticket};
 use crate::node::replica::messages::Flushed;
 use crate::storage::{Batch, Engine, Space, StorageError};
 
-/// How many are read at once.
+/// Checkpoints per storage scan.
 const SCAN: usize = 1024;
 
-/// All checkpoints of a store.
 pub(super) struct Checkpoints {
     disk: Disk,
     kept: BTreeMap<TransferId, Checkpoint>,
@@ -21,7 +20,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Those that were kept before this start.
+    /// Loads the checkpoints of earlier starts.
     pub fn open(engine: &Arc<dyn Engine>, disk: Disk) -> Result<Checkpoints, StorageError> {
         let (mut kept, mut after) = (BTreeMap::new(), None);
         loop {
@@ -37,12 +36,13 @@ impl Checkpoints {
         }
     }
 
-    /// How far a transfer is; at its beginning if nothing is kept.
+    /// The transfer's checkpoint, or the beginning if it has none.
     pub fn get(&self, id: &TransferId) -> Checkpoint {
         self.kept.get(id).cloned().unwrap_or_default()
     }
 
-    /// Keeps how far a transfer is. What it speaks of must be durable. It need not be itself, ever: then more is copied again.
+    /// Saves a checkpoint. The data that it covers must already be durable. Losing the checkpoint only causes data to
+    /// be copied again.
     pub fn keep(&mut self, id: TransferId, checkpoint: Checkpoint, told: Recipient<Flushed>) {
         let mut batch = Batch::default();
         batch.put(Space::Meta, id.stored(), checkpoint.encode());
@@ -50,7 +50,7 @@ impl Checkpoints {
         self.submit(batch, told);
     }
 
-    /// Forgets those of transfers that will not go on.
+    /// Deletes the checkpoints of transfers that will not resume.
     pub fn retain(&mut self, goes_on: impl Fn(&TransferId) -> bool, told: Recipient<Flushed>) {
         let mut batch = Batch::default();
         self.kept.retain(|id, _| {

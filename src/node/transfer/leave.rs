@@ -1,9 +1,9 @@
-//! The last word of a store that leaves: it holds nothing.
+//! The last step of leaving the cluster: reporting that the store is empty.
 //!
-//! From the ring on that names it no more it takes nothing (`replica/farewell`). When everybody who is live works by that ring, what it
-//! still holds are hints, notes of what others missed, and copies that nobody placed here. All of that goes to the owners.
-//! One of them may be down: then the others tell it later what it missed. If more are down the change waits, as a removal without an
-//! operator would: each copy that is given up must leave enough of them.
+//! A leaving store accepts no writes once the ring excludes it. When all live nodes have acknowledged that ring, it has
+//! only hints, missed-write notices and stray copies left, and it sends them all to the primaries. If one primary is
+//! down, the others notify it later. If more are down, the rebalance waits, like an automatic removal: dropping a copy
+//! must leave enough others.
 
 use actix::prelude::*;
 
@@ -13,18 +13,18 @@ use crate::node::drain;
 use crate::node::replica::messages::Settle;
 
 impl Mover {
-    /// Whether this store is to hold nothing at all: what it holds is looked for everywhere at once.
+    /// Whether this store must become empty. The sweep then checks all partitions at once.
     pub(super) fn is_leaving(&self) -> bool {
         self.parts.ring.load().ring.stands_in(self.parts.own) == StandIn::Never
     }
 
-    /// Says that this store holds nothing, if that is all that the change waits for, and true for good.
+    /// Reports the store as empty if the rebalance is waiting only for that, once the deletions are durable.
     pub(super) fn report_if_empty(&self, ctx: &mut Context<Self>) {
         let epoch = self.parts.ring.load().ring.epoch;
         let presence = self.parts.presence.borrow().clone();
         let change = presence.and_then(|presence| presence.may_say_farewell(self.parts.own, epoch));
         let Some(change) = change.filter(|_| self.is_leaving() && self.holds_nothing()) else { return };
-        // What was dropped a moment ago might be there again after a power loss.
+        // Recently dropped keys could reappear after a power loss, so wait until the drops are persisted.
         let settled: Vec<_> = self.parts.replicas.iter().map(|replica| replica.send(Settle)).collect();
         let (reports, gate) = (self.parts.reports.clone(), self.parts.gate.clone());
         ctx.spawn(actix::fut::wrap_future(async move {

@@ -1,15 +1,15 @@
-//! The Mover: brings partitions to where the ring says that they belong.
+//! Moves partition data during a rebalance.
 //!
-//! It looks at the ring and at who is live (`agenda`) whenever either changes: where does this store arrive, and from whom is it to
-//! copy; of what does it hold something without owning it ([`super::drain`] searches for what nobody names). For each it keeps a task with a
-//! [`crate::core::transfer::Work`], and has the steps executed that those want ([`super::work`]), at the pace that the configuration allows
-//! (`steps`).
-//! What was copied is stored as any write is, and an answer means that it is durable.
+//! Whenever the ring or node liveness changes, the [`Mover`] recomputes its [`agenda`]: the partitions to copy to this
+//! store, and those to drain from it ([`super::drain`] finds the ones that the ring does not list). Each gets a task
+//! with a [`crate::core::transfer::Work`] state machine, whose steps [`super::work`] executes at the configured rate
+//! (`steps`). Copied objects are stored like any other write, so an acknowledgement means that they are durable.
 //!
-//! What fails is done again after a pause that grows; a task that cannot go on says why. When an arrival or a drain is complete,
-//! the others are reported ([`Reports`]), again and again until the ring has moved on.
+//! A failed step is retried with backoff, and a blocked task reports its reason. Completed transfers and drains are
+//! reported ([`Reports`]) repeatedly until the ring advances.
 //!
-//! A restart costs little: a transfer goes on where its checkpoint ends; what had arrived proves itself by its leaves.
+//! After a restart a transfer resumes from its checkpoint, and comparing Merkle leaves verifies the data already
+//! copied.
 
 pub mod agenda;
 mod checkpoints;
@@ -53,74 +53,60 @@ use crate::wire::report::{TransferPhase, TransferReport, TransfersReport};
 pub use presence::Presence;
 pub use reports::{Reports, ToRegistry};
 
-/// How often it looks at everything without being reported to.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it tells again what is complete.
+/// How often completed work is reported again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Who is live, as soon as it is known.
+/// The latest node liveness, or `None` until the coordination service has responded.
 pub type Watched = watch::Receiver<Option<Arc<Presence>>>;
 
-/// What a Mover is made of.
 pub struct MoverParts {
-    /// This store.
     pub own: StoreId,
-    /// Limits.
     pub config: Arc<Config>,
-    /// The ring.
     pub ring: SharedRing,
-    /// Who is live.
     pub presence: Watched,
-    /// Where this store keeps things.
     pub engine: Arc<dyn Engine>,
-    /// The way to write checkpoints to it.
+    /// Used to write checkpoints.
     pub disk: Disk,
-    /// Whether that takes writes.
+    /// Whether the store accepts writes.
     pub gate: Arc<Gate>,
-    /// Keys that wait for others.
     pub hints: Arc<HintGauge>,
-    /// What others are to be reported that they missed.
+    /// Missed-write notices that this store has yet to deliver.
     pub missed: Arc<Missed>,
-    /// Who holds what it copies.
     pub replicas: Arc<Vec<Addr<Replica>>>,
-    /// Who tells the others.
     pub reports: Arc<dyn Reports>,
-    /// What it counts.
     pub stats: Arc<Stats>,
 }
 
-/// The actor.
+/// The actor that runs partition transfers and drains.
 pub struct Mover {
     parts: MoverParts,
     started: Moment,
     agenda: Agenda,
     works: Works<TaskId, Job>,
     pace: Pace,
-    /// What of the time is left to requests, while there are any.
+    /// Limits the share of time spent on transfers while the node is serving requests.
     share: Share,
     checkpoints: Checkpoints,
-    /// The sources that were copied from, of partitions that are still in the same motion.
+    /// The completed sources of partitions that are still in the same ownership change.
     done: BTreeMap<Aged, BTreeSet<StoreId>>,
-    /// Transfers that are complete, as they were then.
+    /// The final reports of completed transfers.
     finished: BTreeMap<TransferId, TransferReport>,
-    /// What drained completely, and still drains by the ring.
+    /// Completed drains that are still on the agenda.
     drained: BTreeSet<Aged>,
-    /// Partitions of which the sweep found something that this store does not own.
+    /// Partitions in which the sweep found keys that do not belong here.
     found: BTreeSet<Partition>,
     sweep: Sweep,
-    /// What the others were reported of since they were last reported of everything.
+    /// The completions reported since `last_full_report`.
     reported: BTreeSet<Aged>,
     last_full_report: Duration,
-    /// Whether it is going to look, after what it is doing.
+    /// Whether a `LookAgain` is already queued.
     looks_soon: bool,
     alarm: Option<SpawnHandle>,
 }
 
 impl Mover {
-    /// Moves nothing until it knows a pool.
-    ///
-    /// # Errors
-    /// The store cannot be read.
+    /// Loads the checkpoints. The actor is idle until `AskThrough` gives it a connection pool.
     pub fn new(parts: MoverParts) -> Result<Mover, StorageError> {
         let checkpoints = Checkpoints::open(&parts.engine, parts.disk.clone())?;
         let transfer = &parts.config.node.transfer;
@@ -148,12 +134,11 @@ impl Mover {
         })
     }
 
-    /// Since it started.
     fn clock(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// Looks at the ring and at who is live, and begins and ends tasks by that.
+    /// Recomputes the agenda, and starts and cancels tasks to match.
     fn look(&mut self, ctx: &mut Context<Self>) {
         if !self.works.stores.can_ask() {
             return;
@@ -181,12 +166,12 @@ impl Mover {
         self.advance(ctx);
     }
 
-    /// Forgets what belongs to an earlier age of a partition.
+    /// Drops the state that belongs to earlier ownership changes.
     fn end_tasks(&mut self, ctx: &mut Context<Self>) {
         let agenda = &self.agenda;
         self.works.retain(|id, task| match (id, &task.job) {
             (TaskId::Transfer(id), _) => agenda.arriving.contains_key(&(id.partition, id.since)),
-            // An owner may be lost while it is waited for: then it begins again without that one.
+            // If a primary is lost while the drain waits for it, the drain restarts without it.
             (TaskId::Drain(aged), Job::Drain(drain)) => {
                 agenda.draining.get(aged).is_some_and(|to| drain.goes_to(&to.slice, &to.without()))
             }
@@ -195,7 +180,7 @@ impl Mover {
         self.done.retain(|aged, _| agenda.arriving.contains_key(aged));
         self.finished.retain(|id, _| agenda.arriving.contains_key(&(id.partition, id.since)));
         self.drained.retain(|aged| agenda.draining.contains_key(aged));
-        // Without the coordination service's word nothing is known to be over: the ring at hand may be the one of an earlier start.
+        // Until the coordination service responds, the ring may be a stale one from disk, so keep all checkpoints.
         if self.parts.presence.borrow().is_some() {
             let goes_on = |id: &TransferId| agenda.arriving.contains_key(&(id.partition, id.since));
             self.checkpoints.retain(goes_on, ctx.address().recipient());
@@ -220,7 +205,7 @@ impl Mover {
         }
     }
 
-    /// Tells the others what is newly complete; now and then everything, in case that they were not reached.
+    /// Reports new completions, and periodically all of them in case a report was lost.
     fn report(&mut self) {
         let (own, clock) = (self.parts.own, self.clock());
         if clock >= self.last_full_report + REPORT_INTERVAL {
@@ -240,14 +225,13 @@ impl Mover {
         }
     }
 
-    /// Looks when all that was sent to it before is done: what many tasks bring about is looked at once.
+    /// Queues one `LookAgain`, so that the results of many tasks are handled together.
     fn look_soon(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.looks_soon, true) {
             ctx.notify(LookAgain);
         }
     }
 
-    /// Every now and then.
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let view = self.parts.ring.load_full();
         let due = if self.is_leaving() { Duration::MAX } else { LOOK_INTERVAL };
@@ -282,7 +266,7 @@ impl Mover {
     }
 }
 
-/// A partition that nobody can be asked for yet.
+/// The report for a partition that cannot be copied yet.
 fn waiting(partition: Partition, reason: String) -> TransferReport {
     TransferReport {
         partition,
@@ -348,7 +332,7 @@ impl Handler<StoreEvent> for Mover {
     }
 }
 
-/// A checkpoint is on disk, or is not: then more is copied again after a crash.
+/// If a checkpoint was not persisted, the only cost is more copying after a crash.
 impl Handler<Flushed> for Mover {
     type Result = ();
 

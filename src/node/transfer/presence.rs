@@ -1,4 +1,4 @@
-//! Who is live, and by which ring it works, as the coordination service has it.
+//! A snapshot of store liveness and acknowledged ring epochs, from the coordination service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,23 +6,22 @@ use crate::coordination::registry::{View, change};
 use crate::core::id::{Epoch, NodeId, Partition, StoreId};
 use crate::core::transfer::Condition;
 
-/// The stores whose nodes hold a session.
+/// The state of each store according to the registry. A store is live if its node has a session.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Presence {
-    /// Each with the ring that it has acknowledged in this session.
+    /// The live stores, each with the epoch that it has acknowledged in its current session.
     live: BTreeMap<StoreId, Option<Epoch>>,
-    /// What they own and may lack something of.
+    /// The partitions that each store needs repaired.
     needs_sync: BTreeMap<StoreId, BTreeSet<Partition>>,
-    /// What these held is gone for good.
+    /// Stores whose data is permanently lost.
     lost: BTreeSet<StoreId>,
-    /// These were taken out of the ring and may return with what they hold.
+    /// Stores that were removed from the ring and may return with their data.
     absent: BTreeMap<StoreId, NodeId>,
-    /// These leave and are to say that they hold nothing, each with the number of the change.
+    /// Leaving stores that have yet to report themselves empty, each with the number of its rebalance.
     leaving: BTreeMap<StoreId, u64>,
 }
 
 impl Presence {
-    /// As the registry has it.
     pub fn of(view: &View) -> Presence {
         let needs_sync = view.transfers.iter().map(|(store, record)| (*store, record.needs_sync.clone()));
         let lost = view.stores.iter().filter(|(_, record)| record.state.is_lost()).map(|(store, _)| *store);
@@ -37,40 +36,37 @@ impl Presence {
         }
     }
 
-    /// Who is live and works by an older ring than that of `since`, or by none yet. What these have begun may still end at the old
-    /// owners alone.
+    /// The live stores that have not acknowledged `since`. Their writes may still reach only the old primaries.
     pub fn lagging(&self, since: Epoch) -> impl Iterator<Item = StoreId> {
         self.live.iter().filter(move |(_, epoch)| **epoch < Some(since)).map(|(store, _)| *store)
     }
 
-    /// Whether a store's node holds a session.
     pub fn is_live(&self, store: StoreId) -> bool {
         self.live.contains_key(&store)
     }
 
-    /// The change by which a store leaves, if all that it misses is its word that it holds nothing, and everybody who is live, itself
-    /// among them, works by the ring of `epoch`.
+    /// The number of the rebalance that is waiting for `store` to report itself empty, provided that the store is live
+    /// and all live stores have acknowledged `epoch`.
     pub fn may_say_farewell(&self, store: StoreId, epoch: Epoch) -> Option<u64> {
         let is_known = self.is_live(store) && self.lagging(epoch).next().is_none();
         self.leaving.get(&store).copied().filter(|_| is_known)
     }
 
-    /// Who was taken out of the ring and may return with what it holds, each with the node that it served.
+    /// The stores that were removed from the ring and may return with their data.
     pub fn absent(&self) -> &BTreeMap<StoreId, NodeId> {
         &self.absent
     }
 
-    /// Whether what a store held is gone for good.
+    /// Whether a store's data is permanently lost.
     pub fn is_lost(&self, store: StoreId) -> bool {
         self.lost.contains(&store)
     }
 
-    /// The partitions of which a store is said to miss something.
     pub fn needs_sync(&self, store: StoreId) -> BTreeSet<Partition> {
         self.needs_sync.get(&store).cloned().unwrap_or_default()
     }
 
-    /// Whether a partition can be copied from a store.
+    /// Whether a store can be the source of a partition transfer.
     pub fn condition(&self, store: StoreId, partition: Partition) -> Condition {
         match self.needs_sync.get(&store) {
             _ if self.is_lost(store) => Condition::Lost,
@@ -83,7 +79,7 @@ impl Presence {
 
 #[cfg(test)]
 impl Presence {
-    /// The same, except that what these held is gone.
+    /// Marks these stores as lost.
     pub fn without(self, lost: impl IntoIterator<Item = StoreId>) -> Presence {
         Presence { lost: lost.into_iter().collect(), ..self }
     }

@@ -1,4 +1,4 @@
-//! Telling the others what is complete.
+//! Reports rebalance progress and repair marks to the coordination service.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,25 +12,26 @@ use crate::coordination::registry::change::{report_arrived, report_drained, repo
 use crate::core::id::{Partition, StoreId};
 use crate::core::ring::change::Marks;
 
-/// Who writes it where the others see it. Called on an arbiter: must not wait. What could not be written is told again.
+/// The destination of progress reports. Called on an event loop, so it must not block. Callers repeat their reports, so
+/// one may be dropped.
 pub trait Reports: Send + Sync {
-    /// Everything of these partitions that was there when they were set in motion is held durably here.
+    /// This store has durably copied everything that these partitions contained when their transfer began.
     fn arrived(&self, partitions: Vec<Aged>);
 
-    /// Of these, nothing is left here that an owner could lack.
+    /// This store has nothing left in these partitions that a primary could be missing.
     fn drained(&self, partitions: Vec<Aged>);
 
-    /// This store leaves by the change with this number, holds nothing and takes nothing any more.
+    /// This store, which is leaving in rebalance number `change`, is empty and accepts no more writes.
     fn emptied(&self, change: u64);
 
-    /// These are all partitions of which this store may miss something.
+    /// The complete set of partitions in which this store may be missing writes.
     fn unsynced(&self, partitions: BTreeSet<Partition>);
 }
 
-/// What comes within it is written at once: each write makes every node read the registry.
+/// The batching delay. Each write makes every node read the registry.
 const GATHER: Duration = Duration::from_millis(100);
 
-/// Writes it to the registry, as one write for all that gathered while the one before was under way.
+/// Writes reports to the registry in batches.
 #[derive(Clone)]
 pub struct ToRegistry {
     session: SharedSession,
@@ -42,17 +43,16 @@ pub struct ToRegistry {
 struct PendingReports {
     arrived: Marks,
     drained: Marks,
-    /// `None`: as it was told.
+    /// `None` if unchanged.
     unsynced: Option<BTreeSet<Partition>>,
     emptied: Option<u64>,
     is_writing: bool,
 }
 
-/// What is to be written at once.
 type ReportBatch = (Marks, Marks, Option<BTreeSet<Partition>>, Option<u64>);
 
 impl ToRegistry {
-    /// Writes for `store`, in whatever session there is then.
+    /// Reports for `store`, using whichever session is current.
     pub fn new(session: SharedSession, store: StoreId) -> ToRegistry {
         ToRegistry { session, store, waiting: Arc::default() }
     }

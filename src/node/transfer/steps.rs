@@ -1,4 +1,4 @@
-//! Executing the steps that works want.
+//! Runs the steps of transfers and drains and handles their results.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::node::replica::messages::OwnQuestion;
 use crate::node::stats::Counter;
 use crate::node::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Terms, weight};
 
-/// What a task has done, for the counters.
+/// A snapshot of a task's progress, for updating the metrics.
 enum Tally {
     Transfer(Progress),
     Drain(Drained),
@@ -26,7 +26,7 @@ impl Tally {
     }
 }
 
-/// How much of its share a task may take. All old owners drain at once, and nobody waits for what they drop.
+/// Drains get half the time share, because all old primaries drain at once and dropping keys is not urgent.
 fn haste(id: TaskId) -> Haste {
     match id {
         TaskId::Transfer(_) => Haste::Full,
@@ -35,7 +35,7 @@ fn haste(id: TaskId) -> Haste {
 }
 
 impl Mover {
-    /// Begins as many steps as may be under way now, and sees to it that it looks again when the next one may begin.
+    /// Starts as many steps as the limits allow, then sets a timer for the next opportunity.
     pub(super) fn advance(&mut self, ctx: &mut Context<Self>) {
         let at_once_max = self.parts.config.node.transfer.at_once_max as usize;
         let mut wait = self.wait();
@@ -47,7 +47,7 @@ impl Mover {
         self.set_alarm(wait, ctx);
     }
 
-    /// How long nothing may begin.
+    /// How long the rate limit and the time share forbid starting a step.
     fn wait(&mut self) -> Duration {
         let clock = self.clock();
         self.pace.wait(clock).max(self.share.wait(clock))
@@ -68,7 +68,6 @@ impl Mover {
         }
     }
 
-    /// Does what a task wants next.
     fn step(&mut self, id: TaskId, ctx: &mut Context<Self>) {
         let terms = Terms {
             patience: self.parts.config.node.timing.request_timeout(),
@@ -83,7 +82,7 @@ impl Mover {
         }
     }
 
-    /// Owners that are down lack what is about to be dropped here: that is written down before, so that they are told.
+    /// Before keys are dropped, records a missed-write notice for each down primary that the drain skipped.
     fn note_missed(&mut self, id: TaskId) {
         let TaskId::Drain(aged) = id else { return };
         let drops = |job: &Job| matches!(job, Job::Drain(drain) if drain.is_dropping());
@@ -94,17 +93,16 @@ impl Mover {
         }
     }
 
-    /// These steps are over; others may follow.
+    /// Handles finished steps and starts the next ones.
     pub(super) fn landed(&mut self, landed: Vec<Landed<TaskId>>, ctx: &mut Context<Self>) {
         landed.into_iter().for_each(|landed| self.on_step_finished(landed, ctx));
         self.advance(ctx);
     }
 
-    /// All calls of a step were answered, or failed.
     fn on_step_finished(&mut self, landed: Landed<TaskId>, ctx: &mut Context<Self>) {
         let (Landed { task: id, whom, began, outcome }, clock) = (landed, self.clock());
         self.share.served(self.parts.stats.counted(Counter::ReplicaRequests), clock);
-        // Whoever does not answer is not kept busy, and its task pauses by itself.
+        // A failed step kept no store busy, and its task backs off anyway.
         if !matches!(outcome, Outcome::Failed(_)) {
             self.share.spend(whom, began, clock, haste(id));
         }
@@ -142,7 +140,7 @@ impl Mover {
         }
     }
 
-    /// Counts what was done. What was sent to others counts against the pace as what came does.
+    /// Updates the metrics. Bytes sent count against the rate limit like bytes received.
     fn count(&mut self, before: Tally, after: Tally) {
         let stats = &self.parts.stats;
         match (before, after) {
@@ -160,7 +158,6 @@ impl Mover {
         }
     }
 
-    /// A task has come to its end.
     fn complete(&mut self, id: TaskId, ctx: &mut Context<Self>) {
         let clock = self.clock();
         let Some(task) = self.works.tasks.get(&id) else { return };

@@ -1,4 +1,4 @@
-//! What the Mover does, and how it is shown.
+//! The mover's tasks and their status reports.
 
 use std::time::Duration;
 
@@ -8,12 +8,11 @@ use crate::core::transfer::{Drain, Phase, Transfer, TransferId, Whom, Work};
 use crate::node::work::{AsWork, Id, Task};
 use crate::wire::report::{DrainReport, TransferPhase, TransferReport};
 
-/// Which work.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum TaskId {
-    /// A partition arrives here from one source.
+    /// Copies a partition to this store from one source.
     Transfer(TransferId),
-    /// A partition is delivered from here.
+    /// Sends a partition from this store to its primaries.
     Drain(Aged),
 }
 
@@ -40,7 +39,6 @@ impl Id for TaskId {
     }
 }
 
-/// What a task does.
 #[derive(Debug)]
 pub(super) enum Job {
     Transfer(Box<Transfer>),

@@ -1,4 +1,4 @@
-//! A Mover between real Replicas on disks in memory, with a ring made by hand and a pool that knows no sockets.
+//! Tests of the mover with real replicas, in-memory disks, a fixed ring and a fake connection pool.
 
 pub(in crate::node) mod world;
 
@@ -32,7 +32,7 @@ fn a_store_arrives_with_all_that_its_predecessor_holds() {
         let world = World::new(arriving(), |_| {});
         let keys = keys(1500);
         world.store(OLD, &keys, 1).await;
-        // Some are here already, by the writes of the meantime.
+        // Some keys have already arrived through concurrent writes.
         world.store(NEW, &keys[700..720], 2).await;
         let mover = world.mover(NEW);
         world.acknowledge(&[OLD, STAYS, NEW]);
@@ -50,7 +50,7 @@ fn a_store_arrives_with_all_that_its_predecessor_holds() {
 }
 
 #[test]
-fn it_waits_for_everybody_who_is_live_and_for_its_sources_and_says_so() {
+fn a_blocked_transfer_reports_its_reason() {
     run(async {
         let world = World::new(arriving(), |_| {});
         world.store(OLD, &keys(10), 1).await;
@@ -93,9 +93,9 @@ fn without_its_predecessor_it_copies_from_all_others() {
 }
 
 #[test]
-fn after_a_crash_a_transfer_goes_on_where_its_checkpoint_ends() {
+fn a_transfer_resumes_from_its_checkpoint() {
     run(async {
-        // Slow enough to be met half-way: all of it takes seconds.
+        // Slow enough that the test can interrupt the transfer, which takes seconds.
         let mut world = World::new(arriving(), |transfer| {
             transfer.page_bytes_max = 2048;
             transfer.bytes_per_s_max = 200_000;
@@ -123,7 +123,7 @@ fn after_a_crash_a_transfer_goes_on_where_its_checkpoint_ends() {
 }
 
 #[test]
-fn who_drains_gives_back_what_owners_lack_and_keeps_nothing() {
+fn a_drain_sends_missing_keys_and_keeps_nothing() {
     run(async {
         let world = World::new(draining(), |_| {});
         let keys = keys(600);
@@ -164,7 +164,7 @@ fn nothing_is_dropped_while_an_owner_is_away_or_a_hint_is_kept() {
 }
 
 #[test]
-fn what_nobody_names_is_found() {
+fn the_sweep_finds_unlisted_partitions() {
     run(async {
         let world = World::new(Slice::at_rest(vec![OLD, STAYS]), |transfer| transfer.sweep_interval_ms = 1000);
         world.store(NEW, &keys(5), 1).await;

@@ -1,4 +1,4 @@
-//! A step under way: what is asked for it, and what came back.
+//! A step in flight: builds its replica requests and combines their responses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,46 +8,38 @@ use crate::core::transfer::{Ask, Whom, WorkAnswer, WorkStep};
 use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
-/// Versions asked for at once. A replica may give fewer.
+/// Versions per request. A replica may return fewer.
 const CLOCKS_MAX: u32 = 1024;
 
-/// What one call came to.
+/// The response to one request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
-    /// To this.
     Answer(WorkAnswer),
-    /// What was to be held, or not, is so, and durably; unless something else was met where something was to be dropped.
+    /// A store or drop is durable.
     Done {
-        /// Whether it was.
+        /// For a drop: the key was kept, because the replica had something other than the expected version.
         met: bool,
     },
-    /// Leaves are being made, and are this far.
+    /// The Merkle tree is still being built and has this many keys.
     Building(u64),
-    /// Nothing.
     Failed(ReplicaError),
 }
 
-/// What a step came to.
+/// The combined result of a step.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Outcome {
-    /// To this.
     Answered(WorkAnswer),
-    /// Leaves are being made, and so many keys are in them. To be asked again.
+    /// The Merkle tree is still being built and has this many keys. Repeat the step later.
     Building(u64),
-    /// To nothing, for this reason. To be done again.
+    /// Retry the step after a delay.
     Failed(ReplicaError),
 }
 
-/// A step under way.
 #[derive(Debug)]
 pub struct Flight<I> {
-    /// Whose.
     pub task: I,
-    /// Who is asked.
     pub whom: Whom,
-    /// When it began,
     pub begun: Duration,
-    /// and when it is given up.
     pub deadline: Duration,
     step: WorkStep,
     waiting: BTreeSet<u64>,
@@ -55,7 +47,7 @@ pub struct Flight<I> {
 }
 
 impl<I> Flight<I> {
-    /// A step whose questions have these numbers.
+    /// `questions` are the IDs of the step's requests.
     pub fn new(
         task: I,
         whom: Whom,
@@ -67,12 +59,12 @@ impl<I> Flight<I> {
         Flight { task, whom, begun, deadline: begun + patience, step, waiting: questions, came: vec![] }
     }
 
-    /// The numbers of the questions that were not answered.
+    /// The IDs of the outstanding requests.
     pub fn waiting(&self) -> &BTreeSet<u64> {
         &self.waiting
     }
 
-    /// What one question came to. Returns whether it was the last one.
+    /// Records a response. Returns whether the step is complete.
     pub fn came(&mut self, id: u64, came: Response) -> bool {
         if self.waiting.remove(&id) {
             self.came.push(came);
@@ -80,7 +72,7 @@ impl<I> Flight<I> {
         self.waiting.is_empty()
     }
 
-    /// What all questions together came to: a failure, if one failed.
+    /// Combines the responses. The step fails if any request failed.
     pub fn outcome(self) -> Outcome {
         let mut kept = 0;
         for came in self.came {
@@ -114,7 +106,7 @@ fn answers(ask: &Ask, answer: &WorkAnswer) -> bool {
     )
 }
 
-/// What a work asks, as it is asked of a store.
+/// Builds the replica request for `ask`.
 pub fn question(id: u64, (partition, epoch): (Partition, Epoch), ask: Ask, page_bytes_max: u32) -> ToReplica {
     match ask {
         Ask::Leaves => ToReplica::Leaves { id, epoch, partition },
@@ -125,7 +117,7 @@ pub fn question(id: u64, (partition, epoch): (Partition, Epoch), ask: Ask, page_
     }
 }
 
-/// What a store's answer says; `None` for what is never asked.
+/// Decodes a replica's message. `None` if it cannot answer a step's request.
 pub fn came(answer: ToCoordinator) -> Option<Response> {
     let answer = match answer {
         ToCoordinator::Leaves { result, .. } => result.map(|answer| match answer {

@@ -1,4 +1,4 @@
-//! What works look up.
+//! Answers the state machines' lookups from the current ring and the local store.
 
 use bytes::Bytes;
 
@@ -9,13 +9,9 @@ use crate::node::replica::HintGauge;
 use crate::node::view::RingView;
 use crate::storage::Engine;
 
-/// In the ring at hand and in this store.
 pub struct StoreLookup<'a> {
-    /// The ring and the buckets.
     pub view: &'a RingView,
-    /// For whom something is kept here.
     pub hints: &'a HintGauge,
-    /// Where it is kept.
     pub engine: &'a dyn Engine,
 }
 
@@ -26,7 +22,7 @@ impl KeyLookup for StoreLookup<'_> {
 
     fn is_hinted(&self, stored: &Bytes) -> bool {
         let targets = self.hints.targets();
-        // What cannot be read may be a hint.
+        // On a read error, assume that there is a hint, so that the key is not dropped.
         drain::is_hinted(self.engine, stored, &targets).unwrap_or(true)
     }
 }

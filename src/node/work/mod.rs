@@ -1,8 +1,11 @@
-//! Executing works step by step.
+//! The step executor shared by partition transfers, drains and anti-entropy.
 //!
-//! A [`Work`](crate::core::transfer::Work) says what it wants next and is told what came of it; here the [stores](super::stores) are asked
-//! for it. What is stored counts when it is durable. Whoever owns a [`Works`] is an actor: it decides whose turn it is and how fast, takes the replies in, and judges
-//! what has [landed](Landed). A task has at most one step under way, and a step that is not answered in time has failed.
+//! A [`Work`](crate::core::transfer::Work) is a state machine that returns its next step and is given the result.
+//! [`Works`] turns each step into requests to [stores](super::stores) and collects the responses. The actor that owns
+//! it applies the rate limits, feeds in the responses and handles the [finished steps](Landed).
+//!
+//! A task has at most one step in flight. A step that stores objects succeeds only when they are durable, and a step
+//! that times out fails.
 
 mod flight;
 mod lookup;
@@ -24,77 +27,69 @@ pub use task::{AsWork, Id, Task};
 #[doc(hidden)]
 pub use {flight::Response as Came, lookup::StoreLookup as LookedUp};
 
-/// The works of an actor, and what is under way for them.
+/// An actor's tasks and their steps in flight.
 pub struct Works<I, J> {
-    /// Whom it asks.
     pub stores: Stores,
-    /// All of them.
     pub tasks: BTreeMap<I, Task<I, J>>,
     flights: BTreeMap<u64, Flight<I>>,
-    /// The flight of each question that was not answered.
+    /// Maps each outstanding request to its key in `flights`.
     questions: BTreeMap<u64, u64>,
 }
 
-/// What all steps have in common.
+/// The limits that apply to every step.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
-    /// When a step is given up.
+    /// The step's timeout.
     pub patience: Duration,
-    /// How old what is stored may be, counted from when it was read: what it was read from may have been reaped since.
+    /// How long after it was read an object may still be stored. A tombstone that covers it could be purged later.
     pub version_age_max: Duration,
-    /// Bytes of objects asked for at once.
+    /// Bytes of objects per request.
     pub page_bytes_max: u32,
 }
 
-/// A step that is over.
+/// A finished step.
 #[derive(Debug)]
 pub struct Landed<I> {
-    /// Whose.
     pub task: I,
-    /// Who was asked.
     pub whom: Whom,
-    /// When it began.
     pub began: Duration,
-    /// What came of it.
     pub outcome: Outcome,
 }
 
-/// What became of a wish to do a step.
+/// The result of starting a step.
 #[derive(Debug)]
 pub enum Stepped<I> {
-    /// It is under way.
     UnderWay,
-    /// The work is complete.
+    /// The task has no more steps.
     Complete,
-    /// There was nothing to send.
+    /// The step finished immediately, because it needed no requests.
     Landed(Landed<I>),
 }
 
 impl<I: Id, J: AsWork> Works<I, J> {
-    /// None yet.
     pub fn new(stores: Stores) -> Works<I, J> {
         Works { stores, tasks: BTreeMap::new(), flights: BTreeMap::new(), questions: BTreeMap::new() }
     }
 
-    /// Steps under way.
+    /// The number of steps in flight.
     pub fn under_way(&self) -> usize {
         self.flights.len()
     }
 
-    /// Whose turn it is, if not `at_once_max` steps are under way.
+    /// The next task to run, unless `at_once_max` steps are in flight.
     pub fn turn(&self, clock: Duration, at_once_max: usize) -> Option<I> {
         let candidates = self.tasks.values().filter_map(Task::candidate);
         let busy = self.tasks.values().filter_map(Task::busy);
         turn(clock, candidates, busy, at_once_max)
     }
 
-    /// When to look again at the latest: something may go on then, or is to be given up.
+    /// The next time at which a task becomes ready or a step times out.
     pub fn wakes_at(&self, clock: Duration) -> Option<Duration> {
         let wakes = self.tasks.values().filter_map(Task::wakes_at).filter(|at| *at > clock);
         wakes.chain(self.flights.values().map(|flight| flight.deadline)).min()
     }
 
-    /// Keeps these tasks. What is under way for the others will not land.
+    /// Removes the tasks that fail `keep`, and ignores their outstanding responses.
     pub fn retain(&mut self, keep: impl Fn(&I, &Task<I, J>) -> bool) {
         self.tasks.retain(|id, task| keep(id, task));
         let (tasks, questions) = (&self.tasks, &mut self.questions);
@@ -107,14 +102,14 @@ impl<I: Id, J: AsWork> Works<I, J> {
         });
     }
 
-    /// Does what a task wants next.
+    /// Starts a task's next step.
     pub fn step(&mut self, id: I, clock: Duration, terms: Terms) -> Stepped<I> {
         let Some(task) = self.tasks.get_mut(&id) else { return Stepped::Complete };
         let Terms { mut patience, version_age_max, page_bytes_max } = terms;
         let mut step = task.job.work().next();
         match &step {
             WorkStep::Ask(..) => task.read_at = clock,
-            // What has waited for its turn too long is read again.
+            // These objects waited too long and must be read again.
             WorkStep::Store(..) if clock >= task.read_at + version_age_max => {
                 task.job.work().failed();
                 (step, task.read_at) = (task.job.work().next(), clock);
@@ -139,7 +134,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
         Stepped::UnderWay
     }
 
-    /// Asks what a step wants to know, or to be done. The numbers of the questions.
+    /// Sends a step's requests and returns their IDs.
     fn ask(&mut self, id: I, step: WorkStep, patience: Duration, page_bytes_max: u32) -> BTreeSet<u64> {
         let (partition, epoch, deadline_ms) = (id.partition(), id.since(), millis(patience));
         let (stores, mut questions) = (&mut self.stores, BTreeSet::new());
@@ -172,7 +167,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
         questions
     }
 
-    /// Takes in what came from a store, or did not. Returns the steps that are over.
+    /// Handles responses and link failures. Returns the steps that finished.
     pub fn heard(&mut self, event: StoreEvent) -> Vec<Landed<I>> {
         match event {
             StoreEvent::Answers { from, answers } => {
@@ -189,12 +184,11 @@ impl<I: Id, J: AsWork> Works<I, J> {
         }
     }
 
-    /// Nothing that was asked of this store will be answered.
     fn lost(&mut self, store: StoreId) -> Vec<Landed<I>> {
         self.fail(|flight| flight.whom == Whom::Peer(store), ReplicaError::Unreachable)
     }
 
-    /// Gives up what has not been answered in time.
+    /// Fails the steps that have timed out.
     pub fn give_up(&mut self, clock: Duration) -> Vec<Landed<I>> {
         self.fail(|flight| flight.deadline <= clock, ReplicaError::Late)
     }
@@ -210,7 +204,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
         landed
     }
 
-    /// One question was answered, or failed. Returns its step, if that is over.
+    /// Records a response. Returns its step if that is now finished.
     fn came(&mut self, whom: Whom, id: u64, came: Response) -> Option<Landed<I>> {
         let number = *self.questions.get(&id)?;
         let flight = self.flights.get_mut(&number).filter(|flight| flight.whom == whom)?;
@@ -223,9 +217,9 @@ impl<I: Id, J: AsWork> Works<I, J> {
     }
 }
 
-/// Bytes that came from another store.
+/// The approximate number of bytes received from a peer, for rate limiting.
 pub fn weight(whom: Whom, answer: &WorkAnswer) -> u64 {
-    /// Of a version, beside its key.
+    /// The size of a version, excluding its key.
     const CLOCK_BYTES: usize = 20;
     let bytes: usize = match (whom, answer) {
         (Whom::Own, _) | (_, WorkAnswer::Stored | WorkAnswer::Dropped { .. }) => 0,

@@ -1,4 +1,4 @@
-//! A work of this node, and when it is its turn.
+//! The scheduling and retry state of one background task.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -6,53 +6,47 @@ use std::time::Duration;
 use crate::core::id::{Epoch, Partition};
 use crate::core::transfer::{Candidate, Whom, Work};
 
-/// The pause after a first failure,
+/// The delay after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// and after many: it doubles with each in a row.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Names a work.
+/// Identifies a task.
 pub trait Id: Copy + Ord + Debug {
-    /// The partition that it is about.
     fn partition(&self) -> Partition;
 
-    /// At which age of it.
+    /// The epoch of the partition's last ownership change.
     fn since(&self) -> Epoch;
 
-    /// Whose disk it burdens most.
+    /// The store whose disk the task loads most.
     fn burdens(&self) -> Whom;
 }
 
-/// Something that holds a work.
+/// A job that contains a [`Work`] state machine.
 pub trait AsWork {
-    /// The work.
     fn work(&mut self) -> &mut dyn Work;
 }
 
-/// A work and its turn. Times are counted from the actor's start.
+/// A job with its scheduling state. Times are measured from the actor's start.
 #[derive(Debug)]
 pub struct Task<I, J> {
-    /// Which one.
     pub id: I,
-    /// What it does.
     pub job: J,
-    /// Whether it may go on at all: its source is one that is to be copied from.
+    /// Whether the task may run. False for a transfer whose source is not currently usable.
     pub is_wanted: bool,
-    /// Why it does not go on.
+    /// Why the task is blocked.
     pub waiting: Option<String>,
-    /// When what it is to store was read, at the earliest.
+    /// The earliest time at which the objects that it will store can have been read.
     pub read_at: Duration,
     is_under_way: bool,
-    /// When its first step began.
+    /// When its first step started.
     pub begun: Option<Duration>,
     not_before: Duration,
     idle_since: Duration,
-    /// In a row.
+    /// Consecutive failures.
     pub failures: u32,
 }
 
 impl<I: Id, J> Task<I, J> {
-    /// Wants its first step from now on.
     pub fn new(id: I, job: J, now: Duration) -> Task<I, J> {
         Task {
             id,
@@ -68,7 +62,7 @@ impl<I: Id, J> Task<I, J> {
         }
     }
 
-    /// As one of those who want their turn.
+    /// The task's scheduling entry, if it may run and has no step in flight.
     pub fn candidate(&self) -> Option<Candidate<I>> {
         (self.is_wanted && !self.is_under_way).then(|| Candidate {
             id: self.id,
@@ -79,28 +73,27 @@ impl<I: Id, J> Task<I, J> {
         })
     }
 
-    /// Whom its step burdens, if one is under way.
+    /// The store that the step in flight loads.
     pub fn busy(&self) -> Option<Whom> {
         self.is_under_way.then(|| self.id.burdens())
     }
 
-    /// When it may go on, if it waits for that.
+    /// The earliest time of its next step, if it may run and has no step in flight.
     pub fn wakes_at(&self) -> Option<Duration> {
         (self.is_wanted && !self.is_under_way).then_some(self.not_before)
     }
 
-    /// A step is under way.
     pub fn begins_step(&mut self, now: Duration) {
         self.begun.get_or_insert(now);
         self.is_under_way = true;
     }
 
-    /// The step is over, and the next one may follow.
+    /// Records a successful step.
     pub fn ends_step(&mut self, now: Duration) {
         (self.is_under_way, self.idle_since, self.failures, self.waiting) = (false, now, 0, None);
     }
 
-    /// The step is to be done again after a pause.
+    /// Records a failed step, to be retried with backoff.
     pub fn repeats_step(&mut self, now: Duration, reason: String) {
         let pause = PAUSE_MIN.saturating_mul(1 << self.failures.min(16)).min(PAUSE_MAX);
         self.failures += 1;
@@ -108,19 +101,19 @@ impl<I: Id, J> Task<I, J> {
         self.waiting = Some(reason);
     }
 
-    /// It does not fail, but has to wait: asks again soon.
+    /// Schedules the step to be repeated shortly, without counting a failure.
     pub fn asks_again(&mut self, now: Duration, reason: String) {
         (self.is_under_way, self.idle_since, self.not_before) = (false, now, now + PAUSE_MIN);
         self.waiting = Some(reason);
     }
 
-    /// Begins again after a while, with a new job.
+    /// Replaces the job and restarts after a backoff.
     pub fn begins_again(&mut self, job: J, now: Duration, reason: String) {
         self.job = job;
         self.repeats_step(now, reason);
     }
 
-    /// Why it does not go on: `otherwise` if nothing else keeps it.
+    /// Why the task is blocked. An idle task with no reason of its own reports `otherwise`.
     pub fn waits_for(&self, otherwise: Option<&str>) -> Option<String> {
         let idles = || otherwise.filter(|_| !self.is_under_way).map(String::from);
         self.waiting.clone().or_else(idles)

@@ -1,4 +1,4 @@
-//! Owners that diverged at random become equal, at a cost that follows what differs.
+//! Randomly diverged primaries converge, at a cost proportional to their differences.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use crate::core::transfer::{Ask, KeyLookup, Whom, Work, WorkAnswer, WorkStep};
 
 const PEER: StoreId = StoreId(2);
 
-/// What an exchange sent, in the bytes that matter.
+/// The payload bytes of one request and its response.
 fn weight(ask: &Ask, answer: &WorkAnswer) -> usize {
     let keys = |keys: &[Bytes]| keys.iter().map(Bytes::len).sum::<usize>();
     let asked = match ask {
@@ -29,7 +29,7 @@ fn weight(ask: &Ask, answer: &WorkAnswer) -> usize {
         }
 }
 
-/// Carries an exchange out; answers the bytes sent. `fails` says which steps fail before they are done.
+/// Runs an exchange and returns the bytes sent. `fails` selects the steps that fail.
 fn run(
     exchange: &mut Exchange,
     own: &mut Store,
@@ -104,7 +104,7 @@ fn writes() -> impl Strategy<Value = Vec<Write>> {
 
 proptest! {
     #[test]
-    fn two_become_equal_whatever_fails(
+    fn two_stores_converge_despite_failures(
         held in 0..300u16, page in 1..40usize, writes in writes(),
         rotten in proptest::collection::vec((0..300u16, any::<bool>()), 0..4),
         failing in proptest::collection::vec(proptest::bool::weighted(0.2), 1..200),
@@ -121,7 +121,7 @@ proptest! {
             }
         }
         let mut exchange = Exchange::new(PEER, 1, None);
-        // Two in a row at most, so that nothing is given up.
+        // At most two consecutive failures, so that no object is skipped.
         let (mut failing, mut row) = (failing.into_iter().cycle(), 0);
         run(&mut exchange, &mut own, &mut peer, &all(), |_| {
             row = if failing.next() == Some(true) && row < 2 { row + 1 } else { 0 };
@@ -134,13 +134,13 @@ proptest! {
     }
 
     #[test]
-    fn three_become_equal_when_each_was_compared_with_each(held in 0..200u16, page in 1..40usize, writes in writes()) {
+    fn three_stores_converge_pairwise(held in 0..200u16, page in 1..40usize, writes in writes()) {
         let (first, second) = twins(held, page);
         let mut stores = [first.clone(), second, first];
         for Write { number, covers, at } in writes {
             stores[at].write(number, at as u64 + 1, covers, 10);
         }
-        // What the first pair learned last goes round once more.
+        // Repeat the first pair, which has not seen the later changes.
         for (a, b) in [(0, 1), (0, 2), (1, 2), (0, 1)] {
             let (left, right) = stores.split_at_mut(b);
             compare(&mut left[a], &mut right[0]);
@@ -150,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_follow_what_differs(k in 0..40u16, spread in 1..25u16) {
+    fn traffic_is_proportional_to_the_differences(k in 0..40u16, spread in 1..25u16) {
         const KEYS: u16 = 1000;
         let (mut own, mut peer) = twins(KEYS, 512);
         (0..k).for_each(|i| peer.write(i * spread, 2, true, 10));
@@ -167,7 +167,7 @@ proptest! {
     }
 
     #[test]
-    fn only_what_is_for_both_and_asked_for_travels(numbers in proptest::collection::btree_set(0..300u16, 1..60), place in 0..4usize) {
+    fn only_shared_and_requested_keys_are_sent(numbers in proptest::collection::btree_set(0..300u16, 1..60), place in 0..4usize) {
         let (mut own, mut peer) = (Store::new(50), Store::new(50));
         numbers.iter().for_each(|number| peer.write(*number, 2, true, 10));
         let rules = Rules::default();
@@ -185,14 +185,14 @@ proptest! {
 }
 
 #[test]
-fn what_is_equal_costs_a_root() {
+fn equal_stores_exchange_only_the_root() {
     let (mut own, mut peer) = twins(1000, 100);
     let (sent, exchanged) = compare(&mut own, &mut peer);
     assert_eq!((sent, exchanged), (20, Exchanged::default()));
 }
 
 #[test]
-fn what_neither_can_read_is_counted_and_stops_nothing() {
+fn unreadable_records_are_counted_and_skipped() {
     let (mut own, mut peer) = twins(100, 10);
     own.unreadable.insert(stored(3));
     peer.unreadable.insert(stored(3));
@@ -200,13 +200,13 @@ fn what_neither_can_read_is_counted_and_stops_nothing() {
     own.unreadable.insert(stored(4));
     peer.write(50, 2, true, 10);
     let (_, exchanged) = compare(&mut own, &mut peer);
-    // What both cannot read is the same to their leaves; each has noticed by itself.
+    // A record that is unreadable on both sides leaves their Merkle leaves equal. Each store detects it locally.
     assert_eq!((exchanged.unreadable, exchanged.received, exchanged.mended), (1, 1, 0));
     assert_eq!(own.held[&stored(50)], peer.held[&stored(50)]);
 }
 
 #[test]
-fn one_that_cannot_be_stored_is_left_alone_and_proves_nothing() {
+fn an_unstorable_object_is_skipped_and_the_exchange_is_partial() {
     let (mut own, mut peer) = twins(100, 50);
     (0..60).for_each(|number| peer.write(number, 2, true, 10));
     let mut exchange = Exchange::new(PEER, 1, None);
@@ -219,7 +219,7 @@ fn one_that_cannot_be_stored_is_left_alone_and_proves_nothing() {
         |step| matches!(step, WorkStep::Store(_, objects) if objects.iter().any(|(key, _)| *key == refused)),
     );
     assert!(!exchange.is_whole());
-    // The version held here is refused there as well.
+    // The peer also rejects the local version.
     assert_eq!((exchange.exchanged().skipped, exchange.exchanged().received), (2, 59));
     let different = own.held.iter().filter(|(stored, object)| peer.held[*stored] != **object).count();
     assert_eq!(different, 1);

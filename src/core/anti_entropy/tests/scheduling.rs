@@ -1,4 +1,4 @@
-//! When which pair is compared.
+//! Tests of the anti-entropy schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn epoch(counter: u64) -> Epoch {
     Epoch { generation: 0, counter }
 }
 
-/// Stores 1 to 4; each partition has the first three, but for those that are changed.
+/// A ring of stores 1 to 4. The first three are the primaries of every partition not in `changed`.
 fn ring(counter: u64, changed: &[(u16, Slice<u16>)]) -> Ring {
     let member = |i: u128| Member {
         store: StoreId(i),
@@ -62,7 +62,7 @@ impl Fixture {
         self.live = stores.iter().copied().map(StoreId).collect();
     }
 
-    /// Compares all that is due, one after the other.
+    /// Completes every exchange that is due.
     fn compare_all(&mut self, now: u64) -> Vec<Due> {
         let mut compared = vec![];
         while let Some(due) = self.schedule.next(s(now), Cause::Round, &BTreeSet::new()) {
@@ -73,7 +73,7 @@ impl Fixture {
         compared
     }
 
-    /// One that is quiet: everything was compared.
+    /// A fixture in which all pairs have been compared.
     fn quiet() -> Fixture {
         let mut fixture = Fixture::new(false);
         fixture.lives(&[1, 2, 3, 4]);
@@ -88,7 +88,7 @@ fn pairs(compared: &[Due]) -> BTreeSet<PairId> {
 }
 
 #[test]
-fn each_pair_comes_once_in_a_round_and_one_of_both_leads() {
+fn each_pair_is_due_once_per_round_and_has_one_leader() {
     let mut fixture = Fixture::quiet();
     let (mut led, mut most) = (BTreeMap::<PairId, usize>::new(), 0);
     for now in (1..=1001).step_by(10) {
@@ -131,14 +131,14 @@ fn after_a_start_everything_is_compared() {
     let mut clean = Fixture::new(false);
     clean.lives(&[2, 3]);
     clean.look(0);
-    // Also what the others lead, who may not have noticed that this store was away.
+    // This includes pairs led by peers, which may have missed the restart.
     let compared = clean.compare_all(0);
     assert_eq!(compared.len() as u16, 2 * PARTITIONS);
     assert!(compared.iter().all(|due| due.cause == Cause::Returned));
 }
 
 #[test]
-fn who_returns_is_compared_by_the_one_who_leads() {
+fn the_leader_compares_with_a_returning_peer() {
     let mut fixture = Fixture::quiet();
     fixture.lives(&[1, 3, 4]);
     fixture.look(1);
@@ -151,7 +151,7 @@ fn who_returns_is_compared_by_the_one_who_leads() {
 }
 
 #[test]
-fn a_mark_goes_when_all_others_were_compared_since() {
+fn a_mark_is_cleared_after_comparing_with_all_peers() {
     let mut fixture = Fixture::quiet();
     fixture.lives(&[1, 2]);
     fixture.marks.insert(Partition(5), 1);
@@ -163,7 +163,7 @@ fn a_mark_goes_when_all_others_were_compared_since() {
     fixture.look(3);
     let due = fixture.schedule.next(s(3), Cause::Marked, &BTreeSet::new()).expect("also in quiet hours");
     assert_eq!((due.id, due.cause, due.mark), ((Partition(5), StoreId(3)), Cause::Marked, Some(1)));
-    // It is marked anew while that is under way.
+    // The partition is marked again during the exchange.
     fixture.marks.insert(Partition(5), 2);
     fixture.look(4);
     fixture.schedule.done(s(4), &due, Ended::Whole);
@@ -175,7 +175,7 @@ fn a_mark_goes_when_all_others_were_compared_since() {
 }
 
 #[test]
-fn nobody_is_waited_for_whose_data_is_gone_nor_for_a_partition_without_a_place() {
+fn marks_ignore_lost_peers_and_unowned_partitions() {
     let mut fixture = Fixture::quiet();
     fixture.ring = ring(2, &[(1, Slice { since: epoch(2), ..Slice::at_rest(vec![1, 2, 3]) })]);
     fixture.lives(&[1, 2]);
@@ -187,7 +187,7 @@ fn nobody_is_waited_for_whose_data_is_gone_nor_for_a_partition_without_a_place()
 }
 
 #[test]
-fn what_leaves_something_out_clears_no_mark_and_comes_again() {
+fn a_partial_exchange_clears_no_mark_and_is_repeated() {
     let mut fixture = Fixture::quiet();
     fixture.lives(&[1, 2, 3]);
     fixture.marks.insert(Partition(5), 1);
@@ -202,7 +202,7 @@ fn what_leaves_something_out_clears_no_mark_and_comes_again() {
 }
 
 #[test]
-fn in_motion_only_marked_partitions_are_compared() {
+fn moving_partitions_are_compared_only_if_marked() {
     let pending =
         Slice { motion: Some(Motion::Pending(vec![0, 1, 3])), since: epoch(2), ..Slice::at_rest(vec![0, 1, 2]) };
     let mut fixture = Fixture::quiet();
@@ -219,7 +219,7 @@ fn in_motion_only_marked_partitions_are_compared() {
     );
     fixture.look(3);
     assert_eq!(pairs(&fixture.compare_all(3)).len(), 2);
-    // A new age of the partition: what was shown was shown of other owners.
+    // Ownership changes, so the earlier comparisons no longer count.
     let switched =
         Slice { motion: Some(Motion::Switched(vec![0, 1, 2])), since: epoch(3), ..Slice::at_rest(vec![0, 1, 3]) };
     fixture.ring = ring(3, &[(4, switched)]);
@@ -232,7 +232,7 @@ fn in_motion_only_marked_partitions_are_compared() {
 }
 
 #[test]
-fn an_exchange_of_another_age_counts_for_nothing() {
+fn an_exchange_from_before_an_ownership_change_is_ignored() {
     let mut fixture = Fixture::quiet();
     fixture.marks.insert(Partition(4), 1);
     fixture.look(1);

@@ -1,4 +1,4 @@
-//! The classic bugs, named for what they are.
+//! Regression tests for the classic tombstone bugs. Each test is named after the bug that it rules out.
 
 use super::world::{AGE_MS, GRACE_MS, OWNERS, World};
 use crate::core::id::StoreId;
@@ -6,7 +6,7 @@ use crate::core::reap::{Block, Stray};
 
 const STAND_IN: usize = 3;
 
-/// A value that all owners hold, and a reader's context of it.
+/// All primaries have a value, and a client has read its context.
 fn written() -> World {
     let mut world = World::new();
     world.write(0, None, Some(0));
@@ -15,7 +15,7 @@ fn written() -> World {
     world
 }
 
-/// The same, and a stand-in keeps a copy.
+/// Like `written`, and a fallback also has a copy.
 fn with_copy() -> World {
     let mut world = written();
     let copy = world.post(0, STAND_IN).expect("it holds it");
@@ -23,7 +23,7 @@ fn with_copy() -> World {
     world
 }
 
-/// It is deleted at all owners, and the grace is over.
+/// Deletes the key on all primaries and lets the grace period pass.
 fn deleted(mut world: World) -> World {
     world.write(0, None, None);
     world.exchange();
@@ -36,7 +36,7 @@ fn gone(world: &World) -> bool {
 }
 
 #[test]
-fn a_tombstone_that_everybody_holds_is_reaped() {
+fn a_tombstone_on_all_primaries_is_reaped() {
     let mut world = deleted(written());
     assert_eq!(world.reap_to_the_end(0), Ok(()));
     assert!(gone(&world));
@@ -73,11 +73,11 @@ fn a_tombstone_is_reaped_while_a_lapsed_departing_owner_still_holds_the_old_valu
 
 #[test]
 fn a_tombstone_is_reaped_while_an_exchange_in_flight_still_holds_the_old_value() {
-    // The stand-in had it until a moment ago, and sent it to an owner.
+    // The fallback sent its copy to a primary just before dropping it.
     let mut world = deleted(with_copy());
     let sent = world.post(STAND_IN, 1).expect("it holds it");
     world.hand_off(STAND_IN);
-    // The others agree at once. The rest is for what is under way.
+    // The other stores agree immediately. The wait protects against the message in flight.
     while !world.rests(0) {
         assert_eq!(world.reap(0, 0), None);
     }
@@ -89,7 +89,7 @@ fn a_tombstone_is_reaped_while_an_exchange_in_flight_still_holds_the_old_value()
     assert!(gone(&world));
 }
 
-/// A round has looked twice when the key is deleted, and what was read before that is still under way.
+/// The key is deleted after a round's second check, while an earlier version is still in flight.
 pub fn reap_at_once() {
     let mut world = written();
     while !world.has_looked(0) {
@@ -167,7 +167,7 @@ fn a_removal_that_one_owner_missed_is_completed_by_it() {
         assert_eq!(world.reap(0, 1), None);
         world.pass(AGE_MS / 4);
     }
-    // The first owner stops in the middle of it.
+    // The first primary restarts during the removal.
     world.start(0);
     assert!(world.holds(0).is_some() || world.holds(2).is_some());
     for owner in 0..OWNERS {

@@ -1,4 +1,5 @@
-//! Random histories: writes, deletes, copies under way and late, stand-ins, stores that stop and leave, and reaping in between.
+//! Property tests of reaping over random histories of writes, deletes, delayed messages, fallbacks, restarts and
+//! removals.
 
 use proptest::prelude::*;
 
@@ -25,7 +26,7 @@ pub enum Event {
 pub fn history() -> impl Strategy<Value = Vec<Event>> {
     let store = || 0..STORES;
     let stand_in = || OWNERS..STORES;
-    // Zero never expires.
+    // Zero means no TTL.
     let payload = prop_oneof![3 => Just(Some(0)), 1 => (1..2 * GRACE_MS).prop_map(Some), 4 => Just(None)];
     let write = (store(), any::<Option<usize>>(), payload).prop_map(|(at, context, payload)| Event::Write {
         at,
@@ -79,7 +80,7 @@ pub fn run(history: &[Event]) -> World {
                     world.exchange();
                     world.pass(GRACE_MS + AGE_MS);
                 }
-                // The first round may have begun long ago.
+                // The first call may only finish a round that started earlier.
                 let _ = (world.reap_to_the_end(at), world.reap_to_the_end(at));
             }
             Event::RemoveLate(which) => world.remove_late(which),
@@ -93,7 +94,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(600) })]
 
     #[test]
-    fn reaping_cannot_be_seen(history in history()) {
+    fn reaping_is_unobservable(history in history()) {
         run(&history);
     }
 
@@ -101,10 +102,10 @@ proptest! {
     fn in_the_end_everything_is_reaped(history in history()) {
         let mut world = run(&history);
         world.heal();
-        // The last value may have yet to expire, and then its grace counts.
+        // The last value may still have to expire before its grace period starts.
         world.pass(4 * GRACE_MS);
         for at in 0..OWNERS {
-            // A round that is under way may be of before.
+            // Finish any round that started earlier.
             let _ = world.reap_to_the_end(at);
             assert_eq!(world.reap_to_the_end(at), Ok(()));
         }
@@ -115,7 +116,7 @@ proptest! {
     }
 }
 
-/// So many of these histories, always the same.
+/// A deterministic sequence of histories.
 pub fn histories(count: usize) -> impl Iterator<Item = Vec<Event>> {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -132,7 +133,7 @@ fn histories_reap_and_prune() {
     assert!(reaped > 100 && pruned > 100, "{reaped} reaped, {pruned} pruned: these histories prove nothing");
 }
 
-/// The model notices each rule that is left out.
+/// The model detects each reaping mutant.
 #[cfg(feature = "mutants")]
 #[test]
 fn each_rule_is_needed() {
@@ -145,7 +146,7 @@ fn each_rule_is_needed() {
         activate(None);
         fails
     };
-    // The moments in which it shows are too short for a search.
+    // Random search is unlikely to hit the short window that exposes this one.
     let is_noticed = |mutant| match mutant {
         Mutant::ReapBeforeGrace => fails(mutant, &super::bugs::reap_at_once),
         _ => histories(3000).any(|history| fails(mutant, &|| drop(run(&history)))),

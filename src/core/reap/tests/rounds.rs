@@ -1,4 +1,4 @@
-//! One round, question by question.
+//! Step-by-step tests of a reap round.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn round() -> Round {
     Round::new(OWNERS.to_vec(), vec![OTHER], &[], Duration::ZERO).expect("nobody is absent")
 }
 
-/// How somebody stands who has run for so long.
+/// The response of a healthy store that has run for `ran` seconds.
 fn well(ran: u64) -> Vouched {
     Vouched { life: 1, ran: secs(ran), taken: 0, lasting: LASTING, grace: GRACE, stray: None }
 }
@@ -40,7 +40,7 @@ fn candidates(count: u8) -> Vec<Candidate> {
     (0..count).map(candidate).collect()
 }
 
-/// A round that has looked twice and is to be told what is due.
+/// A round that has passed both checks and awaits candidates.
 fn cleared() -> Round {
     let mut round = round();
     look(&mut round, 0, |_| well(5)).unwrap();
@@ -51,7 +51,7 @@ fn cleared() -> Round {
 }
 
 #[test]
-fn everybody_is_asked_twice_and_then_the_owners() {
+fn all_members_are_checked_twice_before_the_primaries() {
     let mut round = round();
     let everybody = vec![OWNERS[0], OWNERS[1], OTHER];
     assert_eq!(round.next(), RoundStep::Ask(everybody.clone(), ReapQuestion::Look));
@@ -71,7 +71,7 @@ fn everybody_is_asked_twice_and_then_the_owners() {
     round.fill(candidates(3));
     let keys = candidates(3).into_iter().map(|key| (key.stored, key.clock)).collect();
     assert_eq!(round.next(), RoundStep::Ask(OWNERS.to_vec(), ReapQuestion::Held(keys)));
-    // The first is held for too short a time by one, of the last, which is to be pruned, one owner has nothing.
+    // One primary has had the first key too briefly. One primary lacks the last key, which is to be pruned.
     let held = |held: [Standing; 3]| ReapAnswer::Held(held.to_vec());
     let enough = Standing::Held(GRACE + secs(12));
     round.answered(OWNERS[0], held([enough, enough, enough]), secs(12)).unwrap();
@@ -87,7 +87,7 @@ fn everybody_is_asked_twice_and_then_the_owners() {
 }
 
 #[test]
-fn who_is_absent_or_holds_something_blocks() {
+fn an_absent_store_or_stray_data_blocks() {
     let absent = Round::new(OWNERS.to_vec(), vec![], &[OTHER], Duration::ZERO);
     assert_eq!(absent.err(), Some(Block::Absent(OTHER)));
     for stray in [Stray::Hint(OWNERS[0]), Stray::Copy, Stray::NeedsSync] {
@@ -97,7 +97,7 @@ fn who_is_absent_or_holds_something_blocks() {
 }
 
 #[test]
-fn who_has_changed_between_the_looks_blocks() {
+fn a_change_between_the_checks_blocks() {
     let again = |change: fn(Vouched) -> Vouched| {
         let mut round = round();
         look(&mut round, 0, |_| well(5)).unwrap();
@@ -111,7 +111,7 @@ fn who_has_changed_between_the_looks_blocks() {
 }
 
 #[test]
-fn who_stood_still_is_waited_for() {
+fn a_paused_store_extends_the_wait() {
     let mut round = round();
     look(&mut round, 0, |_| well(5)).unwrap();
     round.rested(LASTING);
@@ -133,7 +133,7 @@ fn one_version_at_all_owners_or_none() {
 }
 
 #[test]
-fn an_answer_without_all_keys_is_none() {
+fn an_incomplete_response_is_no_agreement() {
     let mut round = cleared();
     round.fill(candidates(2));
     OWNERS.iter().for_each(|owner| {

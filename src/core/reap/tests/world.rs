@@ -1,6 +1,6 @@
-//! One key on a few stores that reap it, beside the same key on the same stores that never do.
+//! A model of one key on several stores, run twice in lockstep: with reaping and without.
 //!
-//! Whatever happens, happens in both worlds. ActiveRound is right if it cannot be seen: each store has the same values in both.
+//! Reaping is correct if it is unobservable: each store must have the same values in both runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,17 +17,17 @@ use crate::core::version::mint::{Life, Time, Write};
 use crate::core::version::{Context, Dot, Object, Payload, Record, from_wall_us};
 use crate::mutant;
 
-/// Stores 0, 1 and 2 own the key.
+/// Stores 0, 1 and 2 are the key's primaries.
 pub const OWNERS: usize = 3;
-/// The others stand in for them.
+/// The remaining stores are fallbacks.
 pub const STORES: usize = 5;
 pub const GRACE_MS: u64 = 1000;
-/// How old a message may become.
+/// The age limit of a message.
 pub const AGE_MS: u64 = 100;
 
 const KEY: Bytes = Bytes::from_static(b"\0\0key");
 
-/// Of each world what it knows: with reaping, and without.
+/// A value in each run: with reaping and without.
 #[derive(Clone, Default)]
 pub struct Both<T> {
     pub reaped: T,
@@ -37,7 +37,6 @@ pub struct Both<T> {
 struct Store {
     record: Both<Option<Record>>,
     life: Both<Life>,
-    /// For whom it keeps the key.
     hints: BTreeSet<usize>,
     taken: u64,
     number: u64,
@@ -45,7 +44,7 @@ struct Store {
     is_up: bool,
 }
 
-/// An object under way.
+/// An object in flight.
 #[derive(Clone)]
 struct Message {
     object: Both<Object>,
@@ -54,28 +53,26 @@ struct Message {
     read_ms: u64,
 }
 
-/// A round that a store is on.
 struct ActiveRound {
     round: Round,
     until_ms: u64,
     is_filled: bool,
 }
 
-/// Everything.
 pub struct World {
     stores: Vec<Store>,
     messages: Vec<Message>,
     contexts: Vec<Both<Context>>,
     rounds: BTreeMap<usize, ActiveRound>,
-    /// Removals that were asked for, and may be asked for again by a link that delivers late or twice.
+    /// Removal requests that the network may deliver late or twice.
     late: Vec<(usize, Removal)>,
-    /// Went out of the ring, and may return.
+    /// Stores that were removed from the ring and may return.
     absent: BTreeSet<usize>,
     dots: BTreeSet<Dot>,
     now_ms: u64,
     lives: u64,
     written: u64,
-    /// Records dropped, and contexts pruned.
+    /// Records dropped and contexts pruned.
     pub reaped: u64,
     pub pruned: u64,
 }
@@ -124,7 +121,7 @@ impl World {
         self.now_ms += ms;
     }
 
-    /// A store takes a write; one that is no owner stands in for one. A context is one that a reader was given.
+    /// Writes at a store, as a fallback if it is not a primary. `context` selects a context from an earlier read.
     pub fn write(&mut self, at: usize, context: Option<usize>, payload: Option<u64>) {
         if !self.is_there(at) {
             return;
@@ -141,7 +138,8 @@ impl World {
             conflict: Conflict::Siblings,
             expires_ms,
             now_ms: self.now_ms,
-            // Of plain writes that have not seen each other the newest remains, whoever remembers what was before.
+            // Among concurrent writes without a context, the newest wins regardless of the history that a store
+            // remembers.
             time: Time::Now(from_wall_us(self.now_ms * 1000 + 4 * self.written)),
         };
         let (reaped, kept) = match context {
@@ -166,7 +164,7 @@ impl World {
         }
     }
 
-    /// A reader is given a context.
+    /// Reads the key and saves its context.
     pub fn read(&mut self, at: usize) {
         let context = |record: &Option<Record>| record.as_ref().map(|record| record.object.context.clone());
         let Both { reaped, kept } = &self.stores[at].record;
@@ -174,14 +172,14 @@ impl World {
         self.contexts.push(both);
     }
 
-    /// What a store holds is sent to another one; as a hint, if that is no owner.
+    /// Sends a store's object to another store, as a hint if that is not a primary.
     pub fn post(&mut self, from: usize, to: usize) -> Option<usize> {
         if !self.is_there(from) || from == to {
             return None;
         }
         let object = |record: &Option<Record>| record.as_ref().map(|record| record.object.clone());
         let Both { reaped, kept } = &self.stores[from].record;
-        // What is not there is sent in neither world: nobody sends a tombstone to hide nothing.
+        // If the key was purged, neither run sends it: its tombstone would cover nothing.
         let kept = object(kept)?;
         let object = Both { reaped: object(reaped).unwrap_or_default(), kept };
         let hint = (to >= OWNERS).then_some(to % OWNERS);
@@ -189,23 +187,23 @@ impl World {
         Some(self.messages.len() - 1)
     }
 
-    /// A message arrives although it is too old: what no rule allows.
+    /// Delivers a message past its age limit, which the protocol forbids.
     pub fn arrive_late(&mut self, message: usize) {
         let Message { object, to, hint, .. } = self.messages[message].clone();
         self.merge(to, &object, hint);
     }
 
-    /// Whether a round has looked twice.
+    /// Whether the store's round has passed both checks.
     pub fn has_looked(&self, at: usize) -> bool {
         self.rounds.get(&at).is_some_and(|reaping| reaping.round.next() == RoundStep::Fill)
     }
 
-    /// Whether a round waits for what is under way.
+    /// Whether the store's round is waiting for messages in flight.
     pub fn rests(&self, at: usize) -> bool {
         self.rounds.get(&at).is_some_and(|reaping| matches!(reaping.round.next(), RoundStep::Rest(_)))
     }
 
-    /// A message arrives, and may do so again, until it is too old.
+    /// Delivers a message. It can be delivered again until it is too old.
     pub fn arrive(&mut self, message: usize) {
         let Some(i) = message.checked_rem(self.messages.len()) else { return };
         let Message { object, to, hint, read_ms } = self.messages[i].clone();
@@ -241,7 +239,7 @@ impl World {
         }
     }
 
-    /// A stand-in delivers to an owner what it keeps for it, and drops it when nobody else waits for it. What it sent may come again.
+    /// Hands a fallback's copy to a primary, and drops it when no hints remain. The message may be delivered again.
     pub fn hand_off(&mut self, from: usize) {
         let Some(&target) = self.stores[from].hints.first() else { return };
         if !self.is_there(from) || !self.is_there(target) {
@@ -264,7 +262,7 @@ impl World {
         self.stores[store].is_up = false;
     }
 
-    /// What a store has in its hands is lost when it is started, not what it has sent.
+    /// Restarts a store. Its in-memory state is lost, but the messages that it sent are not.
     pub fn start(&mut self, store: usize) {
         let life = self.life();
         let (number, begun_ms) = (self.lives, self.now_ms);
@@ -272,12 +270,12 @@ impl World {
         (store.life, store.number, store.begun_ms, store.taken, store.is_up) = (life, number, begun_ms, 0, true);
     }
 
-    /// A stand-in goes out of the ring with what it holds, or returns.
+    /// Removes a fallback from the ring with its data, or brings it back.
     pub fn leave_or_return(&mut self, store: usize) {
         if !self.absent.remove(&store) {
             self.absent.insert(store);
         }
-        // Nobody asks or is asked by the ring before.
+        // A ring change cancels all rounds.
         self.rounds.clear();
         self.late.clear();
     }
@@ -286,7 +284,8 @@ impl World {
         self.stores[store].is_up && !self.absent.contains(&store)
     }
 
-    /// An owner does the next thing that its round wants; `pick` says whom it hears first. Answers why the round ended, if it did.
+    /// Runs the next step of a primary's round. `pick` selects the store that responds. Returns the result if the round
+    /// ended.
     pub fn reap(&mut self, at: usize, pick: usize) -> Option<Result<(), Block>> {
         if !self.is_there(at) {
             return None;
@@ -379,7 +378,7 @@ impl World {
         }
     }
 
-    /// A removal comes late, or once more.
+    /// Delivers a removal late or again.
     pub fn remove_late(&mut self, which: usize) {
         if let Some(i) = which.checked_rem(self.late.len()) {
             let (at, removal) = self.late[i].clone();
@@ -409,7 +408,7 @@ impl World {
         true
     }
 
-    /// ActiveRound cannot be seen.
+    /// Asserts that both runs have the same values.
     pub fn check(&self) {
         for (i, store) in self.stores.iter().enumerate() {
             let values = |record: &Option<Record>| {
@@ -425,17 +424,16 @@ impl World {
         }
     }
 
-    /// What a store holds, where there is reaping.
+    /// A store's record in the run with reaping.
     pub fn holds(&self, at: usize) -> Option<&Record> {
         self.stores[at].record.reaped.as_ref()
     }
 
-    /// How many values a reader at a store finds.
     pub fn values(&self, at: usize) -> usize {
         self.holds(at).map_or(0, |record| record.object.values(self.now_ms).len())
     }
 
-    /// Everybody is there, all that is under way arrives or is too old, all hints are delivered, the owners exchange what they hold.
+    /// Brings back all stores, delivers or expires all messages, hands off all hints and runs anti-entropy.
     pub fn heal(&mut self) {
         for store in 0..STORES {
             if self.absent.contains(&store) {
@@ -452,7 +450,7 @@ impl World {
         self.messages.clear();
     }
 
-    /// Stand-ins hand off what they can.
+    /// Hands off all deliverable hints.
     pub fn deliver(&mut self) {
         for stand_in in OWNERS..STORES {
             for _ in 0..self.stores[stand_in].hints.len() {
@@ -461,7 +459,7 @@ impl World {
         }
     }
 
-    /// Each owner sends what it holds to each other one, twice: a tombstone may be dropped on the way.
+    /// Sends each primary's object to every other primary, twice, because a merge may drop a tombstone.
     pub fn exchange(&mut self) {
         for _ in 0..2 {
             for (from, to) in (0..OWNERS).flat_map(|from| (0..OWNERS).map(move |to| (from, to))) {
@@ -472,7 +470,6 @@ impl World {
         }
     }
 
-    /// An owner reaps until its round ends.
     pub fn reap_to_the_end(&mut self, at: usize) -> Result<(), Block> {
         if !self.is_there(at) {
             return Err(Block::Unreachable(StoreId(at as u128)));
@@ -486,7 +483,7 @@ impl World {
         panic!("the round of store {at} does not end");
     }
 
-    /// The actor that a store has of its own.
+    /// The store's own actor for the key.
     pub fn mark(&self, at: usize) -> Option<crate::core::version::Actor> {
         self.holds(at)?.mark
     }

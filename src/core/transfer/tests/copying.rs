@@ -1,4 +1,4 @@
-//! A store arrives while both sides are written to and both may crash.
+//! Tests of a transfer while both stores take writes and may crash.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,10 @@ struct World {
     target: Store,
     other: Store,
     transfer: Transfer,
-    /// What the source held when its leaves were taken.
+    /// The source's contents when its leaves were fetched.
     frozen: BTreeMap<Bytes, Object>,
     checkpoint: Checkpoint,
-    /// Said to be kept, and not yet durable.
+    /// A checkpoint that is not durable yet.
     unkept: Option<Checkpoint>,
     /// Bytes that the source sent.
     sent: usize,
@@ -125,7 +125,7 @@ impl World {
         panic!("it comes to no end: {:?}", self.transfer.phase());
     }
 
-    /// Whether all that was frozen is at the target, but for what nobody could read.
+    /// Whether the target has everything that was frozen, except records that no store could read.
     fn is_proven(&self) -> bool {
         self.frozen.iter().all(|(stored, object)| {
             if self.source.unreadable.contains(stored) {
@@ -154,7 +154,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
-    fn what_was_frozen_arrives(
+    fn all_frozen_data_arrives(
         page in 1..9usize,
         at_first in proptest::collection::vec((0..60u16, any::<bool>()), 0..80),
         elsewhere in proptest::collection::vec(0..60u16, 0..10),
@@ -184,7 +184,7 @@ fn filled(keys: u16, page: usize) -> World {
 }
 
 #[test]
-fn after_a_crash_it_goes_on_from_its_checkpoint() {
+fn a_transfer_resumes_from_its_checkpoint() {
     let mut world = filled(2000, 50);
     while world.checkpoint.keys < 1000 {
         world.step();
@@ -222,7 +222,7 @@ fn equal_leaves_are_proof_enough() {
 }
 
 #[test]
-fn keys_of_buckets_that_end_before_its_place_stay_away() {
+fn keys_of_buckets_with_a_smaller_n_are_not_copied() {
     let mut world = filled(100, 50);
     world.rules.all_have = None;
     world.transfer = Transfer::new(world.transfer.id(), 2, OWN, &[SOURCE], Checkpoint::default());
@@ -232,7 +232,7 @@ fn keys_of_buckets_that_end_before_its_place_stay_away() {
 }
 
 #[test]
-fn what_nobody_can_read_is_counted_and_stops_nothing() {
+fn unreadable_records_are_counted_and_skipped() {
     let mut world = filled(100, 50);
     world.source.unreadable = [stored(3), stored(4)].into();
     world.other.held.insert(stored(4), world.source.held[&stored(4)].clone());
@@ -242,7 +242,7 @@ fn what_nobody_can_read_is_counted_and_stops_nothing() {
 }
 
 #[test]
-fn a_page_is_asked_for_again_until_it_comes() {
+fn a_failed_page_is_retried() {
     let mut world = filled(100, 50);
     world.step();
     world.step();
@@ -269,7 +269,7 @@ fn without_the_comparison_writes_are_missing() {
     while world.checkpoint.keys < 1000 {
         world.step();
     }
-    // Overtaken by the cursor: only the comparison finds it, after a new start froze it.
+    // The cursor has passed this key. After a restart freezes it, only the comparison can find it.
     world.source.write(0, 1, true, 1000);
     world.happens(Event::TargetCrashes { stored: 0 });
     activate(Some(Mutant::ReportArrivedEarly));

@@ -1,4 +1,4 @@
-//! A store gives back what it has no place of, while the owners are written to and do not always answer.
+//! Tests of a drain while the primaries take writes and sometimes fail to respond.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +17,13 @@ const ARRIVING: [u128; 3] = [1, 4, 3];
 
 struct World {
     own: Store,
-    /// By their numbers, from one.
+    /// Store IDs start at 1.
     owners: Vec<Store>,
     slice: Slice,
-    /// Owners that are lost for good.
     lost: BTreeSet<StoreId>,
     drain: Drain,
     rules: Rules,
-    /// Whether something was dropped that an owner lacks.
+    /// Whether a version was dropped that a primary lacks.
     is_lost: bool,
 }
 
@@ -33,7 +32,7 @@ enum Event {
     Step,
     Fails,
     OwnerIsWritten(usize, u16, bool),
-    /// As a fallback, for somebody.
+    /// A write that the draining store accepts as a fallback.
     IsWrittenHere(u16, bool),
 }
 
@@ -57,7 +56,7 @@ impl World {
         }
     }
 
-    /// Without these owners.
+    /// Marks these primaries as lost.
     fn without(mut self, lost: impl IntoIterator<Item = u128>) -> World {
         self.lost = lost.into_iter().map(StoreId).collect();
         self.drain = Drain::new(PARTITION, &self.slice, &self.lost, PARTITIONS);
@@ -108,7 +107,7 @@ impl World {
         assert_eq!(self.drain.answered(answer, &self.rules), None);
     }
 
-    /// Does what a replica does: drops this version, unless somebody waits for it.
+    /// Drops this version unless the key has a hint, as a replica does.
     fn drop_one(&mut self, key: &Key, clock: Clock) -> bool {
         let stored = key.stored(PARTITION);
         let Some(object) = self.own.held.get(&stored).cloned() else { return true };
@@ -122,7 +121,7 @@ impl World {
         true
     }
 
-    /// Who is to have a key, of those who are left.
+    /// The key's surviving primaries.
     fn needed(&self, key: &Key) -> Vec<StoreId> {
         let n = self.rules.replicas(key);
         let places = self.slice.owners.iter().take(n).chain(self.slice.others().iter().take(n));
@@ -163,7 +162,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
-    fn nothing_is_dropped_that_an_owner_lacks_and_nothing_is_left(
+    fn a_drain_loses_nothing_and_leaves_nothing(
         page in 1..9usize,
         in_motion: bool,
         held in proptest::collection::vec((0..60u16, any::<bool>(), 0..6usize), 0..80),
@@ -191,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn what_agrees_is_not_sent() {
+fn matching_keys_are_not_sent() {
     let mut world = World::new(50, false);
     (0..100).for_each(|number| world.own.write(number, 9, true, 10));
     world.owners.iter_mut().for_each(|owner| owner.held = world.own.held.clone());
@@ -224,7 +223,7 @@ fn an_owner_that_is_lost_is_not_waited_for() {
 }
 
 #[test]
-fn an_owner_that_does_not_answer_keeps_nothing_from_the_others() {
+fn an_unresponsive_primary_does_not_delay_the_others() {
     let mut world = World::new(50, false);
     world.rules.all_have = Some(3);
     (0..12).for_each(|number| world.own.write(number, 9, true, 10));
@@ -242,7 +241,7 @@ fn an_owner_that_does_not_answer_keeps_nothing_from_the_others() {
 }
 
 #[test]
-fn what_only_lost_owners_are_to_have_is_kept() {
+fn keys_whose_primaries_are_all_lost_are_kept() {
     let mut world = World::new(50, false).without([1]);
     world.rules.all_have = Some(1);
     world.own.write(1, 9, true, 10);

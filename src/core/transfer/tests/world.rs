@@ -1,4 +1,4 @@
-//! Stores that answer as real ones do, from memory and in small pages.
+//! In-memory stores that respond like replicas, in small pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,7 +12,7 @@ use crate::core::merkle::{Leaves, UNREADABLE, leaf_count};
 use crate::core::transfer::{Ask, Holding, KeyLookup, Objects, Versions, WorkAnswer};
 use crate::core::version::{Actor, Clock, Dot, Merged, Object, Payload, Sibling};
 
-/// So many partitions that each has the fewest leaves.
+/// Enough partitions that each has the minimum number of leaves.
 pub const PARTITIONS: u32 = 1 << 16;
 pub const PARTITION: Partition = Partition(3);
 
@@ -24,7 +24,7 @@ pub fn stored(number: u16) -> Bytes {
     key(number).stored(PARTITION)
 }
 
-/// Keys have one to three owners by their number; some are kept for others.
+/// Gives each key an N from 1 to 3 based on its number, and marks some keys as hinted.
 #[derive(Default)]
 pub struct Rules {
     pub all_have: Option<usize>,
@@ -41,7 +41,7 @@ impl KeyLookup for Rules {
     }
 }
 
-/// What a store holds durably.
+/// A store's durable contents.
 #[derive(Clone, Default)]
 pub struct Store {
     pub held: BTreeMap<Bytes, Object>,
@@ -54,7 +54,8 @@ impl Store {
         Store { page, ..Store::default() }
     }
 
-    /// A write that covers what is here, or is concurrent to it. The actor is unique to this store, the value long or short.
+    /// Writes a value that supersedes the stored one if `covers`, and is concurrent with it otherwise. `actor` must be
+    /// unique to this store.
     pub fn write(&mut self, number: u16, actor: u64, covers: bool, bytes: usize) {
         let object = self.held.entry(stored(number)).or_default();
         let actor = Actor { incarnation: actor, birth: 1 };
@@ -75,7 +76,6 @@ impl Store {
         self.held.entry(stored.clone()).or_default().merge(object, Conflict::Siblings);
     }
 
-    /// Makes these durable.
     pub fn store(&mut self, objects: &[(Key, Bytes)]) {
         for (key, object) in objects {
             let object = Object::decode(object).expect("what travels is an object");
@@ -83,7 +83,7 @@ impl Store {
         }
     }
 
-    /// Whether this version is here, or all of it was covered.
+    /// Whether the store has or supersedes this version.
     pub fn covers(&self, stored: &Bytes, object: &Object) -> bool {
         let mut here = self.held.get(stored).cloned().unwrap_or_default();
         here.merge(object, Conflict::Siblings) == Merged::Unchanged
@@ -106,7 +106,6 @@ impl Store {
         page.objects.push((key, object.encode()));
     }
 
-    /// What is held, in leaves.
     pub fn leaves(&self) -> Leaves {
         let mut leaves = Leaves::new(leaf_count(PARTITIONS));
         let of = |(stored, object)| self.clock(stored, object).unwrap_or(UNREADABLE);

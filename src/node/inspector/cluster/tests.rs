@@ -1,4 +1,4 @@
-//! Reports on a cluster of four nodes, three owners of each partition.
+//! Tests of the cluster status report, with four nodes and three primaries per partition.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ fn view(epoch: u64) -> RingView {
     RingView::new(Ring::new(epoch, 64, 3, members.collect()).unwrap(), Buckets::default())
 }
 
-/// What the asked node's links say if it reaches all but those.
+/// The link states of a node that reaches every peer except `down`.
 fn peers(down: &[u32]) -> Vec<PeerReport> {
     let peer = |node: u32| PeerReport {
         node: NodeId(node),
@@ -71,7 +71,7 @@ fn connected(connected: bool) -> Option<SessionState> {
     Some(SessionState { session: 1, timeout_ms: 10_000, connected })
 }
 
-/// What follows from a lease of [`LEASE`] without a session.
+/// The finding for a lease of [`LEASE`] without a session.
 const LEASE_ENDS: Finding = Finding::LeaseEnds { in_ms: 9_000 };
 const LEASE: Duration = Duration::from_secs(9);
 
@@ -94,7 +94,7 @@ fn report_with_lease(down: &[u32], knowledge: Knowledge, lease: Duration) -> Clu
     .report()
 }
 
-/// A service with a founded cluster, and sessions of these nodes.
+/// A coordination service with a cluster and some live sessions.
 struct TestCluster {
     gateway: std::sync::Arc<Gateway>,
     sessions: BTreeMap<u32, Box<dyn Session>>,
@@ -152,14 +152,14 @@ fn without_a_service_the_ring_is_shown() {
 }
 
 #[test]
-fn what_lacks_an_owner_is_counted_and_named() {
+fn under_replicated_partitions_are_reported() {
     let down = report(&[3], Knowledge::default());
     let owned = down.members[2].partitions;
     assert_eq!(down.findings, [LEASE_ENDS, Finding::NodeDown { node: NodeId(3), partitions: owned }]);
     let gap = Gap { node: NodeId(3), store: store(3), partitions: owned };
     assert_eq!(down.under_replicated, UnderReplicated { partitions: owned, without_owner: 0, gaps: vec![gap] });
 
-    // Every partition has three of the four as owners, so with three down some have none left.
+    // Each partition has three of the four nodes as primaries, so with three down some have none.
     let lost = report(&[2, 3, 4], Knowledge::default());
     let own = lost.members[0].partitions;
     assert_eq!((lost.under_replicated.partitions, lost.under_replicated.without_owner), (64, 64 - own));
@@ -167,7 +167,7 @@ fn what_lacks_an_owner_is_counted_and_named() {
 }
 
 #[test]
-fn a_lease_that_ends_is_told_before_it_does() {
+fn an_expiring_lease_is_reported_in_advance() {
     let knowledge = |is| Knowledge { session: connected(is), ..Knowledge::default() };
     let lease = |left, is| report_with_lease(&[], knowledge(is), Duration::from_millis(left)).findings;
     assert_eq!(lease(900, true), []);
@@ -176,7 +176,7 @@ fn a_lease_that_ends_is_told_before_it_does() {
 }
 
 #[test]
-fn voters_are_counted_by_who_is_reached() {
+fn only_reachable_voters_are_counted() {
     let findings = |down: &[u32], leader| {
         let service = Some(nookeeper(&[1, 2, 3], leader, vec![]));
         let all = report(down, Knowledge { service, session: connected(true), registry: None }).findings;
@@ -265,7 +265,7 @@ async fn a_replaced_store_is_named_with_its_gap() {
 }
 
 #[tokio::test]
-async fn a_guest_is_told_until_somebody_asks_for_it() {
+async fn a_member_without_partitions_is_reported_until_staged() {
     let founded = TestCluster::with(&[1, 2, 3, 4]).await;
     let guest = Joiner { cluster: None, start: Start { store: store(5), number: 1, nonce: 1 }, ..joiner(5, 0, 0) };
     let session = &*founded.sessions[&1];

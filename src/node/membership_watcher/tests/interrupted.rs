@@ -1,4 +1,4 @@
-//! A service that can be cut off: calls then wait, and sessions run out.
+//! A coordination service that can be disconnected: calls then block and sessions expire.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use crate::coordination::local::Local;
 use crate::coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
 use crate::coordination::watch::Watched;
 
-/// The service.
 #[derive(Clone)]
 pub struct FlakyService {
     pub local: Local,
@@ -41,7 +40,7 @@ impl Service for FlakyService {
     }
 }
 
-/// A session; its holder learns that it ended only by asking.
+/// A session whose holder learns of its expiry only by making a call.
 struct FlakySession {
     service: FlakyService,
     session: Box<dyn Session>,

@@ -1,4 +1,4 @@
-//! The watcher on a service in this process, under virtual time.
+//! Tests of the membership watcher with an in-process coordination service and virtual time.
 
 mod interrupted;
 
@@ -33,7 +33,7 @@ impl Observer for NullObserver {
     fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
 }
 
-/// Has accepted something that its disk takes when it is told to.
+/// A replica with a pending write that becomes durable only when the test allows it.
 struct StalledReplica(watch::Receiver<bool>);
 
 impl Actor for StalledReplica {
@@ -55,7 +55,7 @@ impl Handler<Settle> for StalledReplica {
     }
 }
 
-/// What the watcher told.
+/// The events received from the watcher.
 #[derive(Default)]
 struct Notes {
     saved: Mutex<Vec<Epoch>>,
@@ -82,7 +82,7 @@ impl Listener for Notes {
     }
 }
 
-/// A node that is nothing but its watcher, a cluster of which it is the only member, and somebody who looks at it.
+/// A single-node cluster that runs only the watcher, with an observer.
 struct Fixture {
     service: FlakyService,
     operator: Box<dyn Session>,
@@ -120,7 +120,7 @@ fn alarm() -> Alarm {
 }
 
 impl Fixture {
-    /// The ring that the node knows before its first session has the given epoch.
+    /// `known` is the epoch of the node's ring before its first session.
     async fn set(known: Epoch) -> Fixture {
         let local = Local::new();
         let (clock, begun) = (local.clone(), now());
@@ -208,7 +208,7 @@ impl Fixture {
     }
 }
 
-/// Runs a case with a node that has no ring of the service yet.
+/// Runs a test on a node that has not received a ring from the service yet.
 async fn with_fixture<F: Future<Output = ()>>(case: impl FnOnce(Fixture) -> F) {
     LocalSet::new().run_until(async { case(Fixture::set(epoch(0)).await).await }).await;
 }
@@ -244,7 +244,7 @@ async fn changes_arrive_and_are_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_news_gathers_and_a_new_ring_does_not_wait_for_it() {
+async fn other_changes_are_batched_but_a_new_ring_is_not() {
     with_fixture(async |fixture: Fixture| {
         fixture.until_leased().await;
         let before = *fixture.notes.readings.lock().unwrap();
@@ -309,7 +309,7 @@ async fn the_lease_runs_out_before_the_session_and_a_new_one_brings_another() {
             assert!(!fixture.is_leased());
             sleep(Duration::from_millis(10)).await;
         }
-        // The others go on without this node.
+        // The cluster changes without this node.
         fixture.set_bucket().await;
         sleep(TIMEOUT * 3).await;
         assert!(!fixture.is_leased());
@@ -339,7 +339,7 @@ async fn an_ended_session_ends_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_for_ever_for_a_disk_that_hangs() {
+async fn a_hung_disk_does_not_block_the_cluster() {
     with_fixture(async |fixture: Fixture| {
         fixture.until_leased().await;
         let (durable, is_durable) = watch::channel(false);
@@ -404,7 +404,7 @@ async fn a_node_that_leaves_is_gone_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_lost_rings_is_not_believed() {
+async fn an_older_ring_from_the_service_is_rejected() {
     let case = async {
         let fixture = Fixture::set(epoch(9)).await;
         for _ in 0..1_000 {

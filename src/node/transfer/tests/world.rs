@@ -1,4 +1,4 @@
-//! Stores on disks in memory, and what passes between them.
+//! A test harness of replicas on in-memory disks, connected by a fake connection pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -50,7 +50,7 @@ pub const SWITCHED: Epoch = Epoch { generation: 0, counter: 6 };
 const PARTITIONS: u32 = 16;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A place beyond those of [`OLD`] and [`STAYS`].
+/// A preference list position after those of [`OLD`] and [`STAYS`].
 pub enum Place {
     Third,
 }
@@ -67,7 +67,7 @@ pub fn keys(count: usize) -> Vec<Key> {
     (0..).map(|i: u32| Key::bare(i.to_string())).filter(|key| partition(key) == PARTITION).take(count).collect()
 }
 
-/// The object of a key after so many writes, encoded.
+/// A key's encoded object after `events` writes.
 pub fn object(events: u64) -> Bytes {
     let dot = |counter| Dot { actor: version::Actor { incarnation: 1, birth: 1 }, counter };
     let mut object = Object::default();
@@ -77,7 +77,7 @@ pub fn object(events: u64) -> Bytes {
     object.encode()
 }
 
-/// A ring in which this is the slice of the partition.
+/// A ring in which the test partition has this slice.
 fn ring(slice: &Slice) -> Ring {
     let stores = [OLD, STAYS, Place::Third.store(), NEW];
     let member = |store: StoreId| Member {
@@ -138,7 +138,6 @@ impl Machine {
     }
 }
 
-/// What was reported, and in what order.
 #[derive(Default)]
 struct RecordedReports {
     arrived: Mutex<BTreeSet<Aged>>,
@@ -165,7 +164,7 @@ impl Reports for RecordedReports {
     }
 }
 
-/// Hands calls to the Replica that they are for, unless its link is cut.
+/// Routes each request to its replica unless that link is cut.
 struct FakePool {
     replicas: BTreeMap<StoreId, Addr<Replica>>,
     cut: Arc<Mutex<BTreeSet<StoreId>>>,
@@ -191,7 +190,7 @@ impl Handler<PeerSend> for FakePool {
     }
 }
 
-/// All works are about one partition, or about others that are empty.
+/// Tasks concern only the test partition or empty ones.
 fn envelope(question: ToReplica) -> Envelope {
     let partition = match &question {
         ToReplica::Leaves { partition, .. }
@@ -219,7 +218,6 @@ impl ReplicaSink for ReplyRoute {
     }
 }
 
-/// A Mover at work.
 pub struct MoverHandle {
     mover: Addr<Mover>,
 }
@@ -234,7 +232,7 @@ struct ReplyCollector(mpsc::UnboundedSender<ToCoordinator>);
 
 impl ReplicaSink for ReplyCollector {
     fn answer(&self, answers: Vec<ToCoordinator>) {
-        // A test may have heard enough.
+        // The test may have dropped the receiver.
         answers.into_iter().for_each(|answer| drop(self.0.send(answer)));
     }
 
@@ -243,7 +241,8 @@ impl ReplicaSink for ReplyCollector {
     }
 }
 
-/// Four stores and one partition: all own it until the first Mover starts, and then those who are to.
+/// Four stores and one partition. All are its primaries until the first mover starts; then the configured slice
+/// applies.
 pub struct World {
     slice: Slice,
     ring: SharedRing,
@@ -275,7 +274,7 @@ impl World {
         }
     }
 
-    /// The partition goes on to this.
+    /// Publishes a ring with this slice.
     pub fn publish(&self, slice: &Slice) {
         self.ring.store(Arc::new(RingView::new(ring(slice), Buckets::default())));
     }
@@ -284,7 +283,7 @@ impl World {
         configure(&mut self.config.node.transfer);
     }
 
-    /// The partition is as the world was made for, and this store's Mover sees to it.
+    /// Publishes the configured slice and starts the store's mover.
     pub fn mover(&self, own: StoreId) -> MoverHandle {
         self.publish(&self.slice);
         let machine = &self.machines[&own];
@@ -312,7 +311,7 @@ impl World {
         FakePool { replicas, cut: self.cut.clone(), asker }.start().recipient()
     }
 
-    /// The partition is as the world was made for, and this store's AntiEntropy sees to it after a clean stop or another.
+    /// Publishes the configured slice and starts the store's anti-entropy actor.
     pub fn anti_entropy(
         &self,
         own: StoreId,
@@ -345,7 +344,7 @@ impl World {
         anti_entropy
     }
 
-    /// Somebody copies what a store holds of the partition: in several pages if this machine is busy, because each has its time.
+    /// Reads the partition as a transfer would. Pages have a time limit, so a busy machine may need several.
     pub async fn pull(&self, store: StoreId) {
         let mut after = None;
         loop {
@@ -358,40 +357,39 @@ impl World {
         }
     }
 
-    /// These can be reached.
+    /// Sets the reachable stores.
     pub fn reach(&self, stores: &[StoreId]) {
         self.health.store(Arc::new(stores.to_vec()));
     }
 
-    /// The partitions that were last told to need sync.
+    /// The partitions last reported as needing repair.
     pub fn unsynced(&self) -> Vec<Partition> {
         self.told.unsynced.lock().expect("unpoisoned").iter().copied().collect()
     }
 
-    /// Whether a store may miss something of the partition.
+    /// Whether the store has marked the partition as needing repair.
     pub fn is_marked(&self, store: StoreId) -> bool {
         self.machines[&store].needs_sync.contains(PARTITION)
     }
 
-    /// A store's disk forgets what it holds of a key.
+    /// Corrupts a key's record on the store's disk.
     pub fn rot(&self, store: StoreId, key: &Key) {
         let mut batch = Batch::default();
         batch.put(Space::Objects, key.stored(PARTITION), &b"rotten"[..]);
         self.machines[&store].engine.apply(batch).expect("the engine writes");
     }
 
-    /// What is on a store's disk.
     pub fn on_disk(&self, store: StoreId, key: &Key) -> Option<Bytes> {
         self.machines[&store].engine.get(Space::Objects, &key.stored(PARTITION)).expect("the engine reads")
     }
 
-    /// These are live, each with the counter of the epoch that it has acknowledged.
+    /// Sets the live stores, each with its acknowledged epoch counter.
     pub fn present(&self, live: &[(StoreId, u64)]) {
         let live = live.iter().map(|(store, counter)| (*store, Some(Epoch { counter: *counter, ..SINCE })));
         self.presence.send_replace(Some(Arc::new(live.collect())));
     }
 
-    /// These are live and have acknowledged the ring.
+    /// Marks these stores as live and as having acknowledged the ring.
     pub fn acknowledge(&self, live: &[StoreId]) {
         self.present(&live.iter().map(|store| (*store, SINCE.counter)).collect::<Vec<_>>());
     }
@@ -405,7 +403,7 @@ impl World {
         };
     }
 
-    /// What was not synced is gone, and the store starts again.
+    /// Discards unsynced writes and restarts the store.
     pub async fn crash(&mut self, store: StoreId, moving: MoverHandle) {
         moving.mover.do_send(crate::node::start::Stop);
         let machine = self.machines.remove(&store).expect("a machine");
@@ -427,7 +425,6 @@ impl World {
         counters.into_iter().find(|(name, _)| name == counter.name()).map_or(0, |(_, value)| value)
     }
 
-    /// Whether a store's disk has something under this key.
     pub fn kept(&self, store: StoreId, space: Space, key: &[u8]) -> bool {
         self.machines[&store].engine.get(space, key).expect("the engine reads").is_some()
     }
@@ -443,12 +440,12 @@ impl World {
         answers
     }
 
-    /// Holds these keys after so many writes.
+    /// Stores these keys as they are after `events` writes.
     pub async fn store(&self, store: StoreId, keys: &[Key], events: u64) {
         self.store_hinted(store, keys, events, None).await;
     }
 
-    /// Keeps these keys for somebody.
+    /// Stores these keys as hints for `target`.
     pub async fn store_for(&self, store: StoreId, keys: &[Key], target: StoreId) {
         self.store_hinted(store, keys, 1, Some(target)).await;
     }
@@ -464,7 +461,7 @@ impl World {
         }
     }
 
-    /// What a store holds of the partition: leaves and keys.
+    /// The partition's Merkle leaves and key count on a store.
     pub async fn holding(&self, store: StoreId) -> (Leaves, u64) {
         loop {
             let question = ToReplica::Leaves { id: 1, epoch: SINCE, partition: PARTITION };
