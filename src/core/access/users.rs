@@ -71,7 +71,8 @@ pub enum BadChange {
     Empty,
     /// The permission cannot be limited to this scope.
     #[error(
-        "watch applies only to the whole cluster, and admin to the cluster or a whole bucket; grant them separately from read and write"
+        "watch applies only to the whole cluster, and admin to the cluster or a whole bucket; grant them separately \
+         from read and write"
     )]
     Narrow,
     #[error("the user would have more than {GRANTS_MAX} grants; combine them under a shorter prefix")]

@@ -153,7 +153,8 @@ impl AntiEntropy {
         if unreadable + skipped > 0 {
             let partition = id.partition;
             log::error!(
-                "partition {partition}: {unreadable} keys have no readable copy here or on node {with}, and {skipped} could not be stored"
+                "partition {partition}: {unreadable} keys have no readable copy here or on node {with}, and {skipped} \
+                 could not be stored"
             );
         }
         self.parts.stats.count(Counter::Exchanges);

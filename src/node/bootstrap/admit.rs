@@ -75,7 +75,8 @@ impl Reception {
         match (self.founder, self.me().node) {
             (Some(founder), Some(own)) if join.node != Some(founder) => Joined::Refused {
                 reason: format!(
-                    "node {own} is configured to have node {founder} create the cluster; use the same [[nodes]] list on all nodes"
+                    "node {own} is configured to have node {founder} create the cluster; use the same [[nodes]] list \
+                     on all nodes"
                 ),
             },
             _ => Joined::NotYet { reason: self.waits_for() },

@@ -48,7 +48,8 @@ impl Discovery {
         let waits = format!("waiting for {} to create the cluster", self.describe(founder));
         match self.seen.get(&founder) {
             Some(Probe::Silent(_)) => format!(
-                "{waits}, because it is the voter with the lowest ID. If it will not be started, remove it from [[nodes]] on all nodes"
+                "{waits}, because it is the voter with the lowest ID. If it will not be started, remove it from \
+                 [[nodes]] on all nodes"
             ),
             _ => waits,
         }

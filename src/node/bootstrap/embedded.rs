@@ -96,7 +96,8 @@ impl Bootstrap {
     fn missing(&self) -> Option<String> {
         let missing = lock(&self.home).missing().filter(|_| !self.config.node.new_disk)?;
         Some(format!(
-            "{missing}. Mount its disk and the node will continue. If the disk is lost, start the node once with --new-disk"
+            "{missing}. Mount its disk and the node will continue. If the disk is lost, start the node once with \
+             --new-disk"
         ))
     }
 

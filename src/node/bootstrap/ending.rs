@@ -23,8 +23,8 @@ pub enum Ending {
     /// The store is an old copy and may have lost acknowledged writes. Its data is quarantined, and the node restarts
     /// with an empty store.
     #[error(
-        "store {store} was rolled back: the cluster has seen a later start of it ({seen}). Its data is quarantined, not merged, \
-         and the node restarts with an empty store"
+        "store {store} was rolled back: the cluster has seen a later start of it ({seen}). Its data is quarantined, \
+         not merged, and the node restarts with an empty store"
     )]
     RolledBack {
         store: StoreId,
@@ -41,8 +41,8 @@ pub enum Ending {
     RoomAgain,
     /// The node has handed off all its data and left the ring.
     #[error(
-        "node {node} has left the cluster and can be shut down: its store {store} has no partitions and no data. If restarted, \
-         it joins as a new node"
+        "node {node} has left the cluster and can be shut down: its store {store} has no partitions and no data. If \
+         restarted, it joins as a new node"
     )]
     Left { store: StoreId, node: NodeId },
     /// A disk was mounted over the data directory before the node served anything. The node restarts with that disk.
@@ -91,8 +91,9 @@ impl Ending {
     /// The nodes at `addresses` belong to a different cluster with the same name.
     pub(super) fn made_apart(addresses: &[&str], refusal: &Refusal) -> Ending {
         Ending::GiveUp(format!(
-            "{}: {refusal}. Nothing here was changed. To keep this data directory's cluster, stop the nodes of the other cluster, \
-             check that every node's disk is mounted, and start them again. If only this disk is left, run `kv-server recover`",
+            "{}: {refusal}. Nothing here was changed. To keep this data directory's cluster, stop the nodes of the \
+             other cluster, check that every node's disk is mounted, and start them again. If only this disk is left, \
+             run `kv-server recover`",
             addresses.join(", ")
         ))
     }
@@ -103,8 +104,8 @@ impl Ending {
             Refusal::RolledBack { store, seen } => Some(Ending::RolledBack { store: *store, seen: *seen }),
             Refusal::Recovered { generation } => Some(Ending::Recovered { generation: *generation }),
             Refusal::Replaced { by, .. } => Some(Ending::GiveUp(format!(
-                "{refusal}. The new store has copied this one's partitions from the other nodes. Nothing here was changed. To use \
-                 store {by}, set data_dir to its directory or unmount the disk that hides it"
+                "{refusal}. The new store has copied this one's partitions from the other nodes. Nothing here was \
+                 changed. To use store {by}, set data_dir to its directory or unmount the disk that hides it"
             ))),
             // Other refusals may only mean that another process now has a member's address.
             _ => None,

@@ -43,9 +43,9 @@ impl Vacancies {
             Some(after) => format!("after {} s", after.as_secs()),
         };
         Err(format!(
-            "node {node} had store {store} but started with an empty data directory. If its disk is not mounted, mount it and, if \
-             the node does not continue, restart it; no data is lost. If the disk is lost, the empty directory replaces it \
-             {until}; start the node with --new-disk to replace it now"
+            "node {node} had store {store} but started with an empty data directory. If its disk is not mounted, \
+             mount it and, if the node does not continue, restart it; no data is lost. If the disk is lost, the empty \
+             directory replaces it {until}; start the node with --new-disk to replace it now"
         ))
     }
 

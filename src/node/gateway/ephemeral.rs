@@ -66,6 +66,11 @@ pub(super) async fn delete(session: &dyn Session, node: &EphemeralNode) {
         Err(error) => Err(error),
     };
     if let Err(error) = deleted {
-        log::warn!(target: "kv::node::gateway::held", "cannot delete ephemeral znode {}; it remains until session {} ends: {error}", node.path, node.session);
+        log::warn!(
+            target: "kv::node::gateway::held",
+            "cannot delete ephemeral znode {}; it remains until session {} ends: {error}",
+            node.path,
+            node.session
+        );
     }
 }

@@ -38,7 +38,10 @@ enum SessionEnd {
     NoAnswer(Duration),
     /// Writes accepted under an older ring are not durable yet. Giving up the lease lets the cluster proceed without
     /// this node.
-    #[error("writes accepted under an older ring were not persisted within {} s; the cluster continues without this node", .0.as_secs_f32())]
+    #[error(
+        "writes accepted under an older ring were not persisted within {} s; the cluster continues without this node",
+        .0.as_secs_f32()
+    )]
     Behind(Duration),
     #[error("{0}")]
     Ring(#[from] crate::node::ring_manager::NotPublished),

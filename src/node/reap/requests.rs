@@ -59,7 +59,10 @@ impl Reaper {
                             }
                         }
                         Err(error) => {
-                            log::warn!(target: "kv::node::reap::asking", "cannot read the tombstone queue of partition {partition}: {error}");
+                            log::warn!(
+                                target: "kv::node::reap::asking",
+                                "cannot read the tombstone queue of partition {partition}: {error}"
+                            );
                             return self.blocks(partition, Block::Unable(self.parts.own));
                         }
                     }

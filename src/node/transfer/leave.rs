@@ -44,7 +44,10 @@ impl Mover {
         !waits_for_somebody
             && drain::holds_any(&*self.parts.engine).map_or_else(
                 |error| {
-                    log::warn!(target: "kv::node::transfer::farewell", "cannot check whether the store is empty: {error}");
+                    log::warn!(
+                        target: "kv::node::transfer::farewell",
+                        "cannot check whether the store is empty: {error}"
+                    );
                     false
                 },
                 |holds| !holds,
