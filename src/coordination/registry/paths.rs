@@ -1,69 +1,65 @@
-//! Where things stand in the tree.
+//! The znode paths of the registry.
+
+use percent_encoding::percent_decode_str;
 
 use crate::coordination::tree::Path;
 use crate::core::id::{NodeId, StoreId};
 
 use super::error::Error;
 
-/// Above everything that nodes keep: what a node watches.
+/// The root of the registry. Every node watches this subtree.
 pub const ROOT: &str = "/kv";
-/// The cluster as it was founded.
+/// Cluster-wide settings.
 pub const CLUSTER: &str = "/kv/cluster";
-/// Who is in the cluster.
+/// The members and the partition assignment.
 pub const RING: &str = "/kv/ring";
-/// Every store that ever was, one node each.
+/// One znode per store that was ever registered.
 pub const STORES: &str = "/kv/stores";
-/// The nodes that hold a session, one ephemeral node each.
+/// One ephemeral znode per node that has a session.
 pub const LIVE: &str = "/kv/live";
-/// Properties of buckets, one node each.
+/// Bucket properties, one znode per bucket.
 pub const BUCKETS: &str = "/kv/buckets";
-/// Stores whose copies called and were refused, one node each.
+/// One znode per store of which a copy was rejected.
 pub const ALARMS: &str = "/kv/alarms";
-/// Who may come in, and do what; not there until somebody is.
+/// All users and their permissions. Absent until the first user is added.
 pub const USERS: &str = "/kv/users";
 
-/// What operators have staged.
+/// The staged actions.
 pub const PLAN: &str = "/kv/plan";
-/// The ring change that runs, or the last one that did.
+/// The running or most recent rebalance.
 pub const CHANGE: &str = "/kv/change";
-/// How far stores are in it, one node each.
+/// Rebalance progress, one znode per store.
 pub const TRANSFERS: &str = "/kv/transfers";
 
-/// The nodes that hold no data, parents first.
+/// The znodes without data, parents first.
 pub(super) const FOLDERS: [&str; 6] = [ROOT, STORES, LIVE, BUCKETS, ALARMS, TRANSFERS];
 
-/// A path known to be one.
 pub(super) fn path(text: &str) -> Result<Path, Error> {
     text.parse().map_err(|error| Error::Invalid { reason: format!("{error}") })
 }
 
-/// The record of a store.
 pub(super) fn store(store: StoreId) -> Result<Path, Error> {
     path(&format!("{STORES}/{store}"))
 }
 
-/// The entry of a node that holds a session.
 pub(super) fn live(node: NodeId) -> Result<Path, Error> {
     path(&format!("{LIVE}/{node}"))
 }
 
-/// The properties of a bucket.
 pub(super) fn bucket(name: &str) -> Result<Path, Error> {
     path(&format!("{BUCKETS}/{}", escape(name)))
 }
 
-/// What a store's node says of its transfers.
 pub(super) fn transfers(store: StoreId) -> Result<Path, Error> {
     path(&format!("{TRANSFERS}/{store}"))
 }
 
-/// The alarm about a store.
 pub(super) fn alarm(store: StoreId) -> Result<Path, Error> {
     path(&format!("{ALARMS}/{store}"))
 }
 
-/// A bucket's name as the name of a node: letters, digits, `_` and `-` as they are, points too unless they begin it, every
-/// other byte as `%` and two hexadecimal digits. Different names stay different.
+/// Percent-encodes a bucket name as a znode name. ASCII letters, digits, `_`, `-` and a non-leading `.` stay as they
+/// are. The result is stored and uses lower-case hex, which the `percent-encoding` crate cannot write.
 pub(super) fn escape(name: &str) -> String {
     let mut escaped = String::with_capacity(name.len());
     for (i, byte) in name.bytes().enumerate() {
@@ -77,20 +73,10 @@ pub(super) fn escape(name: &str) -> String {
     escaped
 }
 
-/// The bucket's name behind the name of a node; `None` if nothing is escaped that way.
+/// Inverts [`escape`]. Returns `None` for any string that `escape` does not produce, so each bucket has one znode.
 pub(super) fn unescape(escaped: &str) -> Option<String> {
-    let mut bytes = escaped.bytes();
-    let mut name = vec![];
-    while let Some(byte) = bytes.next() {
-        name.push(match byte {
-            b'%' => {
-                let digits = [bytes.next()?, bytes.next()?];
-                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
-            }
-            plain => plain,
-        });
-    }
-    String::from_utf8(name).ok().filter(|name| escape(name) == escaped)
+    let name = percent_decode_str(escaped).decode_utf8().ok()?;
+    (escape(&name) == escaped).then(|| name.into_owned())
 }
 
 #[cfg(test)]
@@ -100,7 +86,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_name_of_a_bucket_is_found_again(name in "\\PC{1,60}") {
+        fn bucket_names_round_trip(name in "\\PC{1,60}") {
             let path = bucket(&name).unwrap();
             prop_assert_eq!(unescape(path.name()), Some(name));
         }
@@ -111,8 +97,8 @@ mod tests {
         assert_eq!(bucket("carts-2.eu").unwrap().as_str(), "/kv/buckets/carts-2.eu");
         assert_eq!(bucket("a/b ü").unwrap().as_str(), "/kv/buckets/a%2fb%20%c3%bc");
         assert_eq!(bucket("..").unwrap().as_str(), "/kv/buckets/%2e.");
-        for stranger in ["%", "%4", "%41", "a b", "%2F", "."] {
-            assert_eq!(unescape(stranger), None, "{stranger}");
+        for invalid in ["%", "%4", "%41", "a b", "%2F", ".", "%zz", "%+f", "%ff"] {
+            assert_eq!(unescape(invalid), None, "{invalid}");
         }
     }
 }
