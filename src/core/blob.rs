@@ -1,10 +1,10 @@
-//! Byte strings that decode without a copy.
+//! Zero-copy decoding of byte strings.
 //!
-//! A frame arrives as one reference-counted buffer. While [`within`] it, every field marked
-//! `#[serde(with = "crate::core::blob")]` becomes a slice of that buffer instead of a copy of it. A field read outside
-//! [`within`], or from another buffer, is copied: slower, never wrong.
+//! A frame arrives as one reference-counted buffer. Inside [`within`], every field marked `#[serde(with =
+//! "crate::core::blob")]` decodes to a slice of that buffer. A field decoded outside [`within`], or from another
+//! buffer, is copied.
 //!
-//! The price: a small slice kept for long keeps its whole frame alive. What is stored is re-encoded first.
+//! A slice keeps its whole frame alive, so data is re-encoded before it is stored.
 
 use std::cell::RefCell;
 
@@ -15,7 +15,7 @@ thread_local! {
     static BUFFER: RefCell<Option<Bytes>> = const { RefCell::new(None) };
 }
 
-/// Runs `decode` with `buffer` as the source that blobs are sliced from. Calls may nest; the inner one wins.
+/// Runs `decode` with `buffer` as the source that blobs are sliced from. In nested calls the innermost buffer applies.
 pub fn within<T>(buffer: &Bytes, decode: impl FnOnce() -> T) -> T {
     let outer = BUFFER.with(|b| b.replace(Some(buffer.clone())));
     let decoded = decode();
@@ -23,7 +23,7 @@ pub fn within<T>(buffer: &Bytes, decode: impl FnOnce() -> T) -> T {
     decoded
 }
 
-/// A short byte string with its count of holders in one piece of memory.
+/// A short byte string that shares one allocation with its reference count.
 struct Compact<const ROOM: usize> {
     length: u16,
     bytes: [u8; ROOM],
@@ -35,15 +35,15 @@ impl<const ROOM: usize> AsRef<[u8]> for Compact<ROOM> {
     }
 }
 
-/// A byte string that `fill` makes of so many zeros. An ordinary one takes two pieces of memory as soon as it has two holders; what is
-/// short and kept by the hundred thousand is better in one.
+/// Builds a byte string by calling `fill` on `length` zero bytes. Short strings take one allocation, where an ordinary
+/// `Bytes` takes two once it is cloned. This matters for values that are kept in large numbers.
 pub fn compact(length: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
     fn of<const ROOM: usize>(length: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
         let mut compact = Compact { length: length as u16, bytes: [0; ROOM] };
         fill(&mut compact.bytes[..length]);
         Bytes::from_owner(compact)
     }
-    // With the count and the length, each is as large as what allocators give.
+    // With the reference count and the length, each size fills an allocator size class.
     match length {
         0..=54 => of::<54>(length, fill),
         55..=86 => of::<86>(length, fill),
@@ -69,12 +69,12 @@ pub fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error>
     to.serialize_bytes(bytes)
 }
 
-/// Reads a byte string, sliced from the buffer of [`within`] where it lies inside it.
+/// Reads a byte string, as a slice of the [`within`] buffer if possible.
 pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
     from.deserialize_bytes(BlobVisitor)
 }
 
-/// The same for an optional byte string.
+/// Serde adapter for an optional byte string.
 pub mod option {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -93,7 +93,7 @@ pub mod option {
     }
 }
 
-/// The same for an optional name. If it is text it is written as a string, for nodes of releases that take nothing else.
+/// Serde adapter for an optional name. Valid UTF-8 is written as a string, because older releases accept only strings.
 pub mod name {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -139,7 +139,7 @@ impl<'de> de::Visitor<'de> for BlobVisitor {
         Ok(Bytes::copy_from_slice(text.as_bytes()))
     }
 
-    /// JSON has bytes as a list of numbers.
+    /// JSON encodes bytes as an array of numbers.
     fn visit_seq<A: de::SeqAccess<'de>>(self, mut numbers: A) -> Result<Bytes, A::Error> {
         std::iter::from_fn(|| numbers.next_element::<u8>().transpose()).collect()
     }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn compact_ones_are_like_any_other() {
+    fn compact_bytes_behave_like_ordinary_bytes() {
         for length in 0..600 {
             let made =
                 compact(length, |bytes| bytes.iter_mut().zip(1..).for_each(|(byte, number)| *byte = number as u8));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_text_is_a_string_as_it_was() {
+    fn utf8_names_encode_as_strings() {
         #[derive(Serialize, Deserialize, PartialEq, Debug)]
         struct Named(#[serde(with = "crate::core::blob::name")] Option<Bytes>);
         for name in [None, Some("carts"), Some("")] {

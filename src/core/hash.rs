@@ -1,12 +1,11 @@
-//! Hashing what comes in pieces.
+//! Incremental XXH3 hashing, optimized for short inputs.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
-/// What most inputs fit into.
 const SHORT: usize = 256;
 
-/// An input that is gathered before it is hashed, as long as it is short: to begin and to end a hash of pieces costs more than such an
-/// input does in one.
+/// An incremental hasher that buffers up to [`SHORT`] bytes, because setting up and finishing a streaming hash costs
+/// more than hashing a short input in one call.
 pub(super) struct Pieces {
     short: [u8; SHORT],
     length: usize,
@@ -14,12 +13,10 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// Of nothing.
     pub fn new() -> Pieces {
         Pieces { short: [0; SHORT], length: 0, long: None }
     }
 
-    /// The next piece.
     pub fn add(&mut self, piece: &[u8]) {
         if let Some(long) = &mut self.long {
             long.update(piece);
@@ -34,12 +31,10 @@ impl Pieces {
         }
     }
 
-    /// XXH3 of all pieces.
     pub fn digest(&self) -> u64 {
         self.long.as_ref().map_or_else(|| xxh3_64(&self.short[..self.length]), |long| long.digest())
     }
 
-    /// The same in 128 bits.
     pub fn digest128(&self) -> u128 {
         self.long.as_ref().map_or_else(|| xxh3_128(&self.short[..self.length]), |long| long.digest128())
     }

@@ -1,14 +1,14 @@
-//! Whose clock is wrong: judged against what most of them say.
+//! Clock skew detection by majority.
 
-/// Clocks that are more milliseconds apart than this disagree. NTP keeps them within a few.
+/// The largest difference between clocks that still agree. NTP keeps clocks within a few milliseconds.
 pub const APART_MS_MAX: u64 = 1000;
 
-/// What a majority of `clocks` shows at one moment, give or take [`APART_MS_MAX`]. `None` if no majority agrees: of two that
-/// differ nobody can say which is wrong.
+/// Returns the time that a majority of `clocks` agree on, within [`APART_MS_MAX`], or `None` if there is no such
+/// majority.
 pub fn agreed(clocks: impl IntoIterator<Item = i64>) -> Option<i64> {
     let mut clocks = Vec::from_iter(clocks);
     clocks.sort_unstable();
-    // Whatever majority there is, the median is between two of it.
+    // The median lies within the range of any majority.
     let median = *clocks.get(clocks.len().saturating_sub(1) / 2)?;
     let agreeing = clocks.iter().filter(|clock| clock.abs_diff(median) <= APART_MS_MAX).count();
     (2 * agreeing > clocks.len()).then_some(median)

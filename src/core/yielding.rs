@@ -1,40 +1,40 @@
-//! When background work may take a step, so that whoever waits for an answer hardly notices it.
+//! Pacing of background work, so that it adds little latency to requests.
 //!
-//! Moving partitions, comparing owners, handing off and reaping are cut into steps of about a millisecond. Before a step there is a
-//! pause. If it ends when it should, nobody else wanted the arbiter or the processor, and the step is taken. If it ends late, it is
-//! because of work that was there first, and more of that is likely to come: the pause begins anew. No step is put off for longer than
-//! [`PUT_OFF_MAX`]: so background work keeps a twentieth of the time under any load, and what was lost is restored.
+//! Partition transfer, anti-entropy, hinted handoff and reaping run in steps of about a millisecond, each preceded by a
+//! pause. A pause that ends on time shows that the event loop and the CPU are free, so the step runs. A pause that ends
+//! late shows competing work, so the pause is repeated. No step is deferred for longer than [`PUT_OFF_MAX`], which
+//! guarantees background work about a twentieth of the time under any load.
 //!
-//! Where no requests come at all ([`IDLE`]) steps follow each other without pauses for a while ([`UNPAUSED_MAX`]). Each comparison of two
-//! owners is a chain of short questions: with a pause before each, it would consist of pauses.
+//! An idle store ([`IDLE`]) runs steps without pauses for up to [`UNPAUSED_MAX`]. An anti-entropy session is a chain of
+//! short requests, and would otherwise spend most of its time pausing.
 
 use std::time::Duration;
 
-/// The pause before a step. A timer tells no less.
+/// The pause before a step, equal to the timer resolution.
 pub const PAUSE: Duration = Duration::from_millis(1);
-/// Once steps took so long together, there is a pause.
+/// The total step time after which another pause is due.
 pub const STEP: Duration = Duration::from_millis(1);
-/// A store of which no application has wanted anything for so long is idle.
+/// A store is idle after this long without a client request.
 pub const IDLE: Duration = Duration::from_millis(50);
-/// For how long an idle store takes steps after one pause that ended in time, until a request comes.
+/// How long an idle store may run steps after one on-time pause, unless a request arrives.
 pub const UNPAUSED_MAX: Duration = Duration::from_millis(5);
-/// A timer that is to ring in whole milliseconds may ring so late without anybody being busy.
+/// How late a millisecond timer can fire on an idle machine.
 const IN_TIME: Duration = Duration::from_micros(1_500);
-/// For how long a step is put off at most.
+/// The longest that a step is deferred.
 pub const PUT_OFF_MAX: Duration = Duration::from_millis(20);
 
-/// What a pause has shown.
+/// The decision after a pause.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shown {
-    /// Nobody else wants the processor.
+    /// No competing work: run the step.
     Quiet,
-    /// Others do, but the step has been put off for long enough.
+    /// There is competing work, but the step has been deferred long enough.
     Overdue,
-    /// Others do: pause again, for so long.
+    /// There is competing work: pause again for this long.
     Busy(Duration),
 }
 
-/// What a pause has shown that ended so `late`, when the step has been put off for so long.
+/// Decides whether to run a step that has been deferred for `put_off`, given how `late` the last pause ended.
 pub fn judge(late: Duration, put_off: Duration) -> Shown {
     match late <= IN_TIME {
         true => Shown::Quiet,

@@ -1,16 +1,16 @@
-//! Commands of the placement scripts.
+//! Interpreter for the placement golden scripts.
 //!
-//! - `ring [partitions=8] [replication=3]`: how the token space is cut, and how often everything is kept
-//! - `node ID [zone=z] [weight=1]`: a member joins, or is changed
-//! - `remove ID`: a member is gone
-//! - `owners`: the owners of every partition, in the order of their places; a node's zone stands beside it if there are
-//!   several
-//! - `loads`: how many partitions each node owns
-//! - `moved`: what the last `node` or `remove` moved
-//! - `plan`: what a ring change makes of the owners that stand since the last `plan`: the partitions whose owners move, and how
-//!   few would do. The first one founds
-//! - `shares`: what each node and each zone should own and owns by the last `plan`
-//! - `preference P [n=replication]`: primaries and fallbacks of a partition
+//! - `ring [partitions=8] [replication=3]`: sets the partition count and the replication factor
+//! - `node ID [zone=z] [weight=1]`: adds or updates a member
+//! - `remove ID`: removes a member
+//! - `owners`: each partition's primaries in preference order, with their zones if there are several
+//! - `loads`: the number of partitions on each node
+//! - `moved`: the replicas that the last `node` or `remove` moved
+//! - `plan`: rebalances the previous `plan` and prints the moves and their lower bound; the first call places a new
+//!   ring
+//! - `shares`: the actual and fair load of each node and zone after the last `plan`
+//! - `preference P [n=replication]`: a partition's primaries and fallbacks
+//! - `locate KEY`: a key's partition and primaries
 //! - `locate KEY`: its partition and owners
 
 use std::collections::BTreeMap;
@@ -23,16 +23,16 @@ use kv::core::ring::{Member, Ring, RingError};
 
 use crate::{Command, Interpreter};
 
-/// A cluster whose members come and go.
+/// The state of one script.
 pub struct Placement {
     partitions: u32,
     replication: u8,
     members: BTreeMap<u32, Member>,
-    /// Before the last change of members.
+    /// The members before the last `node` or `remove`.
     previous: BTreeMap<u32, Member>,
-    /// What the last `plan` planned, by place for each partition.
+    /// Each partition's primaries after the last `plan`.
     planned: Option<Vec<Vec<StoreId>>>,
-    /// Every member there ever was.
+    /// Current and removed members.
     known: BTreeMap<StoreId, Member>,
 }
 
@@ -80,7 +80,7 @@ impl Interpreter for Placement {
     }
 }
 
-/// Ids as good as random, and the same in every run.
+/// A pseudo-random store ID that is the same in every run.
 fn store_of(node: NodeId) -> StoreId {
     StoreId(xxhash_rust::xxh3::xxh3_128(format!("6:script:{node}").as_bytes()))
 }
@@ -188,7 +188,7 @@ impl Placement {
         }
         let of = after.iter().map(Vec::len).sum::<usize>();
         let fewest = explained.fewest;
-        let _ = writeln!(table, "{} of {of} replicas move; the fewest are {}", explained.moved, fewest.replicas);
+        let _ = writeln!(table, "{} of {of} replicas move; the minimum is {}", explained.moved, fewest.replicas);
         if fewest.replicas > 0 {
             let _ = writeln!(table, "{}", fewest.because);
         }
@@ -205,11 +205,11 @@ impl Placement {
         let mut table = String::new();
         for node in nodes {
             let name = self.name(&self.known[&node.store]);
-            let _ = writeln!(table, "node {name}: {} of a fair {:.2}", node.load.after, node.fair);
+            let _ = writeln!(table, "node {name}: {}, fair share {:.2}", node.load.after, node.fair);
         }
         for zone in explained.zones.iter().filter(|_| explained.zones.len() > 1) {
             let forced = if zone.forced == Forced::No { String::new() } else { format!(", {}", zone.forced) };
-            let _ = writeln!(table, "zone {}: {} of a fair {:.2}{forced}", zone.zone, zone.load.after, zone.fair);
+            let _ = writeln!(table, "zone {}: {}, fair share {:.2}{forced}", zone.zone, zone.load.after, zone.fair);
         }
         Ok(table)
     }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-type Held = BTreeMap<u16, u8>;
+type Contents = BTreeMap<u16, u8>;
 
 const COUNT: usize = 64;
 
@@ -17,13 +17,13 @@ fn clock(version: u8) -> Clock {
     Clock(version as u128 + 1)
 }
 
-fn leaves(held: &Held) -> Leaves {
+fn leaves(held: &Contents) -> Leaves {
     let mut leaves = Leaves::new(COUNT);
     held.iter().for_each(|(key, version)| leaves.add(&stored(*key), clock(*version)));
     leaves
 }
 
-fn held() -> impl Strategy<Value = Held> {
+fn held() -> impl Strategy<Value = Contents> {
     proptest::collection::btree_map(0..300u16, 0..3u8, 0..200)
 }
 
@@ -49,7 +49,7 @@ proptest! {
     fn following_each_change_comes_to_the_same(
         changes in proptest::collection::vec((0..20u16, proptest::option::of(0..3u8)), 0..200),
     ) {
-        let (mut model, mut followed) = (Held::new(), Leaves::new(COUNT));
+        let (mut model, mut followed) = (Contents::new(), Leaves::new(COUNT));
         for (key, version) in changes {
             let before = match version {
                 Some(version) => model.insert(key, version),
@@ -136,11 +136,11 @@ fn keys_of_one_partition_spread_over_all_leaves() {
     let keys = (0..1_000_000u32).map(|i| Key::bare(i.to_string()));
     let of_one = keys.filter(|key| key.token().partition(64) == Partition(5));
     of_one.for_each(|key| counts[leaves.leaf_of(&key.stored(Partition(5))) as usize] += 1);
-    // 15,625 keys, 244 in a leaf on average, with a deviation of 16.
+    // 15,625 keys give a mean of 244 per leaf and a standard deviation of 16.
     assert!(counts.iter().all(|count| (150..350).contains(count)), "{counts:?}");
 }
 
-/// Owners of different releases compare their leaves: a change of these values needs another version of the protocol.
+/// Replicas on different releases compare leaves, so changing these values requires a new protocol version.
 #[test]
 fn the_hash_is_fixed_for_ever() {
     let mut leaves = Leaves::new(COUNT);

@@ -1,9 +1,9 @@
-//! Members and rings for the tests of this folder.
+//! Test fixtures for members and rings.
 
 use super::{Member, Ring};
 use crate::core::id::{Epoch, NodeId, StoreId};
 
-/// A member whose node has the number of its store.
+/// A member whose node ID equals its store ID.
 pub fn member(store: u128, zone: &str, weight: u32) -> Member {
     let node = NodeId(store as u32);
     Member {
@@ -16,7 +16,6 @@ pub fn member(store: u128, zone: &str, weight: u32) -> Member {
     }
 }
 
-/// A ring over these members.
 pub fn ring(partitions: u32, replication: u8, members: &[Member]) -> Ring {
     Ring::new(Epoch::default(), partitions, replication, members.to_vec()).expect("a valid ring")
 }

@@ -1,15 +1,14 @@
-//! Who owns what.
+//! The ring: the assignment of partitions to members.
 //!
-//! The token space is cut into Q equal partitions (Dynamo's third strategy). The ring gives each partition an ordered
-//! list of distinct owners, the *primaries*, in fixed *places*; all other members follow as *fallbacks* in
-//! an order of the partition's own. A ring is an immutable value: a change makes a new one with a higher epoch.
+//! The token space is divided into Q equal partitions (Dynamo's third strategy). Each partition has an ordered list of
+//! distinct *primaries*, called `owners` in the code. All other members follow as *fallbacks*. A member is a *store*:
+//! one data directory, with its own ID. A ring is immutable; every change produces a new ring with a higher epoch.
 //!
-//! [`placement`] chooses the owners, [`preference`] the order in which a key's replicas are asked. Both follow one
-//! order of all members that each partition has for itself, by weighted rendezvous hashing (`rendezvous`); how much
-//! each member should own is worked out before (`share`).
-//!
-//! A ring remembers its owners: they are placed once, when the cluster is made, and from then on move partition by partition, in the
-//! steps that [`mod@slice`] tells of. What a request goes by at each step is the partition's [`Route`].
+//! - [`placement`] chooses the primaries of a new ring, from fair shares (`share`) and weighted rendezvous hashing
+//!   (`rendezvous`).
+//! - [`mod@assign`] computes the target of a rebalance, and [`change`] moves partitions to it through the phases in
+//!   [`mod@slice`].
+//! - [`preference`] and [`route`] give the order in which a request contacts replicas.
 
 pub mod assign;
 pub mod change;
@@ -32,83 +31,70 @@ pub use preference::PreferenceList;
 pub use route::Route;
 pub use slice::{Motion, Slice};
 
-/// Partitions of a new cluster.
 pub const PARTITIONS_DEFAULT: u32 = 256;
-/// The most partitions a cluster may have.
 pub const PARTITIONS_MAX: u32 = 1 << 16;
-/// Owners of each partition in a new cluster.
+/// The default replication factor.
 pub const REPLICATION_DEFAULT: u8 = 3;
 
-/// A member of the cluster, as the ring knows it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// Its data directory. What the ring names.
+    /// The ID of the member's data directory.
     pub store: StoreId,
-    /// The node that serves this store.
     pub node: NodeId,
-    /// Where others reach it: `host:port`, resolved again at each reconnect.
+    /// `host:port`, resolved again on each reconnect.
     pub address: String,
-    /// Members of one zone fail together; owners are spread over zones.
+    /// The failure domain. A partition's primaries are spread across zones.
     pub zone: String,
-    /// Its share of the partitions, relative to the others'. Zero owns nothing.
+    /// The relative share of partitions. Zero means none.
     pub weight: u32,
-    /// Whether it may be asked to hold something in place of an owner.
     #[serde(default)]
     pub stands_in: StandIn,
 }
 
-/// Whether a member stands in for owners that are down.
+/// Whether a member serves as a fallback for primaries that are down.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StandIn {
-    /// When it is its turn.
+    /// In its normal rendezvous position.
     #[default]
     InTurn,
-    /// When nobody else can: it is leaving.
+    /// Only as a last resort, because the member is leaving.
     Last,
-    /// Not any more. It leaves, no partition names it, and it is to say that it holds nothing: it takes nothing either.
+    /// Never: the member is leaving, no partition lists it, and it must become and stay empty.
     Never,
 }
 
-/// Who owns what, at one epoch.
+/// The members and the partition assignment at one epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ring {
-    /// Its age.
     pub epoch: Epoch,
-    /// Owners of each partition.
+    /// The replication factor.
     pub replication: u8,
-    /// All members, by store.
+    /// Sorted by store.
     members: Vec<Member>,
-    /// For each partition who has it, as indices into `members`.
+    /// One per partition, with indices into `members`.
     slices: Vec<Slice<u16>>,
 }
 
-/// Why there can be no such ring.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RingError {
-    /// Q must be a power of two, at most [`PARTITIONS_MAX`].
     #[error("{0} partitions: must be a power of two from 1 to {PARTITIONS_MAX}")]
     Partitions(u32),
-    /// Replication must be at least one.
     #[error("replication is 0: must be at least 1")]
     Replication,
-    /// A cluster has at least one member that may own something.
     #[error("no member has a weight above 0")]
     NoMembers,
-    /// More members than the ring can index.
     #[error("{0} members: the ring holds at most 65535")]
     TooManyMembers(usize),
-    /// Two members claim one store.
     #[error("two members have store {0}")]
     DuplicateStore(StoreId),
-    /// A partition names a member that is not there, names one twice, or has no owner.
-    #[error("partition {0} cannot have these owners")]
+    #[error("partition {0} has no primaries, or lists an unknown or duplicate member")]
     Owners(Partition),
 }
 
 impl Ring {
-    /// A ring over `members`, placed from nothing. A cluster smaller than `replication` has that many owners for each
-    /// partition: the ring never names a store twice.
+    /// Builds a new ring by initial placement. With fewer members than `replication`, each partition has one primary
+    /// per member.
     pub fn new(epoch: Epoch, partitions: u32, replication: u8, members: Vec<Member>) -> Result<Ring, RingError> {
         if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
             return Err(RingError::Partitions(partitions));
@@ -121,7 +107,7 @@ impl Ring {
         Ok(Ring { epoch, replication, members, slices })
     }
 
-    /// A ring with these owners; `slices` names members by their number in `members`.
+    /// Builds a ring from an existing assignment. `slices` holds indices into `members`.
     pub fn of(epoch: Epoch, replication: u8, members: Vec<Member>, slices: &[Slice<u16>]) -> Result<Ring, RingError> {
         let partitions = slices.len() as u32;
         if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
@@ -141,44 +127,41 @@ impl Ring {
         Ok(Ring { epoch, replication, members, slices })
     }
 
-    /// Q.
     pub fn partitions(&self) -> u32 {
         self.slices.len() as u32
     }
 
-    /// The partition of a key.
     pub fn partition_of(&self, key: &Key) -> Partition {
         key.token().partition(self.partitions())
     }
 
-    /// The owners of a partition that are read from, in the order of their places.
+    /// The primaries that serve reads, in preference order.
     pub fn owners(&self, partition: Partition) -> impl ExactSizeIterator<Item = &Member> + Clone {
         self.members_of(&self.numbered(partition).owners)
     }
 
-    /// While a partition changes hands, the other owners that a write must reach, in the order of their places.
+    /// During a transfer, the second set of primaries that writes must reach, in preference order.
     pub fn others(&self, partition: Partition) -> impl ExactSizeIterator<Item = &Member> + Clone {
         self.members_of(self.numbered(partition).others())
     }
 
-    /// Whether `store` has a place among the first `n` of a partition, on either side if it changes hands.
+    /// Whether `store` is among a partition's first `n` primaries, in either set during a transfer.
     pub fn owns(&self, store: StoreId, partition: Partition, n: u8) -> bool {
         let mut places = self.owners(partition).take(n as usize).chain(self.others(partition).take(n as usize));
         places.any(|m| m.store == store)
     }
 
-    /// Who has a partition.
     pub fn slice(&self, partition: Partition) -> Slice {
         let store = |&number: &u16| Some(self.members[number as usize].store);
-        self.numbered(partition).rename(store).expect("the ring knows whom it names")
+        self.numbered(partition).rename(store).expect("slices refer only to ring members")
     }
 
-    /// When the owners of a partition, or their motion, last changed.
+    /// The epoch in which the partition's primaries or transfer phase last changed.
     pub fn since(&self, partition: Partition) -> Epoch {
         self.numbered(partition).since
     }
 
-    /// Every partition's slice, by the members' numbers in [`Ring::members`].
+    /// Every partition's slice, with indices into [`Ring::members`].
     pub fn slices(&self) -> &[Slice<u16>] {
         &self.slices
     }
@@ -191,33 +174,31 @@ impl Ring {
         numbers.iter().map(|&number| &self.members[number as usize])
     }
 
-    /// All members, by store.
+    /// All members, sorted by store.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The member with this store.
     pub fn member(&self, store: StoreId) -> Option<&Member> {
         self.members.binary_search_by_key(&store, |m| m.store).ok().map(|i| &self.members[i])
     }
 
-    /// Whether a store stands in for owners that are down. One that is no member is not asked.
+    /// A store's fallback status; the default for a store that is not a member.
     pub fn stands_in(&self, store: StoreId) -> StandIn {
         self.member(store).map_or(StandIn::InTurn, |member| member.stands_in)
     }
 
-    /// The member that is this node.
     pub fn node(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|m| m.node == node)
     }
 
-    /// The node that serves a store; node 0, which no configuration may name, for a store that is no member any more.
+    /// The node that serves `store`, or the reserved node ID 0 if the store is not a member.
     pub fn node_of(&self, store: StoreId) -> NodeId {
         self.member(store).map_or(NodeId(0), |m| m.node)
     }
 }
 
-/// The members by store, if they can be a ring's.
+/// Validates the members and sorts them by store.
 fn sorted(replication: u8, mut members: Vec<Member>) -> Result<Vec<Member>, RingError> {
     if replication == 0 {
         return Err(RingError::Replication);

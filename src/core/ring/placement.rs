@@ -1,31 +1,29 @@
-//! Which members own a partition of a new ring.
+//! Initial placement: the primaries of each partition in a new ring.
 //!
-//! Plain rendezvous hashing leaves loads to chance: of 256 partitions some node of ten would own a fifth too many. Here
-//! every member first gets a *quota*, its fair share of all places (`share`), and each partition then takes the members
-//! that rank highest in its rendezvous order (`rendezvous`) and have quota left: consistent hashing with bounded loads
-//! (Mirrokni, Thorup and Zadimoghaddam, 2016), with no slack in the bounds.
+//! Plain rendezvous hashing balances poorly: with 256 partitions, one node in ten would get a fifth too many. Instead
+//! each member gets a *quota*, its fair share of all replicas (`share`), and each partition takes the highest-ranked
+//! members (`rendezvous`) that have quota left. This is consistent hashing with bounded loads (Mirrokni, Thorup and
+//! Zadimoghaddam, 2016) with no slack in the bounds.
 //!
-//! Promised, for every input:
-//! - The owners of a partition are distinct, and lie in distinct zones if there are zones enough; otherwise every zone
-//!   has as many of them as any other, give or take one, unless it has no more members.
-//! - Every member owns its fair share, give or take one replica. Fair is in proportion to weight as far as the zone
-//!   rule and "no store twice" allow: the only node of one of three zones owns everything, whatever its weight. A
-//!   zone's share likewise. Weight 0 owns nothing.
-//! - The first n places of a partition are spread over zones as evenly as n owners can be.
-//! - The same members give the same owners, on every machine and in whatever order they are named.
+//! Guarantees:
+//! - A partition's primaries are distinct, and in distinct zones if there are enough zones. Otherwise every zone has
+//!   the same number of them, within one, unless it runs out of members.
+//! - Every member and every zone holds its fair share, within one replica. Shares follow weights as far as the zone
+//!   rule allows, and no store holds a partition twice: the only node in one of three zones holds everything, whatever
+//!   its weight. A member of weight 0 holds nothing.
+//! - The first n positions of a partition are spread over zones as evenly as possible.
+//! - The result depends only on the set of members, not on their order or on the machine.
 //!
-//! Not promised: that each *place* is even (who comes first is rendezvous' choice, so the loads of a bucket with n
-//! below the replication are even by statistics only), and that few replicas move when members change. Rendezvous keeps
-//! most where they are, but quotas are exact and given out partition by partition, so one who leaves also shifts some
-//! that it did not own. Tests bound that (`a_leaver_moves_little_more_than_its_own`); a ring that changes starts from the
-//! owners that there are instead and moves the fewest ([`assign`](mod@super::assign)).
+//! Individual positions are balanced only statistically, which affects buckets whose n is below the replication factor.
+//! Movement is not minimal either: quotas are exact, so removing a member also shifts some replicas that it did not
+//! hold. An existing ring is therefore rebalanced by [`assign`](mod@super::assign), which moves the fewest replicas.
 
 use super::super::id::Partition;
 use super::Member;
 use super::rendezvous::{Rank, rank};
-use super::share::{Fair, UNIT, fair};
+use super::share::{FairShares, UNIT, fair};
 
-/// For each partition the owners in the order of their places, as indices into `members` (sorted by store).
+/// Returns each partition's primaries in preference order, as indices into `members` (sorted by store).
 pub(super) fn place(partitions: u32, replication: u8, members: &[Member]) -> Vec<Vec<u16>> {
     let fair = fair(partitions, replication, members);
     let replicas_free = fair.replicas - fair.zones.iter().map(|zone| zone.least).sum::<usize>();
@@ -33,26 +31,26 @@ pub(super) fn place(partitions: u32, replication: u8, members: &[Member]) -> Vec
     (0..partitions).map(|p| owners(p as u16, partitions - p, replicas_free, &mut zones, members)).collect()
 }
 
-/// The members that fail together, and what they are yet to own.
+/// A zone's remaining quotas.
 struct Zone {
-    /// Its members that may own something.
+    /// The members that have a weight.
     owners: Vec<Owner>,
-    /// How many replicas of *every* partition lie here.
+    /// The number of replicas of *every* partition in this zone.
     replicas_fixed: usize,
-    /// How many partitions are yet to put one more replica here.
+    /// How many more partitions must place one extra replica here.
     extra_left: u32,
 }
 
 #[derive(Clone, Copy)]
 struct Owner {
     index: u16,
-    /// How many partitions it is yet to own.
+    /// The remaining quota.
     left: u32,
 }
 
-/// Gives each member its quota: its share, rounded.
-fn zones_with_quotas(partitions: u32, fair: Fair) -> Vec<Zone> {
-    // Rounding the running sum keeps each quota, and each zone's sum of quotas, within one of its share.
+/// Rounds each member's share to its quota.
+fn zones_with_quotas(partitions: u32, fair: FairShares) -> Vec<Zone> {
+    // Rounding the running sum keeps each quota, and each zone's total, within one of its share.
     let mut running = 0;
     let mut round = |share: u64| {
         let before = (running + UNIT / 2) / UNIT;
@@ -68,12 +66,12 @@ fn zones_with_quotas(partitions: u32, fair: Fair) -> Vec<Zone> {
     zones.collect()
 }
 
-/// The owners of partition `p`, the first of `partitions_left` that have none yet; takes them from the quotas.
+/// Chooses the primaries of partition `p`, the first of `partitions_left` unplaced ones, and charges their quotas.
 ///
-/// This never runs into a dead end. With r partitions left no zone has more than r extra replicas left and no member
-/// more than r places. Those that have exactly r must be taken now, and are: as all quotas together are just what the r
-/// partitions need, there are never more such than places, and never fewer candidates than places (Gale and Ryser's
-/// theorem on 0-1 matrices, for columns that differ by at most one).
+/// This cannot fail. With r partitions left, no zone has more than r extra replicas left and no member a quota above r.
+/// Those at exactly r are chosen first. The quotas sum to exactly what r partitions need, so there are never more such
+/// members than positions, and never fewer candidates than positions (the Gale–Ryser theorem on 0-1 matrices, for
+/// columns that differ by at most one).
 fn owners(p: u16, partitions_left: u32, replicas_free: usize, zones: &mut [Zone], members: &[Member]) -> Vec<u16> {
     let partition = Partition(p);
     let mut candidates: Vec<Vec<(bool, Rank, usize)>> = zones
@@ -88,7 +86,7 @@ fn owners(p: u16, partitions_left: u32, replicas_free: usize, zones: &mut [Zone]
         })
         .collect();
 
-    // The free replicas go to the zones whose next candidate ranks highest.
+    // The extra replicas go to the zones whose next candidate ranks highest.
     let mut extra: Vec<(bool, Rank, usize)> = zones
         .iter()
         .enumerate()
@@ -103,7 +101,7 @@ fn owners(p: u16, partitions_left: u32, replicas_free: usize, zones: &mut [Zone]
         candidates[z].truncate(zone.replicas_fixed + usize::from(takes_extra));
     }
 
-    // Best of each zone first, then second best of each: so any first n places are spread as well as n can be.
+    // Each zone's best member first, then each zone's second best, so that every prefix is spread over zones.
     let mut places: Vec<(usize, Rank, u16)> = Vec::with_capacity(candidates.iter().map(Vec::len).sum());
     for (zone, mut chosen) in zones.iter_mut().zip(candidates) {
         chosen.sort_unstable_by_key(|&(_, rank, _)| rank);

@@ -49,7 +49,7 @@ proptest! {
             prop_assert_eq!(owners.len(), able.min(replication as usize));
             prop_assert_eq!(owners.iter().collect::<BTreeSet<_>>().len(), owners.len());
             prop_assert!(owners.iter().all(|&i| members[i as usize].weight > 0));
-            // Of any first n places no zone has two more than another that has members left.
+            // In every prefix, no zone has two more primaries than a zone with unused members.
             let mut used: BTreeMap<&str, usize> = zone_sizes.keys().map(|&zone| (zone, 0)).collect();
             for &i in &owners {
                 *used.get_mut(members[i as usize].zone.as_str()).unwrap() += 1;
@@ -60,7 +60,7 @@ proptest! {
         }
     }
 
-    /// With one zone for each member the zone rule allows everything, and the fair share has a simple form.
+    /// With one member per zone the zone rule never binds, so the fair share has a closed form.
     #[test]
     fn loads_are_fair(weights in proptest::collection::vec(1u32..20, 1..20), replication in 1u8..6, bits in 0u32..9) {
         let members = members(&weights.iter().enumerate().map(|(i, &w)| (i as u8, w)).collect::<Vec<_>>());
@@ -77,8 +77,7 @@ proptest! {
         }
     }
 
-    /// Whoever owns more for its weight than another, by more than rounding, does so because the zone rule forces it
-    /// to, or forbids the other to own more.
+    /// If one member holds more per weight than another, beyond rounding, the zone rule must force it.
     #[test]
     fn loads_are_fair_within_and_between_zones(members in some_members(), replication in 1u8..8, bits in 0u32..8) {
         let partitions = 1u32 << bits;
@@ -100,7 +99,7 @@ proptest! {
                 }
             }
         }
-        // Deal out one partition's replicas round by round: who is dealt to in a broken-off last round may do without.
+        // Deal one partition's replicas to the zones in rounds. A replica from an incomplete last round is optional.
         let (mut left, mut least) = (placed[0].len(), 0);
         loop {
             let takers = zones.values().filter(|zone| zone.0 > least).count();
@@ -130,8 +129,8 @@ proptest! {
         prop_assert_eq!(ring(32, 3, &members), ring(32, 3, &shuffled));
     }
 
-    /// What the quotas cost: up to 30 equal nodes, one that leaves moves what it owned and at most a twentieth of all
-    /// replicas besides (measured: 1 % with 6 nodes, 2 % with 15, 4 % with 30).
+    /// The cost of exact quotas: with up to 30 equal nodes, a leave moves that node's replicas plus at most 5% of all
+    /// replicas (measured: 1% with 6 nodes, 2% with 15, 4% with 30).
     #[test]
     fn a_leaver_moves_little_more_than_its_own(nodes in 4usize..=30, gone in 0usize..30) {
         let (members, gone) = (even(nodes, nodes as u8), gone % nodes);

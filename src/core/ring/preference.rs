@@ -1,28 +1,25 @@
-//! The order in which a key's replicas are asked.
+//! Preference lists: the order in which a key's replicas are contacted.
 //!
-//! First the primaries, the owners in the order of their places. If one of them is down, a fallback stands in for it:
-//! an owner beyond the bucket's n if there is one, since it holds the partition for other buckets anyway, then all
-//! other members in the partition's rendezvous order. As that order is the partition's own, a dead node's load spreads
-//! over all others instead of falling on one neighbour. Zones play no part among fallbacks: a hint is on its way home,
-//! not a replica to stay.
+//! The primaries come first. If one is down, a fallback replaces it: a primary beyond the bucket's n if there is one,
+//! because it already holds the partition for other buckets, and then the other members in the partition's rendezvous
+//! order. Each partition has its own order, so a failed node's load spreads over all the others. Fallback order ignores
+//! zones, because hints are temporary.
 
 use super::super::id::{Partition, StoreId};
 use super::rendezvous::{Rank, rank};
 use super::{Member, Ring, Route, Slice, StandIn};
 
-/// Whom to ask for a key: its owners in the order of their places, then everybody else.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PreferenceList {
-    /// The first n owners.
+    /// The first n primaries, in preference order.
     pub primaries: Vec<StoreId>,
-    /// All other members, in the order in which they stand in. Owners beyond n come first: they hold the partition
-    /// anyway.
+    /// The other members in fallback order, starting with the primaries beyond n.
     pub fallbacks: Vec<StoreId>,
 }
 
 impl Ring {
-    /// The preference list of a partition for a bucket with `n` replicas. It names every member that is not draining; a request
-    /// needs mostly [`Ring::primaries`] alone.
+    /// The preference list of a partition for a bucket with `n` replicas. Omits draining members. Most requests need
+    /// only the cheaper [`Ring::primaries`].
     pub fn preference(&self, partition: Partition, n: u8) -> PreferenceList {
         PreferenceList {
             primaries: self.primaries(partition, n).collect(),
@@ -30,19 +27,17 @@ impl Ring {
         }
     }
 
-    /// The first `n` owners of a partition that are read from, in the order of their places; fewer if it has fewer. Costs
-    /// nothing.
+    /// Up to `n` of the primaries that serve reads, in preference order. Does not allocate.
     pub fn primaries(&self, partition: Partition, n: u8) -> impl ExactSizeIterator<Item = StoreId> + Clone {
         self.owners(partition).take(n as usize).map(|member| member.store)
     }
 
-    /// Who stands in when one of the first `n` owners is down, most suitable first. See [`Route::fallbacks`].
+    /// See [`Route::fallbacks`].
     pub fn fallbacks(&self, partition: Partition, n: u8) -> impl Iterator<Item = StoreId> {
         self.route(partition).fallbacks(n).collect::<Vec<_>>().into_iter()
     }
 
-    /// What requests of a partition go by. Ranks all members once: a few microseconds for ten members, a hundred for a
-    /// thousand.
+    /// Computes a partition's route. Ranks every member: a few microseconds for ten members, a hundred for a thousand.
     pub fn route(&self, partition: Partition) -> Route {
         let Slice { owners, motion, draining, since } = self.slice(partition);
         let others = motion.map_or(vec![], |motion| motion.others().to_vec());
@@ -88,7 +83,7 @@ mod tests {
             }
         }
 
-        /// Whoever else comes or goes, two fallbacks keep their sequence.
+        /// Two fallbacks keep their relative order when another member leaves.
         #[test]
         fn fallbacks_keep_their_sequence(count in 5u128..15, gone in 0usize..15) {
             let members: Vec<Member> = (1..=count).map(|i| member(i, "z", 1)).collect();
@@ -105,7 +100,7 @@ mod tests {
         }
     }
 
-    /// 1,000 partitions of one dead node, eight others to stand in: 125 each, standard deviation 10.5.
+    /// The first fallbacks of 1,024 partitions are spread evenly, within five standard deviations.
     #[test]
     fn a_dead_node_s_load_spreads_over_all_others() {
         let members: Vec<Member> = (1..=9).map(|i| member(i, "z", 1)).collect();
@@ -119,11 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_stands_in_last_and_then_not_at_all() {
+    fn leaving_member_is_the_last_fallback_and_then_none() {
         let with = |stands_in| {
             let mut members: Vec<Member> = (1..=5).map(|i| member(i, "z", 1)).collect();
             members[4] = Member { weight: 0, stands_in, ..members[4].clone() };
-            // A guest stands in before it.
+            // A guest ranks before a leaving member.
             members[3].weight = 0;
             ring(16, 2, &members)
         };

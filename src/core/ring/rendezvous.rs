@@ -1,13 +1,12 @@
-//! Weighted rendezvous hashing: every partition ranks all members in an order of its own.
+//! Weighted rendezvous hashing: each partition ranks all members in its own order.
 //!
-//! For each partition the members run a race. A member's time is `−log2(u) / weight`, where `u`, uniform between 0 and
-//! 1, is a hash of the partition and the store. Such times are exponentially distributed with the weight as rate, so a
-//! member comes first with probability `weight / sum of weights`, and among those behind it the same holds again. A
-//! time depends on nobody else: who joins is inserted into each order, who leaves is cut out of it, and the others keep
-//! their sequence.
+//! A member's score for a partition is `−log2(u) / weight`, where `u` in (0, 1) is a hash of the partition and the
+//! store; the lowest score ranks first. Scores are exponentially distributed with the weight as the rate, so a member
+//! ranks first with probability `weight / sum of weights`, and likewise among the rest. A score does not depend on
+//! other members, so a join or leave keeps their relative order.
 //!
-//! Every node must see the same order, whatever its processor and its mathematics library: floating-point logarithms
-//! may differ in the last digit, so the logarithm here is made of integers.
+//! Every node must compute the same order. Floating-point logarithms can differ between platforms in the last digit, so
+//! the logarithm uses integer arithmetic.
 //!
 //! Thaler and Ravishankar, "Using Name-Based Mappings to Increase Hit Rates", IEEE/ACM Transactions on Networking 6
 //! (1998); the weights are the logarithmic method of Schindelhauer and Schomaker, "Weighted Distributed Hash Tables",
@@ -18,18 +17,17 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::super::id::{Partition, StoreId};
 use super::Member;
 
-/// Where a member stands in a partition's order: the smallest comes first. Members of weight 0 come after all others,
-/// as if they had weight 1 among themselves.
+/// A member's sort key for one partition, smallest first. Members of weight 0 rank after all others, and among
+/// themselves as if they had weight 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
     weightless: bool,
-    /// In units of 2^−([`FRACTION_BITS`] + [`WEIGHT_BITS`]).
+    /// The score, in units of 2^−([`FRACTION_BITS`] + [`WEIGHT_BITS`]).
     time: u128,
     /// Breaks ties.
     store: StoreId,
 }
 
-/// The rank of a member in the order of `partition`.
 pub(super) fn rank(partition: Partition, member: &Member) -> Rank {
     let mut bytes = [0; 18];
     bytes[..2].copy_from_slice(&partition.0.to_be_bytes());
@@ -42,20 +40,20 @@ pub(super) fn rank(partition: Partition, member: &Member) -> Rank {
     }
 }
 
-/// Bits behind the point of [`negative_log2`]. The winner among 65,535 members has a logarithm of about 2^−16, so 24
-/// significant bits are left even there.
+/// Fractional bits of [`negative_log2`]. The best of 65,535 members has a logarithm of about 2^−16, which leaves 24
+/// significant bits.
 const FRACTION_BITS: u32 = 40;
-/// Room for dividing by a weight without losing what tells two members apart.
+/// Extra precision for the division by a weight.
 const WEIGHT_BITS: u32 = u32::BITS;
 
 /// `−log2(hash / 2^64)` in units of 2^−[`FRACTION_BITS`], rounded up: above 0, at most 64. The hash 0 counts as 1.
 ///
-/// The integer part counts leading zeros. The fraction comes bit by bit: squaring a number doubles its logarithm, so
-/// the square of the mantissa reaches 2 exactly if the next bit is 1.
+/// The integer part is the count of leading zeros. The fraction is computed bit by bit: squaring doubles a logarithm,
+/// so the squared mantissa reaches 2 exactly if the next bit is 1.
 fn negative_log2(hash: u64) -> u64 {
     let hash = hash.max(1);
     let zeros = hash.leading_zeros();
-    // From 1 to below 2, with 63 bits behind the point.
+    // In [1, 2), with 63 fractional bits.
     let mut mantissa = hash << zeros;
     let mut fraction = 0;
     for _ in 0..FRACTION_BITS {
@@ -75,7 +73,7 @@ mod tests {
 
     const ONE: u64 = 1 << FRACTION_BITS;
 
-    /// The float's own error near `u = 1` is that of turning the hash into a float.
+    /// Near `u = 1`, this reference loses precision when it converts the hash to a float.
     fn float_negative_log2(hash: u64) -> f64 {
         -(hash.max(1) as f64 / 2f64.powi(64)).ln() / std::f64::consts::LN_2
     }
@@ -89,12 +87,12 @@ mod tests {
         }
 
         #[test]
-        fn a_larger_hash_is_never_slower(a: u64, b: u64) {
+        fn a_larger_hash_never_ranks_lower(a: u64, b: u64) {
             prop_assert!(negative_log2(a.max(b)) <= negative_log2(a.min(b)));
         }
 
         #[test]
-        fn more_weight_is_never_slower(partition: u16, store: u128, weight in 1u32..u32::MAX) {
+        fn more_weight_never_ranks_lower(partition: u16, store: u128, weight in 1u32..u32::MAX) {
             let with = |weight| rank(Partition(partition), &member(store, "z", weight));
             prop_assert!(with(weight + 1) <= with(weight));
             prop_assert!(with(weight) < with(0));
@@ -110,7 +108,7 @@ mod tests {
         assert_eq!(negative_log2(u64::MAX), 1, "above 0, so that a weight always tells");
     }
 
-    /// 20,000 races: the standard deviation of a count is at most 71, so five of them are 355.
+    /// Over 20,000 partitions a count's standard deviation is at most 71; the tolerance is five times that.
     #[test]
     fn members_win_in_proportion_to_weight() {
         let members = [member(1, "a", 1), member(2, "b", 2), member(3, "c", 3), member(4, "d", 4), member(5, "e", 0)];
@@ -125,7 +123,7 @@ mod tests {
         assert_eq!(wins[4], 0);
     }
 
-    /// A change of this order would move every cluster's replicas and hide its hints.
+    /// Changing this order would move every cluster's replicas and strand its hints.
     #[test]
     fn order_is_fixed_for_ever() {
         let members: Vec<Member> = (1..=6).map(|i| member(i, "z", i as u32 % 4)).collect();

@@ -1,41 +1,40 @@
-//! What a request of one partition goes by.
+//! The routing information for one partition.
 
 use crate::core::id::{Epoch, Partition, StoreId};
 
-/// Whom a request of a partition concerns, at one age of it.
+/// The stores that a request for a partition involves, at one epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Route {
-    /// Which one.
     pub partition: Partition,
-    /// Its age, which every message of the request carries.
+    /// The epoch of the partition's last change. Every message of the request carries it.
     pub since: Epoch,
-    /// Who is read from and mints, in the order of their places.
+    /// The primaries that serve reads and assign dots, in preference order.
     pub owners: Vec<StoreId>,
-    /// While the partition changes hands, the other owners: a write needs its quorum among them as well. Else none.
+    /// During a transfer, the second set of primaries, in which a write also needs a quorum. Otherwise empty.
     pub others: Vec<StoreId>,
-    /// Members that have no place, in the order in which they stand in: those who leave come last. Those that drain the partition, or
-    /// are about to be gone, are not among them.
+    /// The other members in fallback order, leaving members last. Excludes stores that are draining this partition or
+    /// are about to leave the ring.
     pub strangers: Vec<StoreId>,
 }
 
 impl Route {
-    /// The first `n` of those who are read from; fewer if there are fewer.
+    /// Up to `n` of the primaries that serve reads.
     pub fn owners(&self, n: u8) -> &[StoreId] {
         &self.owners[..self.owners.len().min(n as usize)]
     }
 
-    /// The first `n` of the other owners; none at rest.
+    /// Up to `n` of the second set of primaries.
     pub fn others(&self, n: u8) -> &[StoreId] {
         &self.others[..self.others.len().min(n as usize)]
     }
 
-    /// Whether a store is among the first `n` on either side.
+    /// Whether `store` is among the first `n` of either set.
     pub fn is_owner(&self, store: StoreId, n: u8) -> bool {
         self.owners(n).contains(&store) || self.others(n).contains(&store)
     }
 
-    /// Who stands in when one of the first `n` is down, most suitable first: owners of further places, since they hold the
-    /// partition anyway, then everybody else.
+    /// The fallbacks for a bucket with `n` replicas, best first. Primaries beyond `n` lead, because they already hold
+    /// the partition.
     pub fn fallbacks(&self, n: u8) -> impl Iterator<Item = StoreId> {
         let beyond_n = self.owners.iter().chain(&self.others).copied().filter(move |&store| !self.is_owner(store, n));
         let beyond_n = beyond_n.enumerate().filter(move |&(i, store)| {

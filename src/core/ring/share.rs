@@ -1,52 +1,50 @@
-//! How many replicas each member should own: the fairest shares that the zones allow.
+//! Fair shares: how many replicas each member should hold, given weights and zones.
 //!
-//! Every zone gives each partition as many owners as any other zone, give or take one, until it has no more members.
-//! Within that, shares follow weights. But a member can own a partition only once, and a zone may be bound to hold so
-//! many of each partition's replicas, no more and no less. So shares are found like the levels of connected vessels:
-//! what a full vessel cannot take is spread over the others, in proportion to their weights again.
+//! The *zone rule* gives each zone the same number of a partition's replicas, within one, unless a zone runs out of
+//! members. Subject to that, shares are proportional to weights. A member can hold a partition only once and a zone has
+//! lower and upper bounds, so shares are computed by water-filling: what one member or zone cannot take is spread over
+//! the others by weight.
 //!
-//! Shares are fractions. That whole replicas can follow them, every member's share rounded up or down, is certain: the
-//! shares themselves, each partition divided alike, are an assignment in fractions, and where a flow network with whole
-//! capacities has any flow it has one in whole units.
+//! Shares are fractional. An assignment that rounds each share up or down always exists: the shares are a feasible
+//! fractional flow, and a network with integer capacities then also has an integral one.
 
 use std::collections::BTreeMap;
 
 use super::Member;
 
-/// One replica. Shares are integers, so that they are the same on every machine; they are exact to two units.
+/// One replica in fixed point. Integer arithmetic gives the same shares on every machine, accurate to two units.
 pub(super) const UNIT: u64 = 1 << 32;
 
-/// What the zones ask of each partition, and what is fair under that.
-pub(super) struct Fair {
-    /// Owners of each partition: the replication, or all members that may own if those are fewer.
+/// The per-zone bounds and fair shares of a cluster.
+pub(super) struct FairShares {
+    /// Replicas per partition: the replication factor, or the number of members with a weight if that is lower.
     pub replicas: usize,
-    /// By name.
+    /// Sorted by zone name.
     pub zones: Vec<FairZone>,
 }
 
-/// Members that fail together.
 pub(super) struct FairZone {
-    /// Those that may own something, as indices into the members.
+    /// Indices of the zone's members that have a weight.
     pub members: Vec<u16>,
-    /// Of every partition no fewer replicas lie here.
+    /// The minimum number of each partition's replicas in this zone.
     pub least: usize,
-    /// Of every partition no more replicas lie here: `least`, or one more.
+    /// The maximum: `least` or `least + 1`.
     pub most: usize,
-    /// What the zone should own, in [`UNIT`]s.
+    /// The zone's share, in [`UNIT`]s.
     pub share: u64,
-    /// What each of `members` should own, in [`UNIT`]s; their sum is the zone's.
+    /// The share of each of `members`, in [`UNIT`]s. They sum to `share`.
     pub shares: Vec<u64>,
 }
 
-/// Groups the members by zone and gives each its share of `partitions` times `replication` replicas.
-pub(super) fn fair(partitions: u32, replication: u8, members: &[Member]) -> Fair {
+/// Groups the members by zone and divides `partitions * replication` replicas among them.
+pub(super) fn fair(partitions: u32, replication: u8, members: &[Member]) -> FairShares {
     let mut by_zone: BTreeMap<&str, Vec<u16>> = BTreeMap::new();
     for (i, member) in members.iter().enumerate().filter(|(_, m)| m.weight > 0) {
         by_zone.entry(&member.zone).or_default().push(i as u16);
     }
     let sizes: Vec<usize> = by_zone.values().map(Vec::len).collect();
     let replicas = usize::from(replication).min(sizes.iter().sum());
-    // Every zone gives `level` owners, and some of the larger ones give one more.
+    // Every zone holds `level` replicas of a partition, and some of the larger zones hold one more.
     let filled = |level: usize| sizes.iter().map(|&size| size.min(level)).sum::<usize>();
     let level = (0..=replicas).rev().find(|&level| filled(level) <= replicas).unwrap_or(0);
     let level_most = if filled(level) == replicas { level } else { level + 1 };
@@ -68,27 +66,23 @@ pub(super) fn fair(partitions: u32, replication: u8, members: &[Member]) -> Fair
         let (least, most) = (members.len().min(level), members.len().min(level_most));
         FairZone { least, most, share, shares: divide(share, &claims), members }
     });
-    Fair { replicas, zones: zones.collect() }
+    FairShares { replicas, zones: zones.collect() }
 }
 
-/// One who takes part in a division.
+/// A weighted claim on a total, with inclusive bounds.
 #[derive(Clone, Copy, Debug)]
 struct Claim {
-    /// The share it would have of an unbounded division, relative to the others'.
     weight: u64,
-    /// It gets no less.
     least: u64,
-    /// It gets no more.
     most: u64,
 }
 
-/// Divides `total` among the claims in proportion to their weights, as far as their bounds allow. The parts sum to
-/// exactly `total` and each lies less than 1 from its exact share. `total` must lie between the sums of the bounds;
-/// weights are above 0.
+/// Divides `total` among the claims in proportion to their weights, within their bounds. The parts sum to `total`, and
+/// each is within 1 of its exact share. `total` must lie between the sums of the bounds, and weights must be positive.
 ///
-/// Each round divides what is left among those who are not settled. Those whose part is out of bounds would, moved to
-/// the bound, take from the others or give to them; the direction that prevails over all of them is certain to stay, so
-/// those are settled. (The rule by which CSS flexible boxes are sized, W3C CSS Flexible Box Layout, 9.7.)
+/// Each round divides the remainder among the unsettled claims and then fixes the violations of whichever bound is
+/// violated more in total, since those stay violated. (The rule that sizes CSS flex items: W3C CSS Flexible Box Layout,
+/// 9.7.)
 fn divide(total: u64, claims: &[Claim]) -> Vec<u64> {
     let mut settled: Vec<Option<u64>> = vec![None; claims.len()];
     loop {
@@ -98,7 +92,7 @@ fn divide(total: u64, claims: &[Claim]) -> Vec<u64> {
         if weights == 0 {
             return settled.into_iter().flatten().collect();
         }
-        // Everything times `weights`, to stay exact.
+        // Scaled by `weights` to stay exact.
         let part = |claim: &Claim| u128::from(claim.weight) * u128::from(left);
         let too_little = |claim: &Claim| (u128::from(claim.least) * weights).saturating_sub(part(claim));
         let too_much = |claim: &Claim| part(claim).saturating_sub(u128::from(claim.most) * weights);
@@ -138,8 +132,8 @@ mod tests {
     }
 
     proptest! {
-        /// The shares are the only ones of the form clamp(weight × level): whoever has more per weight than another is
-        /// at its lower bound, or the other at its upper one.
+        /// The parts have the form clamp(weight × level): if one claim has more per weight than another, it is at its
+        /// lower bound or the other is at its upper bound.
         #[test]
         fn is_level((claims, total) in claims_and_total()) {
             let parts = divide(total, &claims);

@@ -1,16 +1,16 @@
-//! One partition: who has it, and where it is going.
+//! The assignment of one partition, including any transfer in progress.
 //!
-//! A partition changes hands in steps, each of them a new epoch of the ring:
+//! A partition moves in phases, each in a new ring epoch:
 //!
-//! | | `owners` | the others | reads | writes |
+//! | phase | `owners` | others | reads go to | writes go to |
 //! |---|---|---|---|---|
-//! | at rest | old | | owners | owners |
-//! | [`Motion::Pending`] | old | new, arriving | owners | both, a quorum in each |
-//! | [`Motion::Switched`] | new | old, departing | owners | both, a quorum in each |
-//! | at rest, with `draining` | new | | owners | owners |
+//! | stable | old | | `owners` | `owners` |
+//! | [`Motion::Pending`] | old | new, arriving | `owners` | both sets, with a quorum in each |
+//! | [`Motion::Switched`] | new | old, departing | `owners` | both sets, with a quorum in each |
+//! | stable, with `draining` | new | | `owners` | `owners` |
 //!
-//! So `owners` are always those who are read from, and who mint dots. What lies between the steps (who must have acknowledged,
-//! who must hold what) is decided with the ring changes.
+//! `owners` are always the primaries that serve reads and assign dots. The conditions for entering each phase are in
+//! [`change`](super::change).
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
@@ -20,31 +20,31 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::core::id::{Epoch, StoreId};
 
-/// Who has a partition. Members are named by their stores; inside a ring and in records by their number in its list.
+/// The replicas of a partition. `M` is a store ID or, inside a ring or record, an index into its member list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Slice<M = StoreId> {
-    /// Who is read from, in the order of their places.
+    /// The primaries that serve reads, in preference order.
     pub owners: Vec<M>,
-    /// While it changes hands: the other owners that a write must reach.
+    /// During a transfer, the second set of primaries that writes must reach.
     pub motion: Option<Motion<M>>,
-    /// Stores that do not own it any more, or never came to, and may still hold some of it. They take no writes, deliver what they
-    /// hold to the owners, and drop it.
+    /// Stores that are not primaries but may still hold some of the partition. They accept no writes, send their data
+    /// to the primaries and then delete it.
     pub draining: Vec<M>,
-    /// When `owners` or `motion` last changed: the age that requests for this partition carry. Zero if never.
+    /// The epoch in which `owners` or `motion` last changed, or zero. Requests for this partition carry it.
     pub since: Epoch,
 }
 
-/// How far a partition is on its way from some owners to others. Places that stay have the same owner on both sides.
+/// The phase of a partition transfer. A position that does not change has the same store in both sets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Motion<M = StoreId> {
-    /// These arrive: they take writes and copy what was there before. Those who are read from are to depart.
+    /// The new primaries. They accept writes and copy the existing data while the old ones serve reads.
     Pending(Vec<M>),
-    /// These depart: they still take writes, until everybody knows that reads go to those who have arrived.
+    /// The old primaries. They accept writes until every node knows that the new ones serve reads.
     Switched(Vec<M>),
 }
 
 impl<M> Motion<M> {
-    /// The owners that are not read from.
+    /// The primaries that do not serve reads.
     pub fn others(&self) -> &[M] {
         match self {
             Motion::Pending(others) | Motion::Switched(others) => others,
@@ -53,22 +53,22 @@ impl<M> Motion<M> {
 }
 
 impl<M> Slice<M> {
-    /// At rest since the beginning.
+    /// A slice that has never moved.
     pub fn at_rest(owners: Vec<M>) -> Slice<M> {
         Slice { owners, motion: None, draining: vec![], since: Epoch::default() }
     }
 
-    /// The owners that are not read from; none at rest.
+    /// The primaries that do not serve reads; empty unless a transfer is in progress.
     pub fn others(&self) -> &[M] {
         self.motion.as_ref().map_or(&[], Motion::others)
     }
 
-    /// All members that it names, some more than once.
+    /// Every member that the slice mentions, possibly with duplicates.
     pub fn named(&self) -> impl Iterator<Item = &M> {
         self.owners.iter().chain(self.others()).chain(&self.draining)
     }
 
-    /// The same slice with other names for the members; `None` if one of them has none.
+    /// Maps the members through `name`. Returns `None` if that fails for any member.
     pub fn rename<T>(&self, name: impl Fn(&M) -> Option<T>) -> Option<Slice<T>> {
         let all = |members: &[M]| members.iter().map(&name).collect::<Option<Vec<T>>>();
         let motion = match &self.motion {
@@ -80,8 +80,8 @@ impl<M> Slice<M> {
     }
 }
 
-/// As people and JSON see it: `0,1,2>0,1,3-4@0.7` has owners 0, 1 and 2 and is pending to 0, 1 and 3, while 4 drains, since epoch
-/// 0.7; `<` instead of `>` is switched. What is empty is left out.
+/// The text and JSON form. `0,1,2>0,1,3-4@0.7` has primaries 0, 1 and 2, is pending to 0, 1 and 3, has 4 draining, and
+/// last changed in epoch 0.7. `<` in place of `>` means switched. Empty parts are omitted.
 impl Display for Slice<u16> {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         list(f, "", &self.owners)?;
@@ -105,9 +105,8 @@ fn list(f: &mut fmt::Formatter, sign: &str, members: &[u16]) -> fmt::Result {
     Ok(())
 }
 
-/// Why a text is no slice.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{0}' says nothing of a partition's owners")]
+#[error("'{0}' is not a valid partition assignment")]
 pub struct BadSlice(String);
 
 impl FromStr for Slice<u16> {
@@ -167,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_text_says_it_all(
+        fn text_form_round_trips(
             owners in some_members(), others in some_members(), motion in 0..3, draining in some_members(),
             generation: u32, counter: u64,
         ) {
@@ -182,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn at_rest_it_is_short() {
+    fn text_form_omits_empty_parts() {
         assert_eq!(Slice::at_rest(vec![0u16, 1, 2]).to_string(), "0,1,2");
         let motion = Some(Motion::Pending(vec![0, 1, 3]));
         let since = Epoch { generation: 0, counter: 7 };

@@ -1,4 +1,4 @@
-//! Why an assignment is as it is: what each member should own and owns, what moves, and why no less could.
+//! Describes an assignment for operators: fair and actual loads, moves, and the lower bound on moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,113 +7,98 @@ use serde::{Deserialize, Serialize};
 
 use super::super::super::id::{NodeId, StoreId};
 use super::super::Member;
-use super::super::share::{Fair, UNIT, fair};
+use super::super::share::{FairShares, UNIT, fair};
 use super::fewest::{Fewest, fewest};
 use super::{AssignError, checked};
 
-/// What an operator is told of an assignment and of the change that led to it. Loads are in replicas.
+/// A report on an assignment and the moves that lead to it. Loads are counted in replicas.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Explanation {
-    /// Q.
     pub partitions: u32,
-    /// Owners wanted for each partition.
+    /// The replication factor.
     pub replication: u8,
-    /// Owners that each partition can have: less than wanted if fewer members may own something.
+    /// Replicas per partition; below `replication` if too few members have a weight.
     pub replicas: u8,
-    /// In how many zones a partition's owners lie, at the worst partition.
+    /// The number of zones that the least spread partition spans.
     pub zones_least: u8,
-    /// By store: the members, and those who own or owned something and are none any more.
+    /// Current members and former members with replicas before or after, sorted by store.
     pub nodes: Vec<NodeShare>,
-    /// By name: the zones in which a member may own something.
+    /// The zones that have a weighted member, sorted by name.
     pub zones: Vec<ZoneShare>,
-    /// The replicas that are to be copied to a new owner.
+    /// The number of replicas to copy.
     pub moved: u64,
-    /// How few would do.
     pub fewest: Fewest,
-    /// How far the member that is farthest from its fair share is from it. Below 1 for every assignment of
+    /// The largest difference between a member's load and its fair share. Below 1 for every result of
     /// [`assign`](super::assign).
     pub unfairness: f64,
 }
 
-/// What one member owns.
+/// One member's share and load. For a former member, `node` and `zone` are `None` and `weight` is 0.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct NodeShare {
-    /// Its data.
     pub store: StoreId,
-    /// Who serves it; `None` if it is no member any more.
     pub node: Option<NodeId>,
-    /// Where it is; `None` if it is no member any more.
     pub zone: Option<String>,
-    /// Its weight; 0 if it is no member any more.
     pub weight: u32,
-    /// What its weight would give it if there were no zones and a partition could be owned twice.
+    /// The share by weight alone, ignoring zones and the limit of one replica per partition.
     pub by_weight: f64,
-    /// What is fair: as near to that as zones and the number of partitions allow.
+    /// The share after applying those constraints.
     pub fair: f64,
-    /// What it owned, owns, gets and gives up.
     pub load: Load,
 }
 
-/// What the members of one zone own, together.
+/// One zone's share and load.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ZoneShare {
-    /// Its name.
     pub zone: String,
-    /// How many of its members may own something.
+    /// The number of members that have a weight.
     pub members: usize,
-    /// The sum of their weights.
     pub weight: u64,
-    /// What the weight would give it if zones did not count.
+    /// The share by weight alone.
     pub by_weight: f64,
-    /// What is fair: as near to that as the zone rule allows.
+    /// The share after applying the zone rule.
     pub fair: f64,
-    /// Of every partition so many replicas lie here, no fewer.
+    /// The minimum number of each partition's replicas in this zone.
     pub least: u8,
-    /// Of every partition so many replicas lie here, no more: `least`, or one more.
+    /// The maximum: `least` or `least + 1`.
     pub most: u8,
-    /// What the zone rule makes of its weight.
     pub forced: Forced,
-    /// The sums over its members. What moves between two of them counts in both.
+    /// The sum over the members. A move within the zone counts as both arriving and leaving.
     pub load: Load,
 }
 
-/// Replicas of a member or a zone. `before + arriving = after + leaving`.
+/// The replica counts of a member or zone. `before + arriving = after + leaving`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Load {
-    /// Owned before.
     pub before: u64,
-    /// Owned now.
     pub after: u64,
-    /// Owned now and not before.
     pub arriving: u64,
-    /// Owned before and not now.
     pub leaving: u64,
 }
 
-/// Whether a zone's share follows its weight.
+/// Whether the zone rule overrides a zone's weight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Forced {
-    /// It does, as far as other zones' bounds leave it to.
+    /// The share follows the weight, as far as other zones' bounds allow.
     No,
-    /// It owns more than that: every partition must have so many owners here.
+    /// The share is raised to the zone's minimum per partition.
     Up,
-    /// It owns less than that: no partition may have more owners here.
+    /// The share is capped at the zone's maximum per partition.
     Down,
 }
 
 impl fmt::Display for Forced {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         f.write_str(match self {
-            Forced::No => "as its weight asks",
-            Forced::Up => "more than its weight asks: every partition needs owners in this zone",
-            Forced::Down => "less than its weight asks: owners are spread over the zones",
+            Forced::No => "in proportion to its weight",
+            Forced::Up => "more than its weighted share: every partition needs replicas in this zone",
+            Forced::Down => "less than its weighted share: replicas are spread across zones",
         })
     }
 }
 
-/// Explains that `owners`, by place for each partition, are what became of `previous`: what [`assign`](super::assign)
-/// was given and returned, or any other assignment. To explain one without a change, name it twice. `members` are those
-/// of now: zones and weights are as they say, also in what was before.
+/// Describes the move from `previous` to `owners`, which need not come from [`assign`](super::assign). Pass the same
+/// assignment twice to describe it alone. The zones and weights in `members` apply to both assignments.
 pub fn explain(
     replication: u8,
     members: &[Member],
@@ -162,7 +147,7 @@ fn loads(previous: &[Vec<StoreId>], owners: &[Vec<StoreId>]) -> BTreeMap<StoreId
     loads
 }
 
-fn nodes(fair: &Fair, members: &[Member], loads: &BTreeMap<StoreId, Load>, partitions: u32) -> Vec<NodeShare> {
+fn nodes(fair: &FairShares, members: &[Member], loads: &BTreeMap<StoreId, Load>, partitions: u32) -> Vec<NodeShare> {
     let stranger = |store: &StoreId, load: &Load| NodeShare {
         store: *store,
         node: None,
@@ -190,7 +175,7 @@ fn nodes(fair: &Fair, members: &[Member], loads: &BTreeMap<StoreId, Load>, parti
     nodes.into_values().collect()
 }
 
-fn zones(fair: &Fair, members: &[Member], loads: &BTreeMap<StoreId, Load>, partitions: u32) -> Vec<ZoneShare> {
+fn zones(fair: &FairShares, members: &[Member], loads: &BTreeMap<StoreId, Load>, partitions: u32) -> Vec<ZoneShare> {
     let by_weight = by_weight(fair, members, partitions);
     let zone = fair.zones.iter().map(|zone| {
         let of = || zone.members.iter().map(|&i| &members[i as usize]);
@@ -204,7 +189,7 @@ fn zones(fair: &Fair, members: &[Member], loads: &BTreeMap<StoreId, Load>, parti
         } else {
             Forced::No
         };
-        // A member that may own nothing is of the zone all the same: it may have owned something.
+        // Includes members without a weight, which may have held replicas before.
         let name = of().next().map(|m| m.zone.clone()).unwrap_or_default();
         let all = members.iter().filter(|m| m.zone == name).filter_map(|m| loads.get(&m.store));
         let load = all.fold(Load::default(), |sum, load| Load {
@@ -219,8 +204,7 @@ fn zones(fair: &Fair, members: &[Member], loads: &BTreeMap<StoreId, Load>, parti
     zone.collect()
 }
 
-/// What a weight would be given of all replicas if nothing but weights counted.
-fn by_weight(fair: &Fair, members: &[Member], partitions: u32) -> impl Fn(u64) -> f64 + use<> {
+fn by_weight(fair: &FairShares, members: &[Member], partitions: u32) -> impl Fn(u64) -> f64 + use<> {
     let all: u64 = members.iter().map(|m| u64::from(m.weight)).sum();
     let places = fair.replicas as u64 * u64::from(partitions);
     move |weight| weight as f64 * places as f64 / all as f64
@@ -274,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_zones_force_is_told() {
+    fn zone_constraints_are_reported() {
         let members = members(&["a", "a", "a", "b"]);
         let owners = assign(8, 2, &members, None).unwrap();
         let explained = explain(2, &members, Some(&owners), &owners).unwrap();
@@ -283,9 +267,9 @@ mod tests {
         assert_eq!((explained.moved, explained.fewest.replicas), (0, 0));
     }
 
-    /// Partition 3 lacks an owner, member 3 lacks a replica: but it owns that partition already.
+    /// Partition 3 lacks a replica and member 3 is below its share, but member 3 already holds that partition.
     #[test]
-    fn where_counting_is_not_enough_the_flow_tells() {
+    fn flow_gives_the_minimum_when_counting_does_not() {
         let owners = |of: &[&[u128]]| -> Vec<Vec<StoreId>> {
             of.iter().map(|owners| owners.iter().copied().map(StoreId).collect()).collect()
         };
@@ -295,14 +279,14 @@ mod tests {
         let explained = explain(2, &members, Some(&before), &after).unwrap();
         assert_eq!(explained.moved, 2);
         assert_eq!(explained.fewest, Fewest { replicas: 2, because: Because::Flow });
-        // More moves than needed are told as well: here the first two partitions have changed owners.
+        // Unnecessary moves are counted too: here the first two partitions swap primaries.
         let elsewhere = owners(&[&[4, 2], &[1, 4], &[1, 3], &[3, 2]]);
         let explained = explain(2, &members, Some(&before), &elsewhere).unwrap();
         assert_eq!((explained.moved, explained.fewest.replicas), (4, 2));
     }
 
     #[test]
-    fn unfair_owners_are_told_by_how_much() {
+    fn unfairness_is_reported() {
         let members = members(&["a", "b", "c"]);
         let owners = vec![vec![StoreId(1)], vec![StoreId(1)]];
         let explained = explain(1, &members, Some(&owners), &owners).unwrap();

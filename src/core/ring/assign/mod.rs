@@ -1,26 +1,24 @@
-//! Who owns what after a change: the assignment that moves the fewest replicas.
+//! Computes the balanced assignment that moves the fewest replicas.
 //!
-//! A plan is a function of the members and of the owners that there are. It is solved as a minimum-cost flow (the model is
-//! Garage's layout): a network of partitions, zones and nodes in which every replica starts where it was (`network`), and
-//! where what does not fit any more finds its place along the cheapest paths (`settle`). Then the owners of each partition
-//! are given their places (`places`). From nothing, where there is nothing to keep, [`placement`](super::placement)
-//! chooses the owners instead. [`explain`] tells an operator what came out and why.
+//! The problem is solved as a minimum-cost flow, modelled on Garage's layout algorithm. `network` builds a flow in
+//! which no replica has moved, `settle` balances it along the cheapest paths, and `places` orders each partition's
+//! primaries. Without a previous assignment, [`placement`](super::placement) is used instead. [`explain`] describes the
+//! result for an operator.
 //!
-//! Promised, for every input:
-//! - The owners of a partition are distinct, as many as wanted or as there are members with a weight; they lie in distinct
-//!   zones if there are zones enough; otherwise every zone has as many of them as any other, give or take one, unless it has
-//!   no more members.
-//! - Every member owns its fair share, rounded down or up. Fair is what `share` divides: in proportion to weight, as far as
-//!   the zone rule and "no store twice" allow. Weight 0 owns nothing.
-//! - No assignment that keeps these two moves fewer replicas. If the previous one keeps them nothing moves. Which shares
-//!   are rounded up is decided by this, so a zone as a whole may be from its fair share by as much as all its members are.
-//! - Survivors keep their places, newcomers take those of the ones that left. If there are fewer places than before, survivors
-//!   move up in their order.
-//! - The same input gives the same result on every machine, in whatever order the members are named.
+//! Guarantees:
+//! - A partition has `replication` distinct primaries, or one per weighted member if there are fewer. They are in
+//!   distinct zones if there are enough zones. Otherwise every zone has the same number of them, within one, unless it
+//!   runs out of members.
+//! - Every member holds its fair share (`share`), rounded up or down. A member of weight 0 holds nothing.
+//! - No assignment with these two properties moves fewer replicas, so nothing moves if the previous one has them. This
+//!   decides which shares are rounded up, so a zone's total can be off by up to one replica per member.
+//! - Remaining primaries keep their positions, and new ones fill the vacancies. If the list gets shorter, the remaining
+//!   ones move up in order.
+//! - The result does not depend on the order of the members or on the machine.
 //!
-//! Not promised: that the first places are spread over zones when there are fewer zones than replicas (newcomers see to it,
-//! but survivors do not change place for it); that each place by itself is even; and that going back takes the same
-//! way: a member that leaves and returns gets as many replicas, but not the same.
+//! Not guaranteed: that the first positions span zones when there are fewer zones than replicas (remaining primaries
+//! are not reordered for it); that each position is balanced on its own; or that a member that leaves and returns gets
+//! the same partitions.
 
 mod explain;
 mod fewest;
@@ -41,27 +39,19 @@ use network::Network;
 use places::seat;
 use settle::settle;
 
-/// Why there can be no such assignment.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AssignError {
-    /// There is no ring over these members at all.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// The previous assignment is one of another ring: the number of partitions never changes.
+    /// The partition count of a ring never changes.
     #[error("the previous assignment has {previous} partitions, not {partitions}")]
-    PreviousPartitions {
-        /// How many it has.
-        previous: usize,
-        /// How many were asked for.
-        partitions: u32,
-    },
+    PreviousPartitions { previous: usize, partitions: u32 },
 }
 
-/// For each of `partitions` (a power of two) its owners, in the order of their places: `replication` of them, or all members
-/// with a weight if there are fewer.
+/// Returns the primaries of each of `partitions` (a power of two), in preference order.
 ///
-/// `previous` is such a list as well. It may name stores that are no members any more, or have weight 0, and may have fewer
-/// or more places than are wanted now. Without it the assignment is made from nothing.
+/// `previous` has the same form. It may list stores that are no longer members or have weight 0, and its lists may have
+/// any length. `None` requests an initial placement.
 ///
 /// A thousand nodes with 16,384 partitions take seconds and a few MiB (`make bench-plan`).
 pub fn assign(
@@ -84,14 +74,14 @@ pub fn assign(
     Ok(seated.map(|(p, (owners, previous))| seat(Partition(p as u16), &owners, previous, &members)).collect())
 }
 
-/// Those of the owners who are members still, each once, as indices into `members` (sorted by store).
+/// Converts `owners` to distinct indices into `members` (sorted by store), dropping non-members.
 fn indices(owners: &[Vec<StoreId>], members: &[Member]) -> Vec<Vec<u16>> {
     let index = |store: &StoreId| members.binary_search_by_key(store, |m| m.store).ok().map(|i| i as u16);
     let distinct = |owners: &Vec<StoreId>| owners.iter().filter_map(index).collect::<BTreeSet<u16>>();
     owners.iter().map(|owners| distinct(owners).into_iter().collect()).collect()
 }
 
-/// The members sorted by store, if there can be a ring over them.
+/// Validates the ring parameters and sorts the members by store.
 fn checked(partitions: u32, replication: u8, members: &[Member]) -> Result<Vec<Member>, RingError> {
     if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
         return Err(RingError::Partitions(partitions));

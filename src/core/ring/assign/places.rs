@@ -1,14 +1,14 @@
-//! Who sits in which place.
+//! Orders a partition's primaries after a rebalance.
 //!
-//! A bucket with n below the replication uses the first n places, so an owner that changed place would start or stop to
-//! serve such buckets without having moved. Survivors therefore keep their places, and a newcomer takes the place of
-//! one that left. Only when there are fewer places than before do survivors move up, in their order.
+//! A bucket whose n is below the replication factor uses the first n positions, so reordering primaries would change
+//! that bucket's replicas without moving its data. Remaining primaries therefore keep their positions, and new ones
+//! fill the vacancies. Only if the list gets shorter do the remaining ones move up, in order.
 
 use super::super::super::id::{Partition, StoreId};
 use super::super::Member;
 use super::super::rendezvous::rank;
 
-/// Seats `owners` (indices into `members`, distinct) in as many places. `previous` names the stores that had places.
+/// Orders `owners` (distinct indices into `members`), given the `previous` primaries.
 pub(super) fn seat(partition: Partition, owners: &[u16], previous: &[StoreId], members: &[Member]) -> Vec<StoreId> {
     let mut newcomers: Vec<&Member> = owners.iter().map(|&i| &members[i as usize]).collect();
     let mut places: Vec<Option<&Member>> = vec![None; owners.len()];
@@ -26,7 +26,7 @@ pub(super) fn seat(partition: Partition, owners: &[u16], previous: &[StoreId], m
         if places[place].is_some() {
             continue;
         }
-        // Spread the first places first; else in the zone of the one that left; else by rank.
+        // Prefer the least used zone so far, then the previous primary's zone, then rank.
         let left = previous.get(place).and_then(|store| zone_of(*store, members));
         let taken = |zone: &str| places[..place].iter().flatten().filter(|m| m.zone == zone).count();
         let best = (0..newcomers.len()).min_by_key(|&i| {
@@ -38,7 +38,7 @@ pub(super) fn seat(partition: Partition, owners: &[u16], previous: &[StoreId], m
     places.into_iter().flatten().map(|m| m.store).collect()
 }
 
-/// The zone of a store that may be no member any more; `members` are sorted by store.
+/// `members` must be sorted by store.
 fn zone_of(store: StoreId, members: &[Member]) -> Option<&str> {
     members.binary_search_by_key(&store, |m| m.store).ok().map(|i| members[i].zone.as_str())
 }

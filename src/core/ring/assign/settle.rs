@@ -1,24 +1,21 @@
-//! Balances a network at the least cost.
+//! The minimum-cost flow solver.
 //!
-//! The primal-dual method for minimum-cost flows (Ahuja, Magnanti and Orlin, *Network Flows*, 1993, section 9.8). Every
-//! vertex has a price, such that no residual arc costs less than the difference between its ends' prices: then no detour
-//! would be cheaper, and the flow costs the least of all that leave the same excesses. At first all prices are 0, which
-//! is true of a network in which nothing has moved. Then, until all is balanced:
+//! Uses the primal-dual method (Ahuja, Magnanti and Orlin, *Network Flows*, 1993, section 9.8). Each vertex has a price
+//! such that no residual arc has a negative reduced cost, which makes the flow optimal for its current excesses. All
+//! prices start at 0, which is valid while nothing has moved. Two steps repeat until the network is balanced:
 //!
-//! 1. The prices are raised by the distances from the sources, as far as the nearest vertex that lacks a replica.
-//!    Distances are small numbers (replicas that move for one to find its place), so vertices queue in a bucket for
-//!    each (Dial's algorithm).
-//! 2. Along the arcs that cost just the difference in prices as many replicas as possible go from sources to vertices
-//!    that lack some: each time along paths of the fewest arcs until there is none as short (Dinic's algorithm).
+//! 1. Raise the prices by the distances from the sources, up to the nearest deficit. Distances are small integers, so
+//!    the search uses a bucket queue (Dial's algorithm).
+//! 2. Push as much flow as possible from sources to deficits over arcs of zero reduced cost, shortest paths first
+//!    (Dinic's algorithm).
 //!
-//! Each round lengthens the distance, so there are as few rounds as distances.
+//! Each round increases the distance, so there are at most as many rounds as distinct distances.
 
 use super::network::{Arc, Network, Vertex};
 
-/// No path leads there.
 const UNREACHED: u32 = u32::MAX;
 
-/// Balances `network`, whatever it takes and no more.
+/// Balances `network` at minimum cost.
 pub(super) fn settle(network: &mut Network) {
     let mut prices = vec![0; network.vertices()];
     loop {
@@ -31,25 +28,21 @@ pub(super) fn settle(network: &mut Network) {
     }
 }
 
-/// What an arc costs beyond the difference in prices. Never negative.
+/// An arc's reduced cost, which is never negative.
 fn extra(prices: &[i32], from: Vertex, to: Vertex, cost: i32) -> usize {
     let extra = cost + prices[from] - prices[to];
     debug_assert!(extra >= 0, "an arc from {from} to {to} is underpriced by {extra}");
     extra as usize
 }
 
-/// Raises the prices by the distance from the nearest source, or by that of the nearest vertex that lacks a replica where
-/// it is less.
+/// Raises each price by the distance from the nearest source, capped at the distance of the nearest deficit.
 fn raise(prices: &mut [i32], network: &Network, sources: &[Vertex]) {
     let mut distances = vec![UNREACHED; network.vertices()];
     sources.iter().for_each(|&source| distances[source] = 0);
     let mut buckets = vec![sources.to_vec()];
     let mut distance = 0;
     let nearest = 'search: loop {
-        assert!(
-            distance < buckets.len(),
-            "fair shares are an assignment in fractions, so there is one in whole replicas"
-        );
+        assert!(distance < buckets.len(), "fair shares are a feasible fractional flow, so an integral flow exists");
         while let Some(vertex) = buckets[distance].pop() {
             if distances[vertex] != distance as u32 {
                 continue;
@@ -77,7 +70,7 @@ fn raise(prices: &mut [i32], network: &Network, sources: &[Vertex]) {
     }
 }
 
-/// Sends what can go along the shortest of the cheapest paths; `false` if there is none.
+/// Pushes a blocking flow over arcs of zero reduced cost. Returns `false` if there is no path.
 fn send(network: &mut Network, prices: &[i32]) -> bool {
     let sources = network.sources();
     let Some(steps) = steps_from(&sources, network, prices) else {
@@ -96,8 +89,8 @@ fn send(network: &mut Network, prices: &[i32]) -> bool {
     true
 }
 
-/// How many of the cheapest arcs lead from a source to each vertex, as far as the nearest that lacks a replica; `None` if they
-/// lead to none.
+/// Builds the level graph: each vertex's hop count from a source over arcs of zero reduced cost, up to the nearest
+/// deficit. Returns `None` if no deficit is reachable.
 fn steps_from(sources: &[Vertex], network: &Network, prices: &[i32]) -> Option<Vec<u32>> {
     let mut steps = vec![UNREACHED; network.vertices()];
     sources.iter().for_each(|&source| steps[source] = 0);
@@ -135,16 +128,16 @@ struct Step {
     to: Vertex,
 }
 
-/// A search for paths that goes on where the last one ended.
+/// A depth-first search of the level graph that resumes where it stopped.
 struct Paths {
-    /// See [`steps_from`]. [`UNREACHED`] once no path is left from there.
+    /// See [`steps_from`]. Set to [`UNREACHED`] at dead ends.
     steps: Vec<u32>,
-    /// The arc of each vertex that is to be tried next.
+    /// The next arc to try from each vertex.
     tried: Vec<u32>,
 }
 
 impl Paths {
-    /// A path from `source` to a vertex that lacks a replica.
+    /// Finds a path from `source` to a deficit.
     fn next(&mut self, source: Vertex, network: &Network, prices: &[i32]) -> Option<Vec<Step>> {
         let mut path: Vec<Step> = Vec::new();
         let mut here = source;
@@ -163,7 +156,7 @@ impl Paths {
         Some(path)
     }
 
-    /// The next of the cheapest arcs that leads on from a vertex.
+    /// The next arc from `from` in the level graph.
     fn step(&mut self, from: Vertex, network: &Network, prices: &[i32]) -> Option<Step> {
         let arcs = network.arcs(from);
         loop {

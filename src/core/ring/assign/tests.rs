@@ -20,13 +20,13 @@ fn some_members(most: usize) -> impl Strategy<Value = Vec<Member>> {
         .prop_map(|of| members(&of))
 }
 
-/// Anything that has the form of an assignment: of members and strangers, of any number of places, with stores named twice.
+/// An arbitrary previous assignment, with non-members, duplicates and lists of any length.
 fn some_owners(partitions: usize, stores: u128) -> impl Strategy<Value = Owners> {
     let owners = proptest::collection::vec((1..=stores).prop_map(StoreId), 0..6);
     proptest::collection::vec(owners, partitions)
 }
 
-/// A change of the cluster.
+/// A membership change.
 #[derive(Clone, Debug)]
 enum Change {
     Join { zone: u8, weight: u32 },
@@ -73,7 +73,7 @@ fn able(members: &[Member]) -> Vec<&Member> {
     members.iter().filter(|m| m.weight > 0).collect()
 }
 
-/// Distinct owners in as many zones as there are: no zone has two more than another that has members left.
+/// Checks the zone rule: primaries are distinct, and no zone has two more than a zone with unused members.
 fn keeps_zone_rule(owners: &[&Member], members: &[Member]) -> bool {
     let mut zones: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     able(members).iter().for_each(|m| zones.entry(&m.zone).or_default().0 += 1);
@@ -82,7 +82,7 @@ fn keeps_zone_rule(owners: &[&Member], members: &[Member]) -> bool {
     zones.values().all(|&(size, used)| used <= size && (used == size || Some(used + 1) >= most))
 }
 
-/// What each member may own, at least and at most, by store.
+/// Each store's minimum and maximum load.
 fn bounds(partitions: u32, replication: u8, members: &[Member]) -> BTreeMap<StoreId, (usize, usize)> {
     let mut bounds: BTreeMap<StoreId, (usize, usize)> = members.iter().map(|m| (m.store, (0, 0))).collect();
     for zone in fair(partitions, replication, members).zones {
@@ -93,7 +93,7 @@ fn bounds(partitions: u32, replication: u8, members: &[Member]) -> BTreeMap<Stor
     bounds
 }
 
-/// The promises that do not depend on what was before.
+/// Checks the guarantees that do not depend on the previous assignment.
 fn check(owners: &Owners, replication: u8, members: &[Member]) -> Result<(), TestCaseError> {
     let by_store: BTreeMap<StoreId, &Member> = members.iter().map(|m| (m.store, m)).collect();
     let mut loads: BTreeMap<StoreId, usize> = members.iter().map(|m| (m.store, 0)).collect();
@@ -112,7 +112,7 @@ fn check(owners: &Owners, replication: u8, members: &[Member]) -> Result<(), Tes
     Ok(())
 }
 
-/// Survivors keep their places; if places vanish, their order.
+/// Remaining primaries keep their positions or, if the list gets shorter, their order.
 fn check_places(before: &Owners, after: &Owners) -> Result<(), TestCaseError> {
     for (before, after) in before.iter().zip(after) {
         let survivors: Vec<&StoreId> = before.iter().filter(|s| after.contains(s)).collect();
@@ -127,8 +127,8 @@ fn check_places(before: &Owners, after: &Owners) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// The fewest replicas that must move, by trying everything: partition by partition every set of owners that the zone rule
-/// allows, remembering for each combination of loads the fewest moves that lead to it.
+/// The minimum number of moves, by dynamic programming: tries every valid set of primaries for each partition, keeping
+/// the fewest moves per combination of loads.
 fn fewest(before: &Owners, replication: u8, members: &[Member]) -> Option<usize> {
     let able = able(members);
     let replicas = able.len().min(replication as usize);
@@ -163,9 +163,9 @@ fn fewest(before: &Owners, replication: u8, members: &[Member]) -> Option<usize>
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Whatever was before.
+    /// For any previous assignment.
     #[test]
-    fn the_promises_hold(
+    fn guarantees_hold(
         members in some_members(24),
         (bits, before) in (0u32..7).prop_flat_map(|bits| (Just(bits), some_owners(1 << bits, 30))),
         replication in 1u8..8,
@@ -189,7 +189,7 @@ proptest! {
         prop_assert_eq!(Some(moves(&before, &after)), fewest(&before, replication, &members), "{:?}", after);
     }
 
-    /// The life of a cluster.
+    /// For any sequence of membership changes.
     #[test]
     fn no_change_moves_more_than_it_must(
         mut members in some_members(5),
@@ -211,7 +211,7 @@ proptest! {
     }
 
     #[test]
-    fn what_fits_stays(members in some_members(24), replication in 1u8..8, bits in 0u32..8) {
+    fn valid_assignment_is_unchanged(members in some_members(24), replication in 1u8..8, bits in 0u32..8) {
         let founded = assign(1 << bits, replication, &members, None).unwrap();
         check(&founded, replication, &members)?;
         prop_assert_eq!(assign(1 << bits, replication, &members, Some(&founded)).unwrap(), founded);
@@ -254,7 +254,7 @@ fn a_leaver_s_replicas_move_and_no_others() {
     assert_eq!(moves(&before, &after), before.iter().flatten().filter(|s| **s == gone).count());
 }
 
-/// The third of three zones: every partition must give one replica to it, and the others must not move for that.
+/// Adding a third zone moves exactly one replica of every partition.
 #[test]
 fn a_new_zone_gets_one_replica_of_every_partition() {
     let mut members = even(6, 2);
@@ -265,7 +265,7 @@ fn a_new_zone_gets_one_replica_of_every_partition() {
     assert_eq!(moves(&before, &after), 64);
 }
 
-/// Two newcomers own 140 of 1,024 partitions each. If each took any, they would meet in 13 or fewer.
+/// Two new members get 140 of 1,024 partitions each. Independent choices would overlap in 13 or fewer.
 #[test]
 fn newcomers_do_not_take_the_same_partitions() {
     let mut members = even(20, 20);
@@ -289,7 +289,7 @@ fn a_newcomer_takes_the_place_of_one_that_left() {
     assert_eq!(fewer_places, [stores(&[3, 2])]);
 }
 
-/// Stores 1 and 3 are in one zone, 2 and 4 in the other. Places 0 and 1 are a bucket with n = 2.
+/// Stores 1 and 3 are in one zone, 2 and 4 in the other. A bucket with n = 2 uses positions 0 and 1.
 #[test]
 fn newcomers_spread_the_first_places_over_the_zones() {
     let after = assign(1, 4, &even(4, 2), Some(&[stores(&[9, 2, 8, 7])])).unwrap();
@@ -298,7 +298,7 @@ fn newcomers_spread_the_first_places_over_the_zones() {
 }
 
 #[test]
-fn what_cannot_be_assigned_is_refused() {
+fn invalid_input_is_refused() {
     let members = even(3, 1);
     let ring = |error| Err(AssignError::Ring(error));
     assert_eq!(assign(12, 3, &members, None), ring(RingError::Partitions(12)));

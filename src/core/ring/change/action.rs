@@ -1,4 +1,4 @@
-//! What an operator asks of the ring, in numbers of nodes.
+//! The membership actions that an operator can stage.
 
 use std::fmt;
 
@@ -6,45 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::id::NodeId;
 
-/// One thing that is to be different after a change.
+/// One membership change in a rebalance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// A guest becomes an owner.
-    Join {
-        /// Its node.
-        node: NodeId,
-    },
-    /// A live member hands over all it has and goes out of the ring.
-    Leave {
-        /// Its node.
-        node: NodeId,
-    },
-    /// A member that is gone loses all it has to others, who copy it from the remaining owners.
-    Remove {
-        /// Its node.
-        node: NodeId,
-    },
-    /// A guest takes exactly the places of a member, which goes out of the ring.
-    Replace {
-        /// The member's node.
-        node: NodeId,
-        /// The guest's node.
-        by: NodeId,
-    },
-    /// A member's share, or where it stands. What is left out stays.
-    Set {
-        /// Its node.
-        node: NodeId,
-        /// Its share, relative to the others'.
-        weight: Option<u32>,
-        /// Its zone.
-        zone: Option<String>,
-    },
+    /// A guest starts to hold partitions.
+    Join { node: NodeId },
+    /// A live member transfers all its data and leaves the ring.
+    Leave { node: NodeId },
+    /// A lost member's partitions are re-replicated from the remaining primaries.
+    Remove { node: NodeId },
+    /// The guest `by` takes exactly the positions of `node`, which leaves the ring.
+    Replace { node: NodeId, by: NodeId },
+    /// Changes a member's weight or zone. `None` keeps the current value.
+    Set { node: NodeId, weight: Option<u32>, zone: Option<String> },
 }
 
 impl Action {
-    /// The nodes that it is about.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
         let (node, by) = match self {
             Action::Replace { node, by } => (*node, Some(*by)),
@@ -55,14 +33,14 @@ impl Action {
         [node].into_iter().chain(by)
     }
 
-    /// Whether it takes the place of an earlier one. What a node weighs and whether it is in the ring are asked for separately.
+    /// Whether this action replaces `earlier`. `Set` and membership actions for a node are staged independently.
     fn supersedes(&self, earlier: &Action) -> bool {
         let is_set = |action: &Action| matches!(action, Action::Set { .. });
         is_set(self) == is_set(earlier) && self.nodes().any(|node| earlier.nodes().any(|other| other == node))
     }
 }
 
-/// Adds an action to those that are staged. It takes the place of earlier ones about the same node, which are answered.
+/// Stages an action, and returns the earlier actions for the same node that it replaces.
 pub fn stage(staged: &mut Vec<Action>, action: Action) -> Vec<Action> {
     let (superseded, kept) = std::mem::take(staged).into_iter().partition(|earlier| action.supersedes(earlier));
     *staged = kept;
@@ -106,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_word_about_a_node_counts() {
+    fn later_action_replaces_an_earlier_one() {
         let mut staged = vec![];
         let join = |n| Action::Join { node: node(n) };
         assert_eq!(stage(&mut staged, join(4)), []);
@@ -117,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_stands_beside_joining_and_adds_up() {
+    fn set_actions_merge_and_coexist_with_join() {
         let mut staged = vec![Action::Join { node: node(4) }];
         stage(&mut staged, Action::Set { node: node(4), weight: Some(50), zone: Some("a".into()) });
         stage(&mut staged, Action::Set { node: node(4), weight: None, zone: Some("b".into()) });

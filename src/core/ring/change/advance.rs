@@ -1,4 +1,4 @@
-//! The next ring of a change.
+//! Computes the next ring of a rebalance.
 
 use std::collections::BTreeMap;
 
@@ -8,41 +8,40 @@ use crate::mutant;
 
 use super::{Facts, Target, arrivals};
 
-/// How many partitions may be pending at once for each arriving store. Writes of a pending one reach one store more; but the more there
-/// are, the fewer rings a change takes, and requests wait for each ring.
+/// The default limit on pending partitions per receiving store. A pending partition's writes reach one extra store, but
+/// a larger window needs fewer ring updates, each of which delays requests.
 pub const WINDOW_DEFAULT: u32 = 64;
 
-/// What happened to a partition.
+/// A phase transition of one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeStep {
-    /// It became pending, or is pending to a goal that is another one by now.
+    /// It became pending, or was redirected to a new target.
     Pending,
-    /// It was pending to what is not its goal any more, and is at rest as before.
+    /// It was pending to an outdated target, and is stable on its old primaries again.
     TurnedBack,
-    /// The new owners are read from.
+    /// Reads go to the new primaries.
     Switched,
-    /// The new owners alone are written to.
+    /// Writes go only to the new primaries.
     Retired,
-    /// This store holds nothing of it any more, or nobody waits for it to say so.
+    /// This store has emptied the partition, or is no longer expected to.
     Drained(StoreId),
 }
 
-/// A ring's slices after one step of as many partitions as were due.
+/// The result of one round of steps.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Advance {
-    /// All slices, in the order of the partitions.
+    /// All slices, in partition order.
     pub slices: Vec<Slice>,
-    /// What is different.
     pub steps: Vec<(Partition, ChangeStep)>,
 }
 
-/// Takes every step that is due; `None` if none is. Partitions that change hands get `epoch` as their [`Slice::since`], which is that
-/// of the new ring. `window` bounds how many are pending for each arriving store.
+/// Takes every step that is due, or returns `None` if none is. `epoch` is the new ring's, and becomes the
+/// [`Slice::since`] of each partition that changes phase. `window` limits the pending partitions per receiving store.
 pub fn advance(slices: &[Slice], target: &Target, facts: &Facts, epoch: Epoch, window: u32) -> Option<Advance> {
     let mut slots = Slots::taken(slices, window);
     let mut steps = vec![];
     let mut next = slices.to_vec();
-    // Those that leave make room for others in the same ring.
+    // The first pass frees window slots that the second pass can use.
     for first in [true, false] {
         for (p, slice) in next.iter_mut().enumerate() {
             let partition = Partition(p as u16);
@@ -77,28 +76,27 @@ pub fn advance(slices: &[Slice], target: &Target, facts: &Facts, epoch: Epoch, w
     (!steps.is_empty()).then_some(Advance { slices: next, steps })
 }
 
-/// Whether a partition at rest may become pending: everybody that comes is there, and is not just about to throw away what it holds.
+/// Whether a transfer can start: every target store is a member and is not draining this partition.
 fn may_begin(slice: &Slice, goal: &[StoreId], facts: &Facts) -> bool {
     !goal.is_empty() && goal.iter().all(|store| facts.members.contains(store) && !slice.draining.contains(store))
 }
 
-/// Whether a partition is pending to something else than a goal that is new as well, and may begin to be: an owner was lost meanwhile,
-/// and has an heir.
+/// Whether a pending partition should switch to a new target, because a primary was lost and has a replacement.
 pub(super) fn is_redirected(slice: &Slice, goal: &[StoreId], facts: &Facts) -> bool {
     let others = slice.others();
     let is_other = matches!(slice.motion, Some(Motion::Pending(_))) && others != goal && slice.owners != goal;
     is_other && may_begin(slice, goal, facts)
 }
 
-/// The same partition, pending to its goal. Who arrives as before need not drain what it has copied, which it could not deliver to the
-/// one that was lost.
+/// Redirects a pending partition to `goal`. A store that arrives under both targets keeps its copy; draining would
+/// require delivering it to the lost store.
 fn redirected(slice: &Slice, goal: Vec<StoreId>, epoch: Epoch, facts: &Facts) -> Slice {
     let mut redirected = Slice { motion: Some(Motion::Pending(goal)), since: epoch, ..slice.clone() };
     drain(&mut redirected, slice.others(), facts);
     redirected
 }
 
-/// Takes a partition in motion one step on, if it may take it.
+/// Moves a pending or switched partition to its next phase, if the conditions are met.
 fn moved_on(slice: &mut Slice, partition: Partition, goal: &[StoreId], facts: &Facts) -> Option<ChangeStep> {
     let is_acknowledged = facts.behind(slice.since).next().is_none();
     match slice.motion.clone()? {
@@ -126,7 +124,7 @@ fn moved_on(slice: &mut Slice, partition: Partition, goal: &[StoreId], facts: &F
     }
 }
 
-/// Lets those of `departed` drain who have no place and of whom it can be expected.
+/// Marks the `departed` stores as draining, except those that the slice still lists or that cannot drain.
 fn drain(slice: &mut Slice, departed: &[StoreId], facts: &Facts) {
     for store in departed {
         let is_named = slice.named().any(|named| named == store);
@@ -136,7 +134,7 @@ fn drain(slice: &mut Slice, departed: &[StoreId], facts: &Facts) {
     }
 }
 
-/// Forgets those who have drained, or of whom it cannot be expected.
+/// Removes and returns the draining stores that are empty or absent.
 fn rested(slice: &mut Slice, partition: Partition, facts: &Facts) -> Vec<StoreId> {
     let has_rested =
         |store: &StoreId| facts.absent.contains(store) || facts.has_drained(*store, partition, slice.since);
@@ -145,7 +143,7 @@ fn rested(slice: &mut Slice, partition: Partition, facts: &Facts) -> Vec<StoreId
     gone
 }
 
-/// Partitions that are pending, for each arriving store.
+/// The number of pending partitions per receiving store.
 struct Slots {
     taken: BTreeMap<StoreId, u32>,
     window: u32,
@@ -160,7 +158,7 @@ impl Slots {
         slots
     }
 
-    /// Gives back what a partition took that is not pending any more.
+    /// Releases the slots of a partition that is no longer pending.
     fn free(&mut self, slice: &Slice) {
         if matches!(slice.motion, Some(Motion::Pending(_))) {
             for (_, store, _) in arrivals(slice) {
@@ -169,7 +167,7 @@ impl Slots {
         }
     }
 
-    /// Takes those of `new` instead of those of `old`, or leaves everything as it was.
+    /// Swaps the slots of `old` for those of `new`, or changes nothing if there is no room.
     fn exchange(&mut self, old: &Slice, new: &Slice) -> bool {
         let taken = self.taken.clone();
         self.free(old);
@@ -180,7 +178,7 @@ impl Slots {
         has_room
     }
 
-    /// Takes a slot of each store that arrives with this partition, or none if one of them has none left.
+    /// Takes one slot from each receiving store, or none if any of them is full.
     fn take(&mut self, pending: &Slice) -> bool {
         let stores: Vec<StoreId> = arrivals(pending).map(|(_, store, _)| store).collect();
         if stores.iter().any(|store| self.taken.get(store).copied().unwrap_or(0) >= self.window) {

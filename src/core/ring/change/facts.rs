@@ -1,4 +1,4 @@
-//! What is known of how far everybody is.
+//! The progress reports that drive a rebalance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,32 +6,31 @@ use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::ring::Slice;
 use crate::mutant;
 
-/// What a store says of some partitions, each as of the [`Slice::since`] that it was said of. What is said of another one counts
-/// for nothing.
+/// Partitions that a store has reported on, each with the [`Slice::since`] that the report applies to. A report for any
+/// other epoch is ignored.
 pub type Marks = BTreeMap<Partition, Epoch>;
 
-/// What the driver of a change knows beside the ring.
+/// The driver's inputs besides the ring.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Facts {
-    /// The members. Nobody else can be given anything.
+    /// The stores that can receive partitions.
     pub members: BTreeSet<StoreId>,
-    /// The stores whose nodes hold a session, with the ring that each has acknowledged in it, if any.
+    /// The stores that have a session, each with the epoch that it acknowledged in that session.
     pub live: BTreeMap<StoreId, Option<Epoch>>,
-    /// What arriving stores hold whole.
+    /// The partitions that arriving stores have copied completely.
     pub arrived: BTreeMap<StoreId, Marks>,
-    /// What draining stores hold nothing of any more.
+    /// The partitions that draining stores have emptied.
     pub drained: BTreeMap<StoreId, Marks>,
-    /// Stores that nobody waits for to drain: removed, replaced or forgotten.
+    /// Stores that are not expected to drain: removed, replaced or forgotten.
     pub absent: BTreeSet<StoreId>,
 }
 
 impl Facts {
-    /// Live stores that have not acknowledged an epoch yet.
+    /// The live stores that have not acknowledged `epoch`.
     pub(super) fn behind(&self, epoch: Epoch) -> impl Iterator<Item = StoreId> {
         self.live.iter().filter(move |(_, acknowledged)| **acknowledged < Some(epoch)).map(|(store, _)| *store)
     }
 
-    /// Whether a store is live and has acknowledged an epoch.
     pub(super) fn has_acknowledged(&self, store: StoreId, epoch: Epoch) -> bool {
         self.live.get(&store).is_some_and(|acknowledged| *acknowledged >= Some(epoch))
     }
@@ -49,9 +48,8 @@ fn said(marks: &BTreeMap<StoreId, Marks>, store: StoreId, partition: Partition, 
     marks.get(&store).and_then(|marks| marks.get(&partition)) == Some(&since)
 }
 
-/// The stores that come to places at which they were not, with the place and whom they replace there: those of `others` for a
-/// partition that is pending. A store that moves up because there are fewer places than before arrives as well: it held nothing of
-/// the buckets that use the first places alone.
+/// For a pending partition, yields each position whose store changes, with the new store and the old one. A store that
+/// moves up because the list got shorter also counts: it has no data for buckets that use only the first positions.
 pub fn arrivals<M: Copy + PartialEq>(slice: &Slice<M>) -> impl Iterator<Item = (usize, M, Option<M>)> {
     let places = slice.others().iter().enumerate();
     places

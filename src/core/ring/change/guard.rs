@@ -1,7 +1,7 @@
-//! When a node that is down may be removed without an operator.
+//! Safety checks for the automatic removal of a node that is down.
 //!
-//! Liveness moves no data, membership does. So a node is removed by itself only if that is plainly right: it was away for long, it is
-//! the only one that matters for its partitions, and nothing else is under way.
+//! A failure alone never moves data; only a membership change does. A node is removed automatically only if it has been
+//! down long enough, the other primaries of its partitions are live and in sync, and no rebalance is running.
 
 use std::collections::BTreeSet;
 
@@ -14,45 +14,27 @@ use super::{Action, Party, Plan, Refusal, Situation, Standing, plan};
 /// A member that is down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Suspect {
-    /// Its node.
     pub node: NodeId,
-    /// For how many milliseconds.
     pub down_ms: u64,
 }
 
-/// Why a node that is down stays in the ring for now.
+/// Why a node that is down has not been removed automatically.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Hold {
-    /// It may come back any time.
-    #[error("it is removed when it has been down for {left_ms} ms more")]
-    NotYet {
-        /// Milliseconds.
-        left_ms: u64,
-    },
-    /// One change at a time.
-    #[error("change {number} is under way")]
-    ChangeRuns {
-        /// Which.
-        number: u64,
-    },
-    /// Other owners of its partitions are down as well, so that what only they hold cannot be copied.
-    #[error("other owners of its partitions are down: nodes {}", list(.nodes))]
-    OthersDown {
-        /// Which.
-        nodes: Vec<NodeId>,
-    },
-    /// Other owners of its partitions may lack something that only it holds.
-    #[error("other owners of its partitions are not in sync: nodes {}", list(.nodes))]
-    NotInSync {
-        /// Which.
-        nodes: Vec<NodeId>,
-    },
-    /// Too few nodes would stay.
+    #[error("it will be removed if it stays down for another {left_ms} ms")]
+    NotYet { left_ms: u64 },
+    #[error("rebalance {number} is in progress")]
+    ChangeRuns { number: u64 },
+    /// Data that only those primaries hold could not be copied.
+    #[error("other primaries of its partitions are down: nodes {}", list(.nodes))]
+    OthersDown { nodes: Vec<NodeId> },
+    /// Those primaries may lack data that only this node holds.
+    #[error("other primaries of its partitions need repair: nodes {}", list(.nodes))]
+    NotInSync { nodes: Vec<NodeId> },
     #[error("{0}")]
     Refused(Refusal),
-    /// It owns nothing.
-    #[error("it owns nothing and does no harm")]
+    #[error("it has no partitions, so there is nothing to rebalance")]
     Idle,
 }
 
@@ -60,11 +42,8 @@ fn list(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// What removing `suspect` would move, if it may be removed after `after_ms` milliseconds. `unsynced` are partitions that a store has
-/// marked as in need of sync, and `running` is the change that is under way.
-///
-/// # Errors
-/// Why not.
+/// Returns the plan that removes `suspect`, or the reason to wait. `after_ms` is the required downtime, `unsynced` the
+/// partitions that stores have marked as needing repair, and `running` the current rebalance.
 pub fn may_remove(
     situation: &Situation,
     suspect: Suspect,
@@ -78,7 +57,7 @@ pub fn may_remove(
         let owned = situation.owners.iter().enumerate().map(|(p, owners)| (Partition(p as u16), owners));
         owned.filter(|(_, owners)| owners.iter().any(|store| stores.contains(store)))
     };
-    // Whoever goes out of the ring by the change that runs owns nothing where that ends, but is not idle before.
+    // A node that the running rebalance removes has no partitions in its target, but is not idle until it ends.
     let goes = || of_node().any(|party| matches!(party.standing, Standing::Leaving | Standing::Removed));
     match running {
         Some(number) if goes() => return Err(Hold::ChangeRuns { number }),
@@ -108,7 +87,7 @@ pub fn may_remove(
     let stay = situation.parties.iter().filter(|party| party.share() > 0 && !stores.contains(&party.store)).count();
     let owners = situation.owners.iter().map(Vec::len).min().unwrap_or(0);
     if stay < owners.min(situation.replication.into()) {
-        // Known without a plan, which is the dear part of this.
+        // Checked here to avoid computing a plan, which is expensive.
         let (before, after, replication) = (owners as u8, stay as u8, situation.replication);
         return Err(Hold::Refused(Refusal::FewerOwners { before, after, replication }));
     }

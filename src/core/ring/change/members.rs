@@ -1,4 +1,4 @@
-//! What actions make of the members.
+//! Applies rebalance actions to the member list.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,21 @@ use crate::core::ring::Member;
 
 use super::{Action, Refusal, Standing};
 
-/// A member, as far as a change is concerned.
+/// A member as the rebalance planner sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Party {
-    /// Its store.
     pub store: StoreId,
-    /// The node that serves it, or served it.
     pub node: NodeId,
-    /// Members of one zone fail together.
     pub zone: String,
-    /// The share of the partitions that it has, or is to have as an owner.
+    /// The configured weight, which applies only while the member is an owner.
     pub weight: u32,
-    /// What it is to the ring.
     pub standing: Standing,
-    /// Whether its node holds a session with this store.
+    /// Whether its node has a session with this store.
     pub is_live: bool,
 }
 
 impl Party {
-    /// The weight by which partitions are placed on it.
+    /// The effective weight for placement.
     pub fn share(&self) -> u32 {
         if self.standing.may_own() { self.weight } else { 0 }
     }
@@ -36,17 +32,17 @@ impl Party {
     }
 }
 
-/// The members as they should be.
-pub(super) struct Applied {
+/// The members after a list of actions.
+pub(super) struct ActionOutcome {
     pub parties: Vec<Party>,
-    /// Who takes whose places.
+    /// Maps each replaced store to its replacement.
     pub swaps: BTreeMap<StoreId, StoreId>,
     pub refusals: Vec<Refusal>,
 }
 
-/// Applies actions one after the other. What is refused changes nothing, unless it can be forced.
-pub(super) fn apply(parties: &[Party], actions: &[Action]) -> Applied {
-    let mut applied = Applied { parties: parties.to_vec(), swaps: BTreeMap::new(), refusals: vec![] };
+/// Applies the actions in order. A refused action has no effect unless the refusal can be forced.
+pub(super) fn apply(parties: &[Party], actions: &[Action]) -> ActionOutcome {
+    let mut applied = ActionOutcome { parties: parties.to_vec(), swaps: BTreeMap::new(), refusals: vec![] };
     for action in actions {
         if let Err(refusal) = applied.apply(action) {
             applied.refusals.push(refusal);
@@ -61,7 +57,7 @@ pub(super) fn apply(parties: &[Party], actions: &[Action]) -> Applied {
     applied
 }
 
-/// Why an action makes no sense to these members, whatever else is asked and whoever comes back.
+/// Returns a refusal that holds regardless of other staged actions and of which nodes are live.
 pub fn senseless(parties: &[Party], action: &Action) -> Option<Refusal> {
     let lasts = |refusal: &Refusal| {
         matches!(refusal, Refusal::Unknown { .. } | Refusal::NotAGuest { .. } | Refusal::NothingToReplace { .. })
@@ -69,7 +65,7 @@ pub fn senseless(parties: &[Party], action: &Action) -> Option<Refusal> {
     apply(parties, std::slice::from_ref(action)).refusals.into_iter().find(lasts)
 }
 
-impl Applied {
+impl ActionOutcome {
     fn apply(&mut self, action: &Action) -> Result<(), Refusal> {
         match action {
             Action::Join { node } => {
@@ -119,7 +115,7 @@ impl Applied {
         if new_lives { Ok(()) } else { Err(Refusal::Down { node: by }) }
     }
 
-    /// The member that a node serves.
+    /// The node's current store.
     fn member(&mut self, node: NodeId) -> Result<&mut Party, Refusal> {
         let served = |party: &&mut Party| party.node == node && party.standing != Standing::Replaced;
         self.parties.iter_mut().find(served).ok_or(Refusal::Unknown { node })

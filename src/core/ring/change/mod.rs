@@ -1,27 +1,26 @@
-//! Changing who owns what, under load.
+//! Online rebalancing: the state machine that moves partitions between members.
 //!
-//! A ring change is a list of [`Action`]s that an operator stages, looks at as a [`Plan`] and commits, or that the cluster commits by
-//! itself. From then on it is a goal: for each partition its owners as they should be. Whoever drives compares that with the ring and
-//! takes every step that is due at once, as a new ring ([`advance`]), again and again, until ring and goal are the same:
+//! A rebalance (a *change* in the code) is a list of [`Action`]s. An operator stages them, reviews the [`Plan`] and
+//! commits it, or the cluster does so automatically. The commit fixes a [`Target`] for each partition. The driver then
+//! calls [`advance`] repeatedly, and each call takes all due steps in one new ring:
 //!
-//! 1. A partition at rest that differs from its goal becomes *pending*, so many at a time that no arriving store has more than a
-//!    window of them.
-//! 2. It is *switched* once all live members have acknowledged that it is pending, and each arriving store has reported that it
-//!    holds everything.
-//! 3. It is *at rest* again once all live members have acknowledged that it is switched. The stores that departed drain it.
-//! 4. They report that they hold nothing of it any more, and are no longer named.
+//! 1. A stable partition that differs from its target becomes *pending*. Each receiving store has at most a window of
+//!    pending partitions.
+//! 2. It is *switched* once all live members have acknowledged the pending phase and each new primary has reported a
+//!    complete copy.
+//! 3. It is *stable* again once all live members have acknowledged the switch. The old primaries start draining it.
+//! 4. Each draining store reports that it is empty, and is dropped from the slice.
 //!
-//! [`advance`] alone decides this. It is given the ring and [`Facts`], which only ever grow for one step of one partition, so it does
-//! no harm if they are old, or if two nodes decide at once: the ring is written under the condition that it is still the same.
-//! What a partition waits for is said by [`why`].
+//! [`advance`] reads only the ring and [`Facts`], which grow monotonically within one phase of a partition. Stale facts
+//! are therefore harmless. So are concurrent drivers, because the ring is written by compare-and-set. [`why`] explains
+//! what a partition is waiting for.
 //!
-//! *Turning back* is the same with the owners before the change as the goal. A partition that is pending to anything but its goal goes
-//! straight back to rest, and those who were arriving drain it; one that is switched finishes first and then moves again. So nothing
-//! needs to be undone.
+//! A *rollback* uses the original primaries as the target. A partition that is pending to anything else becomes stable
+//! at once, and the arriving stores drain it. A switched partition finishes its move and then moves back.
 //!
-//! Owners that stay keep their places. A store whose node came back with another one has that as its *heir*: wherever the goal says
-//! the old one, the heir is meant ([`Target`]). That may happen while the partition is pending to something else: then it is pending to
-//! the new goal from the next ring on, and who arrives in both begins its proof again.
+//! Primaries that stay keep their positions. If a node returns with a new store, that store is the lost store's *heir*
+//! and replaces it throughout the target. A partition that is already pending is then redirected in the next ring, and
+//! stores that arrive under both targets must report a complete copy again.
 
 mod action;
 mod advance;
@@ -49,46 +48,42 @@ pub use refusal::Refusal;
 pub use target::{Moves, Target};
 pub use why::{Waits, why};
 
-/// What a store is to the ring.
+/// A store's role in the ring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
-    /// It owns partitions, in proportion to its weight.
+    /// Holds partitions in proportion to its weight.
     Owner,
-    /// It owns partitions, but its node came back with another store. It keeps its places until that one has them.
+    /// Its node returned with a new store. It keeps its positions until the new store has taken them over.
     Replaced,
-    /// It owns nothing: a fallback for the others.
+    /// Holds no partitions and serves only as a fallback.
     Guest,
-    /// It hands over what it owns, drains, and goes out of the ring then.
+    /// Transfers its partitions, drains, and then leaves the ring.
     Leaving,
-    /// It is taken to be gone. Others get what it owns, nobody waits for it to drain, and it goes out of the ring then.
+    /// Presumed lost. Its partitions are re-replicated, and it leaves the ring without draining.
     Removed,
 }
 
 impl Standing {
-    /// Whether partitions may be placed on it.
+    /// Whether partitions may be assigned to the store.
     pub fn may_own(self) -> bool {
         self == Standing::Owner
     }
 }
 
-/// Which way a change goes.
+/// Whether a rebalance is running forward or being rolled back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
-    /// To its goal.
     #[default]
     Forward,
-    /// To what was before.
     TurningBack,
 }
 
-/// Who committed a change.
+/// What started a rebalance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
-    /// An operator.
     Operator,
-    /// The cluster by itself.
     Automatic,
 }

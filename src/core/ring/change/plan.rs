@@ -1,4 +1,4 @@
-//! What actions would move, before anything does.
+//! Rebalance planning: what a list of actions would move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,73 +6,65 @@ use crate::core::id::{NodeId, Partition, StoreId};
 use crate::core::ring::{Member, assign};
 use crate::mutant;
 
-use super::members::{Applied, apply};
+use super::members::{ActionOutcome, apply};
 use super::target::inherited;
 use super::{Action, Moves, Party, Refusal, Standing};
 
-/// The ring as a plan finds it.
+/// The cluster state that a plan starts from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Situation {
-    /// Owners that each partition should have.
     pub replication: u8,
-    /// The owners of each partition, in the order of their places.
+    /// Each partition's primaries, in preference order.
     pub owners: Vec<Vec<StoreId>>,
-    /// All members.
     pub parties: Vec<Party>,
-    /// Stores that are lost, each with the one that its node serves instead.
+    /// Maps each lost store to the store that replaced it on the same node.
     pub heirs: BTreeMap<StoreId, StoreId>,
 }
 
-/// What actions would change.
+/// The cluster state that a list of actions would produce.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// The members as they would be.
     pub parties: Vec<Party>,
-    /// The owners of each partition as they would be.
+    /// Each partition's primaries, in preference order.
     pub owners: Vec<Vec<StoreId>>,
-    /// What that is for each member, by node.
+    /// The effect on each member, sorted by node.
     pub nodes: Vec<NodePlan>,
-    /// What speaks against it.
     pub refusals: Vec<Refusal>,
 }
 
-/// What a plan is for one member.
+/// A plan's effect on one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodePlan {
-    /// Now.
     pub before: Party,
-    /// Then.
     pub after: Party,
-    /// Partitions that it owns now.
+    /// The number of partitions before the plan.
     pub owned: u32,
-    /// Partitions that it would come to own.
     pub arriving: Vec<Partition>,
-    /// Partitions that it would own no more.
     pub leaving: Vec<Partition>,
 }
 
 impl NodePlan {
-    /// Partitions that it would own.
+    /// The number of partitions after the plan.
     pub fn to_own(&self) -> u32 {
         self.owned + self.arriving.len() as u32 - self.leaving.len() as u32
     }
 }
 
 impl Plan {
-    /// The partitions that have other owners then than `before`.
+    /// The partitions whose primaries differ from `before`.
     pub fn moves(&self, before: &[Vec<StoreId>]) -> Moves {
         let both = before.iter().zip(&self.owners).enumerate().filter(|(_, (before, after))| before != after);
         both.map(|(p, (before, after))| (Partition(p as u16), (before.clone(), after.clone()))).collect()
     }
 }
 
-/// Works out what actions would change. Without actions, what the loss of stores that have heirs does.
+/// Plans `actions`. With no actions, plans the takeover of lost stores by their replacements.
 pub fn plan(situation: &Situation, actions: &[Action]) -> Plan {
-    let Applied { mut parties, swaps, mut refusals } = apply(&situation.parties, actions);
+    let ActionOutcome { mut parties, swaps, mut refusals } = apply(&situation.parties, actions);
     let heirs: BTreeSet<&StoreId> =
         situation.owners.iter().flatten().filter_map(|owner| situation.heirs.get(owner)).collect();
     for party in parties.iter_mut().filter(|party| party.standing == Standing::Guest && heirs.contains(&party.store)) {
-        // Whoever takes a lost store's places is an owner as that one was.
+        // A replacement inherits the lost store's standing along with its partitions.
         party.standing = Standing::Owner;
     }
     let present: Vec<Vec<StoreId>> = situation.owners.iter().map(|o| inherited(o, &situation.heirs)).collect();
@@ -91,7 +83,7 @@ pub fn plan(situation: &Situation, actions: &[Action]) -> Plan {
     Plan { parties, owners, nodes, refusals }
 }
 
-/// The fewest moves to an even ring; `None` if nobody may own anything.
+/// The balanced assignment with the fewest moves, or `None` if no member can hold partitions.
 pub(super) fn assigned(
     situation: &Situation,
     parties: &[Party],
@@ -105,7 +97,7 @@ pub(super) fn assigned(
     Some(owners)
 }
 
-/// What the new owners speak against.
+/// The refusals that follow from the new assignment.
 fn against(situation: &Situation, parties: &[Party], owners: &[Vec<StoreId>]) -> Vec<Refusal> {
     let mut refusals = vec![];
     let fewest = |owners: &[Vec<StoreId>]| owners.iter().map(Vec::len).min().unwrap_or(0) as u8;
@@ -129,7 +121,7 @@ fn against(situation: &Situation, parties: &[Party], owners: &[Vec<StoreId>]) ->
     refusals
 }
 
-/// In how many zones the least spread partition lies.
+/// The number of zones that the least spread partition spans.
 fn zones(parties: &[Party], owners: &[Vec<StoreId>]) -> u8 {
     let zones: BTreeMap<StoreId, &str> = parties.iter().map(|party| (party.store, party.zone.as_str())).collect();
     let spread =

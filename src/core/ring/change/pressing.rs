@@ -1,4 +1,4 @@
-//! Whether the next ring is pressing.
+//! Decides whether the next ring update can be delayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,17 +7,18 @@ use crate::core::ring::{Motion, Slice};
 
 use super::{Facts, Target, arrivals};
 
-/// Whether partitions are copied for a while yet without another ring: some are on their way, and each store to which more are to come
-/// has at least half a `window` of them before it.
+/// Whether copying stays busy without a new ring: some partitions are being copied, and every store that expects more
+/// still has at least half a `window` to copy.
 ///
-/// A ring costs every node some milliseconds, and requests wait for them. So whoever drives lets steps gather for as long as this holds.
+/// A ring update costs each node a few milliseconds, during which requests wait, so the driver batches steps while this
+/// is true.
 pub fn copying_goes_on(slices: &[Slice], target: &Target, facts: &Facts, window: u32) -> bool {
     let (mut copying, mut expecting) = (BTreeMap::<StoreId, u32>::new(), BTreeSet::new());
     for (p, slice) in slices.iter().enumerate() {
         let partition = Partition(p as u16);
         match slice.motion {
             Some(Motion::Pending(_)) => {
-                // Who has not heard of it, or is down, copies nothing, and nobody should wait for that.
+                // A store that is down or has not seen the ring is not copying, and must not cause a delay.
                 let copies =
                     |to| facts.has_acknowledged(to, slice.since) && !facts.has_arrived(to, partition, slice.since);
                 let copying_now = arrivals(slice).filter(|(_, to, _)| copies(*to));
@@ -39,12 +40,12 @@ mod tests {
 
     const SINCE: Epoch = Epoch { generation: 0, counter: 7 };
 
-    /// Of eight partitions of store 1 that store 2 is to own, so many are pending, and so many of these have arrived.
+    /// Eight partitions move from store 1 to store 2; `pending` are pending, and `arrived` of those are copied.
     fn goes_on(pending: u16, arrived: u16) -> bool {
         goes_on_if(Some(SINCE), pending, arrived)
     }
 
-    /// The same, when store 2 has acknowledged this ring.
+    /// Like `goes_on`, with the epoch that store 2 has acknowledged.
     fn goes_on_if(acknowledged: Option<Epoch>, pending: u16, arrived: u16) -> bool {
         let (old, new) = (vec![StoreId(1)], vec![StoreId(2)]);
         let slice = |p| Slice {
@@ -62,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_presses_when_copying_would_run_dry() {
+    fn ring_update_is_urgent_when_copying_runs_low() {
         assert!(!goes_on(0, 0), "nothing has begun");
         assert!(goes_on(4, 2), "half a window is left");
         assert!(!goes_on(4, 3), "less is");

@@ -1,83 +1,48 @@
-//! What speaks against a plan.
+//! Reasons to reject a rebalance plan.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::NodeId;
 
-/// Why a plan should not, or cannot, be committed.
+/// Why a plan is unsafe or impossible to commit.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    /// Nothing would be different.
     #[error("nothing would change")]
     Nothing,
-    /// The ring has no such member.
-    #[error("node {node} is no member; it has to be started with an address to join by first")]
-    Unknown {
-        /// Which.
-        node: NodeId,
-    },
-    /// Only a guest can join or replace another.
+    #[error("node {node} is not a cluster member; start it with `kv-server --join HOST:PORT` first")]
+    Unknown { node: NodeId },
+    /// Only a guest can join or replace another member.
     #[error("node {node} is in the ring already")]
-    NotAGuest {
-        /// Which.
-        node: NodeId,
-    },
-    /// A guest owns nothing in which it could be replaced.
-    #[error("node {node} owns nothing: let the other one join instead")]
-    NothingToReplace {
-        /// Which.
-        node: NodeId,
-    },
-    /// It is to own partitions in proportion to nothing.
-    #[error("node {node} has weight 0, so it would own nothing; set its weight")]
-    Weightless {
-        /// Which.
-        node: NodeId,
-    },
-    /// It lives and could leave, which loses nothing even if others fail meanwhile.
-    #[error("node {node} is alive: let it leave, so that it hands over what it has itself")]
-    Alive {
-        /// Which.
-        node: NodeId,
-    },
-    /// It cannot hand over, or take, what it should.
-    #[error("node {node} is not alive: nothing could move to it, or be handed over by it")]
-    Down {
-        /// Which.
-        node: NodeId,
-    },
-    /// Partitions would have fewer owners than they should, and than they have.
-    #[error("each partition would have {after} owners; it has {before}, and should have {replication}")]
+    NotAGuest { node: NodeId },
+    #[error("node {node} has no partitions to take over; join the new node instead")]
+    NothingToReplace { node: NodeId },
+    #[error("node {node} has weight 0, so it would get no partitions; set its weight")]
+    Weightless { node: NodeId },
+    /// A live node should leave instead, which loses no data even if other nodes fail meanwhile.
+    #[error("node {node} is alive; let it leave instead, so that it transfers its own data")]
+    Alive { node: NodeId },
+    #[error("node {node} is down, so it can neither receive nor transfer partitions")]
+    Down { node: NodeId },
+    /// The replica count would fall, and end up below the replication factor.
+    #[error("each partition would have {after} replicas instead of {before}; the replication factor is {replication}")]
     FewerOwners {
-        /// Owners of each partition now, at least.
+        /// The current minimum over all partitions.
         before: u8,
-        /// Owners of each partition then.
         after: u8,
-        /// Owners that each should have.
         replication: u8,
     },
-    /// Partitions would lie in fewer zones than now, so that more would be lost with one.
-    #[error("partitions would lie in {after} zones at least; now it is {before}")]
-    FewerZones {
-        /// Zones of each partition now, at least.
-        before: u8,
-        /// Zones of each partition then, at least.
-        after: u8,
-    },
-    /// Nobody would be left to copy partitions from.
-    #[error("{partitions} partitions have no owner that is alive or stays: there is nobody to copy them from")]
-    NoSource {
-        /// How many.
-        partitions: u32,
-    },
-    /// Nobody would be left to own anything.
-    #[error("no member would be left that may own anything")]
+    /// The least spread partition would span fewer zones than it does today.
+    #[error("some partitions would span only {after} zones; the current minimum is {before}")]
+    FewerZones { before: u8, after: u8 },
+    #[error("{partitions} partitions have no live or remaining replica to copy from")]
+    NoSource { partitions: u32 },
+    #[error("no remaining member could hold partitions")]
     NoOwners,
 }
 
 impl Refusal {
-    /// Whether an operator may insist.
+    /// Whether an operator can override the refusal.
     pub fn can_be_forced(&self) -> bool {
         match self {
             Refusal::Alive { .. } | Refusal::Down { .. } | Refusal::FewerOwners { .. } | Refusal::FewerZones { .. } => {

@@ -1,4 +1,4 @@
-//! Where each partition should be.
+//! The target assignment of a rebalance.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,21 @@ use crate::core::ring::Slice;
 
 use super::Direction;
 
-/// The partitions that a change moves: owners before, and owners in the end.
+/// The partitions that a rebalance moves, each with its primaries before and after.
 pub type Moves = BTreeMap<Partition, (Vec<StoreId>, Vec<StoreId>)>;
 
-/// The owners that each partition should have.
+/// The primaries that each partition should end up with.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Target {
-    /// What the change moves.
     pub moves: Moves,
-    /// Which way it goes.
     pub direction: Direction,
-    /// Stores that are lost, each with the one that its node serves instead.
+    /// Maps each lost store to the store that replaced it on the same node.
     pub heirs: BTreeMap<StoreId, StoreId>,
 }
 
 impl Target {
-    /// The owners that a partition should have. One that the change does not move keeps its owners, and heirs take the places of those
-    /// they follow.
+    /// A partition's target primaries. A partition outside `moves` keeps its own. Replacement stores substitute for
+    /// lost ones.
     pub fn of(&self, partition: Partition, slice: &Slice) -> Vec<StoreId> {
         let wanted = match (self.moves.get(&partition), self.direction) {
             (Some((_, goal)), Direction::Forward) => goal,
@@ -33,13 +31,13 @@ impl Target {
         inherited(wanted, &self.heirs)
     }
 
-    /// Whether a partition is where it should be, and nobody drains it.
+    /// Whether a partition is on its target primaries and fully drained.
     pub fn is_reached(&self, partition: Partition, slice: &Slice) -> bool {
         slice.motion.is_none() && slice.draining.is_empty() && self.of(partition, slice) == slice.owners
     }
 }
 
-/// The same places with each lost store's heir instead of it, unless that one has a place already.
+/// Substitutes each lost store's replacement, unless the replacement is already a primary.
 pub(super) fn inherited(owners: &[StoreId], heirs: &BTreeMap<StoreId, StoreId>) -> Vec<StoreId> {
     let heir = |store: &StoreId| heirs.get(store).filter(|heir| !owners.contains(heir)).copied();
     owners.iter().map(|store| heir(store).unwrap_or(*store)).collect()

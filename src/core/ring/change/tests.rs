@@ -1,4 +1,4 @@
-//! Rings on their way, through random changes, acknowledgements, reports, crashes and turns.
+//! Rebalances under random actions, acknowledgements, reports, crashes and rollbacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,23 +31,22 @@ fn situation(replication: u8, parties: Vec<Party>) -> Situation {
     Situation { replication, owners: placed(&parties, replication), parties, heirs: BTreeMap::new() }
 }
 
-/// Something that happens to a cluster.
 #[derive(Clone, Debug)]
 enum Event {
-    /// An operator asks for these, whatever speaks against it.
+    /// An operator forces these actions.
     Commit(Vec<Action>),
     TurnBack,
     /// The `n`th live member acknowledges the ring.
     Acknowledge(usize),
-    /// The `n`th arriving store reports what it is to report; if it is late, of the ring before.
+    /// The `n`th arriving store reports its copies; a late report refers to the previous ring.
     Arrive(usize, bool),
-    /// The `n`th draining one does.
+    /// The `n`th draining store reports.
     Drain(usize, bool),
-    /// A node loses its session, with what it had acknowledged.
+    /// A node loses its session and its acknowledgement.
     Crash(usize),
-    /// It is back.
+    /// A node comes back.
     Return(usize),
-    /// Whoever drives looks.
+    /// The driver runs once.
     Drive,
 }
 
@@ -133,7 +132,7 @@ impl World {
         Ok(())
     }
 
-    /// What is said is of this ring, or of one before.
+    /// A report refers to the current ring or an earlier one.
     fn said(&self, partition: Partition, late: bool) -> Epoch {
         let since = self.slices[partition.0 as usize].since;
         Epoch { counter: since.counter.saturating_sub(u64::from(late)), ..since }
@@ -156,7 +155,7 @@ impl World {
         self.slices.iter().enumerate().flat_map(of).collect()
     }
 
-    /// As the registry does it: a change begins when the one before has ended.
+    /// As in the registry, a rebalance starts only after the previous one has ended.
     fn commit(&mut self, actions: &[Action]) -> TestCaseResult {
         if !self.is_reached() {
             return Ok(());
@@ -165,7 +164,7 @@ impl World {
         for party in &mut self.parties {
             party.is_live = self.facts.live.contains_key(&party.store);
             if matches!(party.standing, Standing::Leaving | Standing::Removed) {
-                // It went out of the ring when the change ended, and came back.
+                // The member left the ring at the end of the rebalance and has rejoined.
                 party.standing = Standing::Guest;
             }
         }
@@ -183,7 +182,7 @@ impl World {
         Ok(())
     }
 
-    /// One look, and whether it was of use. Judges what was done without asking how.
+    /// Runs the driver once, checks the result independently, and returns whether it made progress.
     fn drive(&mut self) -> Result<bool, TestCaseError> {
         let next = Epoch { counter: self.epoch.counter + 1, ..self.epoch };
         let Some(advanced) = advance(&self.slices, &self.target, &self.facts, next, self.window) else {
@@ -243,7 +242,7 @@ impl World {
         Ok(())
     }
 
-    /// Whoever departs is remembered until it is empty, unless it is gone.
+    /// A departing store drains until it is empty, unless it is absent.
     fn drained_by(&self, departed: &[StoreId], new: &Slice) -> TestCaseResult {
         for store in departed.iter().filter(|store| !new.owners.contains(store)) {
             prop_assert!(new.draining.contains(store) || self.facts.absent.contains(store));
@@ -251,7 +250,7 @@ impl World {
         Ok(())
     }
 
-    /// Everybody lives, acknowledges, arrives and drains.
+    /// Finishes the rebalance with every node live and cooperating.
     fn settle(&mut self) -> TestCaseResult {
         for round in 0.. {
             prop_assert!(round < 1000, "it never ends: {:?}", self.reasons());
@@ -277,7 +276,7 @@ impl World {
     }
 }
 
-/// Who stays keeps its place, unless there are fewer of them.
+/// Remaining primaries keep their positions unless the list gets shorter.
 fn keep_places(before: &[Vec<StoreId>], after: &[Vec<StoreId>]) -> TestCaseResult {
     for (before, after) in before.iter().zip(after).filter(|(before, after)| before.len() <= after.len()) {
         for (place, store) in before.iter().enumerate().filter(|(_, store)| after.contains(store)) {
@@ -305,7 +304,7 @@ proptest! {
     }
 
     #[test]
-    fn a_change_that_is_turned_back_leaves_everything_as_it_was(
+    fn rollback_restores_the_assignment(
         owners in 3u32..6, guests in 1u32..4, events in events(),
     ) {
         let mut world = World::new(3, parties(owners, guests), 4);
@@ -326,7 +325,7 @@ mod mutants {
     use super::*;
     use crate::mutants::{Mutant, activate};
 
-    /// A join in which everybody is slow: nobody acknowledges, nobody arrives.
+    /// A join in which no node acknowledges or finishes copying.
     fn impatient(events: &[Event]) -> TestCaseResult {
         let join = Event::Commit(vec![Action::Join { node: NodeId(4) }]);
         live_through(2, 3, 1, 8, &[&[join, Event::Drive][..], events].concat())
@@ -354,7 +353,7 @@ mod mutants {
 }
 
 #[test]
-fn a_replaced_node_hands_its_very_places_on() {
+fn replacement_takes_the_same_positions() {
     let situation = situation(3, parties(4, 1));
     let plan = plan(&situation, &[Action::Replace { node: NodeId(2), by: NodeId(5) }]);
     assert_eq!(plan.refusals, []);
@@ -370,7 +369,7 @@ fn a_replaced_node_hands_its_very_places_on() {
 }
 
 #[test]
-fn what_would_break_the_ring_is_refused() {
+fn unsafe_plans_are_refused() {
     let with = |actions: &[Action]| plan(&situation(3, parties(3, 1)), actions).refusals;
     let n = NodeId;
     assert_eq!(with(&[Action::Join { node: n(9) }]), [Refusal::Unknown { node: n(9) }]);
@@ -390,7 +389,7 @@ fn what_would_break_the_ring_is_refused() {
 }
 
 #[test]
-fn nobody_is_copied_from_who_is_dead() {
+fn plan_needs_a_live_copy_source() {
     let mut parties = parties(4, 1);
     for dead in [0, 1] {
         parties[dead].is_live = false;
@@ -404,7 +403,7 @@ fn nobody_is_copied_from_who_is_dead() {
 
 #[test]
 fn the_last_copy_moves_before_anything_else_is_due() {
-    // Everything is known, so that each look takes a step: pending, switched, at rest, drained.
+    // All reports are in, so each round takes a step: pending, switched, stable, drained.
     let mut world = World::new(3, parties(3, 1), 2);
     world.commit(&[Action::Replace { node: NodeId(1), by: NodeId(4) }]).unwrap();
     assert_eq!(world.reasons(), vec![Waits::Turn; 16]);
@@ -436,7 +435,7 @@ fn an_heir_takes_the_places_of_a_store_that_is_lost_half_way() {
     let mut world = World::new(3, parties(3, 1), 16);
     world.commit(&[Action::Replace { node: NodeId(1), by: NodeId(4) }]).unwrap();
     assert!(world.drive().unwrap());
-    // Node 4 comes with store 5, node 2 with store 6.
+    // Node 4 returns with store 5, and node 2 with store 6.
     let heirs = [(4, 5), (2, 6)].map(|(old, new)| (StoreId(old), StoreId(new)));
     world.facts.members = [1, 3, 5, 6].map(StoreId).into();
     world.facts.absent = [2, 4].map(StoreId).into();
@@ -455,11 +454,11 @@ fn an_heir_takes_the_places_of_a_store_that_is_lost_half_way() {
 }
 
 #[test]
-fn who_arrives_already_goes_on_when_an_heir_is_to_arrive_too() {
+fn redirect_keeps_stores_that_are_already_copying() {
     let mut world = World::new(3, parties(3, 1), 16);
     world.commit(&[Action::Replace { node: NodeId(1), by: NodeId(4) }]).unwrap();
     assert!(world.drive().unwrap());
-    // Node 2 comes with store 6. What store 4 holds could not be delivered to the lost store 2 if it were to drain.
+    // Node 2 returns with store 6. If store 4 had to drain, it could not deliver to the lost store 2.
     world.facts.members = [1, 3, 4, 6].map(StoreId).into();
     world.facts.absent = [StoreId(2)].into();
     world.target.heirs = [(StoreId(2), StoreId(6))].into();
@@ -475,9 +474,9 @@ fn who_arrives_already_goes_on_when_an_heir_is_to_arrive_too() {
 }
 
 #[test]
-fn only_who_follows_an_owner_becomes_one() {
+fn only_an_owners_replacement_becomes_an_owner() {
     let mut situation = situation(3, parties(3, 2));
-    // A guest was lost, and its node came with store 4.
+    // A guest was lost, and its node returned with store 4.
     situation.heirs = [(StoreId(9), StoreId(4))].into();
     assert_eq!(plan(&situation, &[]).refusals, [Refusal::Nothing]);
     situation.heirs = [(StoreId(1), StoreId(4))].into();
@@ -513,16 +512,16 @@ mod removal {
     }
 
     #[test]
-    fn who_is_being_removed_is_not_idle() {
+    fn node_being_removed_is_not_idle() {
         let mut situation = with_down(&[0], 6);
-        // As the change leaves it.
+        // The state after the rebalance.
         situation.parties[0].standing = Standing::Removed;
         situation.owners = placed(&situation.parties, 3);
         assert_eq!(judge(&situation, after(60), Some(7)), Err(Hold::ChangeRuns { number: 7 }));
     }
 
     #[test]
-    fn it_stays_while_it_may_have_what_nobody_else_has() {
+    fn no_auto_removal_of_a_possible_last_copy() {
         let situation = with_down(&[0, 1], 6);
         assert_eq!(judge(&situation, after(60), None), Err(Hold::OthersDown { nodes: vec![NodeId(2)] }));
         let situation = with_down(&[0], 6);
@@ -533,7 +532,7 @@ mod removal {
     }
 
     #[test]
-    fn it_stays_if_too_few_would_be_left() {
+    fn no_auto_removal_below_the_replication_factor() {
         let fewer = Refusal::FewerOwners { before: 3, after: 2, replication: 3 };
         assert_eq!(judge(&with_down(&[0], 3), after(60), None), Err(Hold::Refused(fewer)));
         let guest = Suspect { node: NodeId(4), ..after(60) };

@@ -1,4 +1,4 @@
-//! What a partition waits for.
+//! Explains what blocks a partition's transfer.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,56 +8,49 @@ use crate::core::ring::{Motion, Slice};
 use super::advance::is_redirected;
 use super::{Facts, Target, arrivals};
 
-/// Why a partition does not take its next step yet.
+/// What a partition needs before it can enter its next phase.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Waits {
-    /// For nothing but the next write of the ring.
+    /// Only the next ring update.
     Due,
-    /// Others are moved first.
+    /// A free slot in the transfer window.
     Turn,
-    /// These live members have not acknowledged the ring yet.
+    /// Live members must acknowledge the ring.
     Acknowledgement {
-        /// By their stores.
         of: Vec<StoreId>,
-        /// The ring, or any later one.
+        /// This epoch or any later one counts.
         since: Epoch,
     },
-    /// These do not hold everything yet.
+    /// New primaries must finish copying.
     Transfer {
-        /// Arriving stores; a pair says whether its node is alive.
+        /// Each store, and whether its node is live.
         to: Vec<(StoreId, bool)>,
     },
-    /// These still hold some of it.
+    /// Draining stores must become empty.
     Drain {
-        /// Draining stores; a pair says whether its node is alive.
+        /// Each store, and whether its node is live.
         of: Vec<(StoreId, bool)>,
     },
-    /// A store that is to arrive still drains what it held before.
-    ArrivalDrains {
-        /// Which.
-        store: StoreId,
-    },
-    /// A store that is to arrive is no member any more.
-    NotAMember {
-        /// Which.
-        store: StoreId,
-    },
+    /// A future primary must first finish draining its old copy.
+    ArrivalDrains { store: StoreId },
+    /// A future primary is no longer a member.
+    NotAMember { store: StoreId },
 }
 
 impl Waits {
-    /// Whether nobody in particular is waited for.
+    /// Whether the partition waits for no particular store.
     pub fn is_idle(&self) -> bool {
         matches!(self, Waits::Due | Waits::Turn)
     }
 }
 
-/// Why a partition is not where it should be; `None` if it is.
+/// Returns what a partition waits for, or `None` if it has reached its target.
 pub fn why(slice: &Slice, partition: Partition, target: &Target, facts: &Facts) -> Option<Waits> {
     let goal = target.of(partition, slice);
     let with_life = |stores: Vec<StoreId>| stores.into_iter().map(|s| (s, facts.live.contains_key(&s))).collect();
     match &slice.motion {
-        // Pending to something else than its goal: it takes slots of the window as one at rest does, or goes back to rest.
+        // Pending to an outdated target: it is redirected, which needs window slots, or rolled back.
         Some(Motion::Pending(others)) if *others != goal => {
             return Some(if is_redirected(slice, &goal, facts) { Waits::Turn } else { Waits::Due });
         }

@@ -1,16 +1,16 @@
-//! How a network starts: nothing has moved.
+//! The initial flow, in which no replica has moved.
 //!
-//! Every replica is where it was, as far as its owner may still own something, and every other arc carries what is as near
-//! to that as its bounds allow. What the bounds do not allow stands in the books as an excess or a lack; if there is neither,
-//! what was before fits as it is.
+//! Each replica stays on its previous member if that member still has a weight. Every other arc carries the nearest
+//! flow that its bounds allow, and the difference is recorded as an excess or deficit. If there is none, the previous
+//! assignment is already valid.
 
-use super::super::super::share::{Fair, FairZone, UNIT};
-use super::{Is, Network, Node, Partition, Zone, scrambled};
+use super::super::super::share::{FairShares, FairZone, UNIT};
+use super::{Network, Node, Partition, VertexKind, Zone, scrambled};
 
 impl Network {
-    /// A network in which nothing has moved. `before` names for each partition those who owned it, each once, by the
-    /// indices that `fair` uses; who may own nothing is passed over.
-    pub fn new(fair: &Fair, before: Vec<Vec<u16>>) -> Network {
+    /// Builds the initial flow. `before` lists each partition's distinct previous primaries, by the indices that `fair`
+    /// uses. Members without a weight are ignored.
+    pub fn new(fair: &FairShares, before: Vec<Vec<u16>>) -> Network {
         let (loose, bound): (Vec<&FairZone>, Vec<&FairZone>) = fair.zones.iter().partition(|zone| is_loose(zone));
         let mut zones = Vec::with_capacity(bound.len() + 1);
         let mut nodes: Vec<Node> = Vec::new();
@@ -42,7 +42,7 @@ impl Network {
         network
     }
 
-    /// Lets every arc carry what the owners ask of it, as far as its bounds allow, and books the differences.
+    /// Clamps each arc's flow to its bounds and records the imbalances.
     fn start(&mut self, replicas: usize) {
         for p in 0..self.partitions.len() {
             let mut given_all = 0;
@@ -52,34 +52,34 @@ impl Network {
                 let held = self.partitions[p].owners.iter().filter(here).count();
                 let given = held.clamp(zone.least, zone.most);
                 given_all += given;
-                self.book(Is::Slot(p, z), given as i32 - held as i32);
+                self.book(VertexKind::Slot(p, z), given as i32 - held as i32);
                 self.given[p * self.zones.len() + z] = given as u8;
             }
-            self.book(Is::Partition(p), replicas as i32 - given_all as i32);
+            self.book(VertexKind::Partition(p), replicas as i32 - given_all as i32);
             for &n in &self.partitions[p].owners {
                 self.nodes[usize::from(n)].held.push(p as u16);
             }
         }
         for n in 0..self.nodes.len() {
             let node = &mut self.nodes[n];
-            // Whoever gives replicas up is not to give up the first partitions always.
+            // Shuffled, so that nodes do not all give up the lowest-numbered partitions.
             node.held.sort_by_cached_key(|&p| scrambled(p, n as u16));
             node.passes = node.held.len().clamp(node.least, node.most);
             let (held, passes) = (node.held.len() as i32, node.passes as i32);
-            self.book(Is::Node(n), held - passes);
-            self.book(Is::Pool, passes);
+            self.book(VertexKind::Node(n), held - passes);
+            self.book(VertexKind::Pool, passes);
         }
-        self.book(Is::Pool, -((replicas * self.partitions.len()) as i32));
+        self.book(VertexKind::Pool, -((replicas * self.partitions.len()) as i32));
     }
 
-    fn book(&mut self, at: Is, replicas: i32) {
+    fn book(&mut self, at: VertexKind, replicas: i32) {
         let vertex = self.vertex(at);
         self.excess[vertex] += replicas;
     }
 }
 
-/// Whether a zone may give any of its nodes to a partition, or must give all, which is then their share as well. Where every
-/// node is a zone of its own this spares a slot for each of them in each partition.
+/// Whether a zone's bounds follow from those of its nodes. Such zones are merged, which saves a slot per node and
+/// partition when every node is its own zone.
 fn is_loose(zone: &FairZone) -> bool {
     let size = zone.members.len();
     zone.most >= size && (zone.least == 0 || zone.least == size)
