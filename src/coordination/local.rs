@@ -1,7 +1,7 @@
-//! The service for one process: one [`State`], nothing stored, nothing replicated.
+//! An in-memory, single-process coordination service for `--dev` and tests.
 //!
-//! `--dev` and tests use it. It has no clock: its owner tells it the time with [`Local::tick`], and only then do sessions
-//! expire. A call is carried out when its future is first polled; nobody ever waits but for a [`Watch`].
+//! It has no clock: sessions expire only when the owner calls [`Local::tick`]. A call completes on its first poll,
+//! except for waiting on a [`Watch`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use super::tree::{Change, Content, Listing, Outcome, Path, SessionId, Stat, Tree
 use super::watch::{WatchId, Watched};
 use super::watchers::Watchers;
 
-/// There is no other leader, so there is one term.
+/// There are no elections, so the term never changes.
 const TERM: u64 = 1;
 
-/// The service. Clones are the same.
+/// A shared handle to the service.
 #[derive(Clone, Default)]
 pub struct Local(Arc<Mutex<Shared>>);
 
@@ -29,26 +29,25 @@ struct Shared {
 }
 
 impl Local {
-    /// A service whose tree is empty and whose clock stands at 0.
+    /// A service with an empty tree, at time 0.
     pub fn new() -> Local {
         Local::default()
     }
 
-    /// Tells the time, in milliseconds from any moment, and ends the sessions whose time is over. A time before the last one
-    /// told counts as that one.
+    /// Advances the clock to `now_ms` (from any origin; never backwards) and expires the sessions that have timed out.
     pub fn tick(&self, now_ms: u64) {
         let mut shared = self.shared();
         shared.now_ms = shared.now_ms.max(now_ms);
-        // Expiring is never refused.
+        // `Expire` is never refused.
         let _ = shared.apply(Action::Expire);
     }
 
-    /// The replicated state as it would be stored.
+    /// A copy of the state.
     pub fn state(&self) -> State {
         self.shared().state.clone()
     }
 
-    /// No call panics between two changes, so a lock that a panicking test left holds a whole state.
+    /// Ignores poisoning: no call can panic with the state half updated.
     fn shared(&self) -> MutexGuard<'_, Shared> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! What the providers of the service tell operators.
+//! Status reports of the coordination service's providers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use crate::wire::report::{
     KeeperRole, NookeeperReport, ParticipantReport, SESSIONS_SHOWN_MAX, ServiceReport, SessionReport, ZooKeeperReport,
 };
 
-/// A provider that can say how it is. Each fills its own variant of the report.
 pub trait Status: Send + Sync {
-    /// How it is now, as this node sees it. Asks nobody and waits for nobody: operators ask above all when nobody answers.
+    /// The status as this node sees it. Must not block or use the network, because operators need it most during an
+    /// outage.
     fn report(&self) -> ServiceReport;
 }
 
-/// The provider that a node uses, once it uses one.
+/// A node's provider, once it has one.
 pub type SharedStatus = Arc<ArcSwapOption<Box<dyn Status>>>;
 
 impl Status for Nookeeper {
@@ -71,11 +71,10 @@ fn participants(of: &BTreeMap<RaftId, Endpoint>) -> Vec<ParticipantReport> {
     of.iter().map(participant).collect()
 }
 
-/// A ZooKeeper, as far as the node that uses it knows: its servers, and the node's own session.
+/// The status of an external ZooKeeper: its servers and this node's session.
 pub struct ZooKeeperStatus {
-    /// The servers of the configuration, `host:port`.
+    /// The configured servers, as `host:port`.
     pub servers: Vec<String>,
-    /// Where the node's session is published.
     pub session: SharedSession,
 }
 
@@ -107,7 +106,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_replica_is_what_raft_makes_of_it() {
+    fn role_follows_raft_state() {
         let id = |store| RaftId { generation: 0, store: StoreId(store) };
         let at = |node: u32| Endpoint { node, address: format!("host{node}:1") };
         let status = nookeeper::Status {
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_zookeeper_is_known_by_the_session() {
+    async fn zookeeper_status_follows_the_session() {
         let (service, shared) = (Local::new(), SharedSession::default());
         let status = ZooKeeperStatus { servers: vec!["zk:2181".into()], session: shared.clone() };
         let told = || match status.report() {

@@ -1,32 +1,30 @@
-//! Who is to be told of which change.
+//! Matches tree events to watches.
 //!
-//! A watch stays until it is removed, and says no more than *read again*: many changes may be told at once, and one that
-//! changed nothing that the watcher can see may be told too. What must never happen is a change that is not told after it
-//! can be read. So a watcher first asks for the watch and then reads; each time it is told, it reads again.
+//! A watch persists until it is removed, and a notification means only *read again*. Notifications may be coalesced or
+//! spurious, but every readable change must cause one. A client therefore adds its watch first, then reads, and reads
+//! again after each notification.
 //!
-//! A replica that jumps over changes (it installs a snapshot, or reconnects) does not know what it missed and tells
-//! [`Watches::all`].
+//! A replica that skips changes, by installing a snapshot or reconnecting, notifies [`Watches::all`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::coordination::tree::{Event, EventKind, Path};
 
-/// What about a path is watched. The node need not be there.
+/// The events that a watch reports. The znode need not exist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Watched {
-    /// That it is created, set, or deleted.
+    /// The znode is created, set or deleted.
     Node,
-    /// That it gains or loses a child, or is created or deleted itself.
+    /// The znode is created or deleted, or gains or loses a child.
     Children,
-    /// Everything about it and about all nodes below.
+    /// Any event at or below the znode.
     Subtree,
 }
 
-/// Names a watch in its [`Watches`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct WatchId(u64);
 
-/// The watches of one replica.
+/// The watches of one replica, indexed by path.
 #[derive(Debug, Default)]
 pub struct Watches {
     added: u64,
@@ -35,7 +33,6 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// Adds a watch. It is told of all events from now on.
     pub fn add(&mut self, path: Path, watched: Watched) -> WatchId {
         self.added += 1;
         let id = WatchId(self.added);
@@ -44,7 +41,7 @@ impl Watches {
         id
     }
 
-    /// Removes a watch; one that is gone already is no harm.
+    /// Removes a watch, if it exists.
     pub fn remove(&mut self, id: WatchId) {
         let Some(path) = self.paths.remove(&id) else { return };
         if let Some(here) = self.by_path.get_mut(&path) {
@@ -55,7 +52,7 @@ impl Watches {
         }
     }
 
-    /// Those that are to be told of these events, each once.
+    /// The watches that `events` trigger.
     pub fn concerned(&self, events: &[Event]) -> BTreeSet<WatchId> {
         let mut concerned = BTreeSet::new();
         for Event { path, kind } in events {
@@ -73,7 +70,6 @@ impl Watches {
         concerned
     }
 
-    /// All of them.
     pub fn all(&self) -> impl Iterator<Item = WatchId> {
         self.paths.keys().copied()
     }
@@ -95,7 +91,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// Who of one watch of each kind on each path is told, as `path kind`.
+    /// Adds every kind of watch on every path, and returns those that the event triggers as `path kind`.
     fn told(kind: EventKind, at: &str) -> Vec<String> {
         let mut watches = Watches::default();
         let mut names = BTreeMap::new();
@@ -125,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_stays_until_it_is_removed_and_is_told_once_of_many_events() {
+    fn watches_persist_and_coalesce_events() {
         let mut watches = Watches::default();
         let (one, other) = (watches.add(path("/a"), Watched::Subtree), watches.add(path("/a"), Watched::Node));
         let set = |at: &str| Event { path: path(at), kind: EventKind::Set };

@@ -1,8 +1,8 @@
-//! Those who hold sessions and watches at a replica, and how they are told.
+//! Delivers session states and watch notifications to a replica's local clients.
 //!
-//! A holder has the receiving end of a channel whose last value alone counts: of a session its state, of a watch nothing but
-//! that something happened. What ends loses its sending end, and its holder notices. Whoever applies commands calls
-//! [`Watchers::tell`] under the lock that readers take, so that nobody reads a change before it can be told.
+//! Each client holds a `watch` channel receiver. Dropping the sender signals that the session or watch has ended.
+//! [`Watchers::tell`] must be called under the lock that readers take, so that no change is readable before its
+//! notification.
 
 use std::collections::BTreeMap;
 
@@ -13,51 +13,49 @@ use super::state::{Applied, State};
 use super::tree::{Path, SessionId};
 use super::watch::{WatchId, Watched, Watches};
 
-/// The holders at one replica.
 #[derive(Debug, Default)]
 pub struct Watchers {
     watches: Watches,
-    tellers: BTreeMap<WatchId, (SessionId, watch::Sender<()>)>,
+    senders: BTreeMap<WatchId, (SessionId, watch::Sender<()>)>,
     sessions: BTreeMap<SessionId, watch::Sender<SessionState>>,
 }
 
 impl Watchers {
-    /// Attends to a session that is open; answers what its holder looks at. A session whose holders are all gone is
-    /// forgotten here.
+    /// Subscribes to an open session's state. Also drops the sessions that have no subscribers left.
     pub fn attend(&mut self, session: SessionId) -> watch::Receiver<SessionState> {
         self.sessions.retain(|_, state| !state.is_closed());
         let state = self.sessions.entry(session).or_insert_with(|| watch::channel(SessionState::Connected).0);
         state.subscribe()
     }
 
-    /// Says whether the service answers the holders of a session, unless it has ended.
+    /// Marks a session as connected or suspended, unless it has ended.
     pub fn set_connected(&mut self, session: SessionId, connected: bool) {
         let state = if connected { SessionState::Connected } else { SessionState::Suspended };
-        if let Some(teller) = self.sessions.get(&session) {
-            teller.send_if_modified(|known| std::mem::replace(known, state) != state);
+        if let Some(sender) = self.sessions.get(&session) {
+            sender.send_if_modified(|known| std::mem::replace(known, state) != state);
         }
     }
 
-    /// Adds a watch of a session that is open. It is told of everything from now on.
+    /// Adds a watch for an open session.
     pub fn add(&mut self, session: SessionId, path: Path, watched: Watched) -> (WatchId, watch::Receiver<()>) {
-        let (teller, receiver) = watch::channel(());
+        let (sender, receiver) = watch::channel(());
         let id = self.watches.add(path, watched);
-        self.tellers.insert(id, (session, teller));
+        self.senders.insert(id, (session, sender));
         (id, receiver)
     }
 
-    /// Removes a watch; one that is gone already is no harm.
+    /// Removes a watch, if it exists.
     pub fn remove(&mut self, id: WatchId) {
         self.watches.remove(id);
-        self.tellers.remove(&id);
+        self.senders.remove(&id);
     }
 
-    /// How many watches there are.
+    /// The number of watches.
     pub fn watches(&self) -> usize {
-        self.tellers.len()
+        self.senders.len()
     }
 
-    /// Tells what a command did.
+    /// Sends the notifications for an applied command.
     pub fn tell(&mut self, applied: &Applied) {
         for id in self.watches.concerned(&applied.events) {
             self.wake(id);
@@ -65,19 +63,18 @@ impl Watchers {
         applied.ended.iter().for_each(|session| self.end(*session));
     }
 
-    /// Tells that the state was replaced, by commands that nobody here saw: every watch may have missed something, and every
-    /// session that is not open any more has ended.
+    /// Handles a replaced state: triggers every watch, and ends the sessions that are no longer open.
     pub fn tell_all(&mut self, state: &State) {
         self.watches.all().for_each(|id| self.wake(id));
-        let watching = self.tellers.values().map(|(session, _)| session);
+        let watching = self.senders.values().map(|(session, _)| session);
         let over: Vec<SessionId> =
             self.sessions.keys().chain(watching).filter(|session| !state.is_open(**session)).copied().collect();
         over.into_iter().for_each(|session| self.end(session));
     }
 
     fn wake(&self, id: WatchId) {
-        if let Some((_, teller)) = self.tellers.get(&id) {
-            teller.send_replace(());
+        if let Some((_, sender)) = self.senders.get(&id) {
+            sender.send_replace(());
         }
     }
 
@@ -85,8 +82,8 @@ impl Watchers {
         if let Some(state) = self.sessions.remove(&session) {
             state.send_replace(SessionState::Expired);
         }
-        // Without its teller a watch ends.
-        let ended = self.tellers.extract_if(.., |_, (holder, _)| *holder == session);
+        // Dropping its sender ends a watch.
+        let ended = self.senders.extract_if(.., |_, (holder, _)| *holder == session);
         ended.for_each(|(id, _)| self.watches.remove(id));
     }
 }
@@ -135,9 +132,9 @@ mod tests {
         elsewhere.mark_unchanged();
     }
 
-    /// The one session ended and the other one lives in the state that was jumped to.
+    /// In the new state, one session is still open and the others have ended.
     #[test]
-    fn after_a_jump_everybody_looks_again() {
+    fn replacing_the_state_triggers_all_watches() {
         let (mut state, mut watchers) = (State::default(), Watchers::default());
         let (ended, lives) = (open(&mut state, &mut watchers), open(&mut state, &mut watchers));
         let unattended = open(&mut state, &mut watchers);

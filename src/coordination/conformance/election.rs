@@ -1,7 +1,7 @@
-//! Leader election as ZooKeeper's users do it.
+//! A conformance case for ZooKeeper's leader election recipe.
 //!
-//! Each candidate makes a sequential ephemeral node. The one with the lowest number leads; each other one watches the node
-//! just before its own, so that the end of a leader wakes one candidate and not all.
+//! Each candidate creates a sequential ephemeral znode, and the lowest number leads. Every other candidate watches its
+//! predecessor, so the end of a leader wakes only one of them.
 
 use bytes::Bytes;
 
@@ -24,7 +24,7 @@ impl Candidate {
         Candidate { session, election: election.clone(), name }
     }
 
-    /// The candidate just before this one; `None` if this one leads.
+    /// The preceding candidate, or `None` for the leader.
     async fn before(&self) -> Option<String> {
         self.session.sync().await.expect("the session lives");
         let names = self.session.children(&self.election).await.expect("the election").value.names;
@@ -32,7 +32,7 @@ impl Candidate {
         names.into_iter().take_while(|name| *name < self.name).last()
     }
 
-    /// Ready when this candidate leads.
+    /// Waits until this candidate leads.
     async fn lead(&self) {
         while let Some(before) = self.before().await {
             let path = self.election.child(&before).expect("a name that was listed");
@@ -44,8 +44,8 @@ impl Candidate {
     }
 }
 
-/// There is one leader at a time: when it dies or resigns the next candidate follows, and one that resigned while it waited
-/// is passed over.
+/// There is one leader at a time. When it dies or resigns the next candidate takes over, skipping any that have
+/// resigned.
 pub async fn the_leader_is_followed_by_the_next_candidate(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let election = stage.make("election").await;

@@ -1,10 +1,9 @@
-//! What every provider of the service must do.
+//! The conformance suite that every provider of the coordination service must pass.
 //!
-//! A provider's tests implement [`Harness`] and instantiate the suite with [`coordination_suite!`](crate::coordination_suite).
-//! Each case works below a node of its own, so that a service may outlive many runs. Cases wait for what must come, never for
-//! time to pass; what does not come within [`PATIENCE`] counts as missing. They ask for nothing that ZooKeeper does not promise.
-//!
-//! What a provider does when its parts fail is not seen here.
+//! A provider's tests implement [`Harness`] and instantiate the suite with
+//! [`coordination_suite!`](crate::coordination_suite). Each case works under its own znode, so a service can be reused
+//! across runs. Cases wait for conditions, for up to [`PATIENCE`], and never for a fixed time. They require nothing
+//! beyond ZooKeeper's guarantees, and do not cover failures within a provider.
 
 mod election;
 mod nodes;
@@ -28,30 +27,30 @@ pub use sessions::*;
 pub use watches::*;
 pub use writes::*;
 
-/// How long a case waits for what must come.
+/// How long a case waits for an expected event.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// The timeout of sessions that live through a case.
+/// The timeout of sessions that must survive a case.
 const LONG: Duration = Duration::from_secs(120);
 /// The timeout of sessions that a case kills.
 const SHORT: Duration = Duration::from_secs(1);
 
-/// Ready when a session has ended.
+/// Resolves when a session has ended.
 pub type Killed<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
-/// A running service of one provider.
+/// A running service under test.
 pub trait Harness: Send + Sync {
-    /// Where to open sessions. Other cases may do so as well.
+    /// The service, which other cases may share.
     fn service(&self) -> &dyn Service;
 
-    /// The holder of a session dies without closing it. Ready when the service has ended the session; no other one whose
-    /// timeout is longer ends by that.
+    /// Abandons a session without closing it, and resolves when the service has expired it. Sessions with longer
+    /// timeouts must survive.
     fn kill(&self, session: Box<dyn Session>) -> Killed<'_>;
 }
 
-/// Makes a test of each case of the suite, each with a harness of its own made by the expression.
+/// Generates one test per case, each with its own harness from the given expression.
 ///
-/// `each run` makes of each case a test without a runtime, which calls `run` with the case as a function from a harness to a
-/// future: for a provider that needs surroundings of its own.
+/// The `each run` form generates tests without a runtime, for providers that need their own environment. Each calls
+/// `run` with the case as a function from a harness to a future.
 #[macro_export]
 macro_rules! coordination_suite {
     (@tests (each $run:path) $($case:ident)*) => {
@@ -93,7 +92,7 @@ macro_rules! coordination_suite {
     };
 }
 
-/// One case on a service: a session, and a node to work below.
+/// One case's session and root znode.
 struct Stage<'a> {
     harness: &'a dyn Harness,
     session: Box<dyn Session>,
@@ -109,22 +108,22 @@ impl<'a> Stage<'a> {
         Stage { harness, session, root }
     }
 
-    /// A path below the case's node.
+    /// A path under the case's root.
     fn path(&self, below: &str) -> Path {
         path(&format!("{}/{below}", self.root))
     }
 
-    /// Another session that lives through the case.
+    /// Opens another long-lived session.
     async fn open(&self) -> Box<dyn Session> {
         self.harness.service().open(LONG).await.expect("a session")
     }
 
-    /// Another session, to be killed.
+    /// Opens a short-lived session for the case to kill.
     async fn open_doomed(&self) -> Box<dyn Session> {
         self.harness.service().open(SHORT).await.expect("a session")
     }
 
-    /// Makes an empty persistent node.
+    /// Creates an empty persistent znode.
     async fn make(&self, below: &str) -> Path {
         let path = self.path(below);
         self.session.create(&path, Bytes::new(), CreateMode::Persistent).await.expect("a new node");
@@ -152,7 +151,7 @@ fn refused<T>(refusal: Refusal) -> Result<T, Error> {
     Err(Error::Refused(refusal))
 }
 
-/// Waits until the watch tells something, which it must.
+/// Waits for a notification, and panics if none arrives.
 async fn told(watch: &mut dyn Watch) -> Result<(), Error> {
     patiently(watch.changed()).await
 }

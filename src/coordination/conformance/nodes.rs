@@ -1,11 +1,11 @@
-//! Single nodes: what is written is read, and what cannot be is refused.
+//! Conformance cases for single znodes.
 
 use bytes::Bytes;
 
 use super::{Harness, Stage, refused};
 use crate::coordination::tree::{CreateMode, Path, Refusal, SEQUENCE_DIGITS};
 
-/// A new node is read as it was made, and is at version 0.
+/// A new znode is readable and has version 0.
 pub async fn created_nodes_are_read(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     for (name, data) in [("text", &b"data"[..]), ("empty", b""), ("binary", b"\x00\xff")] {
@@ -24,7 +24,7 @@ pub async fn created_nodes_are_read(harness: &dyn Harness) {
     }
 }
 
-/// A node is created only where none is, and only below one that is there and stays.
+/// A create requires an unused path and a persistent parent.
 pub async fn nodes_are_created_once_and_below_others(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let create = async |path: &Path, mode| stage.session.create(path, Bytes::new(), mode).await.map(|(path, _)| path);
@@ -47,7 +47,7 @@ pub async fn nodes_are_created_once_and_below_others(harness: &dyn Harness) {
     assert_eq!(stage.names(&stage.root).await, ["ephemeral", "there"]);
 }
 
-/// Setting raises the version; setting and deleting ask for the expected one, if any.
+/// A set increments the version. Set and delete check the expected version, if given.
 pub async fn versions_guard_nodes(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (session, node) = (&stage.session, stage.make("node").await);
@@ -69,7 +69,7 @@ pub async fn versions_guard_nodes(harness: &dyn Harness) {
     assert_eq!(stage.stat(&reborn).await.unwrap().version, 0, "versions begin anew with the node");
 }
 
-/// A node without children is deleted, and then it is not there for anyone.
+/// Only a childless znode can be deleted, and it is then gone for every session.
 pub async fn nodes_are_deleted(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let session = &stage.session;
@@ -87,7 +87,7 @@ pub async fn nodes_are_deleted(harness: &dyn Harness) {
     assert_eq!(session.delete(&Path::root(), None).await, refused(Refusal::RootStays));
 }
 
-/// Children are listed by name in order, without what is below them; gaining and losing one is counted.
+/// A listing has the direct children in order, and child changes are counted.
 pub async fn children_are_listed(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let parent = stage.make("parent").await;
@@ -106,7 +106,7 @@ pub async fn children_are_listed(harness: &dyn Harness) {
     assert_eq!((listing.stat.children, listing.stat.children_version), (3, 5));
 }
 
-/// Sequential nodes get rising numbers of ten digits, which do not come again when a node is deleted.
+/// Sequential znodes get increasing ten-digit numbers, which are not reused after a delete.
 pub async fn sequential_nodes_are_numbered(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let parent = stage.make("parent").await;
@@ -132,7 +132,7 @@ pub async fn sequential_nodes_are_numbered(harness: &dyn Harness) {
     assert_eq!(stage.names(&parent).await.len(), 9);
 }
 
-/// Each write raises the revision, whatever node it is about.
+/// Every write raises the revision.
 pub async fn revisions_rise(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let mut last = stage.stat(&stage.root).await.unwrap().created;
@@ -146,7 +146,7 @@ pub async fn revisions_rise(harness: &dyn Harness) {
     }
 }
 
-/// Half a mebibyte is stored; more than one is refused, and the session goes on.
+/// Half a MiB is accepted. More than 1 MiB is refused, and the session survives.
 pub async fn large_data_is_stored_and_larger_refused(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let large = Bytes::from(vec![7; 1 << 19]);

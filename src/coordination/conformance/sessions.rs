@@ -1,4 +1,4 @@
-//! Sessions: what lives with them, and how they end.
+//! Conformance cases for sessions and ephemeral znodes.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::coordination::api::{Error, Session, SessionState};
 use crate::coordination::tree::{Change, CreateMode};
 use crate::coordination::watch::Watched;
 
-/// One ephemeral and one persistent node.
+/// Creates one ephemeral and one persistent znode.
 async fn make_both(stage: &Stage<'_>, session: &dyn Session) {
     let (made, stat) =
         session.create(&stage.path("ephemeral"), Bytes::new(), CreateMode::Ephemeral).await.expect("a new node");
@@ -17,7 +17,7 @@ async fn make_both(stage: &Stage<'_>, session: &dyn Session) {
     assert_eq!(stage.names(&stage.root).await, ["ephemeral", "persistent"]);
 }
 
-/// Ephemeral nodes go with the closing of their session, the others stay; then somebody else may take their place.
+/// Closing a session deletes only its ephemeral znodes, and frees their paths.
 pub async fn ephemerals_vanish_when_their_session_is_closed(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let session = stage.open().await;
@@ -29,7 +29,7 @@ pub async fn ephemerals_vanish_when_their_session_is_closed(harness: &dyn Harnes
     assert_eq!(mine.unwrap().1.owner, Some(stage.session.id()));
 }
 
-/// Ephemeral nodes go when their holder gives no sign of life for its timeout, also those made in a multi.
+/// Expiry deletes a session's ephemeral znodes, including those created in a `multi`.
 pub async fn ephemerals_vanish_when_their_holder_dies(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let doomed = stage.open_doomed().await;
@@ -44,7 +44,7 @@ pub async fn ephemerals_vanish_when_their_holder_dies(harness: &dyn Harness) {
     stage.session.renew().await.unwrap();
 }
 
-/// A session that has ended says so and does nothing more.
+/// An ended session reports its state and fails every call.
 pub async fn ended_sessions_are_refused_everything(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (node, session) = (stage.make("node").await, stage.open().await);
@@ -70,7 +70,7 @@ pub async fn ended_sessions_are_refused_everything(harness: &dyn Harness) {
     assert_eq!(stage.names(&stage.root).await, ["node"]);
 }
 
-/// Each session has an id of its own, also after others have ended.
+/// Session IDs are never reused.
 pub async fn sessions_are_told_apart(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let mut ids = vec![stage.session.id()];

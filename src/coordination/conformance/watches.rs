@@ -1,4 +1,4 @@
-//! Watches: no change that they watch stays unnoticed.
+//! Conformance cases for watches.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::coordination::api::{Error, Session, Watch};
 use crate::coordination::tree::{Change, CreateMode, Path};
 use crate::coordination::watch::Watched;
 
-/// Waits until the watch has told and the change can be read.
+/// Waits until the watch has fired and the change is readable.
 async fn notice(stage: &Stage<'_>, watch: &mut dyn Watch, is_seen: impl AsyncFn(&Stage<'_>) -> bool) {
     loop {
         told(watch).await.expect("the session lives");
@@ -21,7 +21,7 @@ async fn create(session: &dyn Session, path: &Path) {
     session.create(path, Bytes::new(), CreateMode::Persistent).await.expect("a new node");
 }
 
-/// A node that is not there yet is watched as it comes, changes, goes and comes again.
+/// A watch on a missing znode reports its creation, update, deletion and re-creation.
 pub async fn watches_tell_of_a_node(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (writer, node) = (stage.open().await, stage.path("node"));
@@ -39,7 +39,7 @@ pub async fn watches_tell_of_a_node(harness: &dyn Harness) {
     }
 }
 
-/// Children that come and go are told, and that their parent does.
+/// A children watch reports the creation and deletion of children and of the parent.
 pub async fn watches_tell_of_children(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (writer, parent, child) = (stage.open().await, stage.path("parent"), stage.path("parent/child"));
@@ -56,7 +56,7 @@ pub async fn watches_tell_of_children(harness: &dyn Harness) {
     notice(&stage, &mut *watch, async |stage| stage.stat(&parent).await.is_none()).await;
 }
 
-/// All that happens to nodes below is told, however deep, and whatever write it was part of.
+/// A subtree watch reports every change at any depth, including within a `multi`.
 pub async fn watches_tell_of_a_subtree(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (writer, top) = (stage.open().await, stage.make("top").await);
@@ -73,7 +73,7 @@ pub async fn watches_tell_of_a_subtree(harness: &dyn Harness) {
     notice(&stage, &mut *watch, async |stage| stage.stat(&deep).await.is_none()).await;
 }
 
-/// A node that vanishes with its session is told like one that is deleted.
+/// An ephemeral znode that ends with its session is reported as deleted.
 pub async fn watches_tell_of_vanished_ephemerals(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (doomed, node) = (stage.open_doomed().await, stage.path("ephemeral"));
@@ -86,7 +86,7 @@ pub async fn watches_tell_of_vanished_ephemerals(harness: &dyn Harness) {
     notice(&stage, &mut *of_children, async |stage| stage.names(&stage.root).await.is_empty()).await;
 }
 
-/// Who reads each time it is told ends with the last value, whatever it skipped, and never reads an older one after a newer.
+/// A client that reads after each notification sees values in order and ends with the last one.
 pub async fn watches_leave_no_change_unnoticed(harness: &dyn Harness) {
     const CHANGES: u64 = 200;
     let stage = Stage::new(harness).await;
@@ -104,7 +104,7 @@ pub async fn watches_leave_no_change_unnoticed(harness: &dyn Harness) {
     let writing = async {
         for change in 0..CHANGES {
             writer.set(&node, Bytes::new(), None).await.expect("no one else writes");
-            // Now and then the reader is given time, so that it is told in between.
+            // Yield occasionally, so that the reader sees intermediate values.
             if change % 7 == 0 {
                 tokio::task::yield_now().await;
             }
@@ -113,14 +113,14 @@ pub async fn watches_leave_no_change_unnoticed(harness: &dyn Harness) {
     tokio::join!(reading, writing);
 }
 
-/// A watch whose session has ended says so instead of waiting for ever; those of other sessions go on.
+/// A watch fails when its session ends. Other sessions' watches continue.
 pub async fn watches_end_with_their_session(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (node, session) = (stage.make("node").await, stage.open().await);
     let mut ended = session.watch(&node, Watched::Node).await.unwrap();
     let mut other = stage.watch(&node, Watched::Node).await;
     session.close().await.unwrap();
-    // A provider may tell what it had to tell before.
+    // A provider may first deliver pending notifications.
     while told(&mut *ended).await != Err(Error::SessionExpired) {}
     stage.session.set(&node, Bytes::new(), None).await.unwrap();
     notice(&stage, &mut *other, async |stage| stage.stat(&node).await.is_some_and(|s| s.version == 1)).await;

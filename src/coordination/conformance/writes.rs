@@ -1,4 +1,4 @@
-//! Writes of several steps, of several sessions, and what reads see of them.
+//! Conformance cases for `multi`, concurrent writes and read consistency.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ fn check(path: &Path, expected: Option<u64>) -> Change {
     Change::Check { path: path.clone(), expected }
 }
 
-/// If one step cannot be, none has been.
+/// If one operation fails, none is applied.
 pub async fn multi_is_all_or_nothing(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (there, full) = (stage.make("there").await, stage.make("full").await);
@@ -49,7 +49,7 @@ pub async fn multi_is_all_or_nothing(harness: &dyn Harness) {
     }
 }
 
-/// A step sees those before it; all of them have one revision.
+/// Each operation sees the earlier ones, and all share one revision.
 pub async fn multi_sees_its_own_changes(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (parent, child, brief) = (stage.path("parent"), stage.path("parent/child"), stage.path("brief"));
@@ -75,7 +75,7 @@ pub async fn multi_sees_its_own_changes(harness: &dyn Harness) {
     assert_eq!((above.version, above.children, stage.stat(&brief).await), (1, 1, None));
 }
 
-/// A check alone changes nothing and fails when it should.
+/// A check changes nothing, and fails on a mismatch.
 pub async fn multi_checks(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let node = stage.make("node").await;
@@ -88,7 +88,7 @@ pub async fn multi_checks(harness: &dyn Harness) {
     assert_eq!(stage.stat(&node).await, before);
 }
 
-/// Reads, adds one, and writes if nobody was faster, until it has done so `times`.
+/// Increments a counter `times` times by compare-and-set.
 async fn increment(session: &dyn Session, counter: &Path, times: usize) {
     let mut done = 0;
     while done < times {
@@ -104,7 +104,7 @@ async fn increment(session: &dyn Session, counter: &Path, times: usize) {
     }
 }
 
-/// Versions make one writer at a time of many.
+/// Version checks serialize concurrent writers.
 pub async fn concurrent_increments_all_count(harness: &dyn Harness) {
     const TIMES: usize = 20;
     let stage = Stage::new(harness).await;
@@ -120,7 +120,7 @@ pub async fn concurrent_increments_all_count(harness: &dyn Harness) {
     assert_eq!((&read.data[..], read.stat.version), (&b"60"[..], 3 * TIMES as u64));
 }
 
-/// A session need not wait for one write before the next.
+/// A session can have several writes in flight.
 pub async fn overlapping_writes_all_happen(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let prefix = stage.path("n-");
@@ -131,7 +131,7 @@ pub async fn overlapping_writes_all_happen(harness: &dyn Harness) {
     assert_eq!(stage.names(&stage.root).await, created);
 }
 
-/// What a session was answered it can read, without a sync.
+/// A session reads its own writes without a sync.
 pub async fn reads_see_earlier_writes_of_their_session(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let other = stage.open().await;
@@ -142,7 +142,7 @@ pub async fn reads_see_earlier_writes_of_their_session(harness: &dyn Harness) {
         let read = stage.session.get(&node).await.unwrap();
         assert_eq!((read.value.data, read.value.stat.version), (data, version));
 
-        // A refusal tells something too: what it was about can then be read.
+        // The state that caused a refusal is readable too.
         let path = stage.path(&format!("raced-{version}"));
         stage.session.create(&path, Bytes::new(), CreateMode::Persistent).await.unwrap();
         let exists = Refusal::NodeExists { path: path.clone() };
@@ -151,7 +151,7 @@ pub async fn reads_see_earlier_writes_of_their_session(harness: &dyn Harness) {
     }
 }
 
-/// After a sync a session reads what any other was answered before.
+/// After a sync, a session reads every write acknowledged to another.
 pub async fn sync_catches_up(harness: &dyn Harness) {
     let stage = Stage::new(harness).await;
     let (node, other) = (stage.make("node").await, stage.open().await);

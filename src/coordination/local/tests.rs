@@ -4,7 +4,7 @@ use super::*;
 use crate::coordination::conformance::{Harness, Killed};
 use crate::coordination::tree::{CreateMode, Refusal};
 
-/// Time passes when a session is to die, and never else.
+/// Time advances only to expire a session.
 #[derive(Default)]
 struct OneProcess {
     service: Local,
@@ -31,7 +31,7 @@ fn path(text: &str) -> Path {
 }
 
 #[tokio::test]
-async fn signs_of_life_keep_a_session() {
+async fn renewals_keep_a_session_alive() {
     let service = Local::new();
     let session = service.open(Duration::from_secs(10)).await.unwrap();
     service.tick(9_999);
@@ -88,7 +88,7 @@ async fn watches_leave_nothing_behind() {
 }
 
 #[tokio::test]
-async fn errors_answer_what_the_caller_asks_next() {
+async fn errors_report_retryability_and_outcome() {
     let cause = || "link 2".to_owned();
     let lost = Error::ConnectionLoss { cause: cause() };
     let unknown = Error::OutcomeUnknown { cause: cause() };

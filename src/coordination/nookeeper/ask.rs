@@ -1,4 +1,4 @@
-//! Finds the leader, wherever it is, and has it do something.
+//! Sends requests to the current Raft leader, retrying across leader changes.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,33 +7,30 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::leader::Leader;
-use super::link::message::{self, Answer, Ask, Call, Told};
+use super::link::message::{self, Answer, Call, LeaderReply, LeaderRequest};
 use super::link::{CallError, Links};
 use super::store::Replica;
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Types};
 use crate::coordination::state::Reply;
 
-/// What a leader answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Answered {
-    /// What the command came to.
+pub(super) struct Completion {
     pub reply: Reply,
-    /// Whether an earlier attempt may have been carried out before this one.
+    /// Whether an earlier attempt may also have been applied.
     pub maybe_repeated: bool,
 }
 
-/// Why there was no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Unanswered {
-    /// Whether it may be carried out all the same.
+pub(super) struct CallFailure {
+    /// Whether the request may have been applied, or may still be.
     pub maybe_done: bool,
-    /// What was tried last, and what came of it.
+    /// The last attempt's error.
     pub cause: String,
 }
 
-/// Asks the leader on behalf of this replica's users.
-pub(super) struct Asker {
+/// Sends requests to the leader for this replica's clients.
+pub(super) struct LeaderClient {
     pub own: RaftId,
     pub raft: openraft::Raft<Types>,
     pub replica: Arc<Replica>,
@@ -43,90 +40,90 @@ pub(super) struct Asker {
     pub stop: watch::Receiver<bool>,
 }
 
-impl Asker {
-    /// Asks whoever leads until one answers, and then waits until this replica shows what it answered, refusals as well.
-    /// The question is sent as it is each time, so it must be one that may be carried out twice.
-    pub async fn ask(&self, ask: Ask) -> Result<Answered, Unanswered> {
-        let mut unanswered = Unanswered { maybe_done: false, cause: "no leader is known".into() };
+impl LeaderClient {
+    /// Retries until a leader replies, and then waits until the local replica has applied the entry, even for a
+    /// refusal. The request must be safe to apply twice.
+    pub async fn ask(&self, ask: LeaderRequest) -> Result<Completion, CallFailure> {
+        let mut unanswered = CallFailure { maybe_done: false, cause: "no known Raft leader".into() };
         let deadline = Instant::now() + self.timing.call_timeout();
         let mut stop = self.stop.clone();
         if let Err(fatal) = &self.raft.metrics().borrow().running_state {
-            return Err(Unanswered { cause: fatal.to_string(), ..unanswered });
+            return Err(CallFailure { cause: fatal.to_string(), ..unanswered });
         }
         let answered = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => {
-                return Err(Unanswered { cause: "this replica has stopped".into(), ..unanswered });
+                return Err(CallFailure { cause: "the local Raft replica has stopped".into(), ..unanswered });
             }
             answered = timeout_at(deadline, self.search(ask, &mut unanswered)) => answered,
         };
         let Ok((index, answered)) = answered else { return Err(unanswered) };
         if timeout_at(deadline, self.replica.wait_applied(index)).await.is_err() {
-            let cause = "the leader answered, but this replica does not show it yet".into();
-            return Err(Unanswered { maybe_done: true, cause });
+            let cause = "the leader replied, but the local replica has not applied the entry yet".into();
+            return Err(CallFailure { maybe_done: true, cause });
         }
         Ok(answered)
     }
 
-    /// Says what it knows in `unanswered` at any time.
-    async fn search(&self, ask: Ask, unanswered: &mut Unanswered) -> (u64, Answered) {
+    /// The retry loop. Keeps `unanswered` current, because the caller may cancel it at any point.
+    async fn search(&self, ask: LeaderRequest, unanswered: &mut CallFailure) -> (u64, Completion) {
         loop {
             let leader = self.leader_known().await;
             let maybe_repeated = std::mem::replace(&mut unanswered.maybe_done, true);
-            let told = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                told = self.ask_one(leader, ask.clone()) => told,
-                // A leader that was cut off goes on waiting for its majority.
+                response = self.ask_one(leader, ask.clone()) => response,
+                // A partitioned leader would wait for its majority indefinitely.
                 () = self.led_by_other_than(leader) => {
-                    Told::Lost { cause: format!("{leader} does not lead any more") }
+                    LeaderReply::Lost { cause: format!("{leader} is no longer the Raft leader") }
                 }
             };
-            match told {
-                Told::Done { index, reply } => return (index, Answered { reply, maybe_repeated }),
-                Told::Refused { cause } => *unanswered = Unanswered { maybe_done: maybe_repeated, cause },
-                Told::Lost { cause } => unanswered.cause = cause,
+            match response {
+                LeaderReply::Done { index, reply } => return (index, Completion { reply, maybe_repeated }),
+                LeaderReply::Refused { cause } => *unanswered = CallFailure { maybe_done: maybe_repeated, cause },
+                LeaderReply::Lost { cause } => unanswered.cause = cause,
             }
             sleep(self.timing.heartbeat() / 4).await;
         }
     }
 
-    async fn ask_one(&self, leader: RaftId, ask: Ask) -> Told {
+    async fn ask_one(&self, leader: RaftId, ask: LeaderRequest) -> LeaderReply {
         if leader == self.own {
             return self.leader.answer(ask).await;
         }
         let endpoint = self.endpoint(leader);
         let answer = match self.links.call(leader, &endpoint, message::encode(&Call::Ask(ask))).await {
             Ok(answer) => answer,
-            Err(CallError::NotSent(cause)) => return Told::Refused { cause },
-            Err(CallError::Lost(cause)) => return Told::Lost { cause },
+            Err(CallError::NotSent(cause)) => return LeaderReply::Refused { cause },
+            Err(CallError::Lost(cause)) => return LeaderReply::Lost { cause },
         };
         match message::decode(&answer) {
-            Ok(Answer::Told(told)) => told,
-            Ok(other) => Told::Lost { cause: format!("{leader} answered something else: {other:?}") },
-            Err(error) => Told::Lost { cause: error.to_string() },
+            Ok(Answer::Told(response)) => response,
+            Ok(other) => LeaderReply::Lost { cause: format!("unexpected reply from {leader}: {other:?}") },
+            Err(error) => LeaderReply::Lost { cause: error.to_string() },
         }
     }
 
-    /// Waits until this replica knows a leader. One may have a reason not to call it any more, such as an old copy of its disk. A voter hears of
-    /// that when it calls the others to be elected; any other replica has to call one of them for it.
+    /// Waits until this replica knows a leader. The leader may have stopped contacting it, for example because its disk
+    /// was rolled back. A voter finds that out when it requests votes; a learner has to probe a voter.
     async fn leader_known(&self) -> RaftId {
         let mut known = pin!(self.leader_heard());
         for round in 0.. {
             if let Ok(leader) = timeout(self.timing.silence(), &mut known).await {
                 return leader;
             }
-            let Some(fellow) = self.fellow(round) else { continue };
+            let Some(voter) = self.voter(round) else { continue };
             tokio::select! {
                 biased;
                 leader = &mut known => return leader,
-                told = self.ask_one(fellow, Ask::ReadIndex) => log::debug!("no leader is known; {fellow}: {told:?}"),
+                reply = self.ask_one(voter, LeaderRequest::ReadIndex) => log::debug!("no leader; {voter}: {reply:?}"),
             }
         }
         known.await
     }
 
-    /// A voter, one after the other, for a replica that is none.
-    fn fellow(&self, round: usize) -> Option<RaftId> {
+    /// Picks the voters in rotation. Returns `None` if this replica is a voter.
+    fn voter(&self, round: usize) -> Option<RaftId> {
         let metrics = self.raft.server_metrics();
         let membership = metrics.borrow().membership_config.clone();
         let voters: Vec<RaftId> = membership.membership().voter_ids().collect();
@@ -139,7 +136,7 @@ impl Asker {
             let leader = metrics.borrow_and_update().current_leader;
             match leader {
                 Some(leader) => return leader,
-                // If Raft has ended, nobody will ever lead.
+                // Raft has shut down, so there will be no leader.
                 None if metrics.changed().await.is_err() => std::future::pending().await,
                 None => (),
             }
@@ -148,7 +145,7 @@ impl Asker {
 
     async fn led_by_other_than(&self, leader: RaftId) {
         let mut metrics = self.raft.server_metrics();
-        // If Raft has ended, nobody leads.
+        // An error means that Raft has shut down, which also ends the wait.
         let _ = metrics.wait_for(|metrics| metrics.current_leader != Some(leader)).await;
     }
 

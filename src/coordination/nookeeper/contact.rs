@@ -1,4 +1,4 @@
-//! Whether this replica hears its leader.
+//! Tracks contact with the Raft leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,12 @@ use super::store::Replica;
 use super::timing::Timing;
 use super::types::{RaftId, Types};
 
-/// Notes the leader's signs of life, and tells the holders of sessions when they cease.
+/// Records the leader's heartbeats, and suspends local sessions when they stop.
 pub(super) struct Contact {
     own: RaftId,
     raft: openraft::Raft<Types>,
     replica: Arc<Replica>,
     timing: Timing,
-    /// When a leader was last heard.
     heard: watch::Sender<Option<Instant>>,
 }
 
@@ -25,18 +24,18 @@ impl Contact {
         Contact { own, raft, replica, timing, heard: watch::channel(None).0 }
     }
 
-    /// A leader gave a sign of life and was accepted.
+    /// Records an accepted message from the leader.
     pub fn touch(&self) {
         self.heard.send_replace(Some(Instant::now()));
     }
 
-    /// When a leader was last heard; changes each time.
+    /// Subscribes to the time of the last leader message.
     pub fn heard(&self) -> watch::Receiver<Option<Instant>> {
         self.heard.subscribe()
     }
 
-    /// How long ago this replica heard the present leader; of a leader, how long ago a majority heard it. `None` if there is
-    /// none, or it was not heard yet.
+    /// The time since the last message from the leader or, on the leader, since a majority last acknowledged it. `None`
+    /// if there is no leader or no message yet.
     pub fn last(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -48,7 +47,7 @@ impl Contact {
         }
     }
 
-    /// Watches the leader, for as long as it is polled.
+    /// Monitors the leader until cancelled.
     pub async fn watch(&self) {
         let mut beats = tokio::time::interval(self.timing.heartbeat());
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -64,7 +63,7 @@ impl Contact {
             if leader.is_some() && known != Some((leader, term)) {
                 known = Some((leader, term));
                 let who = leader.map_or_else(String::new, |leader| leader.to_string());
-                log::info!("{who} leads the coordination service in term {term}");
+                log::info!("{who} is the Raft leader in term {term}");
             }
             let hears = self.last().is_some_and(|ago| ago <= patience);
             if hears != connected {
@@ -73,14 +72,14 @@ impl Contact {
                     let failed =
                         self.raft.metrics().borrow().running_state.as_ref().err().map(|fatal| format!(": {fatal}"));
                     let why = failed.unwrap_or_default();
-                    log::warn!("this node hears no leader of the coordination service{why}");
+                    log::warn!("lost contact with the Raft leader of the coordination service{why}");
                 }
                 self.tell(hears);
             }
         }
     }
 
-    /// Tells the holders of all sessions.
+    /// Marks all local sessions as connected or suspended.
     pub fn tell(&self, connected: bool) {
         for session in self.replica.read(|state| Vec::from_iter(state.sessions())) {
             self.replica.set_connected(session, connected);

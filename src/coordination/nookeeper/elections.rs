@@ -1,10 +1,11 @@
-//! When a voter asks to be elected.
+//! The Raft election timer.
 //!
-//! The Raft crate draws the time that a voter waits once, when it starts. Two voters that drew about the same would then
-//! split every vote, for ever: a term has one leader, since sessions tell leaders by it. So the crate's timer is off, and the
-//! time is drawn here, anew for each election. A candidate who heard that another voter has more of the log cannot win, and
-//! leaves out a turn so as not to stand in that one's way. One whose term another candidate had begun already stands again at once, or nearly:
-//! nobody leads, and the next term is free.
+//! openraft randomizes its election timeout only once, at startup. A term has a single leader here, because sessions
+//! identify leaders by term, so two voters with similar timeouts could split every vote. This module replaces that
+//! timer and randomizes the timeout for each election.
+//!
+//! A candidate that learns of a voter with a longer log cannot win, and skips a round. A candidate that splits a vote
+//! retries almost immediately.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -21,18 +22,18 @@ use super::contact::Contact;
 use super::timing::Timing;
 use super::types::{RaftId, Types};
 
-/// What other voters said when this replica last asked to be elected.
+/// Why this replica's last vote requests were rejected.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Rejections {
-    /// One has more of the log.
+    /// A voter has a more up-to-date log.
     outlogged: Arc<AtomicBool>,
-    /// One had voted for another candidate of the same term.
+    /// A voter had voted for another candidate in the same term.
     split: Arc<Notify>,
 }
 
 impl Rejections {
-    /// Takes in what a voter said; `at_once` if that took no longer than a sign of life may. Candidates who wait for longer than they
-    /// pause would for ever be in each other's way.
+    /// Records a vote response. `at_once` is true if it arrived within a heartbeat interval. A slower split is ignored,
+    /// because candidates that retry faster than responses arrive would disrupt each other forever.
     pub fn note(&self, asked: &VoteRequest<RaftId>, said: &VoteResponse<RaftId>, at_once: bool) {
         if said.last_log_id > asked.last_log_id {
             self.outlogged.store(true, Ordering::Relaxed);
@@ -50,7 +51,7 @@ impl Rejections {
     }
 }
 
-/// Asks to be elected whenever no leader was heard, and no one else asked, for the time drawn; for as long as it is polled.
+/// Starts an election whenever the timeout passes without a leader message or a change of vote. Runs until cancelled.
 pub(super) async fn stand(
     own: RaftId,
     raft: &openraft::Raft<Types>,
@@ -87,7 +88,7 @@ pub(super) async fn stand(
                     continue;
                 }
                 if votes && state != ServerState::Leader && raft.trigger().elect().await.is_err() {
-                    // Raft has ended.
+                    // Raft has shut down.
                     std::future::pending::<()>().await;
                 }
             }

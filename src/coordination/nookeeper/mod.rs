@@ -1,34 +1,33 @@
-//! Nookeeper: the service in the nodes themselves, replicated by Raft.
+//! Nookeeper: the coordination service embedded in KV's nodes and replicated with Raft (openraft).
 //!
-//! Three or five nodes vote, all others learn, so that each has the whole tree at hand. A read looks at the node's own copy,
-//! a write goes to the leader, `sync` asks the leader how far it is.
+//! Three or five nodes are voters and all others are learners, so every node has the whole tree. Reads are local,
+//! writes go to the leader, and `sync` fetches the leader's read index.
 //!
-//! # The life of a write
+//! # Write path
 //!
-//! A session numbers the write and asks the leader, wherever that is, over a coordination link. The leader stamps it with its
-//! clock and puts it into the log. A majority stores and syncs the entry, then each replica applies it to its state
-//! ([`store`]). The leader answers with what the write came to and with the index of its entry; the session's own replica
-//! waits until it has applied as much, and only then is the caller answered: a session reads what it wrote, and what it was
-//! refused over.
+//! The session numbers the write and sends it to the leader, which timestamps it and appends it to the log. Once a
+//! majority has fsynced the entry, each replica applies it ([`store`]). The leader replies with the result and the log
+//! index. The session returns only after its own replica has applied that index, so it reads its own writes and the
+//! state behind any refusal.
 //!
-//! If no answer comes, the same write is sent again under the same number, to whoever leads then; the state applies it once.
-//! When the time for that is over the caller learns whether the write may have been sent.
+//! Without a reply, the session resends the write with the same number to the current leader, and the state machine
+//! deduplicates it. On timeout, the error says whether the write may have been applied.
 //!
 //! # Sessions
 //!
-//! The leader alone judges when a session is over, by its own clock, and ends it with a command in the log. It first lets in
-//! the signs of life that waited while the process was stopped. A new leader gives all sessions their whole timeout.
+//! Only the leader expires sessions, by its own clock and through a log entry. After a process pause it first handles
+//! the queued renewals. A new leader restarts every timeout.
 //!
-//! # Taking part
+//! # Membership
 //!
-//! A replica is named by its store ([`types::RaftId`]), so one that lost its disk comes back as another one and never votes
-//! against its earlier word. Links are checked on both ends: a call reaches the store that is meant or nobody. So a store may be looked for
-//! wherever it might be: where it called from, where the registry or the configuration says; replicas that have all moved find each other. Whether a store
-//! is an old copy of itself is for those above to judge ([`Judge`]); `registry::judge` says how far that reaches. The leader
-//! brings in, promotes and takes out replicas until the membership is the one wished for ([`Nookeeper::set_roster`]).
+//! A replica is identified by its store ([`types::RaftId`]), so a node that lost its disk returns as a new replica and
+//! cannot contradict its earlier votes. Both ends of a link verify identities, so it is safe to try every known address
+//! of a store: advertised, registered or configured. Replicas therefore find each other even if all have moved. The
+//! caller detects rolled-back stores ([`Judge`]; see `registry::judge` for the limits). The leader adds, promotes and
+//! removes replicas to match [`Nookeeper::set_roster`].
 //!
-//! Everything runs on the one runtime on which the replica was started, which may block on the disk; the handle may be used
-//! from any other.
+//! All tasks run on the runtime that started the replica, and may block it on disk I/O. The handle can be used from any
+//! runtime.
 
 mod ask;
 mod contact;
@@ -55,5 +54,5 @@ pub use service::{FoundError, Nookeeper, Parts, StartError};
 pub use status::{SessionStatus, Status};
 pub use timing::Timing;
 
-/// Judges who answers a dial, as an acceptor judges who calls.
+/// Validates the peer of an outgoing link, as the listener validates incoming ones.
 pub type Judge = Arc<dyn Fn(&Keeper) -> Result<(), Refusal> + Send + Sync>;

@@ -1,4 +1,4 @@
-//! How the Raft crate reaches other replicas: its calls, on coordination links.
+//! openraft's network interface, implemented on Nookeeper's links.
 
 use std::io;
 use std::sync::Arc;
@@ -13,23 +13,22 @@ use tokio::time::Instant;
 
 use super::elections::Rejections;
 use super::link::Links;
-use super::link::message::{self, Answer, Call, Piece, RaftCall};
+use super::link::message::{self, Answer, Call, RaftCall, SnapshotChunk};
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Types};
 
-/// More entries than this at once are sent in parts: it bounds what a follower decodes and stores in one go.
+/// Larger appends are split, to bound what a follower decodes and stores at once.
 const APPEND_BYTES_MAX: usize = 4 << 20;
 
 type Failure<E> = RPCError<RaftId, Endpoint, E>;
 
-/// Makes a [`Network`] for each peer.
-pub(super) struct Networks {
+pub(super) struct NetworkFactory {
     pub links: Arc<Links>,
     pub timing: Timing,
     pub rejections: Rejections,
 }
 
-impl RaftNetworkFactory<Types> for Networks {
+impl RaftNetworkFactory<Types> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: RaftId, node: &Endpoint) -> Network {
@@ -38,7 +37,7 @@ impl RaftNetworkFactory<Types> for Networks {
     }
 }
 
-/// One peer. Its calls may be dropped half-way: the link sorts out the late answer.
+/// The Raft client for one peer. Calls are cancel-safe: the link discards late responses.
 pub(super) struct Network {
     links: Arc<Links>,
     timing: Timing,
@@ -50,16 +49,16 @@ pub(super) struct Network {
 impl Network {
     async fn call<E: std::error::Error>(&self, body: bytes::Bytes) -> Result<Answer, Failure<E>> {
         let answer = self.links.call(self.to, &self.endpoint, body).await;
-        // Never "network error", after which the crate tries again without a pause.
+        // Always `Unreachable`: openraft retries a `NetworkError` without backoff.
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
         message::decode(&answer).map_err(|error| Unreachable::new(&error).into())
     }
 
-    /// An answer of the wrong kind, or none because the peer's Raft has ended.
+    /// The error for a failed peer or a response of the wrong type.
     fn strange<E: std::error::Error>(&self, answer: Answer) -> Failure<E> {
         Unreachable::new(&io::Error::other(match answer {
-            Answer::Failed { cause } => format!("{} takes no part: {cause}", self.to),
-            answer => format!("{} answered something else: {answer:?}", self.to),
+            Answer::Failed { cause } => format!("replica {} is unavailable: {cause}", self.to),
+            answer => format!("unexpected reply from {}: {answer:?}", self.to),
         }))
         .into()
     }
@@ -103,7 +102,7 @@ impl RaftNetwork<Types> for Network {
         _: RPCOption,
     ) -> Result<InstallSnapshotResponse<RaftId>, Failure<RaftError<RaftId, InstallSnapshotError>>> {
         let InstallSnapshotRequest { vote, meta, offset, data, done } = request;
-        let piece = Piece { vote, meta, offset, data: data.into(), done };
+        let piece = SnapshotChunk { vote, meta, offset, data: data.into(), done };
         match self.call(message::encode(&Call::Raft(RaftCall::Snapshot(piece)))).await? {
             Answer::Snapshot(response) => Ok(response),
             Answer::SnapshotMismatch(mismatch) => {
@@ -119,7 +118,7 @@ impl RaftNetwork<Types> for Network {
     }
 }
 
-/// Answers what other replicas' Raft asks.
+/// Handles a Raft RPC from another replica.
 pub(super) async fn answer(raft: &openraft::Raft<Types>, call: RaftCall) -> Answer {
     let answered = match call {
         RaftCall::Append(request) => raft.append_entries(request).await.map(Answer::Append),
@@ -129,8 +128,8 @@ pub(super) async fn answer(raft: &openraft::Raft<Types>, call: RaftCall) -> Answ
     answered.unwrap_or_else(|error| Answer::Failed { cause: error.to_string() })
 }
 
-async fn install(raft: &openraft::Raft<Types>, piece: Piece) -> Answer {
-    let Piece { vote, meta, offset, data, done } = piece;
+async fn install(raft: &openraft::Raft<Types>, piece: SnapshotChunk) -> Answer {
+    let SnapshotChunk { vote, meta, offset, data, done } = piece;
     match raft.install_snapshot(InstallSnapshotRequest { vote, meta, offset, data: data.into(), done }).await {
         Ok(response) => Answer::Snapshot(response),
         Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch))) => {

@@ -1,12 +1,11 @@
-//! Who takes part, and how the leader makes it so.
+//! Reconciles the Raft membership with the desired [`Roster`].
 //!
-//! The wish is a [`Roster`]; what is comes from Raft. The leader goes from one to the other in single steps, each of which
-//! leaves a majority of living voters: whoever is missing is added as a learner, learners that have caught up begin to vote,
-//! then voters that are not wished for cease to, and last, stores that are gone are taken out. While a voter that is wished
-//! for cannot be had yet, the one that it is to replace stays.
+//! The leader takes one step at a time, each of which leaves a live majority of voters. It adds missing stores as
+//! learners, promotes learners that have caught up, demotes surplus voters, and finally removes departed stores. A
+//! voter stays until its replacement has been promoted.
 //!
-//! A change of the voters is two entries of the log: both sets together, then the new one alone. A leader that is replaced, or gives
-//! up waiting, between them leaves both in force; whoever leads then finishes that before anything else.
+//! A voter change takes two log entries (joint consensus). If a leader change or timeout interrupts it, the current
+//! leader finishes it first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,45 +18,41 @@ use super::link::Links;
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Roster, Types};
 
-/// A learner that lacks no more entries than this has caught up.
+/// A learner at most this many entries behind has caught up.
 const LAG_MAX: u64 = 100;
 
-/// One change of who takes part.
+/// One membership change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Step {
-    /// Begins to learn.
+    /// Adds a learner.
     Add(RaftId, Endpoint),
-    /// Is somewhere else.
+    /// Updates an address.
     Move(RaftId, Endpoint),
-    /// Begins to vote.
     Promote(RaftId),
-    /// Votes no more, but learns.
     Demote(RaftId),
-    /// Takes no part any more.
     Remove(RaftId),
-    /// The newer one of two sets of voters is the only one.
+    /// Leaves joint consensus.
     Finish,
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
-            Step::Add(id, at) => write!(f, "node {} at {} begins to learn, as {id}", at.node, at.address),
-            Step::Move(id, at) => write!(f, "{id} is now node {} at {}", at.node, at.address),
-            Step::Promote(id) => write!(f, "{id} begins to vote"),
-            Step::Demote(id) => write!(f, "{id} votes no more"),
-            Step::Remove(id) => write!(f, "{id} takes no part any more"),
-            Step::Finish => f.write_str("the newer set of voters is the only one"),
+            Step::Add(id, at) => write!(f, "add node {} at {} as learner {id}", at.node, at.address),
+            Step::Move(id, at) => write!(f, "update {id} to node {} at {}", at.node, at.address),
+            Step::Promote(id) => write!(f, "promote {id} to voter"),
+            Step::Demote(id) => write!(f, "demote {id} to learner"),
+            Step::Remove(id) => write!(f, "remove {id}"),
+            Step::Finish => f.write_str("leave joint consensus"),
         }
     }
 }
 
-/// Who takes part at present, and how they are.
-struct Present<'a> {
-    /// Whose view this is.
+/// The Raft membership as the leader sees it.
+struct CurrentMembership<'a> {
     leader: RaftId,
     voters: BTreeSet<RaftId>,
-    /// Whether an earlier change of the voters is half done: two sets of them are in force.
+    /// Whether the cluster is in joint consensus.
     is_half_done: bool,
     /// Voters and learners.
     nodes: BTreeMap<RaftId, Endpoint>,
@@ -65,19 +60,19 @@ struct Present<'a> {
     has_caught_up: &'a dyn Fn(RaftId) -> bool,
 }
 
-impl Present<'_> {
-    /// The next step, or `None` if all is as wished or has to wait.
-    fn next(&self, wish: &Roster) -> Option<Step> {
+impl CurrentMembership<'_> {
+    /// The next step, or `None` if the membership matches or no step is safe yet.
+    fn next(&self, desired: &Roster) -> Option<Step> {
         if self.is_half_done {
             return Some(Step::Finish);
         }
         let named = |store| RaftId { generation: self.leader.generation, store };
-        let members: BTreeMap<RaftId, &Endpoint> = wish.members.iter().map(|(id, at)| (named(*id), at)).collect();
+        let members: BTreeMap<RaftId, &Endpoint> = desired.members.iter().map(|(id, at)| (named(*id), at)).collect();
         let voters: BTreeSet<RaftId> =
-            wish.voters.iter().map(|id| named(*id)).filter(|id| members.contains_key(id)).collect();
+            desired.voters.iter().map(|id| named(*id)).filter(|id| members.contains_key(id)).collect();
         self.add_or_move(&members).or_else(|| self.promote(&voters)).or_else(|| self.demote(&voters)).or_else(|| {
             let gone = |id: &&RaftId| !members.contains_key(id) && !self.voters.contains(id);
-            // A wish without members is none.
+            // An empty roster is ignored.
             self.nodes.keys().find(gone).filter(|_| !members.is_empty()).map(|id| Step::Remove(*id))
         })
     }
@@ -90,63 +85,63 @@ impl Present<'_> {
         })
     }
 
-    fn promote(&self, wished: &BTreeSet<RaftId>) -> Option<Step> {
+    fn promote(&self, wanted: &BTreeSet<RaftId>) -> Option<Step> {
         let ready = |id: &&RaftId| (self.is_live)(**id) && (self.has_caught_up)(**id);
-        let next = wished.difference(&self.voters).find(ready)?;
+        let next = wanted.difference(&self.voters).find(ready)?;
         let mut after = self.voters.clone();
         after.insert(*next);
         self.is_safe(&after).then_some(Step::Promote(*next))
     }
 
-    fn demote(&self, wished: &BTreeSet<RaftId>) -> Option<Step> {
-        if self.voters.len() <= wished.len() || wished.is_empty() {
+    fn demote(&self, wanted: &BTreeSet<RaftId>) -> Option<Step> {
+        if self.voters.len() <= wanted.len() || wanted.is_empty() {
             return None;
         }
-        // The dead first, since they only weaken the majority; the leader last, since it does this.
-        let next = self.voters.difference(wished).min_by_key(|id| (**id == self.leader, (self.is_live)(**id)))?;
+        // Dead voters first, since they only weaken the majority; the leader last, since it drives the change.
+        let next = self.voters.difference(wanted).min_by_key(|id| (**id == self.leader, (self.is_live)(**id)))?;
         let mut after = self.voters.clone();
         after.remove(next);
         self.is_safe(&after).then_some(Step::Demote(*next))
     }
 
-    /// Whether a majority of these voters lives.
+    /// Whether a majority of `voters` is live.
     fn is_safe(&self, voters: &BTreeSet<RaftId>) -> bool {
         let live = voters.iter().filter(|id| (self.is_live)(**id)).count();
         live > voters.len() / 2
     }
 }
 
-/// Follows the wish while `own` leads, for as long as it is polled.
+/// Applies the desired roster whenever `own` is the leader. Runs until cancelled.
 pub(super) async fn follow(
     own: RaftId,
     raft: &openraft::Raft<Types>,
     links: &Links,
-    wish: watch::Receiver<Option<Roster>>,
+    desired: watch::Receiver<Option<Roster>>,
     timing: &Timing,
 ) {
     let mut beats = tokio::time::interval(timing.heartbeat());
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         beats.tick().await;
-        let step = wish.borrow().as_ref().and_then(|wish| next(own, raft, links, wish));
+        let step = desired.borrow().as_ref().and_then(|desired| next(own, raft, links, desired));
         let Some(step) = step else { continue };
-        log::info!("coordination service: {step}");
-        // It cannot be told whether a change that takes so long will be: it shows in the membership.
+        log::info!("Raft membership change: {step}");
+        // After a timeout the outcome is unknown; a later tick sees it in the membership.
         match timeout(timing.call_timeout(), raft.change_membership(change(step.clone()), true)).await {
             Ok(Ok(_)) => (),
-            Ok(Err(error)) => log::warn!("coordination service: '{step}' was not made: {error}"),
-            Err(_) => log::warn!("coordination service: '{step}' finds no majority"),
+            Ok(Err(error)) => log::warn!("Raft membership change '{step}' failed: {error}"),
+            Err(_) => log::warn!("Raft membership change '{step}' timed out waiting for a majority"),
         }
     }
 }
 
-fn next(own: RaftId, raft: &openraft::Raft<Types>, links: &Links, wish: &Roster) -> Option<Step> {
+fn next(own: RaftId, raft: &openraft::Raft<Types>, links: &Links, desired: &Roster) -> Option<Step> {
     let metrics = raft.metrics().borrow().clone();
     if metrics.current_leader != Some(own) {
         return None;
     }
     let membership = metrics.membership_config;
-    // One change after the other: while one is under way, its entry is not applied.
+    // One change at a time: wait until the last membership entry is applied.
     let is_applied = metrics.last_applied.map(|id| id.index) >= membership.log_id().map(|id| id.index);
     let membership = membership.membership();
     if !is_applied {
@@ -158,7 +153,7 @@ fn next(own: RaftId, raft: &openraft::Raft<Types>, links: &Links, wish: &Roster)
         let matching = replicated.get(&id).copied().flatten();
         matching.is_some_and(|matching| matching.index + LAG_MAX >= last)
     };
-    Present {
+    CurrentMembership {
         leader: own,
         voters: membership.voter_ids().collect(),
         is_half_done: membership.get_joint_config().len() > 1,
@@ -166,19 +161,19 @@ fn next(own: RaftId, raft: &openraft::Raft<Types>, links: &Links, wish: &Roster)
         is_live: &|id| links.is_live(id),
         has_caught_up: &has_caught_up,
     }
-    .next(wish)
+    .next(desired)
 }
 
 fn change(step: Step) -> ChangeMembers<RaftId, Endpoint> {
     match step {
         Step::Add(id, endpoint) => ChangeMembers::AddNodes(BTreeMap::from([(id, endpoint)])),
-        // The crate warns of two names for one store and one name for two. Here whoever answers a dial says which store it
-        // is, so an address that is wrong leads to nobody.
+        // openraft warns that `SetNodes` can confuse identities. The handshake verifies the store, so a wrong address
+        // is harmless.
         Step::Move(id, endpoint) => ChangeMembers::SetNodes(BTreeMap::from([(id, endpoint)])),
         Step::Promote(id) => ChangeMembers::AddVoterIds(BTreeSet::from([id])),
         Step::Demote(id) => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
         Step::Remove(id) => ChangeMembers::RemoveNodes(BTreeSet::from([id])),
-        // Nobody more than the newer set has.
+        // An empty change commits the newer voter set.
         Step::Finish => ChangeMembers::AddVoterIds(BTreeSet::new()),
     }
 }
@@ -196,39 +191,39 @@ mod tests {
         Endpoint { node: store as u32, address: format!("h{store}:1") }
     }
 
-    fn wish(members: &[u128], voters: &[u128]) -> Roster {
+    fn desired(members: &[u128], voters: &[u128]) -> Roster {
         Roster {
             members: members.iter().map(|store| (StoreId(*store), at(*store))).collect(),
             voters: voters.iter().map(|store| StoreId(*store)).collect(),
         }
     }
 
-    /// Makes the steps until there is none, led by `leader`, while `dead` do not answer; answers them as text, and who votes.
+    /// Runs all steps under `leader` while `dead` are unreachable. Returns the steps as text, and the final voters.
     fn steps(
         leader: u128,
         voters: &[u128],
         learners: &[u128],
         dead: &[u128],
-        wish: &Roster,
+        desired: &Roster,
     ) -> (Vec<String>, Vec<u128>) {
-        steps_after(false, leader, voters, learners, dead, wish)
+        steps_after(false, leader, voters, learners, dead, desired)
     }
 
-    /// The same; perhaps after a change that was half done.
+    /// Like `steps`, optionally starting in joint consensus.
     fn steps_after(
         mut is_half_done: bool,
         leader: u128,
         voters: &[u128],
         learners: &[u128],
         dead: &[u128],
-        wish: &Roster,
+        desired: &Roster,
     ) -> (Vec<String>, Vec<u128>) {
         let mut voting: BTreeSet<RaftId> = voters.iter().copied().map(id).collect();
         let mut nodes: BTreeMap<RaftId, Endpoint> = voters.iter().chain(learners).map(|s| (id(*s), at(*s))).collect();
         let is_live = |id: RaftId| !dead.contains(&id.store.0);
         let mut made = vec![];
         loop {
-            let present = Present {
+            let present = CurrentMembership {
                 leader: id(leader),
                 voters: voting.clone(),
                 is_half_done,
@@ -236,7 +231,7 @@ mod tests {
                 is_live: &is_live,
                 has_caught_up: &is_live,
             };
-            let Some(step) = present.next(wish) else { break };
+            let Some(step) = present.next(desired) else { break };
             made.push(match step {
                 Step::Add(id, endpoint) => {
                     nodes.insert(id, endpoint);
@@ -270,20 +265,20 @@ mod tests {
 
     #[test]
     fn a_dead_voter_is_replaced() {
-        let (made, voters) = steps(1, &[1, 2, 3], &[], &[3], &wish(&[1, 2, 4], &[1, 2, 4]));
+        let (made, voters) = steps(1, &[1, 2, 3], &[], &[3], &desired(&[1, 2, 4], &[1, 2, 4]));
         assert_eq!(made, ["add 4", "promote 4", "demote 3", "remove 3"]);
         assert_eq!(voters, [1, 2, 4]);
     }
 
     #[test]
     fn a_voter_stays_until_its_successor_votes() {
-        let (made, voters) = steps(1, &[1, 2, 3], &[4], &[4], &wish(&[1, 2, 4], &[1, 2, 4]));
+        let (made, voters) = steps(1, &[1, 2, 3], &[4], &[4], &desired(&[1, 2, 4], &[1, 2, 4]));
         assert_eq!((made, voters), (vec![], vec![1, 2, 3]));
     }
 
     #[test]
-    fn what_a_former_leader_left_half_done_is_finished_first() {
-        let (made, voters) = steps_after(true, 1, &[1, 2, 3], &[], &[3], &wish(&[1, 2, 4], &[1, 2, 4]));
+    fn joint_consensus_is_finished_first() {
+        let (made, voters) = steps_after(true, 1, &[1, 2, 3], &[], &[3], &desired(&[1, 2, 4], &[1, 2, 4]));
         assert_eq!(made, ["finish", "add 4", "promote 4", "demote 3", "remove 3"]);
         assert_eq!(voters, [1, 2, 4]);
         assert_eq!(steps_after(true, 1, &[1, 2, 3], &[], &[], &Roster::default()).0, ["finish"]);
@@ -292,30 +287,30 @@ mod tests {
     #[test]
     fn no_step_loses_the_majority_of_the_living() {
         // Two of four would not be a majority.
-        let (made, voters) = steps(1, &[1, 2, 3], &[4], &[2, 3], &wish(&[1, 2, 3, 4], &[1, 2, 3, 4]));
+        let (made, voters) = steps(1, &[1, 2, 3], &[4], &[2, 3], &desired(&[1, 2, 3, 4], &[1, 2, 3, 4]));
         assert_eq!((made, voters), (vec![], vec![1, 2, 3]));
-        // The dead go first; then two of three live without the third.
-        let (made, voters) = steps(1, &[1, 2, 3, 4, 5], &[], &[4, 5], &wish(&[1, 2, 3, 4, 5], &[1, 2, 4]));
+        // The unwanted dead voter goes first, and two of the final three are live.
+        let (made, voters) = steps(1, &[1, 2, 3, 4, 5], &[], &[4, 5], &desired(&[1, 2, 3, 4, 5], &[1, 2, 4]));
         assert_eq!((made, voters), (vec!["demote 5".to_owned(), "demote 3".to_owned()], vec![1, 2, 4]));
     }
 
     #[test]
     fn the_leader_goes_last() {
-        let (made, voters) = steps(1, &[1, 2, 3], &[4, 5], &[], &wish(&[4, 5, 3], &[3, 4, 5]));
+        let (made, voters) = steps(1, &[1, 2, 3], &[4, 5], &[], &desired(&[4, 5, 3], &[3, 4, 5]));
         assert_eq!(made, ["promote 4", "promote 5", "demote 2", "demote 1", "remove 1", "remove 2"]);
         assert_eq!(voters, [3, 4, 5]);
     }
 
     #[test]
     fn a_store_that_moved_is_found_again() {
-        let mut wish = wish(&[1, 2, 3], &[1, 2, 3]);
-        wish.members.get_mut(&StoreId(2)).unwrap().address = "elsewhere:1".into();
-        assert_eq!(steps(1, &[1, 2, 3], &[], &[], &wish).0, ["move 2"]);
+        let mut desired = desired(&[1, 2, 3], &[1, 2, 3]);
+        desired.members.get_mut(&StoreId(2)).unwrap().address = "elsewhere:1".into();
+        assert_eq!(steps(1, &[1, 2, 3], &[], &[], &desired).0, ["move 2"]);
     }
 
     #[test]
-    fn an_empty_wish_is_none() {
+    fn empty_roster_is_ignored() {
         assert_eq!(steps(1, &[1, 2, 3], &[4], &[], &Roster::default()).0, Vec::<String>::new());
-        assert_eq!(steps(1, &[1, 2, 3], &[], &[], &wish(&[1, 2, 3], &[])).0, Vec::<String>::new());
+        assert_eq!(steps(1, &[1, 2, 3], &[], &[], &desired(&[1, 2, 3], &[])).0, Vec::<String>::new());
     }
 }

@@ -1,7 +1,7 @@
-//! The runtime that the Raft crate runs on: tokio, with chance that can be seeded.
+//! openraft's async runtime: tokio with a seedable random number generator.
 //!
-//! The crate draws one thing at random, how long to wait before an election, and asks its runtime for the generator. A simulation
-//! must get the same election each time it runs a seed, so there the generators follow from [`seed`].
+//! openraft randomizes its election timeout. A simulation must be reproducible, so it seeds the generator with
+//! [`seed`].
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -15,16 +15,15 @@ thread_local! {
     static SEEDS: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// Makes everything that replicas on this thread draw from now on follow from a seed; with `None` from the operating system, as
-/// it is where this was never called.
+/// Seeds the generators of all replicas on this thread. `None`, the default, uses operating system entropy.
 ///
-/// All hosts of a simulation share its thread and so one row of numbers. Since the simulation runs them in the same order
-/// each time, every one of them draws the same each time as well. Called at the beginning of a run.
+/// Call it at the start of a simulation. All simulated hosts share one thread and run in a fixed order, so each draws
+/// the same numbers in every run.
 pub fn seed(seed: Option<u64>) {
     SEEDS.with(|seeds| *seeds.borrow_mut() = seed.map(SmallRng::seed_from_u64));
 }
 
-/// Tokio, with the generators of [`seed`].
+/// Tokio, with generators derived from [`seed`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SeededRuntime;
 
@@ -89,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_follows_from_the_seed_and_each_draw_differs() {
+    fn seeded_generators_are_reproducible_and_distinct() {
         let drawn = [Some(1), Some(1), Some(2), None, None].map(|of| {
             seed(of);
             draw()

@@ -1,4 +1,4 @@
-//! The replica in this process, as a handle.
+//! Starting, stopping and using this process's Nookeeper replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::ask::Asker;
+use super::ask::LeaderClient;
 use super::contact::Contact;
 use super::elections::Rejections;
 use super::leader::Leader;
 use super::link::message::{self, Answer, Call, RaftCall};
-use super::link::{Common, Links, serve};
-use super::network::{self, Networks};
+use super::link::{LinkContext, Links, serve};
+use super::network::{self, NetworkFactory};
 use super::session;
 use super::store::{self, OpenError};
 use super::timing::Timing;
@@ -29,66 +29,45 @@ use crate::wire::handshake::{Keeper, Refusal};
 use crate::wire::net::Detached;
 use crate::wire::tls::Transport;
 
-/// What a replica is made of.
+/// The arguments of [`Nookeeper::start`].
 pub struct Parts {
-    /// Under which name it takes part.
     pub own: RaftId,
-    /// Where others reach it.
     pub endpoint: Endpoint,
-    /// Where nodes are by the configuration, by their numbers: tried where those the service knows of do not answer.
+    /// The configured addresses by node ID, tried when the registered ones fail.
     pub listed: BTreeMap<u32, String>,
-    /// What it says of itself when it dials. Its store and generation are those of `own`.
+    /// The replica's identity in handshakes. Its store and generation must match `own`.
     pub keeper: Keeper,
-    /// Where it stores the log, its vote and snapshots. Of one replica for ever: another one's must not be found in it.
+    /// Holds the log, vote and snapshot. Must never have belonged to another replica.
     pub database: redb::Database,
-    /// Its pace.
     pub timing: Timing,
-    /// Of its chance: when it asks to be elected, and how long it pauses before it dials again. Different for each replica,
-    /// and at each start.
+    /// Seeds election timeouts and reconnect jitter. Should differ per replica and per start.
     pub seed: u64,
-    /// Judges who answers a dial.
     pub judge: Judge,
-    /// How it calls others.
     pub transport: Transport,
-    /// The name of the cluster that they must be of.
+    /// The cluster name that peers must have.
     pub cluster: Option<String>,
 }
 
-/// Why a replica did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// What it stored cannot be read.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The pace makes no sense.
-    #[error("the timing of the coordination service: {0}")]
+    #[error("invalid Raft timing for the coordination service: {0}")]
     Timing(#[from] openraft::ConfigError),
-    /// Its Raft did not come up.
-    #[error("the coordination service does not start: {0}")]
+    #[error("the coordination service failed to start: {0}")]
     Raft(#[from] openraft::error::Fatal<RaftId>),
 }
 
-/// Why there is no new service.
+/// Why the Raft cluster could not be initialized.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundError {
-    /// It was founded before, with others, or has changed since.
-    #[error("the coordination service was founded already, with {}", list(voters))]
-    Founded {
-        /// Who votes in it.
-        voters: BTreeMap<RaftId, Endpoint>,
-    },
-    /// Who founds takes part.
-    #[error("{own} is not among the founders")]
-    NotAFounder {
-        /// This replica.
-        own: RaftId,
-    },
-    /// This replica takes no part any more.
-    #[error("the coordination service has failed here: {cause}")]
-    Failed {
-        /// Why.
-        cause: String,
-    },
+    /// It was initialized with other voters, or they have changed since.
+    #[error("the coordination service is already initialized with voters {}", list(voters))]
+    Founded { voters: BTreeMap<RaftId, Endpoint> },
+    #[error("{own} is not one of the initial voters")]
+    NotAFounder { own: RaftId },
+    #[error("the local Raft replica has failed: {cause}")]
+    Failed { cause: String },
 }
 
 fn list(voters: &BTreeMap<RaftId, Endpoint>) -> String {
@@ -96,27 +75,23 @@ fn list(voters: &BTreeMap<RaftId, Endpoint>) -> String {
     Vec::from_iter(voters).join(", ")
 }
 
-/// The replica in this process. Clones are the same; any thread may use them.
+/// A shared, thread-safe handle to this process's replica.
 #[derive(Clone)]
 pub struct Nookeeper(pub(super) Arc<Inner>);
 
 pub(super) struct Inner {
     pub(super) endpoint: Endpoint,
     pub(super) raft: openraft::Raft<Types>,
-    pub(super) asker: Arc<Asker>,
+    pub(super) asker: Arc<LeaderClient>,
     pub(super) contact: Arc<Contact>,
-    wish: watch::Sender<Option<Roster>>,
+    desired: watch::Sender<Option<Roster>>,
     refused: watch::Receiver<Option<Refusal>>,
     stop: watch::Sender<bool>,
-    /// Where it lives.
     runtime: Handle,
 }
 
 impl Nookeeper {
-    /// Starts a replica on the runtime that this is polled on, which must have its timers and sockets.
-    ///
-    /// # Errors
-    /// [`StartError`].
+    /// Starts a replica on the current runtime, which must have timers and I/O enabled.
     pub async fn start(parts: Parts) -> Result<Nookeeper, StartError> {
         let Parts { own, endpoint, listed, keeper, database, timing, seed, judge, transport, cluster } = parts;
         let (log, machine) = store::open(database)?;
@@ -124,7 +99,7 @@ impl Nookeeper {
         let (stop, stopped) = watch::channel(false);
         let (refusals, refused) = watch::channel(None);
         let runtime = Handle::current();
-        let links = Arc::new(Links::new(Common {
+        let links = Arc::new(Links::new(LinkContext {
             own,
             judge,
             listed,
@@ -138,32 +113,30 @@ impl Nookeeper {
             stop: stopped.clone(),
         }));
         let rejections = Rejections::default();
-        let networks = Networks { links: links.clone(), timing: timing.clone(), rejections: rejections.clone() };
+        let networks = NetworkFactory { links: links.clone(), timing: timing.clone(), rejections: rejections.clone() };
         let config = Arc::new(timing.raft().validate()?);
         let raft = openraft::Raft::new(own, config, networks, log, machine).await?;
-        // Answered when what was stored is loaded and shows in the metrics.
+        // Returns once the stored state is loaded and visible in the metrics.
         raft.is_initialized().await?;
         let leader = Arc::new(Leader::new(own, raft.clone(), replica.clone(), timing.clone()));
         let contact = Arc::new(Contact::new(own, raft.clone(), replica.clone(), timing.clone()));
         let (raft_too, stop_too) = (raft.clone(), stopped.clone());
-        let asker = Arc::new(Asker { own, raft: raft_too, replica, leader, links, timing, stop: stop_too });
-        let wish = watch::channel(None).0;
+        let asker = Arc::new(LeaderClient { own, raft: raft_too, replica, leader, links, timing, stop: stop_too });
+        let desired = watch::channel(None).0;
         let rng = StdRng::seed_from_u64(seed);
-        runtime.spawn(housekeeping(asker.clone(), contact.clone(), wish.subscribe(), rejections, rng, stopped));
-        Ok(Nookeeper(Arc::new(Inner { endpoint, raft, asker, contact, wish, refused, stop, runtime })))
+        runtime.spawn(housekeeping(asker.clone(), contact.clone(), desired.subscribe(), rejections, rng, stopped));
+        Ok(Nookeeper(Arc::new(Inner { endpoint, raft, asker, contact, desired, refused, stop, runtime })))
     }
 
-    /// Whether this replica belongs to a service: it founded one, or one has taken it in.
+    /// Whether this replica has a Raft membership, by initializing one or by being added to one.
     pub fn is_founded(&self) -> bool {
         let metrics = self.0.raft.server_metrics();
         let membership = metrics.borrow().membership_config.clone();
         membership.membership().voter_ids().next().is_some()
     }
 
-    /// Founds a service with these voters. All of them, or any one, may do so; repeating it with the same is no harm.
-    ///
-    /// # Errors
-    /// [`FoundError`].
+    /// Initializes the Raft cluster with these voters. Any or all of them may call this; repeating it with the same
+    /// voters is harmless.
     pub async fn found(&self, voters: BTreeMap<RaftId, Endpoint>) -> Result<(), FoundError> {
         match self.0.raft.initialize(voters.clone()).await {
             Ok(()) => Ok(()),
@@ -178,19 +151,19 @@ impl Nookeeper {
         }
     }
 
-    /// Says who should take part and where everybody is. Every replica takes the addresses from it; the one that leads
-    /// changes the membership, step by step, until it is so. What this was told last counts.
+    /// Sets the desired membership. Every replica takes its peers' addresses from it, and the leader changes the Raft
+    /// membership to match.
     pub fn set_roster(&self, roster: Roster) {
         self.0.asker.links.set_roster(&roster);
-        self.0.wish.send_replace(Some(roster));
+        self.0.desired.send_replace(Some(roster));
     }
 
-    /// What this replica says of itself from now on when it dials: it has joined a cluster, or has got a number.
+    /// Updates the identity for future handshakes, after the node has joined a cluster or received an ID.
     pub fn set_keeper(&self, keeper: Keeper) {
         self.0.asker.links.set_keeper(keeper);
     }
 
-    /// Serves a coordination link on which `from` was welcomed, on the replica's own runtime. Returns at once.
+    /// Spawns a task on the replica's runtime to serve a link whose handshake with `from` is complete.
     pub fn serve(&self, from: Keeper, stream: Detached) {
         self.0.asker.links.meet(&from);
         let service = self.clone();
@@ -215,28 +188,27 @@ impl Nookeeper {
         });
     }
 
-    /// Looks at the state that this replica shows, which may be old. Whoever looks holds up the service, so it should be
-    /// short.
+    /// Reads the local, possibly stale state. `look` blocks the state machine, so it must be short.
     pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         self.0.asker.replica.read(look)
     }
 
-    /// A refusal by another replica that no further attempt will change: this store was rolled back, is a copy, or belongs
-    /// to another cluster, or to this one before it was recovered by force.
+    /// Subscribes to permanent refusals from peers: this store was rolled back, is a clone, belongs to another cluster,
+    /// or predates a forced recovery.
     pub fn refused(&self) -> watch::Receiver<Option<Refusal>> {
         self.0.refused.clone()
     }
 
-    /// Ends the replica. Sessions that were opened here live on with the others until their timeout; calls fail.
+    /// Stops the replica. Its sessions remain on the other replicas until they time out, but their calls fail.
     pub async fn stop(&self) {
         self.0.stop.send_replace(true);
         self.0.contact.tell(false);
         if let Err(error) = self.0.raft.shutdown().await {
-            log::error!("the coordination service did not end properly: {error}");
+            log::error!("the coordination service did not shut down cleanly: {error}");
         }
     }
 
-    /// Answers another replica; `None` if the call is malformed.
+    /// Handles a request from another replica. Returns `None` if it is malformed.
     pub(super) async fn answer(&self, caller: RaftId, body: Bytes) -> Option<Bytes> {
         let answer = match message::decode(&body).ok()? {
             Call::Ask(ask) => Answer::Told(self.0.asker.leader.answer(ask).await),
@@ -252,7 +224,7 @@ impl Nookeeper {
             RaftCall::Snapshot(piece) => piece.vote,
         };
         if vote.leader_id().voted_for() != Some(caller) {
-            return Answer::Failed { cause: format!("{caller} speaks for another: {vote}") };
+            return Answer::Failed { cause: format!("{caller} sent another replica's vote: {vote}") };
         }
         let answer = network::answer(&self.0.raft, call).await;
         let follows = match &answer {
@@ -281,11 +253,11 @@ impl Service for Nookeeper {
     }
 }
 
-/// All that goes on without being asked for, until the replica stops.
+/// Runs the background tasks until the replica stops.
 async fn housekeeping(
-    asker: Arc<Asker>,
+    asker: Arc<LeaderClient>,
     contact: Arc<Contact>,
-    wish: watch::Receiver<Option<Roster>>,
+    desired: watch::Receiver<Option<Roster>>,
     rejections: Rejections,
     rng: StdRng,
     mut stop: watch::Receiver<bool>,
@@ -296,6 +268,6 @@ async fn housekeeping(
         () = contact.watch() => (),
         () = elections::stand(asker.own, &asker.raft, &contact, &asker.timing, &rejections, rng) => (),
         () = asker.leader.end_sessions() => (),
-        () = roster::follow(asker.own, &asker.raft, &asker.links, wish, &asker.timing) => (),
+        () = roster::follow(asker.own, &asker.raft, &asker.links, desired, &asker.timing) => (),
     }
 }

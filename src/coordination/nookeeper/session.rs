@@ -1,40 +1,39 @@
-//! A session at one replica.
+//! The [`Session`] implementation for Nookeeper.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::ask::{Answered, Asker, Unanswered};
-use super::link::message::Ask;
+use super::ask::{CallFailure, Completion, LeaderClient};
+use super::link::message::LeaderRequest;
 use crate::coordination::api::{self, Error, Read, Session, SessionState, Watch};
 use crate::coordination::state::{Action, Answer, Numbered, Sequences};
 use crate::coordination::tree::{Change, Content, Listing, Outcome, Path, Refusal, SessionId, Stat, Tree};
 use crate::coordination::watch::{WatchId, Watched};
 use crate::mutant;
 
-/// Opens a session by way of a replica.
-pub(super) async fn open(asker: Arc<Asker>, timeout: Duration) -> Result<Box<dyn Session>, Error> {
+pub(super) async fn open(asker: Arc<LeaderClient>, timeout: Duration) -> Result<Box<dyn Session>, Error> {
     let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-    // Asked again, it opens another one; the first expires, since nobody has its number.
-    let answered = asker.ask(Ask::Act(Action::Open { timeout_ms })).await.map_err(harmless)?;
+    // A retry opens a second session; the first is never renewed and expires.
+    let answered = asker.ask(LeaderRequest::Act(Action::Open { timeout_ms })).await.map_err(connection_loss)?;
     let Answer::Opened { session: id, timeout_ms } = answered.reply? else { return Err(Error::strange()) };
     let state = asker.replica.session_state(id);
     let timeout = Duration::from_millis(timeout_ms);
-    Ok(Box::new(Held { asker, id, timeout, state, sequences: Mutex::default() }))
+    Ok(Box::new(NookeeperSession { asker, id, timeout, state, sequences: Mutex::default() }))
 }
 
-struct Held {
-    asker: Arc<Asker>,
+struct NookeeperSession {
+    asker: Arc<LeaderClient>,
     id: SessionId,
     timeout: Duration,
     state: watch::Receiver<SessionState>,
     sequences: Mutex<Sequences>,
 }
 
-impl Held {
-    async fn act(&self, action: Action) -> Result<Answered, Unanswered> {
-        let answered = self.asker.ask(Ask::Act(action)).await;
+impl NookeeperSession {
+    async fn act(&self, action: Action) -> Result<Completion, CallFailure> {
+        let answered = self.asker.ask(LeaderRequest::Act(action)).await;
         self.asker.replica.set_connected(self.id, answered.is_ok());
         answered
     }
@@ -43,7 +42,7 @@ impl Held {
         let in_flight = InFlight::begin(&self.sequences)?;
         let Numbered { sequence, settled_below } = in_flight.numbered;
         let write = Action::Write { session: self.id, sequence, settled_below, changes };
-        written(self.act(write).await.map_err(harmful)?)
+        written(self.act(write).await.map_err(write_failure)?)
     }
 
     fn read<T>(&self, read: impl FnOnce(&Tree) -> Result<T, Refusal>) -> Result<Read<T>, Error> {
@@ -57,29 +56,29 @@ impl Held {
     }
 
     async fn end(&self) -> Result<(), Error> {
-        let Answered { reply, maybe_repeated } = self.act(Action::Close { session: self.id }).await.map_err(harmful)?;
+        let Completion { reply, maybe_repeated } =
+            self.act(Action::Close { session: self.id }).await.map_err(write_failure)?;
         match reply {
-            // By the attempt whose answer was lost.
+            // An earlier attempt, whose reply was lost, closed it.
             Err(Refusal::SessionExpired { .. }) if maybe_repeated => Ok(()),
             reply => Ok(reply.map(drop)?),
         }
     }
 }
 
-/// What a write came to.
-fn written(Answered { reply, maybe_repeated }: Answered) -> Result<Vec<Outcome>, Error> {
+fn written(Completion { reply, maybe_repeated }: Completion) -> Result<Vec<Outcome>, Error> {
     match reply {
         Ok(Answer::Written(outcomes)) => Ok(outcomes),
         Ok(_) => Err(Error::strange()),
-        // An earlier attempt may have been applied while the session lived; the reply to it was forgotten with the session.
+        // An earlier attempt may have been applied; its cached reply was discarded with the session.
         Err(Refusal::SessionExpired { .. }) if maybe_repeated => {
-            Err(Error::OutcomeUnknown { cause: "the session ended before the reply came".into() })
+            Err(Error::OutcomeUnknown { cause: "the session ended before the reply arrived".into() })
         }
         Err(refusal) => Err(refusal.into()),
     }
 }
 
-/// A write that waits for its reply. Dropped, with its reply or without, it waits no more.
+/// A guard that settles a write's sequence number when the write completes or is cancelled.
 struct InFlight<'a> {
     sequences: &'a Mutex<Sequences>,
     numbered: Numbered,
@@ -98,17 +97,17 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// No answer, of a call that changes nothing that anyone sees.
-fn harmless(unanswered: Unanswered) -> Error {
+/// The error for an unanswered call that has no visible effect.
+fn connection_loss(unanswered: CallFailure) -> Error {
     Error::ConnectionLoss { cause: unanswered.cause }
 }
 
-/// No answer, of a call that changes the tree.
-fn harmful(Unanswered { maybe_done, cause }: Unanswered) -> Error {
+/// The error for an unanswered call that may have changed the tree.
+fn write_failure(CallFailure { maybe_done, cause }: CallFailure) -> Error {
     if maybe_done { Error::OutcomeUnknown { cause } } else { Error::ConnectionLoss { cause } }
 }
 
-impl Session for Held {
+impl Session for NookeeperSession {
     fn id(&self) -> SessionId {
         self.id
     }
@@ -124,7 +123,7 @@ impl Session for Held {
     fn renew(&self) -> api::Answer<'_, ()> {
         Box::pin(async {
             let answered = self.act(Action::Renew { session: self.id }).await;
-            Ok(answered.map_err(harmless)?.reply.map(drop)?)
+            Ok(answered.map_err(connection_loss)?.reply.map(drop)?)
         })
     }
 
@@ -154,8 +153,8 @@ impl Session for Held {
     fn sync(&self) -> api::Answer<'_, ()> {
         Box::pin(async {
             if !mutant!(LearnerReadAsCurrent) {
-                // The leader says how long the log is that holds all that was acknowledged; by now this replica shows it.
-                self.asker.ask(Ask::ReadIndex).await.map_err(harmless)?.reply?;
+                // Returns once this replica has applied the leader's read index.
+                self.asker.ask(LeaderRequest::ReadIndex).await.map_err(connection_loss)?.reply?;
             }
             self.read(|_| Ok(())).map(drop)
         })
@@ -166,24 +165,24 @@ impl Session for Held {
         Box::pin(async move {
             let added = self.asker.replica.add_watch(self.id, path, watched);
             let (id, changes) = added.ok_or(Error::SessionExpired)?;
-            Ok(Box::new(HeldWatch { asker: self.asker.clone(), id, changes }) as Box<dyn Watch>)
+            Ok(Box::new(NookeeperWatch { asker: self.asker.clone(), id, changes }) as Box<dyn Watch>)
         })
     }
 }
 
-struct HeldWatch {
-    asker: Arc<Asker>,
+struct NookeeperWatch {
+    asker: Arc<LeaderClient>,
     id: WatchId,
     changes: watch::Receiver<()>,
 }
 
-impl Watch for HeldWatch {
+impl Watch for NookeeperWatch {
     fn changed(&mut self) -> api::Answer<'_, ()> {
         Box::pin(async { self.changes.changed().await.map_err(|_| Error::SessionExpired) })
     }
 }
 
-impl Drop for HeldWatch {
+impl Drop for NookeeperWatch {
     fn drop(&mut self) {
         self.asker.replica.remove_watch(self.id);
     }
@@ -197,7 +196,7 @@ mod tests {
     fn a_write_whose_session_ended_may_have_happened_if_it_was_sent_before() {
         let refused = |maybe_repeated| {
             let reply = Err(Refusal::SessionExpired { session: SessionId(1) });
-            written(Answered { reply, maybe_repeated }).unwrap_err()
+            written(Completion { reply, maybe_repeated }).unwrap_err()
         };
         assert_eq!(refused(false), Error::SessionExpired);
         assert!(refused(true).outcome_unknown());

@@ -1,66 +1,50 @@
-//! How the service is, as one replica sees it.
+//! One replica's view of the Raft cluster and its sessions.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::ask::Asker;
+use super::ask::LeaderClient;
 use super::service::Nookeeper;
 use super::types::{Endpoint, RaftId};
 use crate::coordination::tree::{Revision, SessionId};
 
-/// How the service is, as one replica sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {
-    /// The replica that says so.
     pub own: RaftId,
-    /// Where it is.
     pub endpoint: Endpoint,
-    /// Why it takes no part any more, for one whose disk failed.
+    /// The error that stopped Raft, such as a disk failure.
     pub failed: Option<String>,
-    /// Who leads, as far as it knows.
     pub leader: Option<RaftId>,
-    /// In which term.
     pub term: u64,
-    /// How long ago it heard the leader, in milliseconds; of the leader, how long ago a majority heard it.
+    /// The time since the last message from the leader or, on the leader, since a majority last acknowledged it.
     pub leader_heard_ms: Option<u64>,
-    /// Who votes. While voters change, both the old ones and the new.
+    /// Includes both the old and the new voters during joint consensus.
     pub voters: BTreeMap<RaftId, Endpoint>,
-    /// Whether voters change: until that is done a majority of the old ones is needed, too.
+    /// Whether a membership change is in progress, so that a majority of the old voters is also needed.
     pub changing: bool,
-    /// Who has a copy of the tree and no vote.
     pub learners: BTreeMap<RaftId, Endpoint>,
-    /// The last entry of its log.
     pub last_log_index: Option<u64>,
-    /// The last entry that it shows.
     pub applied_index: Option<u64>,
-    /// The last entry in its snapshot.
     pub snapshot_index: Option<u64>,
-    /// The revision of the tree that it shows.
     pub revision: Revision,
-    /// The open sessions.
     pub sessions: Vec<SessionStatus>,
 }
 
-/// An open session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionStatus {
-    /// Which.
     pub id: SessionId,
-    /// How long it lives without a sign of life, in milliseconds.
     pub timeout_ms: u64,
-    /// How long ago it gave one, in milliseconds. The leader alone knows; another replica says how long ago it was when
-    /// the last command was applied.
+    /// The time since the last renewal. A follower or learner reports it as of the last applied command.
     pub silent_ms: u64,
 }
 
 impl Nookeeper {
-    /// How the service is, as this replica sees it.
     pub fn status(&self) -> Status {
         let metrics = self.0.raft.metrics().borrow().clone();
-        let Asker { own, replica, leader, .. } = &*self.0.asker;
+        let LeaderClient { own, replica, leader, .. } = &*self.0.asker;
         let membership = metrics.membership_config.membership();
-        // Until the last membership is applied and has one set of voters, a majority of the set before decides as well.
+        // The old voters count until the last membership is applied and has a single voter set.
         let is_applied =
             metrics.last_applied.map(|id| id.index) >= metrics.membership_config.log_id().map(|id| id.index);
         let changing = !is_applied || membership.get_joint_config().len() > 1;

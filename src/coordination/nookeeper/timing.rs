@@ -1,23 +1,21 @@
-//! How long things take, at most.
+//! Raft timeouts and snapshot settings.
 
 use std::time::Duration;
 
-/// The service's pace. All voters should have the same.
+/// Nookeeper's timing. All voters should use the same values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// How often the leader gives a sign of life, in milliseconds. It is also how long a follower may take to answer one, so
-    /// it must exceed a round trip and a sync of the disk.
+    /// The heartbeat interval. It is also the response timeout, so it must exceed a round trip plus an fsync.
     pub heartbeat_ms: u64,
-    /// Shortest time without a leader's sign of life after which a voter asks to be elected, in milliseconds. Several
-    /// heartbeats.
+    /// The minimum election timeout; several heartbeats.
     pub election_min_ms: u64,
-    /// Longest such time, in milliseconds. The wider the range, the fewer elections that nobody wins.
+    /// The maximum election timeout. A wider range makes split votes rarer.
     pub election_max_ms: u64,
-    /// How long dialling a peer may take, greeting included, in milliseconds.
+    /// The timeout for connecting to a peer, including the handshake.
     pub connect_timeout_ms: u64,
-    /// How long a user's call looks for a leader that answers it before it fails, in milliseconds.
+    /// How long a client call retries before it fails.
     pub call_timeout_ms: u64,
-    /// After so many entries of the log a snapshot is made, and most of the log before it is dropped.
+    /// The number of log entries between snapshots. Most of the log before a snapshot is purged.
     pub snapshot_every: u64,
 }
 
@@ -47,35 +45,34 @@ impl Timing {
         Duration::from_millis(self.call_timeout_ms)
     }
 
-    /// Who was not heard for so long is taken for dead: no leader would be kept that was.
+    /// A peer that is silent for this long is presumed dead, as a leader would be.
     pub(super) fn silence(&self) -> Duration {
         Duration::from_millis(self.election_min_ms)
     }
 
-    /// What the Raft crate is told.
     pub(super) fn raft(&self) -> openraft::Config {
         openraft::Config {
             cluster_name: "nookeeper".into(),
             heartbeat_interval: self.heartbeat_ms,
-            // Its timer is off ([`elections`](super::elections)). What is left of these two: how long an answer to a candidate
-            // may take, and how long a voter that has heard a leader elects no other.
+            // `elections` replaces openraft's timer. The two timeouts still bound a vote request, and how long a voter
+            // that has heard from a leader rejects candidates.
             enable_elect: false,
             election_timeout_min: self.election_min_ms.saturating_sub(1),
             election_timeout_max: self.election_min_ms,
-            // For each piece: the last one is answered when the whole tree was replaced and stored.
+            // Per chunk. The last chunk is acknowledged only after the whole snapshot is installed.
             install_snapshot_timeout: self.call_timeout_ms,
             snapshot_max_chunk_size: SNAPSHOT_PIECE_BYTES,
             max_payload_entries: ENTRIES_MAX,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.snapshot_every / 4,
-            // Who lacks more than two snapshots' worth of the log gets a snapshot even while the log is there.
+            // A replica that lags by more than this gets a snapshot even if the log is available.
             replication_lag_threshold: self.snapshot_every * 2,
             ..openraft::Config::default()
         }
     }
 }
 
-/// Bytes of a snapshot that are sent at once: a heartbeat waits behind one such piece, never behind a snapshot.
+/// The snapshot chunk size, which bounds how long a snapshot can delay a heartbeat.
 const SNAPSHOT_PIECE_BYTES: u64 = 256 << 10;
-/// Entries of the log that are sent at once, however small they are.
+/// The most log entries per append.
 const ENTRIES_MAX: u64 = 256;

@@ -1,4 +1,4 @@
-//! The words that this service and the Raft crate share.
+//! The types that parameterize openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,13 +10,12 @@ use super::runtime::SeededRuntime;
 use crate::coordination::state::{Command, Reply};
 use crate::core::id::{NodeId, StoreId};
 
-/// A participant. A store that lost its log must never vote under the name it had, so participants are stores; and a forced
-/// recovery begins anew, so a store takes part under another name after it.
+/// A Raft node ID. It names a store, so that a node that lost its log never votes under its old ID, and a generation,
+/// so that IDs change after a forced recovery.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct RaftId {
-    /// How many forced recoveries there were before.
+    /// The number of forced recoveries so far.
     pub generation: u32,
-    /// The store.
     pub store: StoreId,
 }
 
@@ -26,33 +25,30 @@ impl fmt::Display for RaftId {
     }
 }
 
-/// Where a participant is.
+/// A replica's node ID and address.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// The node's number.
     pub node: u32,
     /// `host:port`.
     pub address: String,
 }
 
 impl Endpoint {
-    /// The node.
     pub fn node(&self) -> NodeId {
         NodeId(self.node)
     }
 }
 
-/// Who should take part. The leader changes the membership until it is so.
+/// The desired Raft membership.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Roster {
-    /// All stores of the cluster.
+    /// Voters and learners.
     pub members: BTreeMap<StoreId, Endpoint>,
-    /// Those of them that should vote.
     pub voters: BTreeSet<StoreId>,
 }
 
 openraft::declare_raft_types!(
-    /// What the Raft crate is told of this service.
+    /// openraft's type configuration.
     pub Types:
         D = Command,
         R = Reply,

@@ -1,4 +1,4 @@
-//! Reading and writing records.
+//! Typed reads and conditional writes of JSON records.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -9,10 +9,10 @@ use crate::coordination::tree::{Change, CreateMode, Path, Refusal, Stat};
 
 use super::error::Error;
 
-/// How often a change is tried anew because somebody else was quicker. Each time somebody succeeded.
+/// The retry limit for a contended update. Each conflict means that another writer made progress.
 const ATTEMPTS_MAX: usize = 256;
 
-/// A record, and the node of the tree that holds it.
+/// A decoded record with its znode's metadata.
 #[derive(Clone)]
 pub(super) struct Record<T> {
     pub value: T,
@@ -30,7 +30,7 @@ pub(super) fn decode<T: DeserializeOwned>(path: &Path, json: &[u8]) -> Result<T,
     serde_json::from_slice(json).map_err(|error| Error::Malformed { path: path.clone(), detail: error.to_string() })
 }
 
-/// Reads a record; `None` if its node is not there.
+/// Reads a record, or returns `None` if the znode is absent.
 pub(super) async fn read<T: DeserializeOwned>(session: &dyn Session, path: &Path) -> Result<Option<Record<T>>, Error> {
     match session.get(path).await {
         Ok(api::Read { value, .. }) => {
@@ -42,7 +42,7 @@ pub(super) async fn read<T: DeserializeOwned>(session: &dyn Session, path: &Path
     }
 }
 
-/// The names below a node; none if it is not there.
+/// Lists a znode's children; empty if the znode is absent.
 pub(super) async fn names(session: &dyn Session, path: &Path) -> Result<Vec<String>, Error> {
     match session.children(path).await {
         Ok(listing) => Ok(listing.value.names),
@@ -61,34 +61,32 @@ pub(super) fn set<T: Serialize>(path: Path, value: &T, expected: &Stat) -> Resul
     Ok(Change::Set { path, data, expected: Some(expected.version) })
 }
 
-/// What came of a write that was made under conditions.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) enum Written {
-    /// It happened.
-    Yes,
-    /// Somebody was quicker, or it cannot be told whether it happened: read again. What is read sees it if it did, or it fails
-    /// on its conditions when it comes late.
+pub(super) enum WriteOutcome {
+    Applied,
+    /// The write conflicted or its outcome is unknown. The next read sees it if it was applied, and a delayed copy
+    /// fails its conditions.
     ReadAgain,
 }
 
-/// Makes all changes or none.
-pub(super) async fn write(session: &dyn Session, changes: Vec<Change>) -> Result<Written, Error> {
+/// Applies the changes atomically.
+pub(super) async fn write(session: &dyn Session, changes: Vec<Change>) -> Result<WriteOutcome, Error> {
     match session.multi(changes).await {
-        Ok(_) => Ok(Written::Yes),
+        Ok(_) => Ok(WriteOutcome::Applied),
         Err(api::Error::Refused(
             Refusal::BadVersion { .. } | Refusal::NodeExists { .. } | Refusal::NoNode { .. } | Refusal::NotEmpty { .. },
-        )) => Ok(Written::ReadAgain),
+        )) => Ok(WriteOutcome::ReadAgain),
         Err(api::Error::OutcomeUnknown { cause }) => {
-            log::debug!("a write of the registry is looked for: {cause}");
-            // Whatever keeps it from being looked for, it may have happened.
+            log::debug!("checking whether a registry write was applied: {cause}");
+            // If the sync fails, the outcome is still unknown.
             session.sync().await.map_err(|_| api::Error::OutcomeUnknown { cause })?;
-            Ok(Written::ReadAgain)
+            Ok(WriteOutcome::ReadAgain)
         }
         Err(error) => Err(error.into()),
     }
 }
 
-/// The attempts at a change of `path`.
+/// Counts the attempts to update `path`.
 pub(super) struct Attempts<'a> {
     path: &'a str,
     left: usize,
@@ -99,7 +97,7 @@ impl Attempts<'_> {
         Attempts { path, left: ATTEMPTS_MAX }
     }
 
-    /// Counts another one.
+    /// Uses up one attempt, or fails with [`Error::Contended`].
     pub fn another(&mut self) -> Result<(), Error> {
         match self.left.checked_sub(1) {
             Some(left) => self.left = left,

@@ -1,7 +1,7 @@
-//! Buckets and their properties.
+//! Reading and updating bucket properties.
 //!
-//! `default` is always there: it holds for bare keys and for every bucket without properties of its own. What a bucket is not
-//! given when it first gets its own comes from `default`, once; later changes of `default` do not touch it.
+//! The `default` bucket always exists, and applies to bare keys and to buckets without their own properties. A bucket
+//! copies its unspecified properties from `default` when it is first configured, and does not follow later changes.
 
 use std::collections::BTreeMap;
 
@@ -11,53 +11,44 @@ use crate::core::bucket::{BlindWrite, Bucket, Conflict, OnSiblings, QuorumSize};
 use crate::core::key::DEFAULT_BUCKET;
 use crate::core::limits::Limits;
 
-use super::access::{self, Attempts, Written};
+use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingRecord};
 
-/// What to change of a bucket; what is `None` stays.
+/// A partial update of a [`Bucket`]. `None` keeps the current value.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BucketChanges {
-    /// Replicas of each key; `Some(None)` is the cluster's replication.
+    /// `Some(None)` selects the cluster's replication factor.
     pub n: Option<Option<u8>>,
-    /// Replicas that must answer a read.
     pub r: Option<QuorumSize>,
-    /// Replicas, or fallbacks, that must hold a write durably.
     pub w: Option<QuorumSize>,
-    /// How many of `r` must be owners.
     pub pr: Option<QuorumSize>,
-    /// How many of `w` must be owners.
     pub pw: Option<QuorumSize>,
-    /// Whether fallbacks stand in for owners that are down.
     pub sloppy: Option<bool>,
-    /// Whether a replica that does not know the key has answered a read.
     pub notfound_ok: Option<bool>,
-    /// Where it has not, whether a majority of such answers ends the read.
     pub basic_quorum: Option<bool>,
-    /// What happens to concurrent writes.
     pub conflict: Option<Conflict>,
-    /// What a write without a context covers.
     pub blind_write: Option<BlindWrite>,
-    /// What Redis's commands do about siblings.
     pub resp_siblings: Option<OnSiblings>,
 }
 
 impl BucketChanges {
-    /// Adds a change as people write it, such as `n` and `3`. `n` may be `default`, the cluster's replication.
+    /// Parses and adds one change, such as `n` and `3`. `n` also accepts `default`, the cluster's replication factor.
     ///
     /// # Errors
-    /// [`Error::Invalid`] names what would be right.
+    /// [`Error::Invalid`], with the accepted values.
     pub fn add(&mut self, property: &str, value: &str) -> Result<(), Error> {
-        let wrong =
-            |right: &str| Error::Invalid { reason: format!("'{value}' is no {property} of a bucket: give {right}") };
+        let wrong = |expected: &str| Error::Invalid {
+            reason: format!("invalid value '{value}' for {property}: expected {expected}"),
+        };
         let size = || value.parse::<QuorumSize>().map_err(|_| wrong("a number from 0 to 255, or one, quorum or all"));
         let flag = || value.parse::<bool>().map_err(|_| wrong("true or false"));
         match property {
             "n" if value == "default" => self.n = Some(None),
             "n" => match value.parse() {
                 Ok(n) if n > 0 => self.n = Some(Some(n)),
-                _ => return Err(wrong("a number of replicas from 1, or default")),
+                _ => return Err(wrong("a number from 1 to 255, or default")),
             },
             "r" => self.r = Some(size()?),
             "w" => self.w = Some(size()?),
@@ -90,14 +81,13 @@ impl BucketChanges {
             _ => {
                 let names = properties(&Bucket::default()).map(|(name, _)| name).join(", ");
                 return Err(Error::Invalid {
-                    reason: format!("'{property}' is no property of a bucket: there are {names}"),
+                    reason: format!("unknown bucket property '{property}': expected one of {names}"),
                 });
             }
         }
         Ok(())
     }
 
-    /// The bucket after them.
     pub fn apply(&self, to: &Bucket) -> Bucket {
         Bucket {
             n: self.n.unwrap_or(to.n),
@@ -115,7 +105,7 @@ impl BucketChanges {
     }
 }
 
-/// The properties of a bucket by name, as people write them.
+/// A bucket's properties as names and values, in the syntax that [`BucketChanges::add`] accepts.
 pub fn properties(bucket: &Bucket) -> [(&'static str, String); 11] {
     let conflict = match bucket.conflict {
         Conflict::Siblings => "siblings",
@@ -144,25 +134,22 @@ pub fn properties(bucket: &Bucket) -> [(&'static str, String); 11] {
     ]
 }
 
-/// The properties in which two buckets differ: name, the one's, the other's.
+/// The properties that differ, each as its name and the two values.
 pub(super) fn differences(one: &Bucket, other: &Bucket) -> Vec<(&'static str, String, String)> {
     let both = properties(one).into_iter().zip(properties(other));
     both.filter(|(one, other)| one.1 != other.1).map(|((name, one), (_, other))| (name, one, other)).collect()
 }
 
-/// What is wrong with a bucket in a cluster of that replication.
-///
-/// # Errors
-/// [`Error::Invalid`].
+/// Validates a bucket's name and quorums against the replication factor.
 pub(super) fn check(name: &str, bucket: &Bucket, replication: u8) -> Result<(), Error> {
     let refuse = |reason: String| Err(Error::Invalid { reason: format!("bucket '{name}': {reason}") });
     let limit = Limits::default().bucket_bytes_max;
     if name.is_empty() || name.len() > limit as usize {
-        return refuse(format!("its name must have 1 to {limit} bytes"));
+        return refuse(format!("the name must be 1 to {limit} bytes long"));
     }
     let n = bucket.n.unwrap_or(replication);
     if n > replication {
-        return refuse(format!("n is {n}, but the cluster keeps {replication} replicas"));
+        return refuse(format!("n is {n}, but the cluster's replication factor is {replication}"));
     }
     for (what, size, owners_what, owners) in [("r", bucket.r, "pr", bucket.pr), ("w", bucket.w, "pw", bucket.pw)] {
         let (answers, owners) = (size.of(n), owners.of(n));
@@ -170,16 +157,16 @@ pub(super) fn check(name: &str, bucket: &Bucket, replication: u8) -> Result<(), 
             return refuse(format!("{what} is {answers}, but must be from 1 to n, which is {n}"));
         }
         if owners > answers {
-            return refuse(format!("{owners_what} is {owners}, but may not be above {what}, which is {answers}"));
+            return refuse(format!("{owners_what} is {owners}, but must not exceed {what}, which is {answers}"));
         }
     }
     Ok(())
 }
 
-/// The buckets with properties of their own. `default`, which holds for all others, is always among them.
+/// The buckets with their own properties, always including `default`.
 ///
 /// # Errors
-/// [`Error::NotFounded`] before there is a cluster.
+/// [`Error::NotFounded`] before bootstrap.
 pub async fn buckets(session: &dyn Session) -> Result<BTreeMap<String, Bucket>, Error> {
     let records = read_all(session).await?;
     if !records.contains_key(DEFAULT_BUCKET) {
@@ -199,11 +186,10 @@ pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, B
     Ok(records)
 }
 
-/// Changes properties of a bucket, giving it its own if it has none; answers all of them as they are then. The ring's epoch rises
-/// with it, unless nothing changes.
+/// Updates a bucket's properties and returns all of them. Increments the ring epoch unless nothing changes.
 ///
 /// # Errors
-/// [`Error::Invalid`] for what cannot be met, and for raising `n`: the further owners hold nothing of the bucket yet.
+/// [`Error::Invalid`] for unsatisfiable quorums, and for raising `n`, since the added replicas would have no data.
 pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChanges) -> Result<Bucket, Error> {
     let (cluster_path, ring_path, path) =
         (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?, paths::bucket(name)?);
@@ -211,7 +197,7 @@ pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChang
     loop {
         attempts.another()?;
         let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?.value;
-        // First the ring: if the bucket changes after it was read, so does the ring.
+        // Read the ring first: a later bucket update then fails the ring's version check.
         let ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
         let own = access::read::<BucketRecord>(session, &path).await?;
         let before = match &own {
@@ -227,7 +213,7 @@ pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChang
         if replicas(&properties) > replicas(&before) {
             let (from, to) = (replicas(&before), replicas(&properties));
             let reason = format!(
-                "bucket '{name}': n cannot be raised from {from} to {to}, as the further owners hold nothing of it"
+                "bucket '{name}': n cannot be raised from {from} to {to}: the added replicas would have no data"
             );
             return Err(Error::Invalid { reason });
         }
@@ -248,7 +234,7 @@ pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChang
             }
         };
         let changes = vec![access::set(ring_path.clone(), &new_ring, &ring.stat)?, change];
-        if access::write(session, changes).await? == Written::Yes {
+        if access::write(session, changes).await? == WriteOutcome::Applied {
             return Ok(properties);
         }
     }

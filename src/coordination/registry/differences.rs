@@ -1,4 +1,4 @@
-//! Where the service and a configuration disagree.
+//! Compares a node's configuration with the registry.
 
 use crate::config::{ClusterConfig, CoordinationConfig};
 use crate::core::bucket::Buckets;
@@ -6,43 +6,44 @@ use crate::core::bucket::Buckets;
 use super::records::RingMember;
 use super::view::View;
 
-/// As sentences for the log. The service rules; the configuration said how to begin.
+/// Returns one log message per difference. The registry takes precedence; the configuration only seeds the bootstrap.
 pub fn differences(view: &View, config: &ClusterConfig) -> Vec<String> {
-    let mut told = vec![];
+    let mut messages = vec![];
     let cluster = &view.cluster;
-    compare(&mut told, "name", &config.name, &cluster.name);
-    compare(&mut told, "partitions", config.partitions, cluster.partitions);
-    compare(&mut told, "replication", config.replication, cluster.replication);
+    compare(&mut messages, "name", &config.name, &cluster.name);
+    compare(&mut messages, "partitions", config.partitions, cluster.partitions);
+    compare(&mut messages, "replication", config.replication, cluster.replication);
     let written = CoordinationConfig::written;
     let (ours, theirs) = (config.coordination.auto_remove_after_ms, cluster.auto_remove_after_ms);
-    compare(&mut told, "auto_remove_after", written(ours), written(theirs));
+    compare(&mut messages, "auto_remove_after", written(ours), written(theirs));
     for entry in &config.nodes {
         let id = entry.id;
         let Some(member) = view.present(id) else {
-            told.push(format!("the configuration lists node {id} at {}, the cluster has no such node", entry.address));
+            messages
+                .push(format!("the configuration lists node {id} at {}, which is not in the cluster", entry.address));
             continue;
         };
-        compare(&mut told, &format!("address of node {id}"), &entry.address, &member.address);
-        compare(&mut told, &format!("zone of node {id}"), &entry.zone, &member.zone);
-        compare(&mut told, &format!("weight of node {id}"), entry.weight, member.weight);
+        compare(&mut messages, &format!("address of node {id}"), &entry.address, &member.address);
+        compare(&mut messages, &format!("zone of node {id}"), &entry.zone, &member.zone);
+        compare(&mut messages, &format!("weight of node {id}"), entry.weight, member.weight);
     }
     let unlisted = |member: &&RingMember| member.is_present() && config.node(member.node).is_none();
     for RingMember { node, address, .. } in view.ring.members.iter().filter(unlisted) {
-        told.push(format!("the cluster has node {node} at {address}, which the configuration does not list"));
+        messages.push(format!("the cluster has node {node} at {address}, which the configuration does not list"));
     }
     let kept = Buckets::new(&view.buckets);
-    // The others are the cluster's alone.
+    // Buckets that the configuration does not mention are not compared.
     for name in config.buckets.keys() {
         let (ours, theirs) = (config.bucket(name.as_bytes()), kept.get(name.as_bytes()));
         for (property, configured, kept) in super::buckets::differences(ours, theirs) {
-            compare(&mut told, &format!("{property} of bucket '{name}'"), configured, kept);
+            compare(&mut messages, &format!("{property} of bucket '{name}'"), configured, kept);
         }
     }
-    told
+    messages
 }
 
-fn compare<T: PartialEq + std::fmt::Display>(told: &mut Vec<String>, what: &str, configured: T, kept: T) {
+fn compare<T: PartialEq + std::fmt::Display>(messages: &mut Vec<String>, what: &str, configured: T, kept: T) {
     if configured != kept {
-        told.push(format!("the configuration says {what} {configured}, the cluster has {kept}"));
+        messages.push(format!("the configuration sets {what} to {configured}, but the cluster has {kept}"));
     }
 }

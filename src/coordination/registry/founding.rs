@@ -1,4 +1,4 @@
-//! Making a cluster, once.
+//! Cluster bootstrap, and the generation update after a forced recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::core::id::{ClusterId, Epoch, NodeId, StoreId};
 use crate::core::key::DEFAULT_BUCKET;
 use crate::core::ring::{Ring, Slice};
 
-use super::access::{self, Attempts, Written};
+use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingMember, RingRecord, Standing, StoreRecord, StoreState};
@@ -20,32 +20,29 @@ use super::records::{BucketRecord, ClusterRecord, Rest, RingMember, RingRecord, 
 /// The epoch of a cluster's first ring.
 const FIRST: Epoch = Epoch { generation: 0, counter: 1 };
 
-/// What the founder of a cluster decides.
+/// The parameters of a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Founding {
-    /// Drawn at random, by the founder alone. Founding again with the same id changes nothing.
+    /// Generated randomly by the bootstrapping node. Repeating a bootstrap with the same ID has no effect.
     pub id: ClusterId,
-    /// The cluster's name.
     pub name: String,
-    /// Q.
     pub partitions: u32,
-    /// Owners of each partition.
+    /// The replication factor.
     pub replication: u8,
-    /// The first members, with the stores of those that are known: these are members from the beginning. The others' ids are drawn
-    /// now, and reserved.
+    /// The initial nodes, each with its store if that is known. The others get a reserved store ID.
     pub nodes: Vec<(NodeEntry, Option<StoreId>)>,
-    /// The nodes whose stores vote in the embedded service.
+    /// The nodes that are Raft voters in Nookeeper.
     pub voters: Vec<NodeId>,
-    /// After how many milliseconds a node that is down is taken to be gone; `None` leaves that to operators.
+    /// How long a node must be down to be removed automatically. `None` disables automatic removal.
     pub auto_remove_after_ms: Option<u64>,
-    /// Buckets with properties of their own; `default` is added if it is left out.
+    /// The buckets with their own properties. `default` is added if missing.
     pub buckets: BTreeMap<String, Bucket>,
 }
 
-/// Founds the cluster: all of it in one write, or nothing. `now_ms` is the time since 1970; `draw` gives random ids.
+/// Bootstraps the cluster in one atomic write. `now_ms` is the Unix time, and `draw` generates random store IDs.
 ///
 /// # Errors
-/// [`Error::OtherCluster`] if the service keeps one already that has another id, [`Error::Invalid`] if it could not work.
+/// [`Error::OtherCluster`] if the service already holds a different cluster; [`Error::Invalid`] for invalid parameters.
 pub async fn found(
     session: &dyn Session,
     founding: &Founding,
@@ -71,17 +68,17 @@ pub async fn found(
             }
         }
         changes.extend(records.iter().cloned());
-        if access::write(session, changes).await? == Written::Yes {
-            log::info!("founded cluster '{}' with id {}", founding.name, founding.id);
+        if access::write(session, changes).await? == WriteOutcome::Applied {
+            log::info!("bootstrapped cluster '{}' with ID {}", founding.name, founding.id);
         }
     }
 }
 
-/// Raises the generation of ring and cluster after the embedded service was recovered by force, so that nothing decided before it
-/// passes for newer. One that is not higher changes nothing.
+/// Raises the generation of the cluster and the ring after a forced recovery, so that no earlier epoch compares as
+/// newer. Does nothing unless `generation` is higher.
 ///
 /// # Errors
-/// [`Error::NotFounded`] before there is a cluster.
+/// [`Error::NotFounded`] before bootstrap.
 pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Error> {
     let (cluster_path, ring_path) = (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?);
     let mut attempts = Attempts::at(paths::CLUSTER);
@@ -97,13 +94,13 @@ pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Err
             access::set(cluster_path.clone(), &ClusterRecord { generation, ..cluster.value }, &cluster.stat)?,
             access::set(ring_path.clone(), &RingRecord { epoch, ..ring.value }, &ring.stat)?,
         ];
-        if access::write(session, changes).await? == Written::Yes {
+        if access::write(session, changes).await? == WriteOutcome::Applied {
             return Ok(());
         }
     }
 }
 
-/// All records of a new cluster, as one write would create them.
+/// The operations that create a new cluster's records.
 fn records(founding: &Founding, now_ms: u64, draw: &mut (dyn FnMut() -> StoreId + Send)) -> Result<Vec<Change>, Error> {
     let cluster = ClusterRecord {
         id: founding.id,
@@ -160,18 +157,15 @@ fn member(entry: &NodeEntry, store: Option<StoreId>, draw: &mut (dyn FnMut() -> 
     }
 }
 
-/// Who has each partition in the beginning.
-///
-/// # Errors
-/// [`Error::Invalid`] for what could never work.
+/// Validates the nodes and computes the initial assignment.
 fn placed(founding: &Founding, members: &[RingMember]) -> Result<Vec<Slice<u16>>, Error> {
     let refuse = |reason: String| Err(Error::Invalid { reason });
     let nodes: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
     if nodes.len() < members.len() || nodes.contains(&NodeId(0)) {
-        return refuse("the nodes must have different numbers, from 1".into());
+        return refuse("node IDs must be unique and at least 1".into());
     }
-    if let Some(stranger) = founding.voters.iter().find(|voter| !nodes.contains(voter)) {
-        return refuse(format!("node {stranger} is to vote but is not among the nodes"));
+    if let Some(unlisted) = founding.voters.iter().find(|voter| !nodes.contains(voter)) {
+        return refuse(format!("node {unlisted} is listed as a voter but not as a node"));
     }
     let owners = members.iter().map(RingMember::placed).collect();
     match Ring::new(FIRST, founding.partitions, founding.replication, owners) {

@@ -1,11 +1,12 @@
-//! Judging who calls.
+//! Detects rolled-back, cloned and retired stores during the handshake.
 //!
-//! Each node judges by its own copy of the tree, at every greeting, so a store that was rolled back is refused by those who know
-//! a later start of it and by nobody else. For a voter of the embedded service that is enough if a majority of the voters,
-//! *without* the one that came back, have applied a later start: then it and those who do not know are no majority, and can
-//! neither elect nor acknowledge. In other words: a copy of a voter's disk is told once the voter was started again after the
-//! copy was made, and that start has reached the others. A copy of the latest start looks like a restart and cannot be told; who
-//! restores a backup of a voter gives it an empty directory instead.
+//! Each node checks against its local copy of the registry, so only nodes that know a later start reject a rolled-back
+//! store. For a Raft voter this is safe once a majority of the voters, *not counting* that one, have applied a later
+//! start: the rest can neither elect a leader nor commit.
+//!
+//! A copy of a voter's disk is therefore detected only if the voter restarted after the copy was made and that start
+//! was replicated. A copy of the latest start looks like a restart. Never restore a voter from a backup; start it with
+//! an empty directory.
 
 use crate::coordination::tree::Tree;
 use crate::core::id::Start;
@@ -16,12 +17,8 @@ use super::error::{Error, Verdict};
 use super::paths;
 use super::records::{StoreRecord, StoreState};
 
-/// Judges a start by what is registered of its store. A later start than the registered one is fine: it is about to be registered.
-///
-/// Whether one that is behind runs beside the original, as a clone, or alone, as what came of a backup, is not seen here.
-///
-/// # Errors
-/// A [`Verdict`].
+/// Checks a start against its store's record. A later start is accepted, since it is about to be registered. Both a
+/// clone and a restored backup are reported as rolled back.
 pub fn judge(registered: Option<&StoreRecord>, start: Start) -> Result<(), Verdict> {
     let store = start.store;
     let Some(record) = registered else { return Err(Verdict::Unknown { store }) };
@@ -42,10 +39,10 @@ pub fn judge(registered: Option<&StoreRecord>, start: Start) -> Result<(), Verdi
     Ok(())
 }
 
-/// Judges a start by a node's own copy of the tree, which may be old.
+/// Like [`judge`], against a node's local and possibly stale copy of the tree.
 ///
 /// # Errors
-/// [`Error::Verdict`], or [`Error::Malformed`] if the store's record is none.
+/// [`Error::Verdict`], or [`Error::Malformed`] if the store's record cannot be decoded.
 pub fn judge_by(tree: &Tree, start: Start) -> Result<(), Error> {
     let path = paths::store(start.store)?;
     let record = match tree.get(&path) {

@@ -1,46 +1,45 @@
-//! What KV's nodes keep in the tree, whoever provides it.
+//! The cluster metadata that KV keeps in the coordination service.
 //!
-//! | node | holds | changed by |
+//! | znode | contents | written by |
 //! |---|---|---|
-//! | `/kv/cluster` | [`ClusterRecord`]: id, name, partitions, replication, voters | [`found`], once |
-//! | `/kv/ring` | [`RingRecord`]: the epoch, who is in the cluster, and who has what | every change of members, owners or buckets |
-//! | `/kv/stores/STORE` | [`StoreRecord`]: every store that ever was, with its latest start | [`register`] |
-//! | `/kv/live/NODE` | [`Live`], ephemeral: a node that holds a session | [`register`], [`acknowledge`] |
-//! | `/kv/buckets/NAME` | [`BucketRecord`]: a bucket with properties of its own | [`set_bucket`] |
-//! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | ring changes | see [`change`] |
-//! | `/kv/users` | all users with their grants | [`users::change`] |
-//! | `/kv/alarms/STORE` | [`Alarm`]: a copy of this store called, and was refused | [`register`], [`dismiss`] |
+//! | `/kv/cluster` | [`ClusterRecord`]: ID, name, partitions, replication, voters | [`found`] |
+//! | `/kv/ring` | [`RingRecord`]: epoch, members, assignment | every member, assignment or bucket update |
+//! | `/kv/stores/STORE` | [`StoreRecord`]: a current or former store and its latest start | [`register`] |
+//! | `/kv/live/NODE` | [`Live`], ephemeral: a node with a session | [`register`], [`acknowledge`] |
+//! | `/kv/buckets/NAME` | [`BucketRecord`]: a bucket's properties | [`set_bucket`] |
+//! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | rebalance state | see [`change`] |
+//! | `/kv/users` | all users and their permissions | [`users::change`] |
+//! | `/kv/alarms/STORE` | [`Alarm`]: a rejected copy of a store | [`register`], [`dismiss`] |
 //!
-//! Data is JSON, so that people can read it with any tool. `STORE` is the store's id in hexadecimal, `NODE` the node's number,
-//! `NAME` the bucket's name with all that no path takes escaped.
+//! Records are JSON, so that any tool can read them. `STORE` is the hexadecimal ID of a store (one data directory),
+//! `NODE` a node ID, and `NAME` a percent-encoded bucket name.
 //!
-//! # A cluster, from its founding
+//! # Lifecycle
 //!
-//! 1. *Founding.* One node [`found`]s the cluster: in one write the tree gets the cluster's id and the ring. The ring must be whole
-//!    at once. Stores that the founder knows are members from the beginning; for nodes that have not come yet ids are drawn and
-//!    *reserved*. Nobody has such a store, so none takes part in a majority ([`View::roster`]).
-//! 2. *Coming.* Each node [`register`]s its store and its start. A store that belongs to no cluster yet adopts the id that is
-//!    reserved for its node. If none is, it joins as a *guest*: a member that owns nothing and stands in for others.
-//! 3. *Starting again.* The number of starts rises. Who shows an older start than the one registered is a store that was
-//!    *rolled back*, who shows the same number with another nonce is a *clone*: both are refused for good, and an [`Alarm`] names
-//!    them. An earlier start that still runs (it was paused, perhaps) sees in its [`View`] that it is over.
-//! 4. *Losing a disk.* The node comes with a store that belongs to no cluster. Nobody can tell whether the old one is lost or only not mounted
-//!    yet, so it is waited for ([`predecessor`], `node::bootstrap`). Then it counts as
-//!    *replaced*: it keeps its places in the ring, so that nobody forgets what it promised, and the new one is a guest
-//!    until it has copied them, which begins by itself.
-//! 5. *Going out of the ring*, by leaving or by being removed. The store keeps its record: started again, it is a guest. One that left holds
-//!    nothing; one that was removed may return with what others lack. Only one that is *forgotten* is refused for good, or whose node came
-//!    with another store since: that one is *replaced*, too.
+//! 1. *Bootstrap.* One node calls [`found`], which writes the cluster ID and the complete ring atomically. Nodes that
+//!    have not started yet get *reserved* store IDs, which never count towards a Raft majority ([`View::roster`]).
+//! 2. *Joining.* Each node [`register`]s its store. A new store adopts its node's reserved ID if there is one.
+//!    Otherwise it joins as a *guest*: a member without partitions that serves as a fallback.
+//! 3. *Restart.* Each start has a higher number and a random nonce. A store that presents a lower number was *rolled
+//!    back*; one that presents the same number with another nonce is a *clone*. Both are rejected permanently and raise
+//!    an [`Alarm`]. An earlier process that is still running sees in its [`View`] that it has been superseded.
+//! 4. *Disk loss.* The node starts with a new store. The old disk may merely be unmounted, so the node first waits for
+//!    it ([`predecessor`], `node::bootstrap`). The old store is then marked *replaced*. It keeps its positions in the
+//!    ring, so that quorums still account for it, until an automatic rebalance has copied its partitions to the new
+//!    store.
+//! 5. *Leaving or removal.* The store keeps its record and rejoins as a guest if restarted. A store that left is empty;
+//!    a removed one may return with data that others lack. Only *forgotten* and *replaced* stores cannot return.
 //!
-//! # What holds
+//! # Invariants
 //!
-//! - Each change is one write under conditions: versions of all that it was decided on. Whoever loses the race reads again. An
-//!   outcome that is unknown is looked for by reading; if the write comes late all the same, its conditions fail.
-//! - A node has one live entry, made in the write that registers its start. So two processes never hold one node's place.
-//! - `/kv/ring` alone says who is in the cluster. A bucket changes in one write with the ring's epoch, so ring and buckets are
-//!   read as one ([`View::membership`]), and its epoch names both.
+//! - Each update is one write, conditional on the versions of the records that it depends on. After a conflict or an
+//!   unknown outcome the writer reads again. A delayed duplicate fails its conditions.
+//! - A node has one live entry, created in the write that registers its start, so two processes cannot both be
+//!   registered as one node.
+//! - `/kv/ring` alone defines membership. A bucket update also increments the ring epoch, so one epoch identifies both
+//!   the ring and the buckets ([`View::membership`]).
 //!
-//! What a node does with it, and when, is the watcher's matter (`node::membership_watcher`).
+//! `node::membership_watcher` decides when a node performs these operations.
 
 mod access;
 mod alarms;

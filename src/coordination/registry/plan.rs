@@ -1,4 +1,4 @@
-//! What registering a store changes.
+//! Computes the writes that register a store.
 
 use crate::coordination::tree::{Change, CreateMode, SessionId};
 use crate::core::id::{NodeId, Start, StoreId};
@@ -9,40 +9,38 @@ use super::access::{self, Record};
 use super::error::{Error, Verdict};
 use super::judge::judge;
 use super::paths;
-use super::place::{Place, Registered};
+use super::place::{JoinKind, RegistryState};
 use super::records::{Alarm, AlarmKind, Live, Rest, RingMember, RingRecord, Standing, StoreRecord, StoreState, Was};
 use super::register::{Admitted, Joiner};
 
-/// What is to be done.
 pub(super) enum Plan {
-    /// Nothing more.
+    /// The store is already registered.
     Done(Admitted),
-    /// All of this or nothing.
+    /// One atomic write.
     Write(Vec<Change>),
 }
 
-/// Why nothing is done.
-pub(super) struct Refused {
+pub(super) struct Rejection {
     pub error: Error,
-    /// What operators are told of it, about which store.
+    /// An alarm to raise about a store.
     pub alarm: Option<(StoreId, Box<Alarm>)>,
 }
 
-impl From<Error> for Refused {
-    fn from(error: Error) -> Refused {
-        Refused { error, alarm: None }
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Rejection {
+        Rejection { error, alarm: None }
     }
 }
 
-/// Decides what is still to be written so that the store takes part, in one write under conditions.
+/// Computes the conditional write that completes the registration, if one is needed.
 pub(super) fn plan(
-    registered: &Registered,
-    place: &Place,
+    registered: &RegistryState,
+    place: &JoinKind,
     live: Option<&Record<Live>>,
     joiner: &Joiner,
     session: SessionId,
     now_ms: u64,
-) -> Result<Plan, Refused> {
+) -> Result<Plan, Rejection> {
     let (store, node) = (place.store(), place.node());
     let start = Start { store, ..joiner.start };
     let record = registered.stores.get(&store);
@@ -89,7 +87,7 @@ pub(super) fn plan(
     };
     if live.filter(is_ours).is_none() {
         if let Some(record) = record.filter(|_| changes.is_empty()) {
-            // Nothing else in this write says that the store is still what it was.
+            // No other operation in this write checks that the store record is unchanged.
             changes.push(Change::Check { path: paths::store(store)?, expected: Some(record.stat.version) });
         }
         changes.extend(live_entry(node, start, joiner, live)?);
@@ -102,7 +100,7 @@ pub(super) fn plan(
     Ok(Plan::Done(Admitted { cluster, name, node, store, standing, epoch: ring.epoch }))
 }
 
-/// Puts this start's live entry in the place of whatever is there.
+/// Replaces any existing live entry with one for this start.
 fn live_entry(
     node: NodeId,
     start: Start,
@@ -124,7 +122,7 @@ fn live_entry(
     Ok(delete.into_iter().chain([create]).collect())
 }
 
-/// Refuses a start that is older than the registered one, or a copy of it.
+/// Rejects a start that is older than the registered one or is a copy of it.
 fn check_start(
     store: StoreId,
     record: &StoreRecord,
@@ -132,7 +130,7 @@ fn check_start(
     start: Start,
     joiner: &Joiner,
     now_ms: u64,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     let alarm = |kind| Alarm {
         kind,
         node: record.node,
@@ -143,7 +141,7 @@ fn check_start(
         since_ms: now_ms,
         rest: Rest::new(),
     };
-    // What runs under the same address is this process, or its past.
+    // An entry with the same address belongs to this process or to an earlier run of it.
     let elsewhere = live.map(|live| &live.value).filter(|live| live.store == store && live.address != joiner.address);
     let (verdict, kind) = match (judge(Some(record), start), elsewhere) {
         (Ok(()), _) => return Ok(()),
@@ -156,11 +154,11 @@ fn check_start(
         (Err(verdict @ Verdict::Replaced { .. }), _) => (verdict, AlarmKind::Replaced),
         (Err(verdict), _) => (verdict, AlarmKind::RolledBack),
     };
-    Err(Refused { error: verdict.into(), alarm: Some((store, alarm(kind).into())) })
+    Err(Rejection { error: verdict.into(), alarm: Some((store, alarm(kind).into())) })
 }
 
-/// Refuses to take the place of another process that may still run. Of its own store's earlier starts none runs any more if it
-/// was reached at the same address: this one listens there now.
+/// Rejects the start if another process may still be running as this node. An earlier start of the same store at the
+/// same address has exited, because this process is listening there.
 fn check_live(live: Option<&Record<Live>>, start: Start, node: NodeId, joiner: &Joiner) -> Result<(), Error> {
     let Some(Record { value: live, .. }) = live else { return Ok(()) };
     if live.start() == start || (live.store == start.store && live.address == joiner.address) {
@@ -169,21 +167,21 @@ fn check_live(live: Option<&Record<Live>>, start: Start, node: NodeId, joiner: &
     Err(Error::NodeAlive { node, address: live.address.clone(), store: live.store })
 }
 
-/// The ring with this store in it.
-fn ring_with(ring: &RingRecord, place: &Place, was: Option<&Was>, joiner: &Joiner) -> RingRecord {
+/// Adds the store to the ring or updates its address.
+fn ring_with(ring: &RingRecord, place: &JoinKind, was: Option<&Was>, joiner: &Joiner) -> RingRecord {
     let mut new = ring.clone();
     match place {
-        Place::Known { store, node } if !ring.members.iter().any(|member| member.store == *store) => {
-            // It went out of the ring, and is back.
+        JoinKind::Existing { store, node } if !ring.members.iter().any(|member| member.store == *store) => {
+            // The store left the ring and has returned.
             let NodeEntry { zone, weight, .. } = NodeEntry::new(*node, "");
             let (zone, weight) = was.map_or((zone, weight), |was| (was.zone.clone(), was.weight));
             new.members.push(RingMember { store: *store, ..guest(joiner, *node, &zone, weight) });
         }
-        Place::Known { store, .. } | Place::Reserved { store, .. } => {
+        JoinKind::Existing { store, .. } | JoinKind::Reserved { store, .. } => {
             let own = new.members.iter_mut().filter(|member| member.store == *store);
             own.for_each(|member| member.address.clone_from(&joiner.address));
         }
-        Place::Takeover { old, node, zone, weight, .. } => {
+        JoinKind::Takeover { old, node, zone, weight, .. } => {
             if !new.names(*old) {
                 new.remove(*old);
             }
@@ -191,7 +189,7 @@ fn ring_with(ring: &RingRecord, place: &Place, was: Option<&Was>, joiner: &Joine
             owner.for_each(|member| member.standing = Standing::Replaced);
             new.members.push(guest(joiner, *node, zone, *weight));
         }
-        Place::New { node, zone, weight, .. } => new.members.push(guest(joiner, *node, zone, *weight)),
+        JoinKind::New { node, zone, weight, .. } => new.members.push(guest(joiner, *node, zone, *weight)),
     }
     if new != *ring {
         new.epoch.counter += 1;

@@ -1,4 +1,4 @@
-//! Whose place a store would take that comes with an empty folder.
+//! Finds the store that a node would replace by registering an empty data directory.
 
 use crate::coordination::api::Session;
 use crate::core::id::{NodeId, StoreId};
@@ -6,26 +6,21 @@ use crate::core::id::{NodeId, StoreId};
 use super::access;
 use super::error::Error;
 use super::paths;
-use super::place::{Registered, place};
+use super::place::{RegistryState, place};
 use super::records::{Live, StoreRecord, StoreState};
 use super::register::{Joiner, read};
 
-/// The store that a node had before, and may have again: its disk is perhaps only not there yet.
+/// A node's previous store, whose disk may be lost or merely not mounted yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Predecessor {
-    /// The store.
     pub store: StoreId,
-    /// The node.
     pub node: NodeId,
-    /// Whether of each partition that it owns another owner is alive, so that what it held can be copied.
+    /// Whether each of its partitions has another live primary to copy from.
     pub is_held_elsewhere: bool,
 }
 
-/// The store that would be given up for good if `joiner` was registered now; `None` if it would take nobody's place, or that of a store that
-/// held nothing. One that is alive is no concern here: registering refuses to take its place.
-///
-/// # Errors
-/// Those of registering.
+/// Returns the store that registering `joiner` would permanently replace. Returns `None` if there is none, if it held
+/// no data, or if it is live (registration then fails anyway).
 pub async fn predecessor(session: &dyn Session, joiner: &Joiner) -> Result<Option<Predecessor>, Error> {
     let registered = read(session, joiner).await?;
     let place = place(&registered, joiner)?;
@@ -43,7 +38,7 @@ pub async fn predecessor(session: &dyn Session, joiner: &Joiner) -> Result<Optio
     Ok((!live.contains(&store)).then_some(Predecessor { store, node: place.node(), is_held_elsewhere }))
 }
 
-fn is_held_elsewhere(registered: &Registered, store: StoreId, live: &[StoreId]) -> bool {
+fn is_held_elsewhere(registered: &RegistryState, store: StoreId, live: &[StoreId]) -> bool {
     let slices = registered.ring.value.named_slices();
     let mut owned = slices.iter().filter(|slice| slice.owners.contains(&store));
     owned.all(|slice| slice.owners.iter().any(|owner| *owner != store && live.contains(owner)))

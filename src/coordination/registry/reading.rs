@@ -1,7 +1,7 @@
-//! Reading the registry.
+//! Reads the registry into a [`View`].
 //!
-//! Each node does so whenever anything in it changes, which is often while the ring moves: what is large is decoded anew only when it
-//! has changed.
+//! Every node rereads the registry on each update, which is frequent during a rebalance, so large records are decoded
+//! only when they have changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +18,7 @@ use super::paths;
 use super::records::{Alarm, BucketRecord, Live, RingRecord, StoreRecord};
 use super::view::{Staged, View};
 
-/// At which versions the nodes were that a view was read from, as far as ring changes are decided on them; `None` if they were not
-/// there.
+/// The znode versions behind a view, for conditional writes. `None` means that the znode was absent.
 pub(super) struct Versions {
     pub cluster: Stat,
     pub ring: Stat,
@@ -29,20 +28,19 @@ pub(super) struct Versions {
     pub transfers: BTreeMap<StoreId, Stat>,
 }
 
-/// Reads the registry once. It may be old; who needs it current calls [`Session::sync`] before.
+/// Reads the registry once. The result may be stale unless [`Session::sync`] was called first.
 ///
 /// # Errors
-/// [`Error::NotFounded`] before there is a cluster.
+/// [`Error::NotFounded`] before bootstrap.
 pub async fn read(session: &dyn Session) -> Result<View, Error> {
     Reader::default().read(session).await
 }
 
-/// Reads the registry, with what a write needs that is decided on it.
 pub(super) async fn read_with_versions(session: &dyn Session) -> Result<(View, Versions), Error> {
     Reader::default().read_with_versions(session).await
 }
 
-/// Reads the registry again and again.
+/// A registry reader that caches the large records between reads.
 #[derive(Default)]
 pub struct Reader {
     ring: Option<Record<RingRecord>>,
@@ -51,21 +49,19 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Reads it as it is now, or was a moment ago.
-    ///
-    /// # Errors
-    /// As [`read`].
+    /// Like [`read`], using the cache.
     pub async fn read(&mut self, session: &dyn Session) -> Result<View, Error> {
         Ok(self.read_with_versions(session).await?.0)
     }
 
-    /// The users. They are no part of the view: no ring changes when a user does, and none waits for a record of them that is damaged.
+    /// Reads the users. They are separate from the view, so that a user update does not change the ring and a damaged
+    /// users record does not block it.
     pub async fn users(&mut self, session: &dyn Session) -> Result<Arc<Users>, Error> {
         let record = read_if_changed(session, &paths::path(paths::USERS)?, &mut self.users).await?;
         Ok(record.map(|record| record.value).unwrap_or_default())
     }
 
-    /// Whether there is another ring than the one that was read last. Costs little.
+    /// Checks cheaply whether the ring has changed since the last read.
     pub async fn is_ring_new(&self, session: &dyn Session) -> Result<bool, Error> {
         let stat = session.exists(&paths::path(paths::RING)?).await?.value;
         Ok(stat.as_ref().map(written) != self.ring.as_ref().map(|record| written(&record.stat)))
@@ -81,13 +77,13 @@ impl Reader {
         }
     }
 
-    /// Reads everything; `None` if the ring changed meanwhile.
+    /// Reads everything, or returns `None` if the ring changed during the read.
     ///
-    /// Whoever changes a bucket raises the epoch in the same write. So buckets that were read between two readings of
-    /// the same ring are that ring's.
+    /// A bucket update increments the ring epoch in the same write, so buckets read between two reads of the same ring
+    /// belong to that ring.
     ///
-    /// Who is live and what has been said is read after the ring. A reading never goes back, so it sees everybody who held a session
-    /// before that ring, with all acknowledgements of it that are old enough; who comes later loads that ring or a newer one.
+    /// Live entries and progress reports are read after the ring. Reads are monotonic, so the view includes every node
+    /// that had a session before that ring was written. A node that registers later loads that ring or a newer one.
     async fn read_once(&mut self, session: &dyn Session) -> Result<Option<(View, Versions)>, Error> {
         let (cluster_path, ring_path) = (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?);
         let cluster = access::read(session, &cluster_path).await?.ok_or(Error::NotFounded)?;
@@ -131,7 +127,7 @@ impl Reader {
     }
 }
 
-/// A record as it is now, from `known` if that is it, which is then the one that was read.
+/// Returns the record cached in `known` if it is current; otherwise reads and caches it.
 async fn read_if_changed<T: Clone + serde::de::DeserializeOwned>(
     session: &dyn Session,
     path: &Path,
@@ -147,7 +143,8 @@ async fn read_if_changed<T: Clone + serde::de::DeserializeOwned>(
     Ok(known.clone())
 }
 
-/// Which write it was. After a forced recovery a revision may name another one than before; the version then differs.
+/// Identifies the write that produced a znode. Includes the version, because a revision alone may be ambiguous after a
+/// forced recovery.
 fn written(stat: &Stat) -> (Revision, Revision, u64) {
     (stat.created, stat.modified, stat.version)
 }
@@ -158,7 +155,7 @@ fn values<K: Ord, T>(records: Records<K, T>) -> BTreeMap<K, T> {
     records.into_iter().map(|(key, record)| (key, record.value)).collect()
 }
 
-/// All records below a node, by what their names say. A name that says nothing is somebody else's.
+/// Reads the records under `folder`, skipping names that `key` cannot parse.
 async fn below<K: Ord, T: serde::de::DeserializeOwned>(
     session: &dyn Session,
     folder: &str,
@@ -169,7 +166,7 @@ async fn below<K: Ord, T: serde::de::DeserializeOwned>(
     for name in access::names(session, &folder).await? {
         let Some(key) = key(&name) else { continue };
         let path = paths::path(&format!("{folder}/{name}"))?;
-        // It may have vanished since.
+        // It may have been deleted since the listing.
         if let Some(record) = access::read(session, &path).await? {
             records.insert(key, record);
         }

@@ -1,7 +1,7 @@
-//! Registering a store and its start.
+//! Registration of a store each time it starts.
 //!
-//! Where the store belongs is decided by `place`, what that changes by `plan`, both without the service; here is the loop
-//! around them: read, decide, write under conditions, and again until nothing is left to do.
+//! The pure functions in `place` and `plan` identify the store and compute the writes. This module runs the loop around
+//! them: read, decide, write conditionally, and repeat until nothing is left to write.
 
 use crate::coordination::api::Session;
 use crate::core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
@@ -10,51 +10,45 @@ use super::access::{self, Attempts};
 use super::alarms;
 use super::error::Error;
 use super::paths;
-use super::place::{Registered, place};
-use super::plan::{Plan, Refused, plan};
+use super::place::{RegistryState, place};
+use super::plan::{Plan, Rejection, plan};
 use super::records::{Live, Standing};
 
-/// A store that wants to take part.
+/// A store's request to register.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Joiner {
-    /// The cluster that it belongs to; `None` for a store that belongs to none yet, which may be given another id.
+    /// `None` for a new store, which may be assigned a reserved ID.
     pub cluster: Option<ClusterId>,
-    /// The number of its node; `None` leaves it to the registry.
+    /// `None` lets the registry choose the node ID.
     pub node: Option<NodeId>,
-    /// The store and this start of it.
     pub start: Start,
-    /// Where others reach it.
     pub address: String,
-    /// Its zone, if it is new.
+    /// Applies only to a new store.
     pub zone: Option<String>,
-    /// The share that it is to have once it is an owner, if it is new.
+    /// Applies only to a new store, once it becomes an owner.
     pub weight: Option<u32>,
 }
 
-/// A store that takes part.
+/// The result of a successful registration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Admitted {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its name.
+    /// The cluster's name.
     pub name: String,
-    /// The number of the node.
     pub node: NodeId,
-    /// The store's id. Not the one that it drew, if it adopted one that was reserved; it must be durable before the store holds
-    /// anything.
+    /// Differs from the generated ID if the store adopted a reserved one. Must be durable before the store accepts
+    /// data.
     pub store: StoreId,
-    /// What it is to the ring.
     pub standing: Standing,
-    /// The ring that it was seen in.
+    /// The epoch of the ring that lists the store.
     pub epoch: Epoch,
 }
 
-/// Registers this start of a store, and makes the live entry of its node, which lasts as long as the session. Does nothing if
-/// both are there already.
+/// Registers this start of a store and creates its node's ephemeral live entry. Idempotent.
 ///
 /// # Errors
-/// [`Error::Verdict`] if this store may not take part, which is for good: an [`Alarm`](super::Alarm) then names it. [`Error::NodeAlive`] while
-/// another process holds the node's place.
+/// [`Error::Verdict`] if the store is permanently rejected; a rejected copy also raises an [`Alarm`](super::Alarm).
+/// [`Error::NodeAlive`] while another process is registered as this node.
 pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Result<Admitted, Error> {
     let mut attempts = Attempts::at(paths::RING);
     loop {
@@ -67,7 +61,7 @@ pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Re
             Ok(Plan::Write(changes)) => {
                 access::write(session, changes).await?;
             }
-            Err(Refused { error, alarm }) => {
+            Err(Rejection { error, alarm }) => {
                 if let Some((store, alarm)) = alarm {
                     alarms::raise(session, store, *alarm).await?;
                 }
@@ -77,16 +71,13 @@ pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Re
     }
 }
 
-/// Says in the node's live entry by which ring it works from now on. Answers whether that entry is this session's; if not, the
-/// node has to [`register`] again.
-///
-/// # Errors
-/// Those of the service.
+/// Publishes the ring epoch that `node` routes by. Returns `false` if the live entry does not belong to this session;
+/// the node must then [`register`] again.
 pub async fn acknowledge(session: &dyn Session, node: NodeId, epoch: Epoch) -> Result<bool, Error> {
     amend(session, node, |live| live.epoch = Some(epoch)).await
 }
 
-/// Changes the node's live entry, if it is this session's and says something else.
+/// Updates the node's live entry. Returns `false` if the entry does not belong to this session.
 pub(super) async fn amend(session: &dyn Session, node: NodeId, change: impl Fn(&mut Live)) -> Result<bool, Error> {
     let path = paths::live(node)?;
     let mut attempts = Attempts::at(paths::LIVE);
@@ -105,11 +96,11 @@ pub(super) async fn amend(session: &dyn Session, node: NodeId, change: impl Fn(&
     }
 }
 
-/// What is there to decide on. Only a store that belongs to no cluster yet may be one of many.
-pub(super) async fn read(session: &dyn Session, joiner: &Joiner) -> Result<Registered, Error> {
+/// Reads the records that registration depends on. A new store needs all store records; any other needs only its own.
+pub(super) async fn read(session: &dyn Session, joiner: &Joiner) -> Result<RegistryState, Error> {
     let cluster = access::read(session, &paths::path(paths::CLUSTER)?).await?.ok_or(Error::NotFounded)?;
     let ring = access::read(session, &paths::path(paths::RING)?).await?.ok_or(Error::NotFounded)?;
-    let mut registered = Registered { cluster: cluster.value, ring, stores: Default::default() };
+    let mut registered = RegistryState { cluster: cluster.value, ring, stores: Default::default() };
     let stores = match joiner.cluster {
         Some(_) => vec![joiner.start.store],
         None => {

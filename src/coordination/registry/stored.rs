@@ -1,60 +1,46 @@
-//! The last known membership and users as a file, for a start without the service.
+//! The file that caches the last known membership and users, so that a node can start without the coordination service.
 //!
-//! JSON, as in the tree. The format is read before anything else, so that a newer file is called newer, not damaged.
+//! The file is JSON. Its format number is decoded first, so that a newer file is not reported as damaged.
 
 use serde::{Deserialize, Serialize};
 
 use crate::coordination::Membership;
 use crate::core::access::Users;
 
-/// The format that is written, and the newest that is read.
+/// The format that this release writes, and the newest that it reads.
 const FORMAT: u32 = 1;
 
-/// Why a file holds no membership for this version.
 #[derive(Debug, thiserror::Error)]
 pub enum StoredError {
-    /// It is cut short, or something else.
     #[error("the last known ring is damaged: {0}")]
     Damaged(#[from] serde_json::Error),
-    /// A later version wrote it.
-    #[error("the last known ring has format {found}, this program reads up to {FORMAT}")]
-    Newer {
-        /// The format.
-        found: u32,
-    },
+    #[error("the last known ring has format {found}, but this release supports formats up to {FORMAT}")]
+    Newer { found: u32 },
 }
 
 #[derive(Deserialize)]
-struct AnyFormat {
+struct FormatHeader {
     format: u32,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored<M, U> {
+struct StoredFile<M, U> {
     format: u32,
     membership: M,
-    /// The first release writes none, and overlooks them.
+    /// The first release neither writes nor reads this field.
     users: Option<U>,
 }
 
-/// The content of the file.
-///
-/// # Errors
-/// [`StoredError::Damaged`] if there is no such JSON.
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
-    Ok(serde_json::to_vec_pretty(&Stored { format: FORMAT, membership, users: Some(users) })?)
+    Ok(serde_json::to_vec_pretty(&StoredFile { format: FORMAT, membership, users: Some(users) })?)
 }
 
-/// What the file holds.
-///
-/// # Errors
-/// See [`StoredError`].
 pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredError> {
-    let AnyFormat { format } = serde_json::from_slice(content)?;
+    let FormatHeader { format } = serde_json::from_slice(content)?;
     if format > FORMAT {
         return Err(StoredError::Newer { found: format });
     }
-    let stored: Stored<Membership, Users> = serde_json::from_slice(content)?;
+    let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
     Ok((stored.membership, stored.users.unwrap_or_default()))
 }
 
@@ -69,7 +55,7 @@ mod tests {
     use crate::core::ring::Member;
 
     #[test]
-    fn what_was_kept_is_read() {
+    fn stored_membership_round_trips() {
         let (address, zone) = ("node1:8000".to_owned(), "default".to_owned());
         let member = Member {
             store: StoreId(u128::MAX),

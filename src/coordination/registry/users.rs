@@ -1,7 +1,7 @@
-//! Changing users, and telling which nodes go by a change.
+//! User updates, and tracking which nodes have applied them.
 //!
-//! All users are one record, so a node has all of a version or nothing of it. Each node says in its live entry which version it goes by, once
-//! that is on its disk.
+//! All users are in one record, so a node applies each version atomically. After persisting a version, a node publishes
+//! its number in its live entry.
 
 use crate::coordination::api::Session;
 use crate::coordination::tree::{Change, CreateMode};
@@ -9,30 +9,27 @@ use crate::core::access::{UserChange, Users};
 use crate::core::id::NodeId;
 use crate::mutant;
 
-use super::access::{self, Attempts, Written};
+use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::records::StoreState;
 use super::view::View;
 use super::{paths, register};
 
-/// Bytes of the record: well within what any provider takes in one write.
+/// The record's size limit, well below every provider's limit for one write.
 const RECORD_BYTES_MAX: usize = 512 << 10;
 
-/// Changes a user; answers all of them as they are then.
-///
-/// # Errors
-/// [`Error::Invalid`] if that cannot be, and those of the service.
+/// Applies `change` to a user and returns all users. An invalid change fails with [`Error::Invalid`].
 pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> Result<Users, Error> {
     let path = paths::path(paths::USERS)?;
     let invalid = |reason: String| Error::Invalid { reason: format!("user '{}': {reason}", name.escape_debug()) };
     let (mut attempts, mut sent) = (Attempts::at(paths::USERS), None::<Users>);
-    // The user may have been added through another node a moment ago.
+    // The user may have just been added through another node.
     session.sync().await?;
     loop {
         attempts.another()?;
         let record = access::read::<Users>(session, &path).await?;
         let (users, expected) = record.map(|record| (record.value, Some(record.stat.version))).unwrap_or_default();
-        // A write whose answer was lost has happened.
+        // An earlier attempt with an unknown outcome was applied.
         if sent.is_some_and(|sent| users.version >= sent.version && users.by_name.get(name) == sent.by_name.get(name)) {
             return Ok(users);
         }
@@ -40,41 +37,39 @@ pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> R
         let (data, path) = (access::encode(&path, &changed)?, path.clone());
         let grows = matches!(change, UserChange::Add(_) | UserChange::Grant(_));
         if grows && data.len() > RECORD_BYTES_MAX {
-            return Err(invalid(format!(
-                "users and grants would take more than {RECORD_BYTES_MAX} bytes; remove some"
-            )));
+            return Err(invalid(format!("users and permissions would exceed {RECORD_BYTES_MAX} bytes; remove some")));
         }
         let write = match expected {
             Some(_) => Change::Set { path, data, expected },
             None => Change::Create { path, data, mode: CreateMode::Persistent },
         };
-        if access::write(session, vec![write]).await? == Written::Yes {
+        if access::write(session, vec![write]).await? == WriteOutcome::Applied {
             return Ok(changed);
         }
         sent = Some(changed);
     }
 }
 
-/// Says in the node's live entry by which version it goes.
-///
-/// # Errors
-/// Those of the service.
+/// Publishes the version of the users that `node` enforces.
 pub async fn acknowledge(session: &dyn Session, node: NodeId, version: u64) -> Result<(), Error> {
     register::amend(session, node, |live| live.users = (version > 0).then_some(version)).await.map(drop)
 }
 
-/// The nodes that may go by users before this version, and why. One without a session is among them: it may be serving, cut off.
+/// The nodes that may still enforce an older version, each with a reason. Includes nodes without a session, which may
+/// be partitioned and still serving.
 pub fn missing(view: &View, version: u64) -> Vec<(NodeId, String)> {
     let mut missing = vec![];
     for (store, record) in view.stores.iter().filter(|_| version > 0) {
         let live = view.live.get(&record.node).filter(|live| live.store == *store);
         let why = match (live, record.state) {
             (Some(live), _) if live.users >= Some(version) => continue,
-            (Some(_), _) => "it has not confirmed: it may be down, cut off, out of disk, or of a release without users",
+            (Some(_), _) => {
+                "it has not confirmed: it may be down, unreachable, out of disk space, or on a release without users"
+            }
             (None, _) if mutant!(AwaitOnlyLiveNodes) => continue,
-            (None, StoreState::Member) => "it is down, or cut off from the coordination service",
+            (None, StoreState::Member) => "it is down or cannot reach the coordination service",
             (None, StoreState::Removed) => {
-                "it was removed and may still run; `kv-cli cluster forget` says that it never will"
+                "it was removed but may still be running; if it is permanently lost, run `kv-cli cluster forget`"
             }
             (None, _) => continue,
         };

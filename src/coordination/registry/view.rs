@@ -1,4 +1,4 @@
-//! All that the registry knows, at one moment.
+//! A snapshot of the whole registry.
 
 use std::collections::BTreeMap;
 
@@ -11,44 +11,38 @@ use crate::core::id::{NodeId, Start, StoreId};
 use super::change::{ChangeRecord, PlanRecord, TransferRecord};
 use super::records::{Alarm, ClusterRecord, Live, RingMember, RingRecord, StoreRecord, StoreState};
 
-/// The registry as it was read.
+/// The registry's contents as one node read them.
 ///
-/// Ring and buckets belong together: they are of one epoch. The rest may be older or newer by a moment.
+/// The ring and the buckets belong to the same epoch. The other fields may be slightly older or newer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct View {
-    /// The cluster as it was founded.
     pub cluster: ClusterRecord,
-    /// Who is in it.
     pub ring: RingRecord,
-    /// The buckets with properties of their own; `default` holds for all others.
+    /// The buckets with their own properties. `default` applies to all others.
     pub buckets: BTreeMap<String, Bucket>,
-    /// Every store that is or was in it.
+    /// Current and former stores.
     pub stores: BTreeMap<StoreId, StoreRecord>,
-    /// The nodes that hold a session.
+    /// The nodes that have a session.
     pub live: BTreeMap<NodeId, Live>,
-    /// Stores whose copies called and were refused.
+    /// The stores of which a copy was rejected.
     pub alarms: BTreeMap<StoreId, Alarm>,
-    /// What operators have staged.
     pub staged: Staged,
-    /// The ring change that runs, or the last one that did.
+    /// The running or most recent rebalance.
     pub change: Option<ChangeRecord>,
-    /// How far stores are in it.
     pub transfers: BTreeMap<StoreId, TransferRecord>,
     /// The newest revision that was read.
     pub revision: Revision,
 }
 
-/// What operators have staged.
+/// The actions staged for the next rebalance.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Staged {
-    /// Rises with each change of it.
+    /// Increases with each update.
     pub version: u64,
-    /// The actions.
     pub record: PlanRecord,
 }
 
 impl View {
-    /// What the node makes its ring of.
     pub fn membership(&self) -> Membership {
         Membership {
             epoch: self.ring.epoch,
@@ -60,10 +54,11 @@ impl View {
         }
     }
 
-    /// Who should take part in the embedded service: all stores that are served, and as voters those of the voting
-    /// nodes. So a voter that lost its store votes on under its new one, once that is registered; and a store that is merely
-    /// reserved, which nobody has, never counts in a majority. One that went out of the ring may return, and has to hear of things in
-    /// order to say so.
+    /// The desired Raft membership: every store in use, with those of the voter nodes as voters.
+    ///
+    /// A voter that lost its store therefore votes with its new one once that is registered, and a reserved store never
+    /// counts towards a majority. Stores that left the ring stay learners, because they need the registry in order to
+    /// rejoin.
     pub fn roster(&self) -> Roster {
         let has_come = |store| self.stores.get(&store).is_some_and(|record| record.state == StoreState::Member);
         let served = || self.ring.members.iter().filter(|member| member.is_present() && has_come(member.store));
@@ -80,22 +75,22 @@ impl View {
         }
     }
 
-    /// The store that a node serves, or is to serve.
+    /// A node's current or reserved store.
     pub fn present(&self, node: NodeId) -> Option<&RingMember> {
         self.ring.members.iter().find(|member| member.node == node && member.is_present())
     }
 
-    /// The ring change that runs.
+    /// The running rebalance, if any.
     pub fn running(&self) -> Option<&ChangeRecord> {
         self.change.as_ref().filter(|change| change.is_running())
     }
 
-    /// Whether a member's node holds a session with that store.
+    /// Whether the member's node has a session with that store.
     pub fn is_live(&self, member: &RingMember) -> bool {
         self.live.get(&member.node).is_some_and(|live| live.store == member.store)
     }
 
-    /// The latest start of a store that was registered.
+    /// A store's latest registered start.
     pub fn registered(&self, store: StoreId) -> Option<Start> {
         self.stores.get(&store).map(|record| Start { store, number: record.start, nonce: record.nonce })
     }

@@ -1,19 +1,18 @@
-//! What the replicas of the service agree on: the tree, the sessions that write to it, and the limits of both.
+//! The replicated state machine: the tree, its sessions and their limits.
 //!
-//! [`State::apply`] takes one [`Command`] after another, in the order of the log, and is a function: replicas that applied the
-//! same log hold the same bytes. Four rules make that, and the service's promises, hold.
+//! [`State::apply`] is deterministic, so replicas that have applied the same log hold identical state. It follows four
+//! rules:
 //!
-//! - **Time travels in commands**, stamped by the leader. A session expires by an [`Action::Expire`] alone, never because some
-//!   replica looked at a clock.
-//! - **With a new leader every session begins its timeout again.** A leader is known by its term, which the log gives with
-//!   each entry, so no command for this can be forgotten or come late.
-//! - **A write applies once.** It carries its session and its number there ([`Sequences`]). A copy gets the first
-//!   reply, as long as the writer might still need it; after that it is refused.
-//! - **Ephemeral nodes vanish with their session**, in the command that ends it.
+//! - **Time comes from commands**, stamped by the leader. A session expires only through [`Action::Expire`], never by a
+//!   replica's local clock.
+//! - **A new leader restarts every session's timeout.** The term of each log entry signals the change, so there is no
+//!   separate command that could be lost or delayed.
+//! - **A write is applied once.** It carries its session and sequence number ([`Sequences`]). A duplicate gets the
+//!   first reply while the client may still need it, and is refused afterwards.
+//! - **Ephemeral znodes are deleted** by the command that ends their session.
 //!
-//! When a majority of the replicas is lost, [`State::recover`] goes on with what one of the others has.
-//!
-//! Reads do not pass through here: any replica reads its own tree, at its own revision.
+//! Reads bypass the log: each replica reads its own tree. [`State::recover`] continues from one replica after the
+//! majority is lost.
 
 mod command;
 mod recover;
@@ -31,12 +30,12 @@ pub use sequences::{Numbered, Sequences};
 pub use snapshot::SnapshotError;
 
 use crate::coordination::tree::{Change, Event, Limits, SessionId, Tree};
-use sessions::{Known, Sessions};
+use sessions::{Sessions, WriteStatus};
 
-/// How far a write may be ahead of the oldest one of its session that has no reply. As many replies are kept for it.
+/// How far a write's sequence number may be ahead of its session's oldest unanswered write. Also bounds the cached
+/// replies per session.
 pub const IN_FLIGHT_MAX: u64 = 64;
 
-/// The replicated state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct State {
     limits: Limits,
@@ -45,7 +44,7 @@ pub struct State {
 }
 
 impl State {
-    /// Applies an entry of the log. `term` is the entry's own: that of the leader who put it there.
+    /// Applies a log entry. `term` is the entry's Raft term.
     pub fn apply(&mut self, term: u64, command: Command) -> Applied {
         self.sessions.observe(term, command.now_ms);
         let (mut events, mut ended) = (vec![], vec![]);
@@ -77,34 +76,31 @@ impl State {
         Applied { reply, events, ended }
     }
 
-    /// The tree.
     pub fn tree(&self) -> &Tree {
         &self.tree
     }
 
-    /// The limits.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// The open sessions, in the order in which they were opened.
+    /// The open sessions, oldest first.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> {
         self.sessions.ids()
     }
 
-    /// The open sessions with their timeouts and how long each gave no sign of life, both in milliseconds: by the clock of
-    /// the leader of that term; for any other term at the last command that was applied.
+    /// Each open session with its timeout and the time since its last renewal, in milliseconds. Uses `now_ms` if `term`
+    /// is the current one, and otherwise the time of the last applied command.
     pub fn session_ages(&self, term: u64, now_ms: u64) -> impl Iterator<Item = (SessionId, u64, u64)> {
         self.sessions.ages(term, now_ms)
     }
 
-    /// Whether a session is open, as far as this replica knows.
     pub fn is_open(&self, session: SessionId) -> bool {
         self.sessions.is_open(session)
     }
 
-    /// Whether the leader of that term should send an [`Action::Expire`] at that time of its clock: a session is over, or
-    /// no command of its term was applied yet, so that sessions do not know yet that they live on.
+    /// Whether the leader of `term` should append an [`Action::Expire`]: a session has timed out, or no command of this
+    /// term has restarted the timeouts yet.
     pub fn is_expiry_due(&self, term: u64, now_ms: u64) -> bool {
         self.sessions.is_due(term, now_ms)
     }
@@ -117,11 +113,11 @@ impl State {
         changes: Vec<Change>,
         events: &mut Vec<Event>,
     ) -> Reply {
-        if let Known::Replied(reply) = self.sessions.begin_write(session, sequence, settled_below)? {
+        if let WriteStatus::Replied(reply) = self.sessions.begin_write(session, sequence, settled_below)? {
             return reply;
         }
-        let reply = self.tree.apply(session, changes, &self.limits).map(|(outcomes, told)| {
-            events.extend(told);
+        let reply = self.tree.apply(session, changes, &self.limits).map(|(outcomes, emitted)| {
+            events.extend(emitted);
             Answer::Written(outcomes)
         });
         self.sessions.end_write(session, sequence, reply.clone());

@@ -1,30 +1,28 @@
-//! The way on for a state whose majority is lost.
+//! Forced recovery of the state machine after the majority is lost.
 
 use super::State;
 use crate::coordination::tree::{GENERATION_MAX, SessionId, generation_of};
 
-/// Why a state does not enter a generation. It is untouched.
+/// An invalid generation for a recovery. The state is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("generation {generation} does not follow {present}; give the next one, at most {GENERATION_MAX}")]
+#[error("generation {generation} must be greater than the current one, {present}, and at most {GENERATION_MAX}")]
 pub struct GenerationError {
-    /// The one asked for.
     pub generation: u32,
-    /// The one that the state is of.
     pub present: u32,
 }
 
 impl State {
-    /// How many forced recoveries led to this state.
+    /// The number of forced recoveries so far.
     pub fn generation(&self) -> u32 {
         generation_of(self.tree.revision().0)
     }
 
-    /// Goes on without the majority that acknowledged writes which this replica may never have seen: ends all sessions and
-    /// raises the revision, ids of sessions, versions and numbers of sequential nodes past all that was given before. Answers
-    /// the sessions that it ended.
+    /// Starts a new generation, and returns the sessions that this ends (all of them). The lost majority may have
+    /// acknowledged writes that this replica never saw, so revisions, session IDs, versions and sequence numbers skip
+    /// past any that it issued.
     ///
     /// # Errors
-    /// [`GenerationError`] unless the generation is a later one.
+    /// [`GenerationError`] unless `generation` is higher than the current one.
     pub fn recover(&mut self, generation: u32) -> Result<Vec<SessionId>, GenerationError> {
         let present = self.generation();
         if generation <= present || generation > GENERATION_MAX {
@@ -32,7 +30,7 @@ impl State {
         }
         let ended = self.sessions.recover(generation);
         for session in &ended {
-            // Nobody watches a state that is recovered.
+            // The replica is stopped, so there are no watches to notify.
             self.tree.remove_owned(*session);
         }
         self.tree.enter(generation);

@@ -1,31 +1,30 @@
-//! The writer's half of applying each write once: the numbers of a session's writes.
+//! The client side of write deduplication: sequence numbers.
 
 use std::collections::BTreeSet;
 
 use super::IN_FLIGHT_MAX;
 use crate::coordination::tree::{Limit, Refusal};
 
-/// Numbers the writes of one session and knows which wait for a reply.
+/// Numbers one session's writes and tracks those in flight.
 #[derive(Debug, Default)]
 pub struct Sequences {
     next: u64,
     in_flight: BTreeSet<u64>,
 }
 
-/// The numbers that a write carries. It keeps them however often it is sent.
+/// The numbers that a write carries, unchanged across retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Numbered {
-    /// Its own.
     pub sequence: u64,
-    /// No write with a smaller number waits any more.
+    /// No write with a lower number is in flight.
     pub settled_below: u64,
 }
 
 impl Sequences {
-    /// Numbers a write.
+    /// Numbers a new write.
     ///
     /// # Errors
-    /// [`Refusal::TooMuch`] while the oldest write without a reply lies [`IN_FLIGHT_MAX`] behind.
+    /// [`Refusal::TooMuch`] while the oldest write in flight is [`IN_FLIGHT_MAX`] behind.
     pub fn begin(&mut self) -> Result<Numbered, Refusal> {
         let sequence = self.next;
         let settled_below = self.in_flight.first().copied().unwrap_or(sequence);
@@ -37,8 +36,8 @@ impl Sequences {
         Ok(Numbered { sequence, settled_below })
     }
 
-    /// A write has its reply, or its sender has given up. Once a later write of the session was applied, one that was given up
-    /// cannot be applied any more.
+    /// Marks a write as answered or abandoned. An abandoned write cannot be applied once a later write of the session
+    /// has been.
     pub fn settle(&mut self, sequence: u64) {
         self.in_flight.remove(&sequence);
     }

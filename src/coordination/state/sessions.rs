@@ -1,4 +1,4 @@
-//! The sessions, and what each has been answered.
+//! Session expiry and the server side of write deduplication.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use super::IN_FLIGHT_MAX;
 use super::command::Reply;
 use crate::coordination::tree::{Limit, Limits, Refusal, SessionId, in_generation};
 
-/// All open sessions, and the clock that they are judged by.
+/// The open sessions and the leader's clock.
 ///
-/// The clock is that of the leader, and only differences within one term are looked at: with a new term all sessions begin
-/// their timeout again. So leaders' clocks need not agree, and nobody loses a session because there was no leader to renew it.
+/// Times are compared only within one term, and a new term restarts every timeout. Leaders' clocks therefore need not
+/// agree, and no session expires for lack of a leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sessions {
     term: u64,
@@ -24,7 +24,7 @@ pub(super) struct Sessions {
 struct Session {
     timeout_ms: u64,
     renewed_ms: u64,
-    /// Replies to writes with smaller numbers are forgotten.
+    /// The replies to writes with lower numbers have been discarded.
     settled_below: u64,
     replies: BTreeMap<u64, Reply>,
 }
@@ -35,28 +35,27 @@ impl Session {
     }
 }
 
-/// What is known of a write before it is applied.
+/// Whether a write is new or a duplicate.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) enum Known {
-    /// Nothing; it is to be applied.
+pub(super) enum WriteStatus {
     New,
-    /// It was applied, and this was its reply.
+    /// A duplicate, with the original reply.
     Replied(Reply),
 }
 
 impl Sessions {
-    /// Learns the time of a command, and of a new leader by its term.
+    /// Advances the clock to a command's time, and restarts all timeouts if the term is new.
     pub fn observe(&mut self, term: u64, now_ms: u64) {
         if term != self.term {
             (self.term, self.now_ms) = (term, now_ms);
             self.open.values_mut().for_each(|session| session.renewed_ms = now_ms);
         } else {
-            // Commands may enter the log in another order than they were stamped.
+            // Commands may be appended in a different order than they were stamped.
             self.now_ms = self.now_ms.max(now_ms);
         }
     }
 
-    /// Opens a session; answers its id and the timeout granted.
+    /// Opens a session, and returns its ID and granted timeout.
     pub fn open(&mut self, timeout_ms: u64, limits: &Limits) -> Result<(SessionId, u64), Refusal> {
         if self.open.len() as u64 >= limits.sessions_max {
             return Err(Refusal::TooMuch { limit: Limit::Sessions, max: limits.sessions_max });
@@ -69,7 +68,6 @@ impl Sessions {
         Ok((id, timeout_ms))
     }
 
-    /// Notes a sign of life.
     pub fn renew(&mut self, id: SessionId) -> Result<(), Refusal> {
         let now_ms = self.now_ms;
         self.session(id).map(|session| session.renewed_ms = now_ms)
@@ -79,7 +77,7 @@ impl Sessions {
         self.open.remove(&id).map(drop).ok_or(Refusal::SessionExpired { session: id })
     }
 
-    /// Takes away the sessions whose time is over.
+    /// Removes and returns the sessions that have timed out.
     pub fn expire(&mut self) -> Vec<SessionId> {
         let is_over = |session: &Session| session.deadline_ms() <= self.now_ms;
         let over: Vec<SessionId> =
@@ -90,21 +88,21 @@ impl Sessions {
         over
     }
 
-    /// Ends all, and gives ids of a new generation from now on.
+    /// Ends all sessions and moves the ID counter to a new generation.
     pub fn recover(&mut self, generation: u32) -> Vec<SessionId> {
         self.opened = in_generation(generation, self.opened);
         std::mem::take(&mut self.open).into_keys().collect()
     }
 
-    /// Whether [`Sessions::expire`] might do something at that time.
+    /// See [`State::is_expiry_due`](super::State::is_expiry_due).
     pub fn is_due(&self, term: u64, now_ms: u64) -> bool {
         term != self.term || self.open.values().any(|session| session.deadline_ms() <= now_ms)
     }
 
-    /// Begins a write: a sign of life, and the word that earlier ones are settled.
+    /// Renews the session, discards settled replies and checks for a duplicate.
     ///
-    /// The window is judged by the write alone, so that a copy of a refused one that arrives later is refused as well.
-    pub fn begin_write(&mut self, id: SessionId, sequence: u64, settled_below: u64) -> Result<Known, Refusal> {
+    /// The in-flight check depends only on the write's own numbers, so a late copy of a refused write is refused too.
+    pub fn begin_write(&mut self, id: SessionId, sequence: u64, settled_below: u64) -> Result<WriteStatus, Refusal> {
         self.renew(id)?;
         let session = self.session(id)?;
         if sequence.saturating_sub(settled_below) >= IN_FLIGHT_MAX {
@@ -117,10 +115,10 @@ impl Sessions {
         if sequence < session.settled_below {
             return Err(Refusal::GivenUp { sequence });
         }
-        Ok(session.replies.get(&sequence).cloned().map_or(Known::New, Known::Replied))
+        Ok(session.replies.get(&sequence).cloned().map_or(WriteStatus::New, WriteStatus::Replied))
     }
 
-    /// Remembers the reply to a write that was begun.
+    /// Caches a write's reply.
     pub fn end_write(&mut self, id: SessionId, sequence: u64, reply: Reply) {
         if let Some(session) = self.open.get_mut(&id) {
             session.replies.insert(sequence, reply);
@@ -135,7 +133,7 @@ impl Sessions {
         self.open.keys().copied()
     }
 
-    /// The open sessions: the timeout of each, and how long it gave no sign of life at that time of that term's leader.
+    /// See [`State::session_ages`](super::State::session_ages).
     pub fn ages(&self, term: u64, now_ms: u64) -> impl Iterator<Item = (SessionId, u64, u64)> {
         let now_ms = if term == self.term { now_ms.max(self.now_ms) } else { self.now_ms };
         self.open.iter().map(move |(id, session)| (*id, session.timeout_ms, now_ms - session.renewed_ms))

@@ -1,26 +1,24 @@
-//! How much the tree and its sessions may hold.
+//! Size limits of the tree and its sessions.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Limits of the service. They are part of the replicated state: a replica with others would refuse what the rest applied.
+/// The service's limits. They are replicated, because replicas with different limits would diverge.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Bytes of data in one write, hence of any node.
+    /// Data bytes per write, and hence per znode.
     pub write_bytes_max: u64,
-    /// Steps of one write.
+    /// Operations per write.
     pub changes_max: u64,
-    /// Children of a node. A listing must fit a frame.
+    /// Children per znode. A listing must fit in a frame.
     pub children_max: u64,
-    /// Bytes of the whole tree, [`super::Tree::bytes`]: every replica holds it in memory and sends it as a snapshot.
+    /// The limit on [`super::Tree::bytes`]. Every replica holds the tree in memory and may send it as a snapshot.
     pub tree_bytes_max: u64,
-    /// Sessions that are open.
     pub sessions_max: u64,
-    /// Shortest session timeout in milliseconds; who asks for less gets this.
+    /// Requested timeouts are clamped to this minimum and the following maximum.
     pub session_timeout_min_ms: u64,
-    /// Longest session timeout in milliseconds; who asks for more gets this.
     pub session_timeout_max_ms: u64,
 }
 
@@ -38,24 +36,19 @@ impl Default for Limits {
     }
 }
 
-/// Names a limit in an error.
+/// Identifies the limit that a call exceeded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Limit {
-    /// [`Limits::write_bytes_max`].
     WriteBytes,
-    /// [`Limits::changes_max`].
     Changes,
-    /// [`Limits::children_max`].
     Children,
-    /// [`Limits::tree_bytes_max`].
     TreeBytes,
-    /// [`Limits::sessions_max`].
     Sessions,
-    /// [`super::Path::BYTES_MAX`], passed by a sequential node's number.
+    /// [`super::Path::BYTES_MAX`], exceeded by appending a sequence number.
     PathBytes,
-    /// What the digits of a sequential node can say.
+    /// The largest sequence number.
     Sequence,
-    /// Writes of one session that wait for a reply.
+    /// Unanswered writes per session.
     InFlight,
 }
 
@@ -63,13 +56,13 @@ impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         f.write_str(match self {
             Limit::WriteBytes => "bytes of data in one write (write_bytes_max)",
-            Limit::Changes => "steps of one write (changes_max)",
-            Limit::Children => "children of a node (children_max)",
-            Limit::TreeBytes => "bytes of the whole tree (tree_bytes_max)",
+            Limit::Changes => "operations in one write (changes_max)",
+            Limit::Children => "children of a znode (children_max)",
+            Limit::TreeBytes => "total bytes of all znodes (tree_bytes_max)",
             Limit::Sessions => "open sessions (sessions_max)",
-            Limit::PathBytes => "bytes of a path with its number",
-            Limit::Sequence => "the number of a sequential node",
-            Limit::InFlight => "writes of a session without a reply",
+            Limit::PathBytes => "bytes of a path including its sequence number",
+            Limit::Sequence => "the sequence number of a znode",
+            Limit::InFlight => "in-flight writes of a session",
         })
     }
 }

@@ -1,14 +1,14 @@
-//! A tree of small nodes, as ZooKeeper has it.
+//! The znode tree, following ZooKeeper's data model.
 //!
-//! A node has a [`Path`], up to a mebibyte of data, a version that counts its settings, and children. It is *persistent*, or
-//! *ephemeral*: then it vanishes with the session that made it and has no children. A *sequential* node gets the next number
-//! of its parent behind its name, which no other child of that parent ever gets.
+//! A znode has a [`Path`], up to 1 MiB of data, a version and children. It is *persistent* or *ephemeral*; an ephemeral
+//! znode has no children and is deleted with the session that created it. A *sequential* znode's name ends in a number
+//! that is unique under its parent.
 //!
-//! A write is a list of [`Change`]s that happen all or not at all; each sees what those before it did. One that changes
-//! anything raises the [`Revision`] by one and tells what it did as [`Event`]s.
+//! A write is an atomic list of [`Change`]s, each of which sees the previous ones. A write that changes anything
+//! increments the [`Revision`] once and emits [`Event`]s.
 //!
-//! Everything here is a function of what came before: no clock, no chance, and maps that are in order. Replicas that apply
-//! the same writes hold the same bytes. What this leaves out: access control, quotas, time-to-live and container nodes.
+//! The tree is deterministic: it uses no clock, randomness or unordered maps. ZooKeeper's ACLs, quotas, TTLs and
+//! container znodes are not implemented.
 
 mod change;
 mod generation;
@@ -33,19 +33,18 @@ pub use path::{Path, PathError, SEQUENCE_DIGITS};
 use node::Node;
 use transaction::Transaction;
 
-/// What a node costs beside its path and data, in the count of [`Tree::bytes`].
+/// The fixed overhead per znode in [`Tree::bytes`].
 const NODE_BYTES: u64 = 256;
 
-/// All nodes at one revision.
+/// All znodes at one revision. `children`, `owned` and `bytes` are derived from `nodes`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tree {
     revision: Revision,
     nodes: BTreeMap<Path, Node>,
-    /// Names below each node that has any. Follows from `nodes`.
+    /// The child names of each znode that has any.
     children: BTreeMap<Path, BTreeSet<String>>,
-    /// Ephemeral nodes by their session. Follows from `nodes`.
+    /// The ephemeral znodes of each session.
     owned: BTreeMap<SessionId, BTreeSet<Path>>,
-    /// Follows from `nodes`.
     bytes: u64,
 }
 
@@ -62,48 +61,38 @@ impl Tree {
         Tree { revision, nodes: BTreeMap::new(), children: BTreeMap::new(), owned: BTreeMap::new(), bytes: 0 }
     }
 
-    /// How many writes have changed it.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Roughly what it takes in memory and in a snapshot: paths, data, and 256 bytes for each node.
+    /// The approximate size in memory and in a snapshot: paths, data, and 256 bytes per znode.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// A node's data.
-    ///
-    /// # Errors
-    /// [`Refusal::NoNode`].
     pub fn get(&self, path: &Path) -> Result<Content, Refusal> {
         let node = self.node(path)?;
         Ok(Content { data: node.data.clone(), stat: self.stat_of(path, node) })
     }
 
-    /// What is known of a node; `None` if it is not there.
     pub fn stat(&self, path: &Path) -> Option<Stat> {
         self.nodes.get(path).map(|node| self.stat_of(path, node))
     }
 
-    /// The names below a node.
-    ///
-    /// # Errors
-    /// [`Refusal::NoNode`].
     pub fn children(&self, path: &Path) -> Result<Listing, Refusal> {
         let stat = self.stat_of(path, self.node(path)?);
         Ok(Listing { names: self.children.get(path).into_iter().flatten().cloned().collect(), stat })
     }
 
-    /// The ephemeral nodes of a session, in order.
+    /// A session's ephemeral znodes, in path order.
     pub fn owned(&self, session: SessionId) -> impl Iterator<Item = &Path> {
         self.owned.get(&session).into_iter().flatten()
     }
 
-    /// Applies a session's write: all changes, or none.
+    /// Applies a session's write atomically.
     ///
     /// # Errors
-    /// The [`Refusal`] of the first change that cannot be; the tree is then as before.
+    /// The [`Refusal`] of the first change that fails. The tree is then unchanged.
     pub fn apply(
         &mut self,
         session: SessionId,
@@ -120,7 +109,7 @@ impl Tree {
         }
     }
 
-    /// Removes all ephemeral nodes of a session, in one write.
+    /// Deletes a session's ephemeral znodes in one write.
     pub fn remove_owned(&mut self, session: SessionId) -> Vec<Event> {
         let owned: Vec<Path> = self.owned(session).cloned().collect();
         let mut transaction = Transaction::begin(self, session);
@@ -140,8 +129,8 @@ impl Tree {
         self.children.get(path).map_or(0, BTreeSet::len)
     }
 
-    /// Puts a node in its place, or takes it away; answers what was there. The one place that changes `nodes`, and with it
-    /// all that follows from it.
+    /// Inserts, replaces or removes a znode, and returns the previous one. All such updates go through here to keep the
+    /// derived fields consistent.
     fn replace(&mut self, path: Path, node: Option<Node>) -> Option<Node> {
         let cost = |node: &Node| NODE_BYTES + (path.as_str().len() + node.data.len()) as u64;
         let (added, owner) = (node.as_ref().map_or(0, cost), node.as_ref().and_then(|node| node.owner));
@@ -166,7 +155,7 @@ impl Tree {
     }
 }
 
-/// Adds a member to the set of a key, or takes it out; keys without members go.
+/// Adds `member` to the set for `key` or removes it, dropping empty sets.
 fn set_member<K: Ord + Clone, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: K, member: V, is_in: bool) {
     let set = sets.entry(key.clone()).or_default();
     if is_in {

@@ -1,12 +1,12 @@
-//! A node of the tree, and what readers are told of it.
+//! Znodes and their metadata.
 
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// How many writes have changed the tree: ZooKeeper's zxid. Each write that changes anything raises it by one, however
-/// many nodes it touches; a forced recovery of the service raises it far beyond.
+/// The tree's write counter, like ZooKeeper's zxid. Each write that changes anything increments it once; a forced
+/// recovery makes it jump.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(pub u64);
@@ -17,7 +17,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// A session with the service, by the number that the service gave it. No number is given twice.
+/// A session ID, assigned by the service and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SessionId(pub u64);
@@ -28,77 +28,66 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// Who a new node belongs to, and who names it.
+/// The kind of znode to create. An ephemeral znode is deleted with its session and has no children. The service appends
+/// a number to a sequential znode's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CreateMode {
-    /// Stays until it is deleted.
     Persistent,
-    /// Stays until it is deleted; the service puts a number behind its name.
     PersistentSequential,
-    /// Vanishes with the session that creates it; has no children.
     Ephemeral,
-    /// Vanishes with the session that creates it; the service puts a number behind its name.
     EphemeralSequential,
 }
 
 impl CreateMode {
-    /// Whether the node vanishes with its session.
     pub fn is_ephemeral(self) -> bool {
         matches!(self, CreateMode::Ephemeral | CreateMode::EphemeralSequential)
     }
 
-    /// Whether the service puts a number behind the name.
     pub fn is_sequential(self) -> bool {
         matches!(self, CreateMode::PersistentSequential | CreateMode::EphemeralSequential)
     }
 }
 
-/// What is known of a node beside its data.
+/// A znode's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Stat {
-    /// The revision that created it.
     pub created: Revision,
-    /// The revision that set its data last.
+    /// The revision that last set its data.
     pub modified: Revision,
-    /// How often its data was set since it was created; a forced recovery of the service raises it far beyond.
+    /// The number of times that its data was set. A forced recovery makes it jump.
     pub version: u64,
-    /// How many children it gained and lost since it was created.
+    /// The number of child creations and deletions.
     pub children_version: u64,
-    /// The session that it vanishes with, if it is ephemeral.
+    /// The owning session of an ephemeral znode.
     pub owner: Option<SessionId>,
-    /// Bytes of its data.
     pub data_bytes: u64,
-    /// Children it has now.
     pub children: u64,
 }
 
-/// What a node holds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Content {
-    /// Its data.
     #[serde(with = "crate::core::blob")]
     pub data: Bytes,
-    /// The rest.
     pub stat: Stat,
 }
 
-/// The nodes directly below a node.
+/// A znode's direct children.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Listing {
-    /// Their names in byte order, without the path above them.
+    /// Names without the parent path, in byte order.
     pub names: Vec<String>,
-    /// Of the node above them.
+    /// The parent's metadata.
     pub stat: Stat,
 }
 
-/// A node as the tree keeps it. Cheap to clone.
+/// A stored znode. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Node {
     #[serde(with = "crate::core::blob")]
     pub data: Bytes,
     pub version: u64,
     pub children_version: u64,
-    /// The number that its next sequential child gets. It never falls while the node is there.
+    /// The number for the next sequential child. Never decreases.
     pub next_sequence: u64,
     pub owner: Option<SessionId>,
     pub created: Revision,

@@ -1,4 +1,4 @@
-//! Where a node stands in the tree.
+//! Znode paths.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,64 +6,48 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Digits of the number that a sequential node's name ends in.
+/// The digits in a sequential znode's number.
 pub const SEQUENCE_DIGITS: usize = 10;
 
-/// An absolute path such as `/members/7`: `/` alone, or names that each follow a `/`. Cheap to clone.
+/// An absolute path such as `/members/7`. Cheap to clone.
 ///
-/// The rules are ZooKeeper's, so that a path that is good here is good there: no empty name, no `.` or `..`, no control
-/// characters, nothing above U+E000 that is private, special or outside the basic plane.
+/// The rules are ZooKeeper's, so that every provider accepts the same paths: no empty, `.` or `..` components, no
+/// control characters, and no private-use, special or non-BMP characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Arc<str>", into = "Arc<str>")]
 pub struct Path(Arc<str>);
 
-/// Why a text is no path.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PathError {
-    /// It does not begin at the root.
     #[error("'{0}' does not begin with '/'")]
     NotAbsolute(String),
-    /// Two slashes meet, or one stands at the end.
-    #[error("'{0}' has an empty name between or after its slashes")]
+    #[error("'{0}' has a repeated or trailing '/'")]
     EmptyName(String),
-    /// `.` and `..` mean something elsewhere.
-    #[error("'{0}' has '.' or '..' as a name; paths are not relative")]
+    #[error("'{0}' contains a '.' or '..' component; relative paths are not supported")]
     Relative(String),
-    /// A name that was to be added below a path holds a slash.
-    #[error("'{0}' is not one name: it holds a '/'")]
+    #[error("'{0}' is not a valid znode name: it contains '/'")]
     Slash(String),
-    /// A character that ZooKeeper takes in no path.
-    #[error("'{}' may stand in no path", .0.escape_unicode())]
+    #[error("'{}' is not allowed in a path", .0.escape_unicode())]
     Character(char),
-    /// Longer than [`Path::BYTES_MAX`].
-    #[error("a path of {bytes} bytes; it may have {}", Path::BYTES_MAX)]
-    TooLong {
-        /// Its length.
-        bytes: usize,
-    },
-    /// Deeper than [`Path::DEPTH_MAX`].
-    #[error("a path of {depth} names; it may have {}", Path::DEPTH_MAX)]
-    TooDeep {
-        /// How many names it has.
-        depth: usize,
-    },
+    #[error("the path is {bytes} bytes long; the limit is {}", Path::BYTES_MAX)]
+    TooLong { bytes: usize },
+    #[error("the path has {depth} components; the limit is {}", Path::DEPTH_MAX)]
+    TooDeep { depth: usize },
 }
 
 impl Path {
-    /// Longest path, in bytes.
     pub const BYTES_MAX: usize = 1024;
-    /// Most names in a path. Every change looks for watches on all paths above it.
+    /// The maximum number of components. Every change looks up the watches on all its ancestors.
     pub const DEPTH_MAX: usize = 32;
 
-    /// `/`, which is always there.
     pub fn root() -> Path {
         Path("/".into())
     }
 
-    /// The path of a node directly below this one.
+    /// The path of a direct child.
     ///
     /// # Errors
-    /// [`PathError`] if the name is none, or the path would be too long or deep.
+    /// [`PathError`] if `name` is invalid, or the path would be too long or too deep.
     pub fn child(&self, name: &str) -> Result<Path, PathError> {
         if name.contains('/') {
             return Err(PathError::Slash(name.into()));
@@ -72,7 +56,7 @@ impl Path {
         format!("{above}/{name}").parse()
     }
 
-    /// This path with a number behind it, as a sequential node is named.
+    /// Appends a zero-padded sequence number.
     ///
     /// # Errors
     /// [`PathError::TooLong`].
@@ -80,28 +64,25 @@ impl Path {
         format!("{self}{sequence:0digits$}", digits = SEQUENCE_DIGITS).parse()
     }
 
-    /// Whether this is `/`.
     pub fn is_root(&self) -> bool {
         self.as_str() == "/"
     }
 
-    /// The path above; `None` of the root.
     pub fn parent(&self) -> Option<Path> {
         let (above, _) = self.as_str().rsplit_once('/').filter(|_| !self.is_root())?;
         Some(if above.is_empty() { Path::root() } else { Path(above.into()) })
     }
 
-    /// The last name; empty of the root.
+    /// The last component; empty for the root.
     pub fn name(&self) -> &str {
         self.as_str().rsplit_once('/').map_or("", |(_, name)| name)
     }
 
-    /// The whole path.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// All paths above, the nearest first, the root last.
+    /// The ancestors, from the parent to the root.
     pub fn ancestors(&self) -> impl Iterator<Item = Path> {
         std::iter::successors(self.parent(), Path::parent)
     }
@@ -131,7 +112,7 @@ impl Path {
     }
 }
 
-/// ZooKeeper judges the halves of a surrogate pair, so it refuses all that lies outside the basic plane.
+/// ZooKeeper checks each half of a surrogate pair, so it rejects every character outside the Basic Multilingual Plane.
 fn is_refused(character: char) -> bool {
     character.is_control() || matches!(character, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }

@@ -1,5 +1,5 @@
-//! The tree as bytes of a snapshot: its revision and its nodes. What follows from them is built anew, and a snapshot that no
-//! tree can have made is refused.
+//! Serialization of the tree for snapshots. Only the revision and the znodes are stored. Decoding validates them and
+//! rebuilds the derived fields.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -28,7 +28,7 @@ impl<'de> Deserialize<'de> for Tree {
                 return Err(D::Error::custom(format!("{path} has no parent, or an ephemeral one")));
             }
             if node.created.max(node.modified) > revision {
-                return Err(D::Error::custom(format!("{path} is newer than its tree")));
+                return Err(D::Error::custom(format!("{path} has a later revision than the tree")));
             }
         }
         let mut tree = Tree::without_root(revision);

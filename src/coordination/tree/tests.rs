@@ -40,7 +40,7 @@ fn a_new_tree_is_its_root() {
 }
 
 #[test]
-fn a_write_raises_the_revision_once_and_tells_all_it_did() {
+fn a_write_raises_the_revision_once_and_emits_all_events() {
     let mut tree = tree([node("/a")]);
     let changes = vec![set("/a", "x"), node("/a/b"), delete("/a/b")];
     let (_, events) = tree.apply(ME, changes, &Limits::default()).unwrap();
@@ -70,7 +70,7 @@ fn a_refused_write_leaves_nothing_behind() {
     assert_eq!(tree, before);
 }
 
-/// ZooKeeper would refuse it, and go on refusing it until another child comes or goes.
+/// ZooKeeper differs: it refuses the create until another child is created or deleted.
 #[test]
 fn a_number_that_is_taken_is_passed_over() {
     let mut tree = tree([node("/n-0000000000"), node("/n-0000000001"), node("/other-0000000002")]);
@@ -140,5 +140,5 @@ fn decodes_only_what_a_tree_can_be() {
     assert!(decode(0, &[]).unwrap_err().contains("without a root"));
     assert!(decode(1, &[root(), ("/a/b", plain.clone())]).unwrap_err().contains("/a/b has no parent"));
     assert!(decode(1, &[root(), ("/a", owned.clone()), ("/a/b", plain.clone())]).unwrap_err().contains("/a/b"));
-    assert!(decode(0, &[root(), ("/a", owned)]).unwrap_err().contains("/a is newer"));
+    assert!(decode(0, &[root(), ("/a", owned)]).unwrap_err().contains("/a has a later revision"));
 }

@@ -1,6 +1,6 @@
-//! One write on its way into the tree.
+//! Atomic writes to the tree.
 //!
-//! Changes are made at once, so that later ones see them; what they replaced is kept until all have succeeded.
+//! Each change is applied in place, so that later ones see it, and recorded in an undo log until all have succeeded.
 
 use bytes::Bytes;
 
@@ -10,17 +10,16 @@ use super::node::{CreateMode, Node, Revision, SessionId};
 use super::path::{Path, SEQUENCE_DIGITS};
 use super::{NODE_BYTES, Tree};
 
-/// The highest number that a sequential node's digits can say.
 pub(super) const SEQUENCE_MAX: u64 = 10u64.pow(SEQUENCE_DIGITS as u32) - 1;
 
-#[must_use = "it is neither committed nor rolled back"]
+#[must_use = "a transaction must be committed or rolled back"]
 pub(super) struct Transaction<'a> {
     tree: &'a mut Tree,
     session: SessionId,
-    /// What the tree's revision will be.
+    /// The tree's revision after the commit.
     revision: Revision,
     events: Vec<Event>,
-    /// What was there before, the latest last.
+    /// The undo log, oldest first.
     replaced: Vec<(Path, Option<Node>)>,
 }
 
@@ -30,14 +29,13 @@ impl<'a> Transaction<'a> {
         Transaction { tree, session, revision, events: vec![], replaced: vec![] }
     }
 
-    /// Makes the changes up to the first that cannot be.
+    /// Applies the changes, stopping at the first failure.
     pub fn run(&mut self, changes: Vec<Change>, limits: &Limits) -> Result<Vec<Outcome>, Refusal> {
         within(Limit::Changes, changes.len() as u64, limits.changes_max)?;
         within(Limit::WriteBytes, changes.iter().map(Change::data_bytes).sum(), limits.write_bytes_max)?;
         changes.into_iter().map(|change| self.make(change, limits)).collect()
     }
 
-    /// Keeps what was done, and tells it.
     pub fn commit(self) -> Vec<Event> {
         if !self.events.is_empty() {
             self.tree.revision = self.revision;
@@ -45,14 +43,13 @@ impl<'a> Transaction<'a> {
         self.events
     }
 
-    /// Takes back what was done.
     pub fn roll_back(self) {
         for (path, before) in self.replaced.into_iter().rev() {
             self.tree.replace(path, before);
         }
     }
 
-    /// Removes a node that has no children, whatever its version.
+    /// Deletes a childless znode without checking its version.
     pub fn remove(&mut self, path: Path) {
         self.edit_parent(&path, |parent| parent.children_version += 1);
         self.put(path.clone(), None);
@@ -93,8 +90,8 @@ impl<'a> Transaction<'a> {
         Ok(Outcome::Created { path, stat })
     }
 
-    /// The first free number from `first`, put behind the path, and the one after it. Somebody may have made a node of that
-    /// name by hand.
+    /// Appends the first unused number from `first` to `path`, and returns the path and the next number. A
+    /// non-sequential create may have taken a name.
     fn number(&self, path: &Path, first: u64) -> Result<(Path, u64), Refusal> {
         for sequence in first..=SEQUENCE_MAX {
             let numbered = path
@@ -137,7 +134,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Refuses to make a full tree larger; what does not grow it always passes.
+    /// Checks the tree's size limit. A write that does not grow the tree always passes.
     fn make_room(&self, bytes: u64, limits: &Limits) -> Result<(), Refusal> {
         if bytes == 0 { Ok(()) } else { within(Limit::TreeBytes, self.tree.bytes + bytes, limits.tree_bytes_max) }
     }

@@ -1,13 +1,13 @@
-//! ZooKeeper's words for ours, and back.
+//! Conversions between this crate's types and the ZooKeeper client's.
 
 use super::zk;
 use crate::coordination::tree::{Change, CreateMode, Limit, Path, Refusal, Revision, SessionId, Stat};
 
-/// Bytes of a request that a server takes: the default of `jute.maxbuffer`.
+/// The largest request that a server accepts: the default `jute.maxbuffer`.
 const REQUEST_BYTES_MAX: u64 = 0xf_ffff;
-/// At least what a request needs beside its steps, and a step beside its path and data.
+/// An upper bound on the overhead of a request, and of each operation in it.
 const OVERHEAD_BYTES: u64 = 64;
-/// A version that no node has before it was set 2³¹ times: what is expected of it is refused.
+/// A version that a znode reaches only after 2³¹ updates, used to force a version mismatch.
 pub(super) const NO_VERSION: i32 = i32::MIN;
 
 pub(super) fn revision(zxid: i64) -> Revision {
@@ -22,7 +22,7 @@ pub(super) fn stat(stat: &zk::Stat) -> Stat {
     Stat {
         created: revision(stat.czxid),
         modified: revision(stat.mzxid),
-        // ZooKeeper's versions go on below zero after 2³¹ changes.
+        // ZooKeeper's versions wrap to negative after 2³¹ updates.
         version: stat.version.cast_unsigned().into(),
         children_version: stat.cversion.cast_unsigned().into(),
         owner: (stat.ephemeral_owner != 0).then(|| session_id(zk::SessionId(stat.ephemeral_owner))),
@@ -31,7 +31,7 @@ pub(super) fn stat(stat: &zk::Stat) -> Stat {
     }
 }
 
-/// What is known of a node when it was just made.
+/// The metadata of a newly created znode.
 pub(super) fn new_node(data: &[u8], owner: Option<SessionId>, created: Revision) -> Stat {
     Stat {
         created,
@@ -44,12 +44,12 @@ pub(super) fn new_node(data: &[u8], owner: Option<SessionId>, created: Revision)
     }
 }
 
-/// The last change of a node or of its children, which whoever was told this stat has seen.
+/// The latest revision that changed the znode or its children.
 pub(super) fn newest(stat: &zk::Stat) -> Revision {
     revision(stat.czxid.max(stat.mzxid).max(stat.pzxid))
 }
 
-/// To ZooKeeper -1 is any version.
+/// Converts an expected version, avoiding -1, which ZooKeeper treats as any version.
 pub(super) fn expected(version: Option<u64>) -> Option<i32> {
     let exact = |version| u32::try_from(version).ok().map(u32::cast_signed).filter(|version| *version != -1);
     version.map(|version| exact(version).unwrap_or(NO_VERSION))
@@ -65,7 +65,7 @@ pub(super) fn create_options(mode: CreateMode) -> zk::CreateOptions<'static> {
     mode.with_acls(zk::Acls::anyone_all())
 }
 
-/// What ZooKeeper's answer to a change says, if it refused the change for what the tree is like.
+/// Converts an error that the tree's state caused into a refusal of `change`.
 pub(super) fn refusal(change: &Change, error: &zk::Error) -> Option<Refusal> {
     let (Change::Create { path, .. }
     | Change::Set { path, .. }
@@ -73,7 +73,7 @@ pub(super) fn refusal(change: &Change, error: &zk::Error) -> Option<Refusal> {
     | Change::Check { path, .. }) = change;
     let parent = || path.parent().unwrap_or_else(Path::root);
     Some(match (error, change) {
-        // Below the root of the service is no parent that could be missing, but somebody may have deleted that root.
+        // This includes the service's root, which an administrator may have deleted.
         (zk::Error::NoNode, Change::Create { .. }) => Refusal::NoNode { path: parent() },
         (zk::Error::NoNode, _) => Refusal::NoNode { path: path.clone() },
         (zk::Error::NodeExists, _) => Refusal::NodeExists { path: path.clone() },
@@ -89,7 +89,7 @@ pub(super) fn refusal(change: &Change, error: &zk::Error) -> Option<Refusal> {
     })
 }
 
-/// Why a change can never be. ZooKeeper is not asked for it: to it our root is a node like others, or no good argument.
+/// Detects changes that are always invalid. ZooKeeper cannot check these, because our root is an ordinary znode there.
 pub(super) fn impossible(change: &Change) -> Option<Refusal> {
     match change {
         Change::Create { path, .. } if path.is_root() => Some(Refusal::NodeExists { path: path.clone() }),
@@ -101,7 +101,7 @@ pub(super) fn impossible(change: &Change) -> Option<Refusal> {
     }
 }
 
-/// Refuses what no server takes: it would close the connection.
+/// Rejects an oversized request, which would make the server close the connection.
 pub(super) fn check_size(root: &Path, changes: &[Change]) -> Result<(), Refusal> {
     let (mut around, mut data) = (OVERHEAD_BYTES, 0);
     for change in changes {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_no_request_is_refused() {
+    fn oversized_request_is_refused() {
         let set = |bytes: usize| Change::Set { path: path("/a"), data: vec![0; bytes].into(), expected: None };
         let largest = match check_size(&path("/kv"), &[set(1 << 20)]) {
             Err(Refusal::TooMuch { limit: Limit::WriteBytes, max }) => max as usize,

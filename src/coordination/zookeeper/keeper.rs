@@ -1,30 +1,30 @@
-//! The task that keeps a session connected, and finds out whether it has ended.
+//! The task that keeps a ZooKeeper session connected and detects its expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use super::link::{Close, Link, Phase, patience};
+use super::link::{CloseRequest, Link, Phase, patience};
 use super::{Ensemble, request, zk};
 use crate::coordination::api::{Error, SessionState};
 
-/// How often closing is tried when another connection of the session gets in between.
+/// The attempts to close a session, since another of its connections can interfere.
 const CLOSE_ATTEMPTS: usize = 3;
 
-/// Keeps one session until it has ended or nobody holds it.
+/// Maintains one session until it ends or its handle is dropped.
 pub(super) struct Keeper {
     ensemble: Arc<Ensemble>,
     session: zk::SessionInfo,
     timeout: Duration,
-    /// The client and its news; `None` while the library has none that lives.
+    /// `None` while the library has no live client.
     client: Option<(zk::Client, zk::StateWatcher)>,
     phase: watch::Sender<Phase>,
     state: watch::Sender<SessionState>,
 }
 
 impl Keeper {
-    /// Keeps the session of this client as long as the link is held.
+    /// Spawns a keeper for the client's session, which runs while the returned link exists.
     pub(super) fn start(ensemble: Arc<Ensemble>, client: zk::Client) -> Link {
         let (session, timeout) = (client.session().clone(), client.session_timeout());
         let (phase, phase_seen) = watch::channel(Phase::Down);
@@ -44,52 +44,51 @@ impl Keeper {
         link
     }
 
-    async fn run(mut self, mut closing: mpsc::Receiver<Close>) {
+    async fn run(mut self, mut closing: mpsc::Receiver<CloseRequest>) {
         while !matches!(*self.phase.borrow(), Phase::Ended) {
             tokio::select! {
                 biased;
                 close = closing.recv() => match close {
                     Some(reply) => {
                         let closed = self.close().await;
-                        // Who asked may have gone.
                         let _ = reply.send(closed);
                     }
-                    None => return self.say(Phase::Down),
+                    None => return self.publish(Phase::Down),
                 },
                 () = self.follow() => {}
             }
         }
     }
 
-    /// Waits for the next thing that happens to the connection, and says what comes of it.
+    /// Waits for the next connection event and publishes the resulting phase.
     async fn follow(&mut self) {
-        let Some((client, states)) = &mut self.client else { return self.take_up().await };
+        let Some((client, states)) = &mut self.client else { return self.resume().await };
         match states.changed().await {
             zk::SessionState::SyncConnected | zk::SessionState::ConnectedReadOnly => {
                 let up = Phase::Up(client.clone());
-                self.say(up);
+                self.publish(up);
             }
-            zk::SessionState::Disconnected => self.say(Phase::Down),
-            // The library may have given up by its own clock.
+            zk::SessionState::Disconnected => self.publish(Phase::Down),
+            // The library may have given up by its own clock, so the session may still exist.
             zk::SessionState::Expired | zk::SessionState::Closed | zk::SessionState::AuthFailed => {
                 self.client = None;
-                self.say(Phase::Down);
+                self.publish(Phase::Down);
             }
         }
     }
 
-    /// Asks the servers once whether they still know the session, and takes it up.
-    async fn take_up(&mut self) {
+    /// Makes one attempt to resume the session on a new client.
+    async fn resume(&mut self) {
         match self.connect(true).await {
             Ok(client) => {
-                // Reads must not fall behind what the session has seen on earlier connections.
+                // Sync first, so that reads stay monotonic across connections.
                 if request::commit_nothing(&client).await.is_ok() {
                     self.adopt(client);
                     return;
                 }
             }
-            Err(zk::Error::SessionExpired) => return self.say(Phase::Ended),
-            Err(error) => log::debug!("session {} is not taken up: {}", self.session.id(), self.ensemble.cause(&error)),
+            Err(zk::Error::SessionExpired) => return self.publish(Phase::Ended),
+            Err(error) => log::debug!("cannot resume session {}: {}", self.session.id(), self.ensemble.cause(&error)),
         }
         tokio::time::sleep(patience(self.timeout) / 8).await;
     }
@@ -104,18 +103,18 @@ impl Keeper {
         let states = client.state_watcher();
         let is_up = client.state() == zk::SessionState::SyncConnected;
         self.client = Some((client.clone(), states));
-        self.say(if is_up { Phase::Up(client) } else { Phase::Down });
+        self.publish(if is_up { Phase::Up(client) } else { Phase::Down });
     }
 
-    /// Ends the session, and makes sure that it has ended.
+    /// Closes the session and confirms that it has ended.
     ///
-    /// The library closes a session when its client is dropped, unless the client is detached, as those of open sessions are
-    /// here. So another client takes the session over to close it. Whether that worked it does not tell, but the
-    /// servers do when they are asked for the session again.
+    /// The library closes a session when a non-detached client is dropped. Our clients are detached, so a new,
+    /// non-detached one takes over the session and is dropped. The library does not report the result; the next
+    /// connection attempt does.
     async fn close(&mut self) -> Result<(), Error> {
-        self.say(Phase::Down);
+        self.publish(Phase::Down);
         if let Some((client, states)) = self.client.take() {
-            // It would take the session back. Calls that are under way hold it a little longer.
+            // The old client would take the session back. Calls in flight keep it alive briefly.
             drop(client);
             let _ = tokio::time::timeout(patience(self.timeout), end(states)).await;
         }
@@ -129,24 +128,24 @@ impl Keeper {
                     end(states).await;
                 }
                 Err(zk::Error::SessionExpired) => {
-                    self.say(Phase::Ended);
+                    self.publish(Phase::Ended);
                     return if asked { Ok(()) } else { Err(Error::SessionExpired) };
                 }
                 Err(error) if asked => return Err(Error::OutcomeUnknown { cause: self.ensemble.cause(&error) }),
                 Err(error) => return Err(self.ensemble.unreachable(&error)),
             }
         }
-        Err(Error::OutcomeUnknown { cause: self.ensemble.cause(&"the session was closed and is still there") })
+        Err(Error::OutcomeUnknown { cause: self.ensemble.cause(&"the session still exists after closing it") })
     }
 
-    fn say(&self, phase: Phase) {
+    fn publish(&self, phase: Phase) {
         let state = phase.state();
         self.phase.send_replace(phase);
         self.state.send_if_modified(|known| std::mem::replace(known, state) != state);
     }
 }
 
-/// Waits until a client does nothing any more.
+/// Waits until a client reaches a terminal state.
 async fn end(mut states: zk::StateWatcher) {
     while !is_terminal(states.peek_state()) {
         states.changed().await;

@@ -1,4 +1,4 @@
-//! What calls know of their session's connection.
+//! The handle through which calls reach a session's current connection.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -9,20 +9,17 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::{Ensemble, zk};
 use crate::coordination::api::{Error, SessionState};
 
-/// Longest wait for a connection, of sessions with long timeouts.
+/// The cap on the time that a call waits for a connection.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Asks the keeper to end the session, and takes its answer.
-pub(super) type Close = oneshot::Sender<Result<(), Error>>;
+/// Asks the keeper to close the session, and carries its reply.
+pub(super) type CloseRequest = oneshot::Sender<Result<(), Error>>;
 
-/// What the keeper says of the session.
+/// The connection state that the keeper publishes.
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
-    /// Connected by this client.
     Up(zk::Client),
-    /// Not connected, or not known to be.
     Down,
-    /// The session has ended.
     Ended,
 }
 
@@ -35,7 +32,8 @@ impl Phase {
         }
     }
 
-    /// Whether a call can be made or refused now. A client that gave up is of no use, though the keeper may not have seen it.
+    /// Whether a call can proceed or fail immediately. Checks the client too, since it may have disconnected before the
+    /// keeper noticed.
     fn is_settled(&self) -> bool {
         match self {
             Phase::Up(client) => client.state() == zk::SessionState::SyncConnected,
@@ -45,39 +43,38 @@ impl Phase {
     }
 }
 
-/// The users' end of a keeper. When all links that hold `closing` are gone, the keeper leaves the session to its timeout.
+/// A handle to a keeper. When `closing` is dropped, the keeper stops and the session times out.
 pub(super) struct Link {
     pub(super) ensemble: Arc<Ensemble>,
     pub(super) id: zk::SessionId,
     pub(super) timeout: Duration,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) state: watch::Receiver<SessionState>,
-    pub(super) closing: mpsc::Sender<Close>,
+    pub(super) closing: mpsc::Sender<CloseRequest>,
 }
 
 impl Link {
-    /// How long a call waits for a connection before it fails.
     pub(super) fn patience(&self) -> Duration {
         patience(self.timeout)
     }
 
-    /// The client of the present connection, or of the next one.
+    /// Waits for a connected client.
     pub(super) async fn client(&self) -> Result<zk::Client, Error> {
         match tokio::time::timeout(self.patience(), connected(&self.phase)).await {
             Ok(client) => client.ok_or(Error::SessionExpired),
             Err(_) => {
-                Err(self.ensemble.unreachable(&format!("no server took the session within {:?}", self.patience())))
+                Err(self.ensemble.unreachable(&format!("no server accepted the session within {:?}", self.patience())))
             }
         }
     }
 }
 
-/// How long is waited for a connection of a session with this timeout.
+/// How long a call waits for a connection, given the session timeout.
 pub(super) fn patience(timeout: Duration) -> Duration {
     (timeout / 3).min(PATIENCE_MAX)
 }
 
-/// The client of the present connection, or of the next one; `None` if there will be none.
+/// Waits for a connected client. Returns `None` if the session has ended.
 pub(super) fn connected(phase: &watch::Receiver<Phase>) -> impl Future<Output = Option<zk::Client>> + Send + use<> {
     let mut phase = phase.clone();
     async move {

@@ -1,33 +1,34 @@
-//! The service kept by a real ZooKeeper, 3.6 or newer.
+//! The provider for an external ZooKeeper ensemble, version 3.6 or later.
 //!
-//! # How a session goes
+//! # Sessions
 //!
-//! 1. [`ZooKeeper::open`](Service::open) connects to one of the servers, makes the root if it is missing, and leaves the
-//!    connection to a task, the `keeper`. All paths are below the root; what is beside it is neither seen nor touched.
-//! 2. While the connection lives, calls go out on it at once (`session`). A read whose reply is lost is made again; a write is
-//!    sent once, and if its reply is lost its outcome is unknown (`request`).
-//! 3. When the connection is lost, the client library looks for a server that takes the session over. It gives up after 7/5 of
-//!    the timeout and calls the session expired, which only ZooKeeper can know: an ensemble without a majority expires
-//!    nothing. The keeper therefore asks on, until a server has taken the session or said that it is no more.
-//! 4. A `renew` is answered when the leader counts the session's time anew; `renewal` says how that can be known.
-//! 5. Watches are kept by a task each, which sets them again on every new connection (`watch`).
+//! 1. [`ZooKeeper::open`](Service::open) connects, creates the root znode if it is missing, and hands the connection to
+//!    a `keeper` task. All paths are relative to that root.
+//! 2. A read whose reply is lost is retried. A write is sent once; if its reply is lost, its outcome is unknown
+//!    (`request`).
+//! 3. After a disconnect, the client library tries other servers for 7/5 of the timeout and then reports the session as
+//!    expired. That may be wrong, because an ensemble without a majority expires nothing. The keeper retries until a
+//!    server resumes the session or confirms its expiry.
+//! 4. `renew` returns once the leader is known to have restarted the session's timeout (`renewal`).
+//! 5. Each watch has a task that registers it again on every new connection (`watch`).
 //!
-//! # What ZooKeeper gives and what is added
+//! # Consistency
 //!
-//! ZooKeeper orders the requests of a session, also of one that moves to another server: the leader refuses what an older
-//! connection sent. That makes a dropped write either happen before the next one or never. Two promises need more:
+//! ZooKeeper orders a session's requests even across servers, because the leader rejects requests from an older
+//! connection. A dropped write is therefore applied before the next one or never. Two guarantees need extra work:
 //!
-//! - *`sync` is linearizable.* ZooKeeper's own `sync` asks whoever takes itself for the leader. Here it is a write that
-//!   changes nothing, committed by a majority: what the session's server knows after it includes all earlier writes.
-//! - *Reads never go back.* A server refuses a client that has seen more than itself, but only what this connection has seen; so
-//!   a session that the keeper takes up again syncs before it is used.
+//! - *`sync` is linearizable.* ZooKeeper's own `sync` may ask a deposed leader, so this provider commits a no-op write
+//!   instead.
+//! - *Reads are monotonic.* A server rejects a client that has seen newer state, but a new client starts without that
+//!   history, so a resumed session syncs before use.
 //!
 //! # Limits
 //!
-//! A request must fit `jute.maxbuffer` as ZooKeeper sets it by default, 1 MiB less one byte; a larger one would cost the
-//! connection and is refused here. The session timeout is at least a second, and what the servers grant between their
-//! `minSessionTimeout` and `maxSessionTimeout`. What a `multi` says of the revision of a node that it made is, with older servers,
-//! read after it; if the node is gone by then, it is 0. Access control is open: the nodes made are anyone's.
+//! - A request must fit the default `jute.maxbuffer`, 1 MiB less one byte. Larger ones are rejected locally.
+//! - The session timeout is at least a second, and within the servers' `minSessionTimeout` and `maxSessionTimeout`.
+//! - With older servers, the revision of a znode created by `multi` is read afterwards, and is 0 if the znode is
+//!   already gone.
+//! - Znodes are created with an open ACL.
 
 mod convert;
 mod keeper;
@@ -48,34 +49,28 @@ use super::tree::Path;
 use keeper::Keeper;
 use session::ZooKeeperSession;
 
-/// Shortest timeout that is asked for: the library connects within it.
+/// The shortest timeout to request. The library must connect within it.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Longest timeout that can be asked for: ZooKeeper writes it as 32-bit milliseconds.
+/// ZooKeeper encodes the timeout as 32-bit milliseconds.
 const TIMEOUT_MAX: Duration = Duration::from_millis(i32::MAX as u64);
-/// Longest time that a server gets to answer before the next one is tried.
+/// The longest wait for one server before trying the next.
 const SERVER_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
-/// A ZooKeeper ensemble. Sessions are opened within a tokio runtime, which then keeps them.
+/// A ZooKeeper ensemble. Sessions must be opened in a tokio runtime, which runs their tasks.
 #[derive(Clone, Debug)]
 pub struct ZooKeeper(Arc<Ensemble>);
 
-/// Why a text names no servers.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadServers {
-    /// There is none.
-    #[error("no ZooKeeper server is named; expected host:port,host:port")]
+    #[error("no ZooKeeper servers given; expected host:port,host:port")]
     Empty,
-    /// One has no port, or is no address at all.
-    #[error("'{0}' is no ZooKeeper server; expected host:port")]
+    #[error("invalid ZooKeeper address '{0}'; expected host:port")]
     NoAddress(String),
 }
 
 impl ZooKeeper {
-    /// The ensemble of these servers, `host:port,host:port`, of which everything below `root` is the service's tree. Nothing
-    /// is connected to before a session is opened; that makes the root, and what is above it, if it is missing.
-    ///
-    /// # Errors
-    /// [`BadServers`]
+    /// Parses `servers` (`host:port,host:port`) without connecting. The service's tree is the subtree at `root`, which
+    /// opening a session creates along with its ancestors.
     pub fn new(servers: &str, root: Path) -> Result<ZooKeeper, BadServers> {
         let servers: Vec<&str> = servers.split(',').map(str::trim).filter(|server| !server.is_empty()).collect();
         if servers.is_empty() {
@@ -107,7 +102,6 @@ impl Service for ZooKeeper {
     }
 }
 
-/// Where the servers are, and what of their tree is ours.
 #[derive(Debug)]
 struct Ensemble {
     servers: String,
@@ -115,8 +109,8 @@ struct Ensemble {
 }
 
 impl Ensemble {
-    /// All servers can be tried while the session lives, and the caller hears of it if none answers. It is also how long a server that the
-    /// session is connected to may be silent.
+    /// Sets a per-server timeout short enough to try every server within the session timeout. It also bounds how long a
+    /// connected server may be silent.
     fn connector(&self, timeout: Duration) -> zk::Connector {
         let servers = self.servers.split(',').count();
         let per_server = timeout.div_f64(servers as f64 + 1.0).min(SERVER_TIMEOUT_MAX);
@@ -136,11 +130,11 @@ impl Ensemble {
     }
 
     fn below_root(&self, client: zk::Client) -> Result<zk::Client, zk::Error> {
-        let refused = |_| zk::Error::BadArguments(&"ZooKeeper's client refuses the root as a path");
+        let refused = |_| zk::Error::BadArguments(&"the root is not a valid ZooKeeper path");
         client.chroot(self.root.as_str()).map_err(refused)
     }
 
-    /// Nothing was changed, for this reason.
+    /// The error for a call that was not applied.
     fn unreachable(&self, cause: &dyn std::fmt::Display) -> Error {
         Error::ConnectionLoss { cause: self.cause(cause) }
     }

@@ -1,7 +1,7 @@
-//! Single requests, and what their failures say.
+//! Sends ZooKeeper requests and classifies their failures by whether they may have been applied.
 //!
-//! What matters of a failure is whether the request may have been carried out. The client library does not send a request
-//! twice; it fails what is under way when a connection ends, and what waits for a connection when it gives the session up.
+//! The client library never resends a request. It fails requests in flight when a connection ends, and queued requests
+//! when it gives up on the session.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,34 +12,31 @@ use super::{convert, zk};
 use crate::coordination::api::Error;
 use crate::coordination::tree::{Change, Outcome, Path, Revision};
 
-/// Between two attempts of the same read.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// A request that is under way on a client.
-pub(super) type Asked<'c, T> = Pin<Box<dyn Future<Output = Result<T, zk::Error>> + Send + 'c>>;
+pub(super) type ResponseFuture<'c, T> = Pin<Box<dyn Future<Output = Result<T, zk::Error>> + Send + 'c>>;
 
-/// What a failure says of its request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
-    /// The tree is such that it cannot be.
+enum FailureKind {
+    /// Rejected because of the tree's state.
     Refused,
-    /// It was not carried out, because the library takes the session for ended.
+    /// Not applied, because the library considers the session ended.
     Unsent,
-    /// The service did not carry it out, for a reason that is not in the tree.
+    /// Rejected for another reason, such as an ACL or a quota.
     Declined,
-    /// It was sent, and nobody knows.
+    /// Sent, with an unknown outcome.
     Unknown,
 }
 
-impl Fate {
-    fn of(error: &zk::Error) -> Fate {
+impl FailureKind {
+    fn of(error: &zk::Error) -> FailureKind {
         match error {
             zk::Error::NoNode
             | zk::Error::NodeExists
             | zk::Error::BadVersion
             | zk::Error::NotEmpty
-            | zk::Error::NoChildrenForEphemerals => Fate::Refused,
-            zk::Error::SessionExpired | zk::Error::ClientClosed | zk::Error::AuthFailed => Fate::Unsent,
+            | zk::Error::NoChildrenForEphemerals => FailureKind::Refused,
+            zk::Error::SessionExpired | zk::Error::ClientClosed | zk::Error::AuthFailed => FailureKind::Unsent,
             zk::Error::NoAuth
             | zk::Error::InvalidAcl
             | zk::Error::BadArguments(_)
@@ -47,19 +44,17 @@ impl Fate {
             | zk::Error::QuotaExceeded
             | zk::Error::Throttled
             | zk::Error::MarshallingError
-            | zk::Error::Unimplemented => Fate::Declined,
-            _ => Fate::Unknown,
+            | zk::Error::Unimplemented => FailureKind::Declined,
+            _ => FailureKind::Unknown,
         }
     }
 }
 
-/// Asks until there is an answer, on one connection after the other; for requests that may be made twice.
-///
-/// # Errors
-/// Within, that of a service which looked and refused; else why there is no answer.
+/// Sends an idempotent request, retrying across connections. The inner error is a refusal; the outer one means that
+/// there was no answer.
 pub(super) async fn ask<T>(
     link: &Link,
-    request: impl for<'c> Fn(&'c zk::Client) -> Asked<'c, T>,
+    request: impl for<'c> Fn(&'c zk::Client) -> ResponseFuture<'c, T>,
 ) -> Result<Result<T, zk::Error>, Error> {
     let deadline = tokio::time::Instant::now() + link.patience();
     loop {
@@ -68,28 +63,27 @@ pub(super) async fn ask<T>(
             Ok(answer) => return Ok(Ok(answer)),
             Err(error) => error,
         };
-        match Fate::of(&error) {
-            Fate::Refused => return Ok(Err(error)),
-            Fate::Unsent => {}
-            Fate::Unknown if tokio::time::Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
-            Fate::Declined | Fate::Unknown => return Err(link.ensemble.unreachable(&error)),
+        match FailureKind::of(&error) {
+            FailureKind::Refused => return Ok(Err(error)),
+            FailureKind::Unsent => {}
+            FailureKind::Unknown if tokio::time::Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
+            FailureKind::Declined | FailureKind::Unknown => return Err(link.ensemble.unreachable(&error)),
         }
     }
 }
 
-/// A write that changes nothing: when it is answered, a majority has committed it, and the server that the client is
-/// connected to has applied everything before it.
+/// Commits a no-op write. On success, the client's server has applied every earlier write.
 pub(super) async fn commit_nothing(client: &zk::Client) -> Result<(), zk::Error> {
     let mut writer = client.new_multi_writer();
     writer.add_check_version("/", -1)?;
     match writer.commit().await {
-        // One that fails is committed like one that does not.
+        // A failed check is committed too.
         Ok(_) | Err(zk::MultiWriteError::OperationFailed { source: zk::Error::NoNode, .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Makes all changes or none; answers what came of each, and the newest revision that this tells of.
+/// Applies the changes atomically, and returns their outcomes and the newest revision that the reply reveals.
 pub(super) async fn write(link: &Link, changes: &[Change]) -> Result<(Vec<Outcome>, Revision), Error> {
     loop {
         let client = link.client().await?;
@@ -107,16 +101,16 @@ pub(super) async fn write(link: &Link, changes: &[Change]) -> Result<(Vec<Outcom
                 Err(zk::MultiWriteError::RequestFailed { source }) => (None, source),
             },
         };
-        match Fate::of(&error) {
-            Fate::Refused => {
+        match FailureKind::of(&error) {
+            FailureKind::Refused => {
                 let refused = index.and_then(|index| changes.get(index));
                 let refusal =
                     refused.and_then(|change| convert::impossible(change).or_else(|| convert::refusal(change, &error)));
                 return Err(refusal.map_or_else(|| link.ensemble.unreachable(&error), Error::Refused));
             }
-            Fate::Unsent => {}
-            Fate::Declined => return Err(link.ensemble.unreachable(&error)),
-            Fate::Unknown => return Err(Error::OutcomeUnknown { cause: link.ensemble.cause(&error) }),
+            FailureKind::Unsent => {}
+            FailureKind::Declined => return Err(link.ensemble.unreachable(&error)),
+            FailureKind::Unknown => return Err(Error::OutcomeUnknown { cause: link.ensemble.cause(&error) }),
         }
     }
 }
@@ -145,7 +139,7 @@ async fn change_all(client: &zk::Client, changes: &[Change]) -> Result<(Vec<Outc
     let mut writer = client.new_multi_writer();
     for change in changes {
         if convert::impossible(change).is_some() {
-            // Fails in its place, so that the refusal of a change before it comes first.
+            // Fail at this position, so that an earlier change's refusal takes precedence.
             writer.add_check_version("/", convert::NO_VERSION)?;
             continue;
         }
@@ -174,14 +168,14 @@ async fn change_all(client: &zk::Client, changes: &[Change]) -> Result<(Vec<Outc
             (_, zk::MultiWriteResult::SetData { stat }) => Outcome::Set(convert::stat(&stat)),
             (_, zk::MultiWriteResult::Delete) => Outcome::Deleted,
             (_, zk::MultiWriteResult::Check) => Outcome::Checked,
-            (_, other) => return Err(zk::Error::UnexpectedError(format!("a strange result: {other:?}")).into()),
+            (_, other) => return Err(zk::Error::UnexpectedError(format!("unexpected multi result: {other:?}")).into()),
         });
     }
     Ok((outcomes, written))
 }
 
-/// The revision of a write of several steps. Older servers, 3.8.0 among them, tell it only of nodes that were set (ZOOKEEPER-4026); it is read
-/// off a node that was made, unless somebody has deleted all of them since: then it stays unknown, 0.
+/// The revision of a `multi`. Older servers, including 3.8.0, report it only for set operations (ZOOKEEPER-4026). It is
+/// then read from a created znode, and is 0 if all of those have been deleted.
 async fn revision_of(client: &zk::Client, results: &[zk::MultiWriteResult]) -> Revision {
     for result in results {
         if let zk::MultiWriteResult::Create { stat, .. } | zk::MultiWriteResult::SetData { stat } = result
@@ -200,7 +194,6 @@ async fn revision_of(client: &zk::Client, results: &[zk::MultiWriteResult]) -> R
     Revision::default()
 }
 
-/// The path of a node that ZooKeeper has named.
 fn named(path: &str) -> Result<Path, zk::Error> {
-    path.parse().map_err(|error| zk::Error::UnexpectedError(format!("a node was made whose path is none: {error}")))
+    path.parse().map_err(|error| zk::Error::UnexpectedError(format!("created znode has an invalid path: {error}")))
 }

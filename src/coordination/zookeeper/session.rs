@@ -1,4 +1,4 @@
-//! A session with ZooKeeper, as its holder sees it.
+//! The [`Session`] implementation for ZooKeeper.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 use super::link::Link;
-use super::renewal::{Life, Moment, Touch};
+use super::renewal::{Liveness, Moment, Touch};
 use super::watch::ZooKeeperWatch;
 use super::{convert, request, zk};
 use crate::coordination::api::{Answer, Error, Read, Session, SessionState, Watch};
@@ -16,16 +16,16 @@ use crate::coordination::watch::Watched;
 
 pub(super) struct ZooKeeperSession {
     link: Link,
-    life: Life,
-    /// The newest revision that an answer told of, and so one that every later read contains.
+    liveness: Liveness,
+    /// The newest revision in any reply, which every later read includes.
     seen: AtomicU64,
 }
 
 impl ZooKeeperSession {
-    /// The session that was opened by a call at this moment.
+    /// `opened` is the time of the call that opened the session.
     pub(super) fn new(link: Link, opened: Moment) -> ZooKeeperSession {
-        let life = Life::new(link.timeout, opened);
-        ZooKeeperSession { link, life, seen: AtomicU64::new(0) }
+        let liveness = Liveness::new(link.timeout, opened);
+        ZooKeeperSession { link, liveness, seen: AtomicU64::new(0) }
     }
 
     async fn write(&self, changes: &[Change]) -> Result<Vec<Outcome>, Error> {
@@ -34,11 +34,11 @@ impl ZooKeeperSession {
         Ok(outcomes)
     }
 
-    /// Reads something that has a stat, or is not there.
+    /// Reads a value with its metadata; the value is `None` if the znode does not exist.
     async fn read<T>(
         &self,
         path: &Path,
-        ask: impl for<'c> Fn(&'c zk::Client) -> request::Asked<'c, (T, zk::Stat)>,
+        ask: impl for<'c> Fn(&'c zk::Client) -> request::ResponseFuture<'c, (T, zk::Stat)>,
     ) -> Result<Read<Option<(T, Stat)>>, Error> {
         let before = Revision(self.seen.load(Ordering::Relaxed));
         match request::ask(&self.link, ask).await? {
@@ -48,7 +48,7 @@ impl ZooKeeperSession {
                 Ok(Read { value: Some((value, convert::stat(&stat))), revision })
             }
             Err(zk::Error::NoNode) => Ok(Read { value: None, revision: before }),
-            Err(error) => Err(self.link.ensemble.unreachable(&format!("{error}, when {path} was read"))),
+            Err(error) => Err(self.link.ensemble.unreachable(&format!("reading {path}: {error}"))),
         }
     }
 
@@ -62,7 +62,7 @@ impl ZooKeeperSession {
     }
 }
 
-/// What was read of a node that must be there.
+/// Converts a missing znode into a refusal.
 fn present<T, U>(read: Read<Option<(T, Stat)>>, path: &Path, of: impl FnOnce(T, Stat) -> U) -> Result<Read<U>, Error> {
     let (value, stat) = read.value.ok_or_else(|| Refusal::NoNode { path: path.clone() })?;
     Ok(Read { value: of(value, stat), revision: read.revision })
@@ -86,11 +86,11 @@ impl Session for ZooKeeperSession {
             let called = clock::since_boot();
             self.commit_nothing().await?;
             let touch = Touch { called, answered: clock::since_boot() };
-            while let Some(unproven) = self.life.to_prove(touch) {
-                let comes = unproven.has_come(self.link.timeout);
+            while let Some(unproven) = self.liveness.to_prove(touch) {
+                let comes = unproven.delivered_by(self.link.timeout);
                 tokio::time::sleep(comes.saturating_sub(clock::since_boot())).await;
                 self.commit_nothing().await?;
-                self.life.proven(unproven);
+                self.liveness.proven(unproven);
             }
             Ok(())
         })
@@ -99,7 +99,7 @@ impl Session for ZooKeeperSession {
     fn close(&self) -> Answer<'_, ()> {
         Box::pin(async {
             let (reply, closed) = oneshot::channel();
-            // A keeper that is gone has seen the session end.
+            // The keeper exits only after the session has ended.
             self.link.closing.send(reply).await.map_err(|_| Error::SessionExpired)?;
             closed.await.unwrap_or(Err(Error::SessionExpired))
         })
@@ -134,7 +134,7 @@ impl Session for ZooKeeperSession {
         Box::pin(async move {
             let read = self.read(&path, |client| Box::pin(client.get_children(path.as_str()))).await?;
             present(read, &path, |mut names: Vec<String>, stat| {
-                // ZooKeeper lists them as they come.
+                // ZooKeeper returns children in no particular order.
                 names.sort_unstable();
                 Listing { names, stat }
             })

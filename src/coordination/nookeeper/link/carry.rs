@@ -1,4 +1,4 @@
-//! Many calls on one connection.
+//! Multiplexes requests over one connection.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,41 +9,39 @@ use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::dial::Wire;
-use super::{CallError, Envelope, IDLE, LIMITS, Waiting};
+use super::dial::Connection;
+use super::{CallError, Envelope, IDLE, LIMITS, QueuedCall};
 use crate::coordination::nookeeper::timing::Timing;
 use crate::wire::frame::{self, FrameReader};
 use crate::wire::net::Stream;
 
-/// Calls that are written at once.
+/// The most requests per socket write.
 const BATCH: usize = 32;
-/// Calls that wait for an answer, those whose callers have given up included; more are refused.
+/// The limit on requests in flight, including cancelled ones. Further ones are refused.
 const SENT_MAX: usize = 4096;
-/// Parts of the time of silence after which a peer is taken for dead: it is counted in our own beats, so that a replica that
-/// was stopped for a while does not blame the others for it.
+/// The silence timeout is counted in this many local ticks, so that a paused process does not declare its peers dead.
 const BEATS: u32 = 4;
 
-/// The calls that were sent and have no answer.
 #[derive(Default)]
-struct Sent(Mutex<BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>>);
+struct InFlightCalls(Mutex<BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>>);
 
-impl Sent {
-    /// Nothing under this lock can panic half-way.
+impl InFlightCalls {
+    /// Ignores poisoning: nothing under this lock can panic mid-update.
     fn calls(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Carries calls until nobody has called for a while; an error if the connection broke before.
+/// Serves `calls` until the link is idle. Returns an error if the connection fails.
 pub(super) async fn carry(
-    (mut reader, mut write): Wire,
-    first: Waiting,
-    calls: &mut mpsc::Receiver<Waiting>,
+    (mut reader, mut write): Connection,
+    first: QueuedCall,
+    calls: &mut mpsc::Receiver<QueuedCall>,
     heard: &watch::Sender<Option<Instant>>,
     timing: &Timing,
 ) -> io::Result<()> {
     heard.send_replace(Some(Instant::now()));
-    let sent = Sent::default();
+    let sent = InFlightCalls::default();
     let ended = tokio::select! {
         biased;
         result = receive(&mut reader, &sent, heard) => result,
@@ -59,7 +57,7 @@ pub(super) async fn carry(
 
 async fn receive(
     reader: &mut FrameReader<ReadHalf<Stream>>,
-    sent: &Sent,
+    sent: &InFlightCalls,
     heard: &watch::Sender<Option<Instant>>,
 ) -> io::Result<()> {
     let mut messages = vec![];
@@ -68,28 +66,27 @@ async fn receive(
         for message in messages.drain(..) {
             let Envelope { call, body } = frame::decode(&message)?;
             if let Some(answer) = sent.calls().remove(&call) {
-                // Who has given up needs no answer.
                 let _ = answer.send(Ok(body));
             }
         }
     }
-    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other replica"))
+    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed by the peer"))
 }
 
 async fn send(
     write: &mut WriteHalf<Stream>,
-    first: Waiting,
-    calls: &mut mpsc::Receiver<Waiting>,
-    sent: &Sent,
+    first: QueuedCall,
+    calls: &mut mpsc::Receiver<QueuedCall>,
+    sent: &InFlightCalls,
 ) -> io::Result<()> {
     let (mut number, mut out, mut batch) = (0, BytesMut::new(), vec![first]);
     loop {
         for call in batch.drain(..).filter(|call| !call.answer.is_closed()) {
             if sent.calls().len() >= SENT_MAX {
-                call.refuse("too many calls wait for an answer");
+                call.refuse("too many requests in flight");
                 continue;
             }
-            let Waiting { body, answer } = call;
+            let QueuedCall { body, answer } = call;
             number += 1;
             sent.calls().insert(number, answer);
             frame::encode(&Envelope { call: number, body }, LIMITS.frame_bytes_max, &mut out);
@@ -98,7 +95,7 @@ async fn send(
         write.flush().await?;
         match timeout(IDLE, calls.recv_many(&mut batch, BATCH)).await {
             Ok(1..) => (),
-            // Nobody is left who could call.
+            // All senders are gone.
             Ok(0) => return Ok(()),
             Err(_) if sent.calls().is_empty() => return Ok(()),
             Err(_) => (),
@@ -106,9 +103,9 @@ async fn send(
     }
 }
 
-/// Returns when calls wait and nothing was heard for the time of silence. Calls whose callers have given up count as well:
-/// a living peer answers them all.
-async fn watch_over(sent: &Sent, heard: &watch::Sender<Option<Instant>>, timing: &Timing) -> io::Error {
+/// Returns when requests are in flight and nothing has been received for the silence timeout. Cancelled requests count,
+/// because a live peer answers them too.
+async fn watch_over(sent: &InFlightCalls, heard: &watch::Sender<Option<Instant>>, timing: &Timing) -> io::Error {
     let mut beats = tokio::time::interval(timing.silence() / BEATS);
     beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut silent, mut oldest, mut last_heard) = (0, None, None);
@@ -118,7 +115,7 @@ async fn watch_over(sent: &Sent, heard: &watch::Sender<Option<Instant>>, timing:
         silent = if waits.is_some() && waits == oldest && heard == last_heard { silent + 1 } else { 0 };
         (oldest, last_heard) = (waits, heard);
         if silent >= BEATS {
-            let message = format!("silent for {} ms while calls wait", timing.silence().as_millis());
+            let message = format!("no response for {} ms", timing.silence().as_millis());
             return io::Error::new(io::ErrorKind::TimedOut, message);
         }
     }

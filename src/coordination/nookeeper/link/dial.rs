@@ -1,4 +1,4 @@
-//! The calling end of a link: dial, greet, carry until it breaks, pause, dial again.
+//! The client end of a link: connecting, the handshake, and reconnecting with backoff.
 
 use std::io;
 use std::sync::Arc;
@@ -10,35 +10,34 @@ use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{CallError, Common, IDLE, LIMITS, Waiting, carry};
+use super::{CallError, IDLE, LIMITS, LinkContext, QueuedCall, carry};
 use crate::coordination::nookeeper::types::RaftId;
 use crate::wire::dial::{DialError, dial};
 use crate::wire::frame::FrameReader;
 use crate::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use crate::wire::net::Stream;
 
-/// First pause after a failure; each further one is twice as long.
+/// The initial backoff, which doubles after each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
-/// Longest pause: a peer that comes back is to be heard before the next election.
+/// The maximum backoff, short enough to reach a restarted peer before the next election.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-pub(super) type Wire = (FrameReader<ReadHalf<Stream>>, WriteHalf<Stream>);
+pub(super) type Connection = (FrameReader<ReadHalf<Stream>>, WriteHalf<Stream>);
 
-/// Keeps one link.
 pub(super) struct Dialer {
     pub to: RaftId,
-    /// Where it may be.
+    /// The peer's candidate addresses.
     pub places: watch::Receiver<Vec<String>>,
-    /// Where it was reached last.
+    /// The address that last worked.
     pub last: Option<String>,
-    pub common: Arc<Common>,
+    pub common: Arc<LinkContext>,
     pub heard: watch::Sender<Option<Instant>>,
     pub rng: StdRng,
 }
 
 impl Dialer {
-    /// Runs until the replica stops or nobody has called for a while.
-    pub async fn run(mut self, mut calls: mpsc::Receiver<Waiting>) {
+    /// Runs until the replica stops or the link is idle.
+    pub async fn run(mut self, mut calls: mpsc::Receiver<QueuedCall>) {
         let mut stop = self.common.stop.clone();
         tokio::select! {
             biased;
@@ -46,12 +45,12 @@ impl Dialer {
             () = self.keep(&mut calls) => (),
         }
         calls.close();
-        refuse_all(&mut calls, "the link has ended");
+        refuse_all(&mut calls, "the link is closed");
     }
 
-    async fn keep(&mut self, calls: &mut mpsc::Receiver<Waiting>) {
+    async fn keep(&mut self, calls: &mut mpsc::Receiver<QueuedCall>) {
         let mut pause = PAUSE_MIN;
-        // Dialled only for a call: who has nothing to ask keeps no connection.
+        // Connect only on demand.
         while let Ok(Some(first)) = timeout(IDLE, calls.recv()).await {
             let reason = match self.dial().await {
                 Ok(wire) => {
@@ -75,8 +74,8 @@ impl Dialer {
         }
     }
 
-    /// Waits before the next attempt, unless the peer has moved, and refuses what is called meanwhile.
-    async fn pause(&mut self, calls: &mut mpsc::Receiver<Waiting>, pause: Duration, reason: &str) {
+    /// Waits for the backoff or for an address change, and refuses requests meanwhile.
+    async fn pause(&mut self, calls: &mut mpsc::Receiver<QueuedCall>, pause: Duration, reason: &str) {
         let until = Instant::now() + pause.mul_f64(self.rng.random_range(0.5..1.0));
         loop {
             tokio::select! {
@@ -91,8 +90,8 @@ impl Dialer {
         }
     }
 
-    /// Looks for it at one place after the other.
-    async fn dial(&mut self) -> Result<Wire, String> {
+    /// Tries each candidate address, starting with the one that last worked.
+    async fn dial(&mut self) -> Result<Connection, String> {
         let mut places = self.places.borrow_and_update().clone();
         places.sort_by_key(|place| Some(place) != self.last.as_ref());
         let mut failures = vec![];
@@ -108,8 +107,8 @@ impl Dialer {
         Err(failures.join("; "))
     }
 
-    async fn dial_at(&self, address: &str) -> io::Result<Wire> {
-        let Common { cluster, keeper, timing, transport, .. } = &*self.common;
+    async fn dial_at(&self, address: &str) -> io::Result<Connection> {
+        let LinkContext { cluster, keeper, timing, transport, .. } = &*self.common;
         let hello = Hello::new(cluster.clone(), Role::Keeper(keeper.borrow().clone()));
         match dial(address, &hello, timing.connect_timeout(), transport).await {
             Ok((Welcome::Keeper { keeper, .. }, stream)) => {
@@ -117,7 +116,7 @@ impl Dialer {
                 let (read, write) = split(stream);
                 Ok((FrameReader::new(read, LIMITS), write))
             }
-            Ok(_) => Err(io::Error::other("it answers as to an application")),
+            Ok(_) => Err(io::Error::other("the peer replied with a client handshake")),
             Err(error) => {
                 if let DialError::Refused(refusal) = &error {
                     self.note(address, refusal);
@@ -127,24 +126,24 @@ impl Dialer {
         }
     }
 
-    /// Whoever answers must be the store that was called: what one store promised binds no other one.
+    /// Verifies that the peer is the intended store, since a store's Raft promises bind no other store.
     fn judge(&self, keeper: &Keeper) -> io::Result<()> {
         let answers = RaftId { generation: keeper.generation, store: keeper.start.store };
         if answers != self.to {
-            return Err(io::Error::other(format!("{answers} answers there")));
+            return Err(io::Error::other(format!("reached a different replica, {answers}")));
         }
         (self.common.judge)(keeper).map_err(io::Error::other)
     }
 
-    /// Keeps a refusal that no further attempt will change. That the caller is a copy is told each time: it shows only by being
-    /// said again and again, since the links of an earlier start may look like an original.
+    /// Publishes a permanent refusal. `Cloned` is published every time: stale links of an earlier start can look like
+    /// an original, so only repetition confirms it.
     fn note(&self, address: &str, refusal: &Refusal) {
         use Refusal::{Cloned, OtherCluster, Recovered, RolledBack};
         if matches!(refusal, RolledBack { .. } | Cloned { .. } | OtherCluster { .. } | Recovered { .. }) {
             self.common.refused.send_if_modified(|known| {
                 let is_new = known.as_ref() != Some(refusal);
                 if is_new {
-                    log::error!("{address}, where {} should be, refuses this store: {refusal}", self.to);
+                    log::error!("{address} (expected replica {}) rejected this store: {refusal}", self.to);
                     *known = Some(refusal.clone());
                 }
                 is_new || matches!(refusal, Cloned { .. })
@@ -153,15 +152,14 @@ impl Dialer {
     }
 }
 
-fn refuse_all(calls: &mut mpsc::Receiver<Waiting>, reason: &str) {
+fn refuse_all(calls: &mut mpsc::Receiver<QueuedCall>, reason: &str) {
     while let Ok(call) = calls.try_recv() {
         call.refuse(reason);
     }
 }
 
-impl Waiting {
+impl QueuedCall {
     pub(super) fn refuse(self, reason: &str) {
-        // Who has given up needs no answer.
         let _ = self.answer.send(Err(CallError::NotSent(reason.into())));
     }
 }

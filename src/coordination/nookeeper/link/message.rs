@@ -1,4 +1,4 @@
-//! What replicas ask each other, and the answers.
+//! The messages between Nookeeper replicas. Variant names and field order are part of the wire format.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotResponse, VoteRequest, VoteResponse};
@@ -10,100 +10,73 @@ use crate::coordination::nookeeper::types::{Endpoint, RaftId, Types};
 use crate::coordination::state::{Action, Reply};
 use crate::wire::frame::{self, FrameError};
 
-/// A question to another replica.
 #[derive(Serialize, Deserialize)]
 pub(in crate::coordination::nookeeper) enum Call {
-    /// From the Raft crate to its peer.
     Raft(RaftCall),
-    /// To the leader, from a user of another replica. Lost, the outcome is unknown; sent again to whoever leads, it is
-    /// carried out once.
-    Ask(Ask),
+    /// A client request forwarded to the leader. If it is lost, the outcome is unknown; a resent write is applied once.
+    Ask(LeaderRequest),
 }
 
-/// What the replicas' Raft asks.
+/// A Raft RPC. openraft retries lost ones.
 #[derive(Serialize, Deserialize)]
 pub(in crate::coordination::nookeeper) enum RaftCall {
-    /// From the leader: entries of the log, or none as a sign of life. Lost, the leader sends it again.
+    /// Log entries, or a heartbeat if there are none.
     Append(AppendEntriesRequest<Types>),
-    /// From a candidate. Lost, it asks again in its next election.
     Vote(VoteRequest<RaftId>),
-    /// From the leader: a piece of a snapshot. Lost, the piece is sent again, or the whole.
-    Snapshot(Piece),
+    Snapshot(SnapshotChunk),
 }
 
-/// What only a leader can answer.
+/// A request that only the leader can serve.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) enum Ask {
-    /// Carry this out.
+pub(in crate::coordination::nookeeper) enum LeaderRequest {
+    /// Appends a command to the log.
     Act(Action),
-    /// How long is the log that a read must have seen?
+    /// Asks for the log index that a linearizable read must wait for.
     ReadIndex,
 }
 
-/// A piece of a snapshot.
 #[derive(Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) struct Piece {
-    /// The leader's.
+pub(in crate::coordination::nookeeper) struct SnapshotChunk {
     pub vote: Vote<RaftId>,
-    /// Of which snapshot.
     pub meta: SnapshotMeta<RaftId, Endpoint>,
-    /// Where in it.
+    /// The byte offset within the snapshot.
     pub offset: u64,
-    /// The bytes.
     #[serde(with = "crate::core::blob")]
     pub data: Bytes,
-    /// Whether it is the last one.
+    /// Whether this is the last chunk.
     pub done: bool,
 }
 
-/// The answer to a [`Call`]. A replica whose Raft has failed answers [`Answer::Failed`] to any.
+/// The response to a [`Call`]. A replica whose Raft has failed responds to any RPC with [`Answer::Failed`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::coordination::nookeeper) enum Answer {
-    /// To [`RaftCall::Append`].
     Append(AppendEntriesResponse<RaftId>),
-    /// To [`RaftCall::Vote`].
     Vote(VoteResponse<RaftId>),
-    /// To [`RaftCall::Snapshot`].
     Snapshot(InstallSnapshotResponse<RaftId>),
-    /// To [`RaftCall::Snapshot`]: this piece does not fit what came before; begin again.
+    /// The chunk does not continue the previous ones, so the transfer must restart.
     SnapshotMismatch(openraft::error::SnapshotMismatch),
-    /// To [`Call::Ask`].
-    Told(Told),
-    /// The replica takes part no more, or not yet.
+    /// The response to [`Call::Ask`].
+    Told(LeaderReply),
+    /// The replica has stopped or is not ready.
     Failed {
-        /// Why.
         cause: String,
     },
 }
 
-/// What a leader says to an [`Ask`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) enum Told {
-    /// It was carried out. A replica that applied this much of the log shows it.
-    Done {
-        /// The index of an entry of the log.
-        index: u64,
-        /// What it came to; of a read index, nothing.
-        reply: Reply,
-    },
-    /// Surely not carried out: another one leads, or nobody, or this one has too much to do.
-    Refused {
-        /// Why.
-        cause: String,
-    },
-    /// It may be carried out, or not.
-    Lost {
-        /// Why.
-        cause: String,
-    },
+pub(in crate::coordination::nookeeper) enum LeaderReply {
+    /// The request was applied, and is visible on any replica that has applied `index`.
+    Done { index: u64, reply: Reply },
+    /// The request was not applied: this replica is not the leader, or is overloaded.
+    Refused { cause: String },
+    /// The outcome is unknown.
+    Lost { cause: String },
 }
 
-/// A message as bytes.
 pub(in crate::coordination::nookeeper) fn encode<T: Serialize>(message: &T) -> Bytes {
     rmp_serde::to_vec(message).expect("messages serialize into memory").into()
 }
 
-/// A message from bytes.
 pub(in crate::coordination::nookeeper) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, FrameError> {
     frame::decode(bytes)
 }

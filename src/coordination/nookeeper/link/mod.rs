@@ -1,16 +1,15 @@
-//! Coordination links: how a replica calls another.
+//! RPC links between Nookeeper replicas.
 //!
-//! There is one TCP connection for each peer and direction, apart from all data. Who has something to ask dials
-//! ([`dial`]), and many calls share the connection, told apart by a number ([`carry`]); the other side answers each when
-//! it can ([`serve`]). What is asked and answered is [`message`]'s matter: here it is bytes.
+//! Each peer and direction has one TCP connection, separate from data traffic. The caller connects on demand ([`dial`])
+//! and multiplexes numbered requests over it ([`carry`]); the peer responds in any order ([`serve`]). Payloads are
+//! opaque here and defined in [`message`].
 //!
-//! A call that fails says whether the peer may have seen it. Failing fast is the rule: while a peer cannot be reached, and
-//! during the pause before it is dialled again, calls are refused at once instead of piling up. A connection on which calls
-//! wait while nothing is heard is closed and dialled anew, since a network that lost a connection's bytes may never say so.
-//! A link that nobody uses for a while ends, and begins again with the next call.
+//! A failed call reports whether the peer may have received it. Calls fail fast while a peer is unreachable or in
+//! backoff. A connection that is silent while requests are in flight is replaced, because TCP may never report the
+//! loss. An idle link is closed, and reopened by the next call.
 //!
-//! A peer is a store, not an address: whoever answers the dial says who it is, and another store than the one called, or one
-//! that this replica judges not to belong here, is told nothing.
+//! A peer is identified by its store, not its address. No request is sent unless the handshake shows the intended store
+//! and the store passes this replica's checks.
 
 mod carry;
 mod dial;
@@ -38,97 +37,92 @@ use crate::wire::frame::FrameLimits;
 use crate::wire::handshake::{Keeper, Refusal};
 use crate::wire::tls::Transport;
 
-/// What a link may carry: an entry of the log, and whatever comes with it.
+/// Large enough for a log entry and its envelope.
 const LIMITS: FrameLimits = FrameLimits { frame_bytes_max: 1 << 20, message_bytes_max: 64 << 20 };
-/// Calls that wait to be sent to one peer; more are refused.
+/// The limit on queued requests per peer. Further ones are refused.
 const QUEUE_MAX: usize = 1024;
-/// A link that carries nothing for so long ends.
+/// A link is closed after this long without traffic.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Stores that are kept in mind for where they called from.
+/// The limit on remembered caller addresses.
 const MET_MAX: usize = 4096;
 
-/// A call or an answer on its way.
+/// A request or response on the wire.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Envelope {
-    /// Which call of this connection.
+    /// The request number within the connection.
     call: u64,
     #[serde(with = "crate::core::blob")]
     body: Bytes,
 }
 
-/// Why a call has no answer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum CallError {
-    /// The peer has not seen it, and never will.
+    /// The peer has not received the request and never will.
     #[error("{0}")]
     NotSent(String),
-    /// The peer may have seen it.
+    /// The peer may have received the request.
     #[error("{0}")]
     Lost(String),
 }
 
-/// A call that waits to be sent.
-struct Waiting {
+struct QueuedCall {
     body: Bytes,
     answer: oneshot::Sender<Result<Bytes, CallError>>,
 }
 
-/// What all links of a replica share.
-pub(super) struct Common {
+/// The state that all of a replica's links share.
+pub(super) struct LinkContext {
     pub own: RaftId,
     pub judge: Judge,
     pub timing: Timing,
-    /// Where nodes are by the configuration, by their numbers.
+    /// The configured addresses, by node ID.
     pub listed: BTreeMap<u32, String>,
-    /// Where the links run.
     pub runtime: Handle,
     pub seed: u64,
-    /// What this replica says of itself.
+    /// This replica's identity in handshakes.
     pub keeper: watch::Sender<Keeper>,
-    /// A peer's refusal that no further attempt will change.
+    /// The latest permanent refusal from a peer.
     pub refused: watch::Sender<Option<Refusal>>,
-    /// How others are called, and the name of their cluster.
     pub transport: Transport,
     pub cluster: Option<String>,
-    /// Turns true when all is to end.
+    /// Becomes true at shutdown.
     pub stop: watch::Receiver<bool>,
 }
 
-/// All links of a replica.
 pub(super) struct Links {
-    common: Arc<Common>,
+    common: Arc<LinkContext>,
     peers: Mutex<Peers>,
 }
 
 #[derive(Default)]
 struct Peers {
     links: BTreeMap<RaftId, Link>,
-    /// Where stores are by the latest word, which may be newer than Raft's.
+    /// The addresses from the roster, which may be newer than Raft's.
     known: BTreeMap<StoreId, Endpoint>,
-    /// Where they said that they are when they called. The service may not know yet: without them it has no majority to be told by.
+    /// The addresses that callers advertised. The registry may lack them, since updating it needs a majority.
     met: BTreeMap<StoreId, String>,
 }
 
-/// The near end of a link.
+/// The local handle to a link's task.
 #[derive(Clone)]
 struct Link {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<QueuedCall>,
     places: watch::Sender<Vec<String>>,
     heard: watch::Receiver<Option<Instant>>,
 }
 
 impl Links {
-    pub fn new(common: Common) -> Links {
+    pub fn new(common: LinkContext) -> Links {
         Links { common: Arc::new(common), peers: Mutex::default() }
     }
 
-    /// What is said of this replica at the next greeting.
+    /// Sets the identity for future handshakes.
     pub fn set_keeper(&self, keeper: Keeper) {
         self.common.keeper.send_replace(keeper);
     }
 
-    /// Learns where stores are.
+    /// Updates the peers' addresses.
     pub fn set_roster(&self, roster: &Roster) {
         let mut peers = self.peers();
         peers.known = roster.members.clone();
@@ -139,7 +133,7 @@ impl Links {
         }
     }
 
-    /// A store has called, and says where it is.
+    /// Records the address that an incoming caller advertised.
     pub fn meet(&self, caller: &Keeper) {
         let mut peers = self.peers();
         if !caller.address.is_empty() && peers.met.len() < MET_MAX {
@@ -147,25 +141,25 @@ impl Links {
         }
     }
 
-    /// Calls a peer and waits for its answer; `endpoint` is where Raft says that it is. May be dropped at any time.
+    /// Sends a request and waits for the response. `endpoint` is the peer's address according to Raft. Cancel-safe.
     pub async fn call(&self, to: RaftId, endpoint: &Endpoint, body: Bytes) -> Result<Bytes, CallError> {
         if body.len() > LIMITS.message_bytes_max as usize {
-            return Err(CallError::NotSent(format!("a message of {} bytes", body.len())));
+            return Err(CallError::NotSent(format!("a message of {} bytes exceeds the size limit", body.len())));
         }
         let (answer, answered) = oneshot::channel();
         let link = self.link(to, endpoint);
-        if link.queue.try_send(Waiting { body, answer }).is_err() {
-            return Err(CallError::NotSent(format!("{QUEUE_MAX} calls wait already, or the link is closing")));
+        if link.queue.try_send(QueuedCall { body, answer }).is_err() {
+            return Err(CallError::NotSent(format!("{QUEUE_MAX} requests are already queued, or the link is closing")));
         }
-        answered.await.unwrap_or_else(|_| Err(CallError::Lost("the link has ended".into())))
+        answered.await.unwrap_or_else(|_| Err(CallError::Lost("the link is closed".into())))
     }
 
-    /// When a peer was last heard on the link that leads to it.
+    /// The time of the last response on the link to a peer.
     pub fn heard(&self, from: RaftId) -> Option<Instant> {
         self.peers().links.get(&from).and_then(|link| *link.heard.borrow())
     }
 
-    /// Whether a peer was heard so lately that it is taken to live.
+    /// Whether the peer has responded within the silence timeout.
     pub fn is_live(&self, peer: RaftId) -> bool {
         peer == self.common.own || self.heard(peer).is_some_and(|at| at.elapsed() < self.common.timing.silence())
     }
@@ -194,15 +188,15 @@ impl Links {
         Link { queue, places, heard }
     }
 
-    /// Nothing under this lock can panic half-way.
+    /// Ignores poisoning: nothing under this lock can panic mid-update.
     fn peers(&self) -> MutexGuard<'_, Peers> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Peers {
-    /// Where a store may be, the likeliest place first. Whoever answers there says which store it is, so a wrong one does no harm, and one is
-    /// found again that all others have lost sight of.
+    /// A store's candidate addresses, most likely first. The handshake identifies the store, so a wrong address is
+    /// harmless.
     fn places(&self, store: StoreId, endpoint: &Endpoint, listed: &BTreeMap<u32, String>) -> Vec<String> {
         let Endpoint { node, address } = self.known.get(&store).unwrap_or(endpoint);
         let mut places: Vec<String> = vec![];

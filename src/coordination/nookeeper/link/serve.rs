@@ -1,4 +1,4 @@
-//! The answering end of a link.
+//! The server end of a link.
 
 use std::future::Future;
 use std::io;
@@ -13,13 +13,13 @@ use super::{Envelope, IDLE, LIMITS};
 use crate::wire::frame::{self, FrameReader};
 use crate::wire::net::Stream;
 
-/// Calls of one connection that are answered at the same time. While there are more, nothing is read from it.
+/// The limit on concurrent requests per connection. Reading pauses at the limit.
 const AT_ONCE_MAX: usize = 1024;
-/// Answers that wait to be written.
+/// The limit on responses waiting to be written.
 const ANSWERS_MAX: usize = 256;
 
-/// Answers the calls of an accepted connection until it ends; each as soon as it can, in any order. A call that `answer`
-/// makes nothing of is malformed and ends the connection.
+/// Serves requests concurrently until the connection ends. `answer` returns `None` for a malformed request, which
+/// closes the connection.
 pub(in crate::coordination::nookeeper) async fn serve<A, F>(stream: Stream, answer: A) -> io::Result<()>
 where
     A: Fn(Bytes) -> F,
@@ -44,18 +44,18 @@ where
     F: Future<Output = Option<Bytes>> + Send + 'static,
 {
     let mut messages = vec![];
-    // They end with the connection: nobody is left who could be answered.
+    // Dropping the set aborts the handlers when the connection ends.
     let mut at_work: JoinSet<io::Result<()>> = JoinSet::new();
     loop {
         tokio::select! {
             biased;
             Some(done) = at_work.join_next() => done.map_err(io::Error::other)??,
-            // The caller ends a link that is idle. If it could not say so, this end must not wait for ever.
+            // The caller closes idle links, but its close may never arrive.
             read = timeout(2 * IDLE, reader.read(&mut messages)), if at_work.len() < AT_ONCE_MAX => match read {
                 Ok(Ok(true)) => (),
                 Ok(Ok(false)) => return Ok(()),
                 Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the caller fell silent")),
+                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "idle timeout")),
             },
         }
         for message in messages.drain(..) {
@@ -63,9 +63,9 @@ where
             let (answer, answers) = (answer(body), answers.clone());
             at_work.spawn(async move {
                 let Some(body) = answer.await else {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a call that cannot be understood"));
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "malformed request"));
                 };
-                // If the writer has ended, so will the reader.
+                // If the writer has exited, the reader will too.
                 let _ = answers.send(Envelope { call, body }).await;
                 Ok(())
             });

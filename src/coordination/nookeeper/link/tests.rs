@@ -18,7 +18,7 @@ fn links_with(
     let (stop, stopped) = watch::channel(false);
     let (refusals, refused) = watch::channel(None);
     let timing = Timing { election_min_ms: 1_000, connect_timeout_ms: 1_000, ..Timing::default() };
-    let links = Links::new(Common {
+    let links = Links::new(LinkContext {
         own: id(1),
         judge,
         listed,
@@ -38,8 +38,7 @@ fn anyone() -> Judge {
     Arc::new(|_| Ok(()))
 }
 
-/// Serves as store 2: answers a call with its own bytes, after as many milliseconds as its first byte says; never if that
-/// is 255.
+/// Serves as store 2, echoing each request after as many milliseconds as its first byte gives; 255 means never.
 async fn echo() -> (Endpoint, JoinHandle<()>) {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -79,15 +78,15 @@ async fn calls_share_a_connection_and_overtake_each_other() {
 }
 
 #[tokio::test]
-async fn another_store_is_told_nothing() {
+async fn no_request_is_sent_to_the_wrong_store() {
     let (links, _stop, _) = links(anyone());
     let (endpoint, _serving) = echo().await;
     let error = links.call(id(3), &endpoint, bytes(0, 1)).await.unwrap_err();
-    assert!(matches!(&error, CallError::NotSent(why) if why.contains("answers there")), "{error:?}");
+    assert!(matches!(&error, CallError::NotSent(why) if why.contains("reached a different replica")), "{error:?}");
 }
 
 #[tokio::test]
-async fn who_answers_is_judged() {
+async fn peer_is_validated() {
     let (links, _stop, refused) = links(Arc::new(|_| Err(Refusal::Recovered { generation: 5 })));
     let (endpoint, _serving) = echo().await;
     let error = links.call(id(2), &endpoint, bytes(0, 1)).await.unwrap_err();
@@ -96,7 +95,7 @@ async fn who_answers_is_judged() {
 }
 
 #[tokio::test]
-async fn a_refusal_for_good_is_told() {
+async fn permanent_refusal_is_published() {
     let (links, _stop, mut refused) = links(anyone());
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint { node: 2, address: listener.local_addr().unwrap().to_string() };
@@ -112,14 +111,14 @@ async fn a_connection_that_falls_silent_is_replaced() {
     let (links, _stop, _) = links(anyone());
     let (endpoint, _serving) = echo().await;
     let lost = links.call(id(2), &endpoint, bytes(255, 1)).await.unwrap_err();
-    assert!(matches!(&lost, CallError::Lost(why) if why.contains("silent")), "{lost:?}");
+    assert!(matches!(&lost, CallError::Lost(why) if why.contains("no response for")), "{lost:?}");
     while links.call(id(2), &endpoint, bytes(0, 1)).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test]
-async fn an_unreachable_peer_is_no_reason_to_wait() {
+async fn calls_to_an_unreachable_peer_fail_fast() {
     let (links, _stop, _) = links(anyone());
     let (endpoint, serving) = echo().await;
     serving.abort();
@@ -128,7 +127,7 @@ async fn an_unreachable_peer_is_no_reason_to_wait() {
         let error = links.call(id(2), &endpoint, bytes(0, 1)).await.unwrap_err();
         assert!(matches!(error, CallError::NotSent(_)), "{error:?}");
     }
-    // It is found where the roster says that it is.
+    // The peer is found at its address in the roster.
     let (moved, _serving) = echo().await;
     links.set_roster(&Roster { members: BTreeMap::from([(id(2).store, moved)]), ..Roster::default() });
     while links.call(id(2), &endpoint, bytes(0, 1)).await.is_err() {
@@ -136,7 +135,7 @@ async fn an_unreachable_peer_is_no_reason_to_wait() {
     }
 }
 
-/// All addresses have changed at once, and there is no majority that could say where anybody is.
+/// All addresses changed at once, so there is no majority to record the new ones.
 #[tokio::test]
 async fn a_store_that_moved_is_looked_for_where_it_may_be() {
     let (lost, gone) = echo().await;

@@ -1,4 +1,4 @@
-//! The file: what stands in which table, and how it is read and written.
+//! The redb schema of a replica's Raft storage.
 //!
 //! | table    | key   | value                                              |
 //! |----------|-------|----------------------------------------------------|
@@ -6,7 +6,7 @@
 //! | `log`    | index | the entry                                          |
 //! | `slots`  | name  | vote, committed, purged, the snapshot and its meta |
 //!
-//! Values are [records](super::record). A change of several tables is one transaction.
+//! Values are [records](super::record). An update of several tables is one transaction.
 
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
@@ -20,20 +20,19 @@ use serde::de::DeserializeOwned;
 use super::record;
 use crate::coordination::nookeeper::types::{Endpoint, RaftId, Types};
 
-/// The form that this program writes; raised when older programs could not read it.
+/// The format version, raised when older releases could not read the file.
 const FORMAT: u64 = 1;
 
 const FORMATS: TableDefinition<(), u64> = TableDefinition::new("format");
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const SLOTS: TableDefinition<&str, &[u8]> = TableDefinition::new("slots");
 
-/// The snapshot itself, as bytes of [`State::snapshot`](crate::coordination::state::State::snapshot).
+/// The slot for the bytes of [`State::snapshot`](crate::coordination::state::State::snapshot).
 const SNAPSHOT: &str = "snapshot";
 
-/// What the Raft crate knows of a snapshot.
 pub type Meta = SnapshotMeta<RaftId, Endpoint>;
 
-/// A place for one value.
+/// A typed key in the `slots` table.
 pub struct Slot<T>(&'static str, PhantomData<fn() -> T>);
 
 impl<T> Slot<T> {
@@ -42,35 +41,21 @@ impl<T> Slot<T> {
     }
 }
 
-/// For whom this replica voted last.
 pub const VOTE: Slot<Vote<RaftId>> = Slot::new("vote");
-/// How far the log was known to be committed. It may be behind after a power failure.
+/// The last entry known to be committed. May lag after a power failure.
 pub const COMMITTED: Slot<Option<LogId<RaftId>>> = Slot::new("committed");
-/// The last entry that was removed from the log's beginning.
+/// The last entry purged from the start of the log.
 pub const PURGED: Slot<LogId<RaftId>> = Slot::new("purged");
-/// What the Raft crate knows of the snapshot.
 pub const SNAPSHOT_META: Slot<Meta> = Slot::new("snapshot meta");
 
-/// Why the file could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// What stands there is not what was once written, or what no program of this format writes.
+    /// A value is corrupt or invalid for this format.
     #[error("{what} is damaged: {detail}")]
-    Damaged {
-        /// Which value.
-        what: String,
-        /// What does not fit.
-        detail: String,
-    },
-    /// A value without a stored form.
+    Damaged { what: String, detail: String },
+    /// A value cannot be serialized.
     #[error("{what} cannot be written: {detail}")]
-    Unwritable {
-        /// Which value.
-        what: String,
-        /// Why.
-        detail: String,
-    },
-    /// The database or the disk below it failed.
+    Unwritable { what: String, detail: String },
     #[error(transparent)]
     Database(redb::Error),
 }
@@ -81,37 +66,29 @@ impl<E: Into<redb::Error>> From<E> for FileError {
     }
 }
 
-/// Why a file is not opened. It is left as it was.
+/// Why a file could not be opened. The file is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Written by a newer version of this program.
-    #[error("it has format {found}; this version knows formats up to {known}, use a newer one")]
-    NewerFormat {
-        /// Its format.
-        found: u64,
-        /// The newest that this program reads.
-        known: u64,
-    },
-    /// A database that this program did not make.
-    #[error("it is a database of something else: it has tables, but none that tells its format")]
+    #[error("it has format {found}; this release supports formats up to {known}, so use a newer release")]
+    NewerFormat { found: u64, known: u64 },
+    #[error("it is not a Nookeeper database: it has tables but no format table")]
     Foreign,
-    /// It could not be read.
     #[error(transparent)]
     File(#[from] FileError),
 }
 
-/// The file of one replica. Clones are the same.
+/// A shared handle to one replica's database.
 #[derive(Clone)]
 pub struct File(Arc<Database>);
 
 impl File {
-    /// Takes a database that this program wrote, or an empty one.
+    /// Opens a Nookeeper database, or initializes an empty one.
     pub fn open(database: Database) -> Result<File, OpenError> {
         match format_of(&database)? {
             Some(FORMAT) => {}
             Some(found) if found > FORMAT => return Err(OpenError::NewerFormat { found, known: FORMAT }),
             Some(found) => {
-                let detail = format!("no program ever wrote format {found}");
+                let detail = format!("unknown format {found}");
                 return Err(FileError::Damaged { what: "the format".to_owned(), detail }.into());
             }
             None => make(&database)?,
@@ -119,13 +96,12 @@ impl File {
         Ok(File(Arc::new(database)))
     }
 
-    /// The value of a slot.
     pub fn get<T: DeserializeOwned>(&self, slot: Slot<T>) -> Result<Option<T>, FileError> {
         let slots = self.0.begin_read()?.open_table(SLOTS)?;
         get(&slots, slot)
     }
 
-    /// The entries of a range in order, up to the one with which they have `bytes_max` bytes or more.
+    /// Reads the entries in `range`, stopping after the one that brings the total to `bytes_max`.
     pub fn entries(&self, range: impl RangeBounds<u64>, bytes_max: u64) -> Result<Vec<Entry<Types>>, FileError> {
         let log = self.0.begin_read()?.open_table(LOG)?;
         let (mut entries, mut bytes) = (vec![], 0);
@@ -140,13 +116,11 @@ impl File {
         Ok(entries)
     }
 
-    /// The last entry that is there.
     pub fn last_entry(&self) -> Result<Option<Entry<Types>>, FileError> {
         let log = self.0.begin_read()?.open_table(LOG)?;
         log.last()?.map(|(index, record)| entry(index.value(), record.value())).transpose()
     }
 
-    /// The snapshot, if there is one.
     pub fn snapshot(&self) -> Result<Option<(Meta, Vec<u8>)>, FileError> {
         let slots = self.0.begin_read()?.open_table(SLOTS)?;
         let Some(meta) = get(&slots, SNAPSHOT_META)? else { return Ok(None) };
@@ -156,7 +130,7 @@ impl File {
         }
     }
 
-    /// Makes changes, all or none. With [`Durability::Immediate`] they, and all before them, are on the disk when this returns.
+    /// Runs `change` in a transaction. With [`Durability::Immediate`], it and all earlier ones are durable on return.
     pub fn change(
         &self,
         durability: Durability,
@@ -169,43 +143,39 @@ impl File {
     }
 }
 
-/// Changes that are being made.
+/// An open write transaction.
 pub struct Changes<'a> {
     log: Table<'a, u64, &'static [u8]>,
     slots: Table<'a, &'static str, &'static [u8]>,
 }
 
 impl Changes<'_> {
-    /// The value of a slot, as these changes have left it.
+    /// Reads a slot, including this transaction's writes.
     pub fn get<T: DeserializeOwned>(&self, slot: Slot<T>) -> Result<Option<T>, FileError> {
         get(&self.slots, slot)
     }
 
-    /// Fills a slot.
     pub fn put<T: Serialize>(&mut self, slot: Slot<T>, value: &T) -> Result<(), FileError> {
         self.slots.insert(slot.0, record::seal(slot.0, value)?.as_slice())?;
         Ok(())
     }
 
-    /// Puts an entry in its place in the log.
     pub fn append(&mut self, entry: &Entry<Types>) -> Result<(), FileError> {
         let index = entry.log_id.index;
         self.log.insert(index, record::seal(&entry_name(index), entry)?.as_slice())?;
         Ok(())
     }
 
-    /// Takes entries out of the log.
     pub fn remove(&mut self, range: impl RangeBounds<u64>) -> Result<(), FileError> {
         Ok(self.log.retain_in::<u64, _>(range, |_, _| false)?)
     }
 
-    /// Takes the beginning of the log away, up to and with that entry.
+    /// Removes the log up to and including `to`.
     pub fn purge(&mut self, to: LogId<RaftId>) -> Result<(), FileError> {
         self.remove(..=to.index)?;
         self.put(PURGED, &to)
     }
 
-    /// Replaces the snapshot.
     pub fn put_snapshot(&mut self, meta: &Meta, bytes: &[u8]) -> Result<(), FileError> {
         self.put(SNAPSHOT_META, meta)?;
         self.slots.insert(SNAPSHOT, record::seal_bytes(SNAPSHOT, bytes).as_slice())?;
@@ -213,7 +183,7 @@ impl Changes<'_> {
     }
 }
 
-/// The format of a file; `None` if nothing stands in it yet.
+/// The file's format version, or `None` if the database is empty.
 fn format_of(database: &Database) -> Result<Option<u64>, OpenError> {
     let format = || {
         let tables = database.begin_read()?;
@@ -245,7 +215,7 @@ fn get<T: DeserializeOwned>(
     slots.get(slot.0)?.map(|record| record::unseal(slot.0, record.value())).transpose()
 }
 
-/// Reads an entry. Nothing of it refers to a longer buffer: it is kept for long.
+/// Decodes an entry into owned memory, since it may be kept for a long time.
 fn entry(index: u64, record: &[u8]) -> Result<Entry<Types>, FileError> {
     record::unseal(&entry_name(index), record)
 }

@@ -1,4 +1,4 @@
-//! The log and the vote, as the Raft crate asks for them.
+//! openraft's log and vote storage, implemented on redb.
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
@@ -13,23 +13,22 @@ use super::file::{COMMITTED, File, FileError, PURGED, SNAPSHOT_META, VOTE};
 use super::incoming::Incoming;
 use crate::coordination::nookeeper::types::{RaftId, Types};
 
-/// Entries are sent to a follower until they have this many bytes. The last of them may be a mebibyte longer, the largest write.
+/// The target size of a replication batch. Its last entry can add up to 1 MiB, the largest write.
 const BATCH_BYTES: u64 = 1 << 20;
 
-/// The log of one replica. Clones are the same.
+/// A shared handle to one replica's Raft log.
 ///
-/// Each call is done when it returns: what it wrote is on the disk. So all of this blocks its thread while the disk syncs;
-/// that thread is the service's own, and waits for nothing but this disk.
+/// Writes block the thread until they are fsynced. That is acceptable because Nookeeper has its own thread.
 #[derive(Clone)]
 pub struct LogStore {
     pub(super) file: File,
     pub(super) incoming: Incoming,
 }
 
-/// What a call of the Raft crate comes to. It stops the replica at the first error.
+/// The result of a storage call. openraft stops the replica at the first error.
 pub(super) type Outcome<T> = Result<T, StorageError<RaftId>>;
 
-/// Says what the crate was doing when the file failed.
+/// Converts a file error to openraft's, naming the failed operation.
 pub(super) fn on(subject: ErrorSubject<RaftId>, verb: ErrorVerb) -> impl FnOnce(FileError) -> StorageError<RaftId> {
     move |error| StorageIOError::new(subject, verb, AnyError::new(&error)).into()
 }
@@ -72,8 +71,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.file.get(VOTE).map_err(on(ErrorSubject::Vote, ErrorVerb::Read))
     }
 
-    /// Not synced: it reaches the disk with the next entry. A replica that forgot it after a power failure begins further
-    /// back and is told again by the leader.
+    /// Not fsynced until the next append. If a power failure loses it, the leader supplies it again.
     async fn save_committed(&mut self, committed: Option<LogId<RaftId>>) -> Outcome<()> {
         let put = self.file.change(Durability::None, |changes| changes.put(COMMITTED, &committed));
         put.map_err(on(ErrorSubject::Logs, ErrorVerb::Write))
@@ -101,7 +99,7 @@ impl RaftLogStorage<Types> for LogStore {
         remove.map_err(on(ErrorSubject::Logs, ErrorVerb::Delete))
     }
 
-    /// Up to an incoming snapshot nothing is removed yet.
+    /// Leaves the purge for an incoming snapshot to the state machine.
     async fn purge(&mut self, to: LogId<RaftId>) -> Outcome<()> {
         let purge = || {
             let stored = self.file.get(SNAPSHOT_META)?.and_then(|meta| meta.last_log_id);

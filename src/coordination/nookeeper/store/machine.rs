@@ -1,6 +1,6 @@
-//! The state machine and its snapshots, as the Raft crate asks for them.
+//! openraft's state machine and snapshot builder.
 //!
-//! Only snapshots are stored. What was applied since the last one is applied again at a start, from the log.
+//! Only snapshots are persisted. At startup, the log after the last snapshot is replayed.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use redb::Durability;
 use super::file::{File, FileError, Meta, SNAPSHOT_META};
 use super::incoming::Incoming;
 use super::log::{Outcome, on};
-use super::replica::{Point, Replica};
+use super::replica::{AppliedState, Replica};
 use crate::coordination::nookeeper::types::{Endpoint, RaftId, Types};
 use crate::coordination::state::{Reply, State};
 
-/// Applies the log of one replica. Clones are the same.
+/// A shared handle to one replica's state machine.
 #[derive(Clone)]
 pub struct Machine {
     file: File,
@@ -28,44 +28,44 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// At the point of the snapshot in the file, or at the beginning.
+    /// Loads the stored snapshot, or starts empty.
     pub(super) fn open(file: File, incoming: Incoming) -> Result<Machine, FileError> {
         let point = stored_point(&file)?;
         Ok(Machine { file, incoming, replica: Arc::new(Replica::new(point)) })
     }
 
-    /// What is applied, for readers.
+    /// The applied state, for readers.
     pub fn replica(&self) -> Arc<Replica> {
         self.replica.clone()
     }
 }
 
-/// The point of the log that the snapshot in the file was made at; without one the beginning.
-pub(super) fn stored_point(file: &File) -> Result<Point, FileError> {
-    let Some((meta, bytes)) = file.snapshot()? else { return Ok(Point::default()) };
+/// The state in the stored snapshot, or the empty state.
+pub(super) fn stored_point(file: &File) -> Result<AppliedState, FileError> {
+    let Some((meta, bytes)) = file.snapshot()? else { return Ok(AppliedState::default()) };
     let damaged = |detail: String| FileError::Damaged { what: "the snapshot".to_owned(), detail };
     let state = State::restore(&bytes).map_err(|error| damaged(error.to_string()))?;
-    Ok(Point { state, applied: meta.last_log_id, membership: meta.last_membership })
+    Ok(AppliedState { state, applied: meta.last_log_id, membership: meta.last_membership })
 }
 
-/// What a snapshot of a point is to be stored and sent with, and its bytes.
-pub(super) fn snapshot_of(point: Point) -> Result<(Meta, Vec<u8>), FileError> {
+/// Serializes a state as a snapshot with its metadata.
+pub(super) fn snapshot_of(point: AppliedState) -> Result<(Meta, Vec<u8>), FileError> {
     let bytes = point
         .state
         .snapshot()
         .map_err(|error| FileError::Unwritable { what: "the snapshot".to_owned(), detail: error.to_string() })?;
-    // Replicas at one point make the same bytes, so the point names the snapshot.
+    // Replicas at the same log ID produce the same bytes, so the log ID identifies the snapshot.
     let snapshot_id = point.applied.map_or_else(|| "empty".to_owned(), |applied| applied.to_string());
     Ok((Meta { last_log_id: point.applied, last_membership: point.membership, snapshot_id }, bytes.into()))
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    /// Holds the replica's lock while it copies the state, not while it makes bytes of it.
+    /// Holds the replica's lock while it clones the state, but not while it serializes it.
     async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
         let build = || {
             let (meta, bytes) = snapshot_of(self.replica.point())?;
             self.file.change(Durability::Immediate, |changes| {
-                // One from the leader may have been installed since.
+                // A newer snapshot from the leader may have been installed meanwhile.
                 let is_newer = changes.get(SNAPSHOT_META)?.is_none_or(|stored| stored.last_log_id <= meta.last_log_id);
                 if is_newer { changes.put_snapshot(&meta, &bytes) } else { Ok(()) }
             })?;
@@ -99,7 +99,8 @@ impl RaftStateMachine<Types> for Machine {
         Ok(Box::default())
     }
 
-    /// Stores it before it is seen: a restart must not fall behind what readers saw. The log that it covers goes with it.
+    /// Persists the snapshot and purges the log before publishing it, so that a restart never goes back behind what
+    /// readers saw.
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<Cursor<Vec<u8>>>) -> Outcome<()> {
         let bytes = snapshot.into_inner();
         let state = State::restore(&bytes)
@@ -109,7 +110,7 @@ impl RaftStateMachine<Types> for Machine {
             changes.put_snapshot(meta, &bytes)
         });
         put.map_err(on(ErrorSubject::Snapshot(Some(meta.signature())), ErrorVerb::Write))?;
-        self.replica.jump(Point { state, applied: meta.last_log_id, membership: meta.last_membership.clone() });
+        self.replica.jump(AppliedState { state, applied: meta.last_log_id, membership: meta.last_membership.clone() });
         Ok(())
     }
 

@@ -1,12 +1,11 @@
-//! What a replica keeps on its disk, and what it has applied of it.
+//! A replica's Raft storage and applied state.
 //!
-//! One redb file holds the log, the vote, how far the log is committed, and the last snapshot. [`LogStore`] and [`Machine`] are
-//! its two faces towards the Raft crate, [`Replica`] is the applied state towards readers.
+//! One redb file holds the log, the vote, the commit index and the last snapshot. [`LogStore`] and [`Machine`]
+//! implement openraft's storage traits, and [`Replica`] exposes the applied state to readers.
 //!
-//! An entry is written and synced, then acknowledged; when a majority has it, it is applied to the state in memory and told to
-//! those who watch. Now and then the state is stored as a snapshot, and the log before it goes. A start takes the snapshot and
-//! applies the committed entries after it once more. A replica that is far behind gets a snapshot instead of entries.
-//! When the majority is lost for good, [`recover()`] makes the file of one survivor the beginning of a new generation.
+//! An entry is fsynced before it is acknowledged, and applied in memory once committed. Periodic snapshots truncate the
+//! log. At startup the replica loads the snapshot and replays the committed entries after it. If the majority is
+//! permanently lost, [`recover()`] starts a new generation from one survivor's file.
 
 mod file;
 mod incoming;
@@ -35,13 +34,10 @@ pub use simulated_file::{FileCopy, SimulatedFile};
 use file::File;
 use incoming::Incoming;
 
-/// Memory for pages of the file. What is read often is applied and in memory anyway.
+/// The redb page cache. It can be small, because the applied state is in memory anyway.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// Opens what a replica stored, or makes it in an empty database.
-///
-/// # Errors
-/// [`OpenError`].
+/// Opens a replica's storage, initializing it if the database is empty.
 pub fn open(database: Database) -> Result<(LogStore, Machine), OpenError> {
     let file = File::open(database)?;
     let incoming = Incoming::default();
@@ -49,18 +45,16 @@ pub fn open(database: Database) -> Result<(LogStore, Machine), OpenError> {
     Ok((LogStore { file, incoming }, machine))
 }
 
-/// Opens a file that is there. It is read whole, so that damage shows now and not when a page is needed.
+/// Opens an existing file with a full integrity check, so that corruption is found immediately.
 fn existing(path: &Path) -> Result<Database, DatabaseError> {
     Database::builder().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).open(path)
 }
 
-/// Why something could not be done with a file.
+/// An error with the path of the file that caused it.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {cause}", path.display())]
 pub struct PathError<E: std::error::Error> {
-    /// Which.
     pub path: PathBuf,
-    /// Why.
     pub cause: E,
 }
 

@@ -1,11 +1,11 @@
-//! The way back when a majority of the voters is lost for good.
+//! Forced recovery after a majority of the voters is permanently lost.
 //!
-//! An operator chooses the surviving replica that got furthest, and its file is rewritten while it is stopped: it becomes the
-//! only voter of a new generation, and all others, also survivors, begin anew as learners of it. What the lost majority
-//! acknowledged and this replica never got is gone; nothing that comes after can be mistaken for it (see [`State::recover`]).
+//! The operator picks the survivor with the most up-to-date log. Its file is rewritten offline to make it the only
+//! voter of a new generation, and all other replicas rejoin as learners. Acknowledged writes that it never received are
+//! lost, but their revisions are never reused (see [`State::recover`]).
 //!
-//! The replica may hold entries that it does not know to be committed. They are kept: the majority may have acknowledged
-//! them. If it did not, their senders were told that the outcome is unknown.
+//! Entries that the replica does not know to be committed are kept, because the majority may have acknowledged them. If
+//! it did not, their clients received an unknown outcome.
 //!
 //! [`State::recover`]: crate::coordination::state::State::recover
 
@@ -17,49 +17,45 @@ use redb::{Database, Durability};
 
 use super::file::{COMMITTED, File, FileError, OpenError, PURGED, VOTE};
 use super::machine::{snapshot_of, stored_point};
-use super::replica::Point;
+use super::replica::AppliedState;
 use super::{PathError, at_path};
 use crate::coordination::nookeeper::types::{Endpoint, RaftId};
 use crate::coordination::state::GenerationError;
 use crate::coordination::tree::{Revision, SessionId};
 
-/// What a stopped replica holds, for whoever has to choose the one to recover.
+/// A summary of a stopped replica, for choosing which one to recover.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survey {
-    /// How many recoveries there were before.
+    /// The number of earlier recoveries.
     pub generation: u32,
-    /// The last entry that it holds. Of two replicas of one generation the one whose entry has the higher term got further; of
-    /// one term, the one with the higher index.
+    /// The last log entry. Within a generation, the higher term is more up to date, and then the higher index.
     pub last: LogId<RaftId>,
-    /// The revision that the tree has with it.
+    /// The tree's revision after that entry.
     pub revision: Revision,
-    /// Who votes by what it knows.
     pub voters: BTreeMap<RaftId, Endpoint>,
 }
 
-/// What a recovery came to.
+/// The result of a recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// The last entry that the replica held; what came after it is lost.
+    /// The replica's last log entry. Any later entries are lost.
     pub last: LogId<RaftId>,
-    /// The revision that the tree had with it.
+    /// The tree's revision before the recovery.
     pub before: Revision,
-    /// The revision that it has now.
+    /// The tree's revision after the recovery.
     pub revision: Revision,
-    /// The sessions that were ended.
+    /// The sessions that the recovery ended.
     pub ended: Vec<SessionId>,
 }
 
-/// Why a file was not rewritten. It is as before.
+/// Why a recovery failed. The file is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// It cannot be read.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It holds nothing, so that recovering it would make an empty cluster of one that is perhaps not lost.
-    #[error("it holds nothing to recover; choose the replica that got furthest")]
+    /// Recovering an empty replica would replace a possibly intact cluster with an empty one.
+    #[error("it has no Raft state to recover; choose the replica with the most up-to-date log")]
     Empty,
-    /// The generation does not rise.
     #[error(transparent)]
     Generation(#[from] GenerationError),
 }
@@ -70,10 +66,7 @@ impl From<FileError> for RecoverError {
     }
 }
 
-/// Makes the file of a stopped replica that of the only voter, `own`, of a new generation. It happens whole or not at all.
-///
-/// # Errors
-/// [`RecoverError`].
+/// Atomically rewrites a stopped replica's storage so that `own` is the only voter of a new generation.
 pub fn recover(database: Database, own: RaftId, endpoint: Endpoint) -> Result<Recovered, RecoverError> {
     let file = File::open(database)?;
     let (mut point, last) = latest(&file)?;
@@ -98,13 +91,13 @@ pub fn recover(database: Database, own: RaftId, endpoint: Endpoint) -> Result<Re
     Ok(Recovered { last, before, revision, ended })
 }
 
-/// The point after all entries of a file, and the last of them.
-fn latest(file: &File) -> Result<(Point, LogId<RaftId>), RecoverError> {
+/// Applies every entry in the file, committed or not, and returns the state and the last log ID.
+fn latest(file: &File) -> Result<(AppliedState, LogId<RaftId>), RecoverError> {
     let mut point = stored_point(file)?;
     let next = point.applied.map_or(0, |applied| applied.index + 1);
     for (entry, index) in file.entries(next.., u64::MAX)?.into_iter().zip(next..) {
         if entry.log_id.index != index {
-            let detail = format!("it goes on with {}", entry.log_id.index);
+            let detail = format!("the next entry is {}", entry.log_id.index);
             return Err(FileError::Damaged { what: format!("the log before entry {index}"), detail }.into());
         }
         point.apply(entry);
@@ -113,10 +106,7 @@ fn latest(file: &File) -> Result<(Point, LogId<RaftId>), RecoverError> {
     Ok((point, last))
 }
 
-/// Looks into the file of a stopped replica; nothing in it changes.
-///
-/// # Errors
-/// [`RecoverError`].
+/// Summarizes a stopped replica's storage without changing it.
 pub fn survey(database: Database) -> Result<Survey, RecoverError> {
     let (point, last) = latest(&File::open(database)?)?;
     let membership = point.membership.membership();
@@ -129,18 +119,12 @@ pub fn survey(database: Database) -> Result<Survey, RecoverError> {
     })
 }
 
-/// [`survey`] of a file that is there.
-///
-/// # Errors
-/// [`PathError`], which names the file.
+/// [`survey`] for an existing file.
 pub fn survey_path(path: &Path) -> Result<Survey, PathError<RecoverError>> {
     at_path(path, existing(path).and_then(survey))
 }
 
-/// [`recover`] for a file that is there.
-///
-/// # Errors
-/// [`PathError`], which names the file.
+/// [`recover`] for an existing file.
 pub fn recover_path(path: &Path, own: RaftId, endpoint: Endpoint) -> Result<Recovered, PathError<RecoverError>> {
     at_path(path, existing(path).and_then(|database| recover(database, own, endpoint)))
 }

@@ -1,4 +1,4 @@
-//! The applied state, shared with those who read it.
+//! The applied state, shared between the Raft state machine and readers.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -12,35 +12,33 @@ use crate::coordination::tree::{Path, SessionId};
 use crate::coordination::watch::{WatchId, Watched};
 use crate::coordination::watchers::Watchers;
 
-/// The state that one replica has applied. Any thread may read it; the thread of the service changes it.
+/// One replica's applied state. Any thread may read it; only Nookeeper's thread updates it.
 ///
-/// Applying, and telling of it, happens under the lock that readers take and that watches are added under. So whoever adds a
-/// watch and then reads misses no change, and a change that can be read has been told.
+/// Applying, notifying, reading and adding watches all take one lock. A client that adds a watch and then reads
+/// therefore misses no change.
 #[derive(Default)]
 pub struct Replica {
     shared: Mutex<Shared>,
-    /// Published after the state, so that who waits for it finds the state there.
+    /// Published after the state, so that a waiter sees the matching state.
     applied: watch::Sender<Option<LogId<RaftId>>>,
 }
 
 #[derive(Default)]
 struct Shared {
-    point: Point,
+    point: AppliedState,
     watchers: Watchers,
 }
 
-/// The state at one point of the log.
+/// The state machine at one log position.
 #[derive(Clone, Default)]
-pub(super) struct Point {
+pub(super) struct AppliedState {
     pub state: State,
-    /// The last entry that was applied.
     pub applied: Option<LogId<RaftId>>,
-    /// The last membership that was applied.
     pub membership: StoredMembership<RaftId, Endpoint>,
 }
 
-impl Point {
-    /// Applies the next entry; answers what it did if it holds a command.
+impl AppliedState {
+    /// Applies the next entry, and returns its effects if it is a command.
     pub fn apply(&mut self, entry: Entry<Types>) -> Option<Applied> {
         self.applied = Some(entry.log_id);
         match entry.payload {
@@ -55,37 +53,36 @@ impl Point {
 }
 
 impl Replica {
-    pub(super) fn new(point: Point) -> Replica {
+    pub(super) fn new(point: AppliedState) -> Replica {
         let applied = watch::channel(point.applied).0;
         Replica { shared: Mutex::new(Shared { point, watchers: Watchers::default() }), applied }
     }
 
-    /// Looks at the state. Whoever looks holds up whoever applies, so it should be short.
+    /// Reads the state. `read` blocks the state machine, so it must be short.
     pub fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.shared().point.state)
     }
 
-    /// The last entry that was applied.
+    /// The last applied entry.
     pub fn applied(&self) -> Option<LogId<RaftId>> {
         *self.applied.borrow()
     }
 
-    /// The last membership that was applied, which need not be the last one in the log.
+    /// The last applied membership. The log may contain a newer one.
     pub fn membership(&self) -> StoredMembership<RaftId, Endpoint> {
         self.shared().point.membership.clone()
     }
 
-    /// Waits until the entry at that index is applied, or for ever: whoever calls it knows how long to wait.
+    /// Waits until `index` is applied. The caller supplies the timeout.
     pub async fn wait_applied(&self, index: u64) {
         let mut applied = self.applied.subscribe();
         let is_there = |applied: &Option<LogId<RaftId>>| applied.is_some_and(|applied| applied.index >= index);
-        // It fails when there is no sender any more, and that is part of this replica.
+        // Cannot fail, because `self` owns the sender.
         let _ = applied.wait_for(is_there).await;
     }
 
-    /// What the holder of a session is to know of it: that it is connected, until it has ended or
-    /// [`Replica::set_connected`] says otherwise. Of a session that is not open here, also not yet, that it has ended: wait for
-    /// the entry that opened it first.
+    /// Subscribes to a session's state. A session that is not open here is reported as expired, so first wait for the
+    /// entry that opened it.
     pub fn session_state(&self, session: SessionId) -> watch::Receiver<SessionState> {
         let mut shared = self.shared();
         if shared.point.state.is_open(session) {
@@ -95,13 +92,13 @@ impl Replica {
         }
     }
 
-    /// Says whether the service answers the holders of a session. One that has ended stays so.
+    /// Marks a session as connected or suspended, unless it has ended.
     pub fn set_connected(&self, session: SessionId, connected: bool) {
         self.shared().watchers.set_connected(session, connected);
     }
 
-    /// Adds a watch of a session; `None` if that is not open here, also not yet. The receiver sees a change each time there may
-    /// be something new to read, and fails when the session has ended. To be removed by its holder.
+    /// Adds a watch, or returns `None` if the session is not open here. The receiver fails when the session ends. The
+    /// caller must remove the watch.
     pub fn add_watch(
         &self,
         session: SessionId,
@@ -112,12 +109,12 @@ impl Replica {
         shared.point.state.is_open(session).then(|| shared.watchers.add(session, path, watched))
     }
 
-    /// Removes a watch; one that is gone already is no harm.
+    /// Removes a watch, if it exists.
     pub fn remove_watch(&self, id: WatchId) {
         self.shared().watchers.remove(id);
     }
 
-    /// Applies the next entries and tells of them; answers a reply for each.
+    /// Applies entries, notifies watches, and returns one reply per entry.
     pub(super) fn apply(&self, entries: impl IntoIterator<Item = Entry<Types>>) -> Vec<Reply> {
         let mut shared = self.shared();
         let Shared { point, watchers } = &mut *shared;
@@ -133,8 +130,8 @@ impl Replica {
         replies
     }
 
-    /// What no replica may do, [`Mutant::SessionExpiryByLocalClock`](crate::mutants::Mutant::SessionExpiryByLocalClock):
-    /// ends sessions without the log, by a clock of its own.
+    /// The injected bug [`Mutant::SessionExpiryByLocalClock`](crate::mutants::Mutant::SessionExpiryByLocalClock):
+    /// expires sessions locally, bypassing the log.
     pub(in crate::coordination::nookeeper) fn expire_by_own_clock(&self, now_ms: u64) {
         let mut shared = self.shared();
         let Shared { point, watchers } = &mut *shared;
@@ -142,8 +139,8 @@ impl Replica {
         watchers.tell(&point.state.apply(term, Command { now_ms, action: Action::Expire }));
     }
 
-    /// Jumps to another point, past entries that nobody here has seen.
-    pub(super) fn jump(&self, to: Point) {
+    /// Replaces the state with a snapshot's.
+    pub(super) fn jump(&self, to: AppliedState) {
         let mut shared = self.shared();
         shared.point = to;
         let Shared { point, watchers } = &mut *shared;
@@ -151,12 +148,12 @@ impl Replica {
         self.applied.send_replace(point.applied);
     }
 
-    /// A copy. Nodes share their data with it, so it takes as long as there are nodes.
-    pub(super) fn point(&self) -> Point {
+    /// Clones the state. Znode data is shared, so the cost is proportional to the number of znodes.
+    pub(super) fn point(&self) -> AppliedState {
         self.shared().point.clone()
     }
 
-    /// What panics under the lock is a reader, or takes the process with it.
+    /// Ignores poisoning: a panic under this lock is either in a reader or fatal to the process.
     fn shared(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,12 +1,11 @@
-//! A file in memory that loses power as a disk does.
+//! An in-memory redb backend that simulates crashes and power failures.
 //!
-//! It knows what was written and what of that was synced. A crash of the process ([`SimulatedFile::crash`]) loses nothing that was
-//! written; a power failure ([`SimulatedFile::power_loss`]) keeps, drops or tears each write since the last sync, sector by sector.
-//! Since a commit runs from its first write to its sync without a pause, power would never fail inside of one by chance; for that
-//! there is [`SimulatedFile::cut_power_after`].
+//! A process crash ([`SimulatedFile::crash`]) keeps every write. A power failure ([`SimulatedFile::power_loss`]) keeps,
+//! drops or tears each write since the last fsync, by sector. A commit never yields, so
+//! [`SimulatedFile::cut_power_after`] is needed to fail in the middle of one.
 //!
-//! A database that is dropped flushes its memory and marks the file as closed. What crashed does not, so the handles that were
-//! there before a failure reach the file no more.
+//! Dropping a database flushes it and marks the file as cleanly closed. A crashed process does neither, so a failure
+//! invalidates all existing handles.
 
 use std::io;
 use std::ops::Range;
@@ -17,49 +16,48 @@ use redb::{Database, DatabaseError, StorageBackend};
 
 use super::CACHE_BYTES;
 
-/// What a disk writes whole or not at all.
+/// The unit of atomic disk writes.
 const SECTOR_BYTES: usize = 512;
 
-/// The file. Clones are the same.
+/// A shared handle to a simulated file.
 #[derive(Clone, Default, Debug)]
 pub struct SimulatedFile(Arc<Mutex<Contents>>);
 
-/// The bytes of a file at one moment.
+/// A copy of a file's bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileCopy(Vec<u8>);
 
 #[derive(Default, Debug)]
 struct Contents {
-    /// What readers see.
+    /// The bytes that readers see.
     written: Vec<u8>,
     synced: Vec<u8>,
-    /// Whether a database was made in it.
+    /// Whether a database was completely created in the file.
     is_made: bool,
-    /// What leads from `synced` to `written`.
-    unsynced: Vec<Unsynced>,
-    /// Counts the failures. Handles from before the last one are dead.
+    /// The changes from `synced` to `written`.
+    unsynced: Vec<UnsyncedChange>,
+    /// Incremented by each failure, which invalidates older handles.
     boot: u64,
-    /// How many more changes the power lasts for.
+    /// The number of operations until the power is cut.
     power: Option<u64>,
 }
 
 #[derive(Debug)]
-enum Unsynced {
+enum UnsyncedChange {
     Length(usize),
     Write { offset: usize, data: Vec<u8> },
 }
 
 impl SimulatedFile {
-    /// A file without a byte in it.
     pub fn new() -> SimulatedFile {
         SimulatedFile::default()
     }
 
-    /// Opens the database in the file, or makes one in an empty file. A home takes a file into account when its
-    /// database is made, so one that a failure left half made is as good as empty.
+    /// Opens or creates the database. A half-created one counts as empty, because a node adopts a file only after its
+    /// database is created.
     ///
     /// # Errors
-    /// Those of redb; also when the power is cut while it opens.
+    /// redb's errors, including for a power cut during the call.
     pub fn open(&self) -> Result<Database, DatabaseError> {
         let (boot, is_new) = {
             let mut contents = self.contents();
@@ -75,15 +73,14 @@ impl SimulatedFile {
         Ok(database)
     }
 
-    /// The process dies: what was written stays, synced or not.
+    /// Simulates a process crash: all writes survive, fsynced or not.
     pub fn crash(&self) {
         let mut contents = self.contents();
         (contents.boot, contents.power) = (contents.boot + 1, None);
     }
 
-    /// The power fails: of each write since the last sync, all sectors reach the disk, or none, or any of them. Where writes
-    /// overlap a later one never gives way to an earlier one; beyond that, every order in which a disk may write is among
-    /// the results.
+    /// Simulates a power failure: each write since the last fsync keeps all, none or some of its sectors. Overlapping
+    /// writes that survive keep their order; every other reordering by a disk is covered.
     pub fn power_loss(&self, rng: &mut impl Rng) {
         self.crash();
         let mut contents = self.contents();
@@ -92,9 +89,9 @@ impl SimulatedFile {
             let luck = rng.random_range(0..3);
             let mut survives = || luck == 0 || (luck == 1 && rng.random());
             match change {
-                Unsynced::Length(bytes) if survives() => disk.resize(bytes, 0),
-                Unsynced::Length(_) => {}
-                Unsynced::Write { offset, data } => {
+                UnsyncedChange::Length(bytes) if survives() => disk.resize(bytes, 0),
+                UnsyncedChange::Length(_) => {}
+                UnsyncedChange::Write { offset, data } => {
                     for part in sectors(offset, data.len()).filter(|_| survives()) {
                         put(&mut disk, part.start, &data[part.start - offset..part.end - offset]);
                     }
@@ -104,28 +101,28 @@ impl SimulatedFile {
         contents.set(disk);
     }
 
-    /// Lets the power last for so many writes, syncs and changes of length more. Everything after them fails, until
-    /// [`SimulatedFile::power_loss`] or [`SimulatedFile::crash`].
+    /// Allows `changes` more writes, fsyncs and resizes. Later ones fail until [`SimulatedFile::power_loss`] or
+    /// [`SimulatedFile::crash`].
     pub fn cut_power_after(&self, changes: u64) {
         self.contents().power = Some(changes);
     }
 
-    /// Whether the power that [`SimulatedFile::cut_power_after`] left is used up.
+    /// Whether the budget from [`SimulatedFile::cut_power_after`] is used up.
     pub fn is_without_power(&self) -> bool {
         self.contents().power == Some(0)
     }
 
-    /// The disk is replaced by an empty one.
+    /// Simulates replacing the disk with an empty one.
     pub fn wipe(&self) {
         self.restore(&FileCopy(vec![]));
     }
 
-    /// A copy of what is written, as a backup takes it.
+    /// Copies the written bytes, as a backup would.
     pub fn snapshot(&self) -> FileCopy {
         FileCopy(self.contents().written.clone())
     }
 
-    /// The process dies and finds an older copy, or that of another file, when it starts again.
+    /// Simulates a crash followed by restoring `copy`.
     pub fn restore(&self, copy: &FileCopy) {
         self.crash();
         let mut contents = self.contents();
@@ -133,7 +130,7 @@ impl SimulatedFile {
         contents.is_made = !copy.0.is_empty();
     }
 
-    /// Nothing panics under the lock but a write beyond all memory.
+    /// Ignores poisoning: only an oversized write can panic under this lock.
     fn contents(&self) -> MutexGuard<'_, Contents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -146,14 +143,14 @@ impl Contents {
     }
 }
 
-/// The parts of a write that lie in one sector each.
+/// Splits a write at sector boundaries.
 fn sectors(offset: usize, bytes: usize) -> impl Iterator<Item = Range<usize>> {
     let end = offset + bytes;
     let first = offset - offset % SECTOR_BYTES;
     (first..end).step_by(SECTOR_BYTES).map(move |sector| sector.max(offset)..(sector + SECTOR_BYTES).min(end))
 }
 
-/// Writes into a file, which grows as far as it must.
+/// Writes into `file`, growing it as needed.
 fn put(file: &mut Vec<u8>, offset: usize, data: &[u8]) {
     let end = offset + data.len();
     if file.len() < end {
@@ -162,7 +159,7 @@ fn put(file: &mut Vec<u8>, offset: usize, data: &[u8]) {
     file[offset..end].copy_from_slice(data);
 }
 
-/// The file, until its next failure.
+/// A handle that is valid until the file's next failure.
 #[derive(Debug)]
 struct Handle {
     file: SimulatedFile,
@@ -207,7 +204,7 @@ impl StorageBackend for Handle {
         let bytes = position(len)?;
         let mut contents = self.change()?;
         contents.written.resize(bytes, 0);
-        contents.unsynced.push(Unsynced::Length(bytes));
+        contents.unsynced.push(UnsyncedChange::Length(bytes));
         Ok(())
     }
 
@@ -216,8 +213,8 @@ impl StorageBackend for Handle {
         let Contents { synced, unsynced, .. } = &mut *contents;
         for change in unsynced.drain(..) {
             match change {
-                Unsynced::Length(bytes) => synced.resize(bytes, 0),
-                Unsynced::Write { offset, data } => put(synced, offset, &data),
+                UnsyncedChange::Length(bytes) => synced.resize(bytes, 0),
+                UnsyncedChange::Write { offset, data } => put(synced, offset, &data),
             }
         }
         Ok(())
@@ -227,7 +224,7 @@ impl StorageBackend for Handle {
         let offset = position(offset)?;
         let mut contents = self.change()?;
         put(&mut contents.written, offset, data);
-        contents.unsynced.push(Unsynced::Write { offset, data: data.to_vec() });
+        contents.unsynced.push(UnsyncedChange::Write { offset, data: data.to_vec() });
         Ok(())
     }
 }
@@ -249,7 +246,7 @@ mod tests {
         Handle { file: file.clone(), boot: file.contents().boot }
     }
 
-    /// One synced write of `a`, then two of `b` and `c` over it that are not.
+    /// A file with an fsynced write of `a`, overwritten by unsynced writes of `b` and `c`.
     fn half_synced() -> SimulatedFile {
         let file = SimulatedFile::new();
         let writer = handle(&file);
@@ -260,7 +257,7 @@ mod tests {
         file
     }
 
-    /// The letters in the order of the file, each once for a run of it.
+    /// The file's contents with runs collapsed.
     fn letters(file: &SimulatedFile) -> String {
         let mut letters = file.snapshot().0;
         letters.dedup();

@@ -1,4 +1,4 @@
-//! The suite on three replicas.
+//! The conformance suite on three replicas.
 
 use super::support::Three;
 

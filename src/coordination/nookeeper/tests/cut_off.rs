@@ -1,4 +1,4 @@
-//! A replica that the network cuts off from the others, and is heard again.
+//! Network partitions that isolate one replica and then heal.
 
 use std::time::Duration;
 
@@ -10,23 +10,23 @@ use crate::coordination::api::{Service, Session, SessionState};
 use crate::coordination::nookeeper::{Nookeeper, Timing};
 use crate::coordination::tree::CreateMode;
 
-/// Of the session that is renewed all the time.
+/// The timeout of the continuously renewed session.
 const SHORT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(60);
 
-/// What happened around a replica that was cut off, from its user's view.
+/// What a client of the isolated replica observed.
 #[derive(PartialEq, Eq, Debug)]
-struct Seen {
-    /// It said that it shows all that was acknowledged while it did not.
+struct Observation {
+    /// A sync succeeded although the replica was stale.
     stale_after_sync: bool,
-    /// It ended a session that lives.
+    /// The replica expired a live session.
     ended_a_session: bool,
-    /// When each step was over, in milliseconds.
+    /// The completion time of each step, in milliseconds.
     times_ms: Vec<u128>,
 }
 
-/// Cuts off the leader, or a follower, while the others go on; then lets it in again.
-fn cut_off(seed: u64, the_leader: bool) -> Seen {
+/// Isolates the leader or a follower while the others continue, and then heals the partition.
+fn cut_off(seed: u64, the_leader: bool) -> Observation {
     let timing = Timing { call_timeout_ms: 3000, ..timing() };
     simulate(seed, timing, async move |nodes| {
         let leader = led(&nodes, &[1, 2, 3]).await;
@@ -44,15 +44,15 @@ fn cut_off(seed: u64, the_leader: bool) -> Seen {
 
 async fn keep_alive(session: &dyn Session) {
     loop {
-        // What comes of it is seen at the replica that was cut off.
+        // The effect is observed on the isolated replica.
         let _ = session.renew().await;
         tokio::time::sleep(SHORT / 4).await;
     }
 }
 
-async fn go_through(nodes: &[Nookeeper], alone: u128, others: &[u128], there: &dyn Session) -> Seen {
+async fn go_through(nodes: &[Nookeeper], alone: u128, others: &[u128], there: &dyn Session) -> Observation {
     let node = |store: u128| &nodes[store as usize - 1];
-    let mut seen = Seen { stale_after_sync: false, ended_a_session: false, times_ms: vec![] };
+    let mut seen = Observation { stale_after_sync: false, ended_a_session: false, times_ms: vec![] };
     let here = node(alone).open(LONG).await.unwrap();
     until("the node to be everywhere", || nodes.iter().all(|node| data(node) == Some("old".into()))).await;
     note(&mut seen);
@@ -77,7 +77,7 @@ async fn go_through(nodes: &[Nookeeper], alone: u128, others: &[u128], there: &d
     seen
 }
 
-fn note(seen: &mut Seen) {
+fn note(seen: &mut Observation) {
     seen.times_ms.push(turmoil::sim_elapsed().expect("it runs in a simulation").as_millis());
 }
 
@@ -89,7 +89,7 @@ async fn state_is(session: &dyn Session, wanted: SessionState) {
     session.state().wait_for(|state| *state == wanted).await.unwrap();
 }
 
-/// Waits until these replicas follow one of them; answers which.
+/// Waits until these replicas agree on a leader among them, and returns it.
 async fn led(nodes: &[Nookeeper], among: &[u128]) -> u128 {
     let leader = |store: &u128| nodes[*store as usize - 1].status().leader;
     let leads = |candidate: u128| among.iter().all(|store| leader(store) == Some(id(candidate)));
@@ -98,14 +98,14 @@ async fn led(nodes: &[Nookeeper], among: &[u128]) -> u128 {
 }
 
 #[test]
-fn it_passes_for_current_no_more_and_ends_nothing() {
+fn isolated_replica_fails_sync_and_expires_no_sessions() {
     for (seed, the_leader) in [(1, false), (2, true), (3, false), (4, true)] {
         let seen = cut_off(seed, the_leader);
         assert!(!seen.stale_after_sync && !seen.ended_a_session, "seed {seed}: {seen:?}");
     }
 }
 
-/// How long two followers take to elect one of them when the leader is gone, and one of them had not heard its last word.
+/// The time that two followers need to elect a new leader when one of them lacks the last entry.
 fn without_a_leader(seed: u64) -> Duration {
     simulate(seed, timing(), async move |nodes| {
         let leader = led(&nodes, &[1, 2, 3]).await;
@@ -128,22 +128,22 @@ fn without_a_leader(seed: u64) -> Duration {
 fn a_vote_that_was_split_is_soon_repeated() {
     let took: Vec<Duration> = (0..30).map(without_a_leader).collect();
     let longest = took.iter().max().unwrap();
-    // Each stands within the time that a leader is waited for; then both know who has more.
+    // Each runs within one election timeout, after which both know whose log is longer.
     assert!(*longest <= Duration::from_millis(timing().election_max_ms * 3 / 2), "{took:?}");
 }
 
 #[test]
-fn what_happens_follows_from_the_seed() {
+fn runs_are_reproducible() {
     assert_eq!(cut_off(5, true), cut_off(5, true));
     assert_ne!(cut_off(5, true).times_ms, cut_off(6, true).times_ms);
 }
 
 #[cfg(feature = "mutants")]
 mod mutants {
-    use super::{Seen, cut_off};
+    use super::{Observation, cut_off};
     use crate::mutants::{Mutant, activate};
 
-    fn with(mutant: Mutant) -> Seen {
+    fn with(mutant: Mutant) -> Observation {
         activate(Some(mutant));
         let seen = cut_off(1, false);
         activate(None);
@@ -151,7 +151,7 @@ mod mutants {
     }
 
     #[test]
-    fn a_copy_that_is_taken_for_current_is_caught() {
+    fn stale_sync_mutant_is_caught() {
         assert!(with(Mutant::LearnerReadAsCurrent).stale_after_sync);
     }
 

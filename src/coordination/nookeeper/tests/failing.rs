@@ -1,4 +1,4 @@
-//! Replicas die and come back.
+//! Replica crashes and restarts.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn sessions_survive_their_leader() {
     let session = cluster.node(one).open(LONG).await.unwrap();
     make(&*session, "/ephemeral", CreateMode::Ephemeral).await;
     cluster.kill(leader).await;
-    // It is asked again until somebody leads.
+    // The request is retried until there is a new leader.
     session.renew().await.unwrap();
     make(&*session, "/later", CreateMode::Persistent).await;
     assert!(cluster.data(one, "/ephemeral").is_some() && cluster.data(one, "/later").is_some());
@@ -54,7 +54,7 @@ async fn without_a_majority_calls_fail_and_sessions_are_suspended() {
     assert!(cluster.data(one, "/a").is_some(), "what was read before can be read");
     cluster.start(leader).await;
     cluster.start(other).await;
-    cluster.wish(&[1, 2, 3], &[1, 2, 3]);
+    cluster.desired(&[1, 2, 3], &[1, 2, 3]);
     state_is(&*session, SessionState::Connected).await;
     session.renew().await.unwrap();
     make(&*session, "/b", CreateMode::Persistent).await;
@@ -77,7 +77,7 @@ async fn all_come_back_with_the_tree() {
         cluster.start(store).await;
         assert!(cluster.node(store).is_founded());
     }
-    cluster.wish(&[1, 2, 3], &[1, 2, 3]);
+    cluster.desired(&[1, 2, 3], &[1, 2, 3]);
     let session = cluster.node(2).open(LONG).await.unwrap();
     session.sync().await.unwrap();
     for node in (0..50).map(|number| format!("/n{number}")).chain(["/ephemeral".into()]) {

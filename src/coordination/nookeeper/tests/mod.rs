@@ -1,4 +1,4 @@
-//! Three replicas and more, on loopback.
+//! Tests of Nookeeper clusters.
 
 mod conformance;
 mod cut_off;

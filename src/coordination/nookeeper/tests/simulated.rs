@@ -1,4 +1,4 @@
-//! The suite on three simulated hosts.
+//! The conformance suite on three simulated hosts.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,19 +24,18 @@ fn endpoint(store: u128) -> Endpoint {
     Endpoint { node: store as u32, address: format!("{}:{PORT}", host(store)) }
 }
 
-/// The name of a replica's host.
 pub fn host(store: u128) -> String {
     format!("n{store}")
 }
 
-/// One case, as a function from its harness to what happens.
-type Running<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
+/// A conformance case.
+type RunningReplica<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-fn on_three_hosts(case: impl for<'a> FnOnce(&'a dyn Harness) -> Running<'a> + 'static) {
+fn on_three_hosts(case: impl for<'a> FnOnce(&'a dyn Harness) -> RunningReplica<'a> + 'static) {
     simulate(7, timing(), async move |nodes| case(&InTurns::new(nodes)).await);
 }
 
-/// Founds a service on three hosts and runs `body` beside them.
+/// Initializes a cluster on three hosts and runs `body` alongside it.
 pub fn simulate<T: 'static>(seed: u64, timing: Timing, body: impl AsyncFnOnce(Vec<Nookeeper>) -> T + 'static) -> T {
     runtime::seed(Some(seed));
     let mut sim = simulated_net::builder()

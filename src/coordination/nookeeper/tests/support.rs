@@ -1,4 +1,4 @@
-//! Replicas with acceptors of their own.
+//! A test cluster of replicas, each with its own listener.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use crate::wire::handshake::{Hello, Keeper, Role, Welcome};
 use crate::wire::net::{self, Detached, Listener};
 use crate::wire::tls::Transport;
 
-/// What a replica says of itself.
+/// A replica's handshake identity.
 pub fn keeper(id: RaftId) -> Keeper {
     Keeper {
         cluster: Some(ClusterId(1)),
@@ -34,12 +34,12 @@ pub fn keeper(id: RaftId) -> Keeper {
     }
 }
 
-/// What it answers to whoever calls.
+/// A replica's handshake reply.
 pub fn welcome(id: RaftId) -> Welcome {
     Welcome::Keeper { version: 1, cluster: "test".into(), keeper: keeper(id) }
 }
 
-/// Greets whoever calls with that answer and passes it on.
+/// Completes an incoming handshake with that reply and passes the connection on.
 pub async fn accept(listener: Listener, answer: Welcome, serve: impl Fn(Keeper, Detached)) {
     let mut greeting = BytesMut::new();
     frame::encode(&answer, GREETING.frame_bytes_max, &mut greeting);
@@ -52,7 +52,7 @@ pub async fn accept(listener: Listener, answer: Welcome, serve: impl Fn(Keeper, 
     }
 }
 
-/// What the tests here use: quick, but not so quick that a busy machine elects leaders all the time.
+/// Fast, but slow enough to avoid constant elections on a busy machine.
 pub fn timing() -> Timing {
     Timing { heartbeat_ms: 75, election_min_ms: 400, election_max_ms: 800, ..Timing::default() }
 }
@@ -65,7 +65,7 @@ pub fn path(text: &str) -> Path {
     text.parse().unwrap()
 }
 
-/// Waits until it is so.
+/// Waits until a condition holds.
 pub async fn until(what: &str, is_so: impl Fn() -> bool) {
     let waiting = async {
         while !is_so() {
@@ -75,10 +75,10 @@ pub async fn until(what: &str, is_so: impl Fn() -> bool) {
     tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("waited for: {what}"));
 }
 
-/// Some replicas, named from 1.
+/// Replicas numbered from 1.
 pub struct Cluster {
     timing: Timing,
-    /// The one whose answers to its followers' users are lost; 0 for none. `None`: it cannot be muted.
+    /// The replica whose replies to forwarded requests are dropped; 0 for none. `None` disables muting.
     muted: Option<Arc<AtomicU64>>,
     directory: TempDir,
     running: BTreeMap<u128, (Nookeeper, AbortHandle)>,
@@ -86,12 +86,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Replicas 1 to 3, all of them voters.
+    /// Replicas 1 to 3, all voters.
     pub async fn three(timing: Timing) -> Cluster {
         Cluster::founded(timing, None).await
     }
 
-    /// The same; any one can be muted.
+    /// Like `three`, but any replica can be muted.
     pub async fn three_to_mute(timing: Timing) -> Cluster {
         Cluster::founded(timing, Some(Arc::default())).await
     }
@@ -110,7 +110,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a replica, again or for the first time, at an address of its own.
+    /// Starts or restarts a replica on a new address.
     pub async fn start(&mut self, store: u128) {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint { node: store as u32, address: listener.local_addr().unwrap().to_string() };
@@ -129,7 +129,7 @@ impl Cluster {
         });
         let service = service.await.unwrap();
         let (serving, muted) = (service.clone(), self.muted.clone());
-        // Its connections end with it.
+        // Its connections close with it.
         let connections = Mutex::new(JoinSet::new());
         let accepting = accept(listener, welcome(id(store)), move |from, stream| match &muted {
             None => serving.serve(from, stream),
@@ -142,14 +142,14 @@ impl Cluster {
         self.endpoints.insert(store, endpoint);
     }
 
-    /// Ends a replica; nobody is told.
+    /// Stops a replica without notifying the others.
     pub async fn kill(&mut self, store: u128) {
         let (service, accepting) = self.running.remove(&store).expect("it runs");
         accepting.abort();
         service.stop().await;
     }
 
-    /// From now on this replica's answers to its followers' users are lost, though it does what they ask.
+    /// Makes a replica apply forwarded requests but drop the replies.
     pub fn mute(&self, store: u128) {
         self.muted.as_ref().expect("a cluster to mute").store(store as u64, Ordering::Relaxed);
     }
@@ -166,7 +166,7 @@ impl Cluster {
         self.endpoints[&store].clone()
     }
 
-    /// Waits until one of those that run leads and all of them know it.
+    /// Waits until all running replicas agree on a running leader.
     pub async fn leader(&self) -> u128 {
         let led = || {
             let leaders: Vec<_> = self.nodes().map(|node| node.status().leader).collect();
@@ -177,21 +177,21 @@ impl Cluster {
         led().unwrap().store.0
     }
 
-    /// Two that run and do not lead.
+    /// Two running replicas other than the leader.
     pub async fn followers(&self) -> [u128; 2] {
         let leader = self.leader().await;
         let others: Vec<u128> = self.running.keys().copied().filter(|store| *store != leader).collect();
         [others[0], others[1]]
     }
 
-    /// Tells all that run who should take part.
-    pub fn wish(&self, members: &[u128], voters: &[u128]) {
+    /// Sets the roster on every running replica.
+    pub fn desired(&self, members: &[u128], voters: &[u128]) {
         let members = members.iter().map(|store| (StoreId(*store), self.endpoint(*store))).collect();
         let roster = Roster { members, voters: voters.iter().map(|store| StoreId(*store)).collect() };
         self.nodes().for_each(|node| node.set_roster(roster.clone()));
     }
 
-    /// What stands at a path, at one replica, now.
+    /// Reads a path from one replica's local state.
     pub fn data(&self, store: u128, at: &str) -> Option<(Bytes, u64)> {
         self.node(store).with_state(|state| {
             let content = state.tree().get(&path(at)).ok()?;
@@ -216,7 +216,7 @@ async fn serve_unless_muted(store: u128, service: Nookeeper, from: Keeper, strea
     let _ = serve::serve(stream.attach().unwrap(), answer).await;
 }
 
-/// For the suite: sessions are opened at one replica after the other.
+/// Opens the suite's sessions on the replicas in rotation.
 pub struct InTurns {
     nodes: Vec<Nookeeper>,
     next: AtomicUsize,
@@ -250,7 +250,6 @@ impl Harness for InTurns {
     }
 }
 
-/// A cluster with its harness.
 pub struct Three {
     _cluster: Cluster,
     harness: InTurns,

@@ -1,4 +1,4 @@
-//! Beginning a change, and turning it back.
+//! Committing and rolling back a rebalance.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::core::id::{NodeId, Partition};
 use crate::core::ring::change::{self, Action, Direction, Moves, Origin, Plan, Refusal, Situation, Standing};
 use crate::wire::change::ChangeFailure;
 
-use super::super::access::{self, Attempts, Record, Written};
+use super::super::access::{self, Attempts, Record, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::reading::{Versions, read_with_versions};
@@ -17,13 +17,13 @@ use super::records::{ChangeRecord, MemberChange, PlanRecord, Terms};
 use super::situation::situation;
 use super::staging;
 
-/// Begins what is staged, if that is still what the operator looked at: `version` of it. `force` insists on what is refused but can be
-/// forced. `through` is the node that is asked.
+/// Starts a rebalance from the staged actions, provided that they are still at `version`. `force` overrides the
+/// refusals that allow it, and `through` is the node that handles the request.
 ///
-/// While a change runs, only removals of nodes that are down can be committed: that change then does without them.
+/// During a rebalance, only removals of nodes that are down can be committed. They amend the running rebalance.
 ///
 /// # Errors
-/// [`Error::Change`] if another change runs, if something else is staged by now, or if the plan is refused.
+/// [`Error::Change`] if another rebalance is running, the staged actions have changed, or the plan is refused.
 pub async fn commit(
     session: &dyn Session,
     version: u64,
@@ -48,14 +48,14 @@ pub async fn commit(
             staging::replaced(&nothing, staged.as_ref())?,
             Change::Check { path: paths::path(paths::RING)?, expected: Some(versions.ring.version) },
         ];
-        if access::write(session, writes).await? == Written::Yes {
+        if access::write(session, writes).await? == WriteOutcome::Applied {
             return Ok(change);
         }
         tried = Some(change);
     }
 }
 
-/// The change that is staged, as it would begin now.
+/// Validates the staged actions and builds the record to commit.
 fn committed(
     view: &View,
     version: u64,
@@ -87,7 +87,7 @@ fn committed(
     })
 }
 
-/// A change that begins now.
+/// Builds the record of a new rebalance.
 pub(super) fn begun(
     view: &View,
     situation: &Situation,
@@ -106,13 +106,13 @@ pub(super) fn begun(
     ChangeRecord::begun(number, by, actions, members.collect(), &plan.moves(&situation.owners), now_ms)
 }
 
-/// Whether a change that runs can take these actions up: all remove nodes that are down.
+/// Whether the actions can amend a running rebalance: all of them remove nodes that are down.
 fn may_amend(view: &View, actions: &[Action]) -> bool {
     let is_down = |node: &NodeId| !view.live.contains_key(node);
     !actions.is_empty() && actions.iter().all(|action| matches!(action, Action::Remove { node } if is_down(node)))
 }
 
-/// The change that runs, without the nodes that `plan` removes. Turning it back does without them as well.
+/// Removes the nodes that `plan` removes from both the target and the rollback target of the running rebalance.
 fn amended(view: &View, running: &ChangeRecord, plan: Plan) -> ChangeRecord {
     let removals = &view.staged.record.actions;
     let before = change::plan(&situation(view, Direction::TurningBack), removals);
@@ -122,7 +122,7 @@ fn amended(view: &View, running: &ChangeRecord, plan: Plan) -> ChangeRecord {
     let moves: Moves = both
         .map(|(p, both)| (Partition(p as u16), both))
         .filter(|(p, (before, after))| {
-            // Where it moved before it may be under way, wherever it is to end.
+            // A partition in the original moves may be in transfer, whatever its new target.
             moved.contains(p) || before != after || now.get(p.0 as usize).is_none_or(|slice| slice.owners != *after)
         })
         .collect();
@@ -136,10 +136,10 @@ fn amended(view: &View, running: &ChangeRecord, plan: Plan) -> ChangeRecord {
     change
 }
 
-/// Turns a change back that runs: its goal is what was before it. Turned back already, it stays so.
+/// Rolls back the running rebalance to the assignment before it. Idempotent.
 ///
 /// # Errors
-/// [`ChangeFailure::NoChange`] if it does not run, or not any more.
+/// [`ChangeFailure::NoChange`] if rebalance `number` is not running.
 pub async fn turn_back(session: &dyn Session, number: u64) -> Result<ChangeRecord, Error> {
     let path = paths::path(paths::CHANGE)?;
     let mut attempts = Attempts::at(paths::CHANGE);
@@ -159,7 +159,7 @@ pub async fn turn_back(session: &dyn Session, number: u64) -> Result<ChangeRecor
     }
 }
 
-/// Puts a change in the place of the last one.
+/// The operation that replaces the stored rebalance record.
 pub(super) fn written(change: &ChangeRecord, versions: &Versions) -> Result<Change, Error> {
     let path = paths::path(paths::CHANGE)?;
     match &versions.change {

@@ -1,45 +1,40 @@
-//! Making the write that is due.
+//! Performs the rebalance driver's conditional writes.
 
 use crate::coordination::api::Session;
 use crate::coordination::tree::{Change, Path, Stat};
 use crate::core::id::Partition;
 use crate::core::ring::change::ChangeStep;
 
-use super::super::access::{self, Written};
+use super::super::access::{self, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::reading::{Versions, read_with_versions};
 use super::commit::written;
 use super::next::{Next, Settings, next};
 
-/// What came of one attempt to drive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Driven {
-    /// Nothing was due.
     Nothing,
-    /// Something was written; more may be due.
+    /// One write was applied; more may be due.
     Wrote,
-    /// Somebody else was quicker, or the outcome is unknown: read again.
+    /// The write conflicted or its outcome is unknown.
     ReadAgain,
 }
 
-/// Makes the one write that is due, under the versions of all that it was decided on. Any live node may call it, at any time.
-///
-/// # Errors
-/// Those of the service.
+/// Makes the one write that is due, conditional on the versions that it was computed from. Any live node may call this
+/// at any time.
 pub async fn advance_once(session: &dyn Session, settings: &Settings, now_ms: u64) -> Result<Driven, Error> {
     session.sync().await?;
     let (view, versions) = read_with_versions(session).await?;
     let Some(next) = next(&view, settings, now_ms) else { return Ok(Driven::Nothing) };
     let written = access::write(session, changes(&next, &versions)?).await?;
-    if written == Written::ReadAgain {
+    if written == WriteOutcome::ReadAgain {
         return Ok(Driven::ReadAgain);
     }
-    tell(&next);
+    log_step(&next);
     Ok(Driven::Wrote)
 }
 
-/// The write, with its conditions.
 fn changes(next: &Next, versions: &Versions) -> Result<Vec<Change>, Error> {
     let ring_path = paths::path(paths::RING)?;
     let check = |path: Path, stat: &Stat| Change::Check { path, expected: Some(stat.version) };
@@ -98,25 +93,25 @@ fn changes(next: &Next, versions: &Versions) -> Result<Vec<Change>, Error> {
     Ok(changes)
 }
 
-fn tell(next: &Next) {
+fn log_step(next: &Next) {
     match next {
         Next::Down(stores) => {
             for (store, record) in stores {
-                let news = if record.down_since_ms.is_some() { "holds no session" } else { "is back" };
+                let news = if record.down_since_ms.is_some() { "has no session" } else { "is back up" };
                 log::info!("node {} with store {store} {news}", record.node);
             }
         }
         Next::Ring { ring, steps, .. } => log::info!("ring {}: {}", ring.epoch, summary(steps)),
-        Next::End { ring, change, .. } => log::info!("change {} has ended at ring {}", change.number, ring.epoch),
+        Next::End { ring, change, .. } => log::info!("rebalance {} finished at epoch {}", change.number, ring.epoch),
         Next::Begin { change, .. } => {
             let actions: Vec<String> = change.actions.iter().map(ToString::to_string).collect();
-            log::warn!("change {} begins without an operator: {}", change.number, actions.join(", "));
+            log::warn!("rebalance {} started automatically: {}", change.number, actions.join(", "));
         }
         Next::Tidy(_) => {}
     }
 }
 
-/// How many partitions took which step.
+/// Counts the partitions per kind of step.
 fn summary(steps: &[(Partition, ChangeStep)]) -> String {
     let count = |is: fn(&ChangeStep) -> bool, what: &str| {
         let count = steps.iter().filter(|(_, step)| is(step)).count();
@@ -125,10 +120,10 @@ fn summary(steps: &[(Partition, ChangeStep)]) -> String {
     let counts = [
         count(|step| *step == ChangeStep::Pending, "pending"),
         count(|step| *step == ChangeStep::Switched, "switched"),
-        count(|step| *step == ChangeStep::Retired, "at rest"),
-        count(|step| *step == ChangeStep::TurnedBack, "turned back"),
+        count(|step| *step == ChangeStep::Retired, "stable"),
+        count(|step| *step == ChangeStep::TurnedBack, "rolled back"),
         count(|step| matches!(step, ChangeStep::Drained(_)), "drained"),
     ];
-    let told: Vec<String> = counts.into_iter().flatten().collect();
-    if told.is_empty() { "members on new terms".into() } else { format!("partitions {}", told.join(", ")) }
+    let parts: Vec<String> = counts.into_iter().flatten().collect();
+    if parts.is_empty() { "member settings updated".into() } else { format!("partitions {}", parts.join(", ")) }
 }

@@ -1,4 +1,4 @@
-//! Declaring data destroyed.
+//! Declares a store permanently lost.
 
 use crate::coordination::api::Session;
 use crate::coordination::tree::Change;
@@ -9,11 +9,11 @@ use super::super::error::Error;
 use super::super::paths;
 use super::super::records::{Live, RingRecord, Standing, StoreRecord, StoreState};
 
-/// Declares a store's data destroyed: it is refused for ever, and nobody waits for what only it has. Answers its node. A store that owns
-/// partitions has to be removed first, or be about to be.
+/// Marks a store as forgotten and returns its node. The store is rejected from then on, and nothing waits for its data.
+/// A store with partitions must first be removed, or be in the process of removal.
 ///
 /// # Errors
-/// [`Error::Invalid`] if it is not known, alive, or an owner.
+/// [`Error::Invalid`] if the store is unknown, live or still an owner.
 pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Result<NodeId, Error> {
     let (path, ring_path) = (paths::store(store)?, paths::path(paths::RING)?);
     let mut attempts = Attempts::at(paths::STORES);
@@ -32,13 +32,13 @@ pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Resul
         if let Some(live) = access::read::<Live>(session, &paths::live(node)?).await?
             && live.value.store == store
         {
-            return refuse(format!("store {store} is alive on node {node}: what it has is not destroyed"));
+            return refuse(format!("store {store} is alive on node {node}, so it cannot be declared lost"));
         }
         let member = ring.value.members.iter().find(|member| member.store == store);
         if let Some(member) = member.filter(|member| matches!(member.standing, Standing::Owner | Standing::Replaced)) {
             return refuse(match member.standing {
                 Standing::Replaced => {
-                    format!("store {store} still has places in the ring, which node {node} is to fill")
+                    format!("store {store} still has partitions; wait until node {node} has taken them over")
                 }
                 _ => format!("store {store} owns partitions: remove node {node} first"),
             });

@@ -1,4 +1,4 @@
-//! What a store's node says of its transfers.
+//! The progress reports that a store publishes during a rebalance. All are idempotent.
 
 use std::collections::BTreeSet;
 
@@ -7,43 +7,30 @@ use crate::coordination::tree::CreateMode;
 use crate::core::id::{Partition, StoreId};
 use crate::core::ring::change::Marks;
 
-use super::super::access::{self, Attempts, Written};
+use super::super::access::{self, Attempts, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::records::TransferRecord;
 
-/// Reports that an arriving store durably holds all of these partitions that its places ask for, each since the
-/// [`Slice::since`](crate::core::ring::Slice::since) that it was copied in. Said in batches; what was said before of other partitions stays.
-///
-/// # Errors
-/// Those of the service. What was said is looked for before it is said again.
+/// Reports that a store has durably copied these partitions, each as of the given
+/// [`Slice::since`](crate::core::ring::Slice::since). Adds to earlier reports.
 pub async fn report_arrived(session: &dyn Session, store: StoreId, partitions: &Marks) -> Result<(), Error> {
     edit(session, store, |record| record.arrived.extend(partitions)).await
 }
 
-/// Reports that a draining store holds nothing of these partitions any more. Each mark names the `since` of the slice that says that the
-/// store drains: if that changes while it drains, it looks again and says it of the new one.
-///
-/// # Errors
-/// Those of the service.
+/// Reports that a draining store has emptied these partitions. If a slice's `since` changes, the store must check and
+/// report again.
 pub async fn report_drained(session: &dyn Session, store: StoreId, partitions: &Marks) -> Result<(), Error> {
     edit(session, store, |record| record.drained.extend(partitions)).await
 }
 
-/// Reports that a store which leaves by the change with this number holds nothing and takes nothing any more. It must stay true whoever
-/// still sends it something, and over a restart.
-///
-/// # Errors
-/// Those of the service.
+/// Reports that a store leaving in rebalance `change` is empty and accepts no more data. This must remain true despite
+/// late messages and restarts.
 pub async fn report_emptied(session: &dyn Session, store: StoreId, change: u64) -> Result<(), Error> {
     edit(session, store, |record| record.emptied = Some(change)).await
 }
 
-/// Reports the partitions that a store owns and may lack something of; those that it said before and are not among them are
-/// in sync again.
-///
-/// # Errors
-/// Those of the service.
+/// Replaces the set of the store's partitions that need repair.
 pub async fn report_unsynced(
     session: &dyn Session,
     store: StoreId,
@@ -66,7 +53,7 @@ async fn edit(session: &dyn Session, store: StoreId, edit: impl Fn(&mut Transfer
             None if record == TransferRecord::default() => return Ok(()),
             None => access::create(path.clone(), &record, CreateMode::Persistent)?,
         };
-        if access::write(session, vec![change]).await? == Written::Yes {
+        if access::write(session, vec![change]).await? == WriteOutcome::Applied {
             return Ok(());
         }
     }

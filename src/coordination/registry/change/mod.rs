@@ -1,28 +1,27 @@
-//! Ring changes: staged, committed, driven, turned back.
+//! The stored state of a rebalance: staging, committing, driving and rolling back.
 //!
-//! What a change does to a ring, and when it may take a step, is decided by [`core::ring::change`](crate::core::ring::change). Here is
-//! what of it stands in the tree, and the writes between:
+//! [`core::ring::change`](crate::core::ring::change) decides the steps. This module stores their inputs and results:
 //!
-//! | node | holds | changed by |
+//! | znode | contents | written by |
 //! |---|---|---|
-//! | `/kv/plan` | [`PlanRecord`]: the actions that are staged | [`stage`], [`clear`], [`commit`] |
-//! | `/kv/change` | [`ChangeRecord`]: the change that runs, or the last one | [`commit`], [`turn_back`], [`advance_once`] |
-//! | `/kv/transfers/STORE` | [`TransferRecord`]: how far a store is | the store's node: [`report_arrived`], [`report_drained`], [`report_emptied`], [`report_unsynced`] |
+//! | `/kv/plan` | [`PlanRecord`]: the staged actions | [`stage`], [`clear`], [`commit`] |
+//! | `/kv/change` | [`ChangeRecord`]: the running or last rebalance | [`commit`], [`turn_back`], [`advance_once`] |
+//! | `/kv/transfers/STORE` | [`TransferRecord`]: a store's progress | [`report_arrived`] and the other reports |
 //!
-//! One change runs at a time. [`commit`] makes it from the staged actions under the version of them that the operator looked at, and
-//! of the ring; so of two operators one wins, and the other is told who did. It writes no ring. All that becomes of the ring is written
-//! by whoever drives: each call of [`advance_once`] makes the one write that is due ([`next`]), under the versions of all that it was
-//! decided on, so that it does not matter who calls it, or if two do.
+//! One rebalance runs at a time. [`commit`] is conditional on the ring and on the plan version that the operator
+//! reviewed, so only one of two concurrent commits succeeds. Only the driver writes rings: each [`advance_once`] makes
+//! the one conditional write that is due ([`next`]), so any node can drive, even concurrently with another.
 //!
-//! That also begins changes without an operator: when a node came back with another store, which then takes the places of the one that
-//! was lost, and when a node was down for so long that it is taken to be gone ([`ClusterRecord::auto_remove_after_ms`](super::ClusterRecord::auto_remove_after_ms)).
+//! The driver also starts automatic rebalances: when a node returns with a new store, and when a node has been down for
+//! [`ClusterRecord::auto_remove_after_ms`](super::ClusterRecord::auto_remove_after_ms).
 //!
-//! A member that leaves is named by no partition in the end, but it may still hold what it kept for others. So the change ends only when
-//! the store has said that it holds nothing at all ([`leaving`]): it takes nothing from the ring on that does not name it
-//! ([`StandIn::Never`](crate::core::ring::StandIn)), and gives what it has to whoever of the owners lives.
+//! A leaving member may still hold hints after its partitions have moved, so the rebalance ends only when it reports
+//! being empty ([`leaving`]). Once no slice mentions it, it accepts no data
+//! ([`StandIn::Never`](crate::core::ring::StandIn)) and hands off what it has to any live primary.
 //!
-//! A change whose arriving or draining node is lost for good would wait for ever. So one plan may be committed into a change that runs:
-//! one that only removes nodes that are down. It changes the goal, and what turning back would mean, to do without them.
+//! A rebalance would wait forever for a receiving or draining node that is permanently lost. A plan that only removes
+//! nodes that are down can therefore be committed into a running rebalance. It amends both the target and the rollback
+//! target.
 
 mod commit;
 mod drive;

@@ -1,4 +1,4 @@
-//! What is to be written next.
+//! Decides the rebalance driver's next write.
 
 use crate::core::id::{Epoch, NodeId, Partition, StoreId};
 use crate::core::ring::Slice;
@@ -14,55 +14,50 @@ use super::commit::begun;
 use super::records::{ChangeRecord, Terms, TransferRecord};
 use super::situation::{facts, has_heirs_waiting, inheritances, leaving, situation, target};
 
-/// Records that are set beside the ring in one write; the rest follows in the next.
+/// The most records that one write updates. The rest follow in the next write.
 const RECORDS_MAX: usize = 256;
 
-/// How a node drives changes.
+/// The settings of a rebalance driver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// The node.
     pub node: NodeId,
-    /// How many partitions may be pending at once for each arriving store.
+    /// The limit on pending partitions per receiving store.
     pub window: u32,
 }
 
-/// One write. All of it is made under the versions that it was decided on, or nothing.
+/// One atomic write, conditional on the versions that it was computed from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// Note who is down since when, or is back.
+    /// Records that members went down or came back.
     Down(Vec<(StoreId, StoreRecord)>),
-    /// Take partitions one step on, or members to the terms of the change.
+    /// Advances partitions, or applies the rebalance's member settings.
     Ring {
-        /// The new ring.
         ring: RingRecord,
-        /// What happens to partitions.
         steps: Vec<(Partition, ChangeStep)>,
-        /// Stores on whose word it happens.
+        /// The stores whose reports justify the steps.
         said: Vec<StoreId>,
     },
-    /// Nothing is left to do.
+    /// Finishes the rebalance.
     End {
-        /// The ring without those who have left.
+        /// The ring without the departed members.
         ring: RingRecord,
-        /// The change as it is kept.
         change: Box<ChangeRecord>,
-        /// What becomes of those who have left.
+        /// The updated records of the departed stores.
         stores: Vec<(StoreId, StoreRecord)>,
-        /// Who votes instead of them, if one of them did.
+        /// The updated voter list, if a voter departed.
         cluster: Option<Box<ClusterRecord>>,
     },
-    /// Begin a change without an operator.
+    /// Starts an automatic rebalance.
     Begin {
-        /// Which.
         change: Box<ChangeRecord>,
-        /// Stores that must not have come back meanwhile.
+        /// The stores that must still be down when the write is applied.
         stores: Vec<StoreId>,
     },
-    /// Forget what stores said in a change that is over.
+    /// Clears the progress reports of a finished rebalance.
     Tidy(Vec<(StoreId, Option<TransferRecord>)>),
 }
 
-/// What is to be written next; `None` if everything is as it should be, or waits. `now_ms` is the time since 1970.
+/// The next write, or `None` if nothing is due. `now_ms` is the Unix time.
 pub fn next(view: &View, settings: &Settings, now_ms: u64) -> Option<Next> {
     let down = noticed(view, now_ms);
     if !down.is_empty() {
@@ -75,14 +70,14 @@ pub fn next(view: &View, settings: &Settings, now_ms: u64) -> Option<Next> {
 }
 
 impl Next {
-    /// Whether this write may wait for steps that the same ring can take besides. It was decided on `view`.
+    /// Whether this write, computed from `view`, can be delayed to batch more steps into the same ring.
     pub fn may_wait(&self, view: &View, settings: &Settings) -> bool {
         let goes_on = || copying_goes_on(&view.ring.named_slices(), &target(view), &facts(view), settings.window);
         matches!(self, Next::Ring { .. }) && goes_on()
     }
 }
 
-/// Members that are down and were not noticed yet, or are back.
+/// The members whose recorded liveness is out of date.
 fn noticed(view: &View, now_ms: u64) -> Vec<(StoreId, StoreRecord)> {
     let present = view.ring.members.iter().filter(|member| member.is_present());
     let changed = present.filter_map(|member| {
@@ -97,7 +92,6 @@ fn noticed(view: &View, now_ms: u64) -> Vec<(StoreId, StoreRecord)> {
     changed.take(RECORDS_MAX).collect()
 }
 
-/// The ring after the steps that are due.
 fn step(view: &View, change: &ChangeRecord, settings: &Settings) -> Option<Next> {
     let epoch = Epoch { counter: view.ring.epoch.counter + 1, ..view.ring.epoch };
     let before = view.ring.named_slices();
@@ -119,7 +113,7 @@ fn step(view: &View, change: &ChangeRecord, settings: &Settings) -> Option<Next>
     Some(Next::Ring { ring, steps, said })
 }
 
-/// A member as the change would have it. Whoever has places is no guest, whatever he was before or will be.
+/// Applies the rebalance's settings to a member. A member that is still a primary is never a guest.
 fn on_terms(member: &RingMember, change: &ChangeRecord, slices: &[Slice]) -> RingMember {
     let mut new = member.clone();
     if member.standing == Standing::Replaced {
@@ -135,7 +129,7 @@ fn on_terms(member: &RingMember, change: &ChangeRecord, slices: &[Slice]) -> Rin
     new
 }
 
-/// The end of a change that has reached its goal, once all who leave by it hold nothing: their disks may be thrown away then.
+/// Finishes a rebalance that has reached its target, once every leaving store is empty and its disk can be discarded.
 fn end(view: &View, change: &ChangeRecord, now_ms: u64) -> Option<Next> {
     let (target, slices) = (target(view), view.ring.named_slices());
     if !slices.iter().enumerate().all(|(p, slice)| target.is_reached(Partition(p as u16), slice)) {
@@ -168,7 +162,7 @@ fn end(view: &View, change: &ChangeRecord, now_ms: u64) -> Option<Next> {
     Some(Next::End { ring, change: change.into(), stores, cluster })
 }
 
-/// The cluster with other voters in the place of those who have left; `None` if none of them voted, or there is nobody else.
+/// Replaces departed voters with live owners. Returns `None` if no voter departed or there is no candidate.
 fn voting_without(view: &View, gone: &[RingMember]) -> Option<ClusterRecord> {
     let mut cluster = view.cluster.clone();
     let has_gone = |node: NodeId| {
@@ -189,7 +183,7 @@ fn voting_without(view: &View, gone: &[RingMember]) -> Option<ClusterRecord> {
     (cluster != view.cluster).then_some(cluster)
 }
 
-/// A change by which stores take the places of those that their nodes lost.
+/// Starts a rebalance in which replacement stores take over from lost ones.
 fn inherit(view: &View, settings: &Settings, now_ms: u64) -> Option<Next> {
     if !has_heirs_waiting(view) {
         return None;
@@ -205,7 +199,7 @@ fn inherit(view: &View, settings: &Settings, now_ms: u64) -> Option<Next> {
     Some(Next::Begin { change: change.into(), stores: vec![] })
 }
 
-/// The removal of a node that is taken to be gone.
+/// Starts the automatic removal of a node that has been down long enough.
 fn remove(view: &View, settings: &Settings, now_ms: u64) -> Option<Next> {
     let after_ms = view.cluster.auto_remove_after_ms?;
     let suspects = suspects(view, now_ms);
@@ -221,7 +215,7 @@ fn remove(view: &View, settings: &Settings, now_ms: u64) -> Option<Next> {
     })
 }
 
-/// Members that are down, by node, with their stores.
+/// The members that are down, sorted by node.
 pub(super) fn suspects(view: &View, now_ms: u64) -> Vec<(StoreId, Suspect)> {
     let down = view.ring.members.iter().filter(|member| member.is_present() && !view.is_live(member));
     let mut suspects: Vec<(StoreId, Suspect)> = down
@@ -234,14 +228,13 @@ pub(super) fn suspects(view: &View, now_ms: u64) -> Vec<(StoreId, Suspect)> {
     suspects
 }
 
-/// Whether a node may be removed without an operator, and what that would move.
+/// The plan for removing `suspect` automatically, or the reason to wait.
 pub(super) fn judged(view: &View, situation: &Situation, suspect: Suspect, after_ms: u64) -> Result<Plan, Hold> {
     let unsynced = view.transfers.iter().flat_map(|(store, record)| record.needs_sync.iter().map(|p| (*store, *p)));
     let running = view.running().map(|change| change.number);
     may_remove(situation, suspect, &unsynced.collect(), running, after_ms)
 }
 
-/// What stores said in a change that is over.
 fn tidy(view: &View) -> Option<Next> {
     let tidied = view.transfers.iter().filter_map(|(store, record)| {
         let TransferRecord { needs_sync, rest, .. } = record.clone();

@@ -1,4 +1,4 @@
-//! What the tree holds of ring changes, as JSON.
+//! The JSON records of a rebalance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,76 +10,62 @@ use crate::core::ring::{Motion, Slice};
 
 use super::super::records::Rest;
 
-/// `/kv/plan`: what operators have staged.
+/// `/kv/plan`: the staged actions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PlanRecord {
-    /// In the order in which they are applied.
+    /// In application order.
     pub actions: Vec<Action>,
-    /// Of newer versions.
     #[serde(flatten)]
     pub rest: Rest,
 }
 
-/// `/kv/change`: the change that runs, or the last one that did.
+/// `/kv/change`: the running or most recent rebalance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeRecord {
-    /// One more than that of the change before; 1 is the first.
+    /// Sequential, starting at 1.
     pub number: u64,
-    /// Who committed it.
     pub origin: Origin,
-    /// The node through which an operator did, or that did by itself.
+    /// The node that committed it.
     pub through: NodeId,
-    /// What it does.
     pub actions: Vec<Action>,
-    /// Which way it goes.
     pub direction: Direction,
-    /// When it was committed, in milliseconds since 1970 by the clock of that node.
+    /// The Unix time of the commit, by that node's clock.
     pub committed_ms: u64,
-    /// When nothing was left to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
-    /// The members that it changes.
     pub members: Vec<MemberChange>,
-    /// The stores that `moves` names.
+    /// The stores that `moves` refers to.
     pub(super) stores: Vec<StoreId>,
-    /// For each partition that it moves the owners before and after, by their numbers in `stores`, written like a slice that is
-    /// pending: `0,1>0,2`.
+    /// Each moving partition's primaries before and after, as indices into `stores`, in the syntax of a pending slice:
+    /// `0,1>0,2`.
     pub(super) moves: BTreeMap<Partition, Slice<u16>>,
-    /// Of newer versions.
     #[serde(flatten)]
     pub rest: Rest,
 }
 
-/// What a change makes of a member.
+/// A rebalance's effect on one member's settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberChange {
-    /// Its store.
     pub store: StoreId,
-    /// How it was.
     pub before: Terms,
-    /// How it is to be.
     pub after: Terms,
 }
 
-/// On what terms a store is in the ring.
+/// A member's settings in the ring.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Terms {
-    /// What it is to the ring.
     pub standing: Standing,
-    /// Its share.
     pub weight: u32,
-    /// Its zone.
     pub zone: String,
 }
 
-/// Moves as they are written.
-struct Numbered {
+/// Moves in their stored form.
+struct IndexedMoves {
     stores: Vec<StoreId>,
     moves: BTreeMap<Partition, Slice<u16>>,
 }
 
 impl ChangeRecord {
-    /// A change that begins now.
     pub(super) fn begun(
         number: u64,
         (origin, through): (Origin, NodeId),
@@ -88,7 +74,7 @@ impl ChangeRecord {
         moves: &Moves,
         now_ms: u64,
     ) -> ChangeRecord {
-        let Numbered { stores, moves } = numbered(moves);
+        let IndexedMoves { stores, moves } = numbered(moves);
         ChangeRecord {
             number,
             origin,
@@ -104,12 +90,10 @@ impl ChangeRecord {
         }
     }
 
-    /// Whether it is not at its end yet.
     pub fn is_running(&self) -> bool {
         self.ended_ms.is_none()
     }
 
-    /// The partitions that it moves.
     pub fn moves(&self) -> Moves {
         let named = |slice: &Slice<u16>| slice.rename(|&number| self.stores.get(number as usize).copied());
         let both = self.moves.iter().filter_map(|(partition, slice)| {
@@ -119,13 +103,12 @@ impl ChangeRecord {
         both.collect()
     }
 
-    /// The same change with other moves.
     pub(super) fn with_moves(self, moves: &Moves) -> ChangeRecord {
-        let Numbered { stores, moves } = numbered(moves);
+        let IndexedMoves { stores, moves } = numbered(moves);
         ChangeRecord { stores, moves, ..self }
     }
 
-    /// On what terms a store is in the ring by this change, if it is one that it changes.
+    /// The settings that `store` should have in the current direction, if this rebalance changes them.
     pub fn terms(&self, store: StoreId) -> Option<&Terms> {
         let member = self.members.iter().find(|member| member.store == store)?;
         Some(match self.direction {
@@ -135,7 +118,7 @@ impl ChangeRecord {
     }
 }
 
-fn numbered(moves: &Moves) -> Numbered {
+fn numbered(moves: &Moves) -> IndexedMoves {
     let named = moves.values().flat_map(|(before, after)| before.iter().chain(after)).copied();
     let stores: Vec<StoreId> = named.collect::<BTreeSet<_>>().into_iter().collect();
     let number = |named: &[StoreId]| {
@@ -147,30 +130,30 @@ fn numbered(moves: &Moves) -> Numbered {
         ..Slice::at_rest(number(before))
     };
     let moves = moves.iter().map(|(partition, both)| (*partition, slice(both))).collect();
-    Numbered { stores, moves }
+    IndexedMoves { stores, moves }
 }
 
-/// `/kv/transfers/STORE`: how far a store is, as its node says.
+/// `/kv/transfers/STORE`: the progress that a store has reported.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TransferRecord {
-    /// Partitions at which it arrives and that it holds whole, as of their `since`.
+    /// The incoming partitions that it has copied completely.
     #[serde(default, with = "by_epoch")]
     pub arrived: Marks,
-    /// Partitions that it drained and holds nothing of any more, as of their `since`.
+    /// The outgoing partitions that it has emptied.
     #[serde(default, with = "by_epoch")]
     pub drained: Marks,
-    /// Partitions that it owns and may lack something of: it is no source for them until it has exchanged with all other owners.
+    /// Its partitions that need repair. It is not a copy source for them until it has run anti-entropy with all other
+    /// primaries.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub needs_sync: BTreeSet<Partition>,
-    /// The change by which it leaves, once it holds nothing at all and takes nothing any more.
+    /// The number of the rebalance in which it leaves, set once it is empty and accepts no more data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub emptied: Option<u64>,
-    /// Of newer versions.
     #[serde(flatten)]
     pub rest: Rest,
 }
 
-/// Many partitions share an epoch, so that is what they are written under.
+/// Serializes marks grouped by epoch, since many partitions share one.
 mod by_epoch {
     use super::*;
     use serde::de::Error;
@@ -198,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_small_and_says_it_all() {
+    fn change_record_is_compact_and_round_trips() {
         let stores = |of: [u128; 3]| of.map(|i| StoreId(u128::MAX - i)).to_vec();
         let moves: Moves = (0..16_384).map(|p| (Partition(p), (stores([1, 2, 3]), stores([1, 4, 3])))).collect();
         let through = (Origin::Operator, NodeId(1));
@@ -211,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_store_says_is_small() {
+    fn transfer_record_is_compact() {
         let epoch = |p: u16| Epoch { generation: 1, counter: 1_000 + u64::from(p / 16) };
         let marks: Marks = (0..16_384).map(|p| (Partition(p), epoch(p))).collect();
         let record = TransferRecord { arrived: marks.clone(), drained: marks, ..TransferRecord::default() };

@@ -1,16 +1,13 @@
-//! When a node that is down is taken to be gone.
+//! The setting for automatic removal of nodes that are down.
 
 use crate::coordination::api::Session;
 
-use super::super::access::{self, Attempts, Written};
+use super::super::access::{self, Attempts, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::records::ClusterRecord;
 
-/// Sets after how many milliseconds that is; `None` leaves it to operators.
-///
-/// # Errors
-/// Those of the service.
+/// Sets how long a node must be down to be removed. `None` disables automatic removal.
 pub async fn set_auto_remove_after(session: &dyn Session, after_ms: Option<u64>) -> Result<(), Error> {
     let path = paths::path(paths::CLUSTER)?;
     let mut attempts = Attempts::at(paths::CLUSTER);
@@ -22,7 +19,8 @@ pub async fn set_auto_remove_after(session: &dyn Session, after_ms: Option<u64>)
             return Ok(());
         }
         let new = ClusterRecord { auto_remove_after_ms: after_ms, ..cluster.value };
-        if access::write(session, vec![access::set(path.clone(), &new, &cluster.stat)?]).await? == Written::Yes {
+        if access::write(session, vec![access::set(path.clone(), &new, &cluster.stat)?]).await? == WriteOutcome::Applied
+        {
             return Ok(());
         }
     }

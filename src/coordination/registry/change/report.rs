@@ -1,4 +1,4 @@
-//! What operators are told.
+//! Rebalance plans and progress, as reported to operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::next::{judged, suspects};
 use super::records::ChangeRecord;
 use super::situation::{facts, leaving, plan, situation, target};
 
-/// What the staged actions would move. Bytes are for the caller to estimate.
+/// Describes what the staged actions would move. The caller fills in the byte estimates.
 pub fn plan_report(view: &View) -> PlanReport {
     let Plan { nodes, refusals, owners, .. } = plan(view);
     let before = situation(view, Direction::Forward).owners;
@@ -54,7 +54,7 @@ fn node_report(node: NodePlan) -> NodePlanReport {
     }
 }
 
-/// How the change is that runs, or the last one was; `None` if there never was one.
+/// The progress of the running or most recent rebalance, if there has been one.
 pub fn progress(view: &View) -> Option<ChangeReport> {
     let change = view.change.as_ref()?;
     let slices = view.ring.named_slices();
@@ -88,7 +88,7 @@ pub fn progress(view: &View) -> Option<ChangeReport> {
     })
 }
 
-/// From where to where, the way the change goes now.
+/// The moves in the rebalance's current direction.
 fn directed(change: &ChangeRecord) -> Moves {
     let moves = change.moves().into_iter();
     match change.direction {
@@ -128,7 +128,7 @@ fn phase(slice: &Slice, goal: &[StoreId]) -> Phase {
     }
 }
 
-/// What partitions wait for, those that merely wait for their turn left out.
+/// The blocked partitions, and the number omitted by truncation. Skips those that only wait for their turn.
 fn waiting(view: &View, slices: &[Slice]) -> (Vec<WaitingReport>, u32) {
     let (target, facts) = (target(view), facts(view));
     let all = slices.iter().enumerate().filter_map(|(p, slice)| {
@@ -142,7 +142,7 @@ fn waiting(view: &View, slices: &[Slice]) -> (Vec<WaitingReport>, u32) {
     (waiting, left_off)
 }
 
-/// How many partitions come to a store and go from it: how many have, and how many are to.
+/// A store's incoming and outgoing partitions, each as (done, total).
 #[derive(Default)]
 struct Count {
     arrived: (u32, u32),
@@ -152,7 +152,7 @@ struct Count {
 fn stores(view: &View, change: &ChangeRecord, moves: &Moves, slices: &[Slice]) -> Vec<StoreProgress> {
     let mut counts: BTreeMap<StoreId, Count> = BTreeMap::new();
     for (partition, (from, to)) in moves {
-        // Once the change has ended everything has.
+        // After the rebalance has ended, every move counts as done.
         let slice = slices.get(partition.0 as usize).filter(|_| change.is_running());
         for store in to.iter().filter(|store| !from.contains(store)) {
             let (done, all) = &mut counts.entry(*store).or_default().arrived;
@@ -165,7 +165,7 @@ fn stores(view: &View, change: &ChangeRecord, moves: &Moves, slices: &[Slice]) -
             *all += 1;
         }
     }
-    // Who leaves may have owned nothing.
+    // A leaving store may have had no partitions.
     for (store, _) in leaving(view) {
         counts.entry(store).or_default();
     }
@@ -182,7 +182,7 @@ fn stores(view: &View, change: &ChangeRecord, moves: &Moves, slices: &[Slice]) -
     progress
 }
 
-/// Members that are down, and why they are not removed yet.
+/// The members that are down, and why they have not been removed.
 pub fn down_report(view: &View, now_ms: u64) -> Vec<DownReport> {
     let after_ms = view.cluster.auto_remove_after_ms;
     let situation = situation(view, Direction::Forward);

@@ -1,4 +1,4 @@
-//! From the registry to what a change is decided on.
+//! Derives the inputs of the rebalance logic from a registry view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,12 @@ use super::super::records::{RingRecord, StoreState};
 use super::super::view::View;
 use super::records::ChangeRecord;
 
-/// What the staged actions would do. While a change runs that is reckoned from its goal.
+/// Plans the staged actions. During a rebalance, the plan starts from that rebalance's target.
 pub fn plan(view: &View) -> Plan {
     change::plan(&situation(view, Direction::Forward), &view.staged.record.actions)
 }
 
-/// What each partition should have as owners: the goal of the change that runs, or what it has.
+/// The target of the running rebalance, or else the current assignment.
 pub fn target(view: &View) -> Target {
     let running = view.running();
     Target {
@@ -24,7 +24,6 @@ pub fn target(view: &View) -> Target {
     }
 }
 
-/// What is known of how far everybody is.
 pub fn facts(view: &View) -> Facts {
     let members = || view.ring.members.iter();
     let is_gone = |standing| matches!(standing, Standing::Removed | Standing::Replaced);
@@ -42,11 +41,10 @@ pub fn facts(view: &View) -> Facts {
     }
 }
 
-/// Stores that leave and that no partition names any more, with the number of the change: what is missing is their word that they hold
-/// nothing.
+/// The leaving stores that no slice mentions but that have not reported being empty, each with the rebalance number.
 pub fn leaving(view: &View) -> Vec<(StoreId, u64)> {
     let Some(ChangeRecord { number, .. }) = view.running() else { return vec![] };
-    // Nobody has a store that is merely reserved, and nobody waits for one that is lost.
+    // Reserved and lost stores cannot report.
     let has_come = |store| view.stores.get(&store).is_some_and(|record| record.state == StoreState::Member);
     let has_said = |store| view.transfers.get(&store).is_some_and(|record| record.emptied == Some(*number));
     let leaves = view.ring.members.iter().filter(|member| member.standing == Standing::Leaving);
@@ -54,7 +52,8 @@ pub fn leaving(view: &View) -> Vec<(StoreId, u64)> {
     awaited.filter(|&store| !view.ring.names(store)).map(|store| (store, *number)).collect()
 }
 
-/// The ring as it is, or as the change that runs would leave it if it went in that direction; lost stores stand where they stood.
+/// The current assignment, or the result of finishing the running rebalance in `direction`. Lost stores keep their
+/// positions.
 pub(super) fn situation(view: &View, direction: Direction) -> Situation {
     let target = Target { direction, heirs: BTreeMap::new(), ..target(view) };
     let slices = view.ring.named_slices();
@@ -76,28 +75,28 @@ pub(super) fn situation(view: &View, direction: Direction) -> Situation {
     Situation { replication: view.cluster.replication, owners, parties: parties.collect(), heirs: heirs(view) }
 }
 
-/// Stores that are lost, each with the member that its node serves instead.
+/// Maps each lost store to its node's current store.
 fn heirs(view: &View) -> BTreeMap<StoreId, StoreId> {
     let present: BTreeSet<StoreId> =
         view.ring.members.iter().filter(|member| member.is_present()).map(|member| member.store).collect();
     let next = |store: StoreId| view.stores.get(&store).and_then(|record| record.replaced_by);
     let lost = view.stores.iter().filter(|(store, record)| record.replaced_by.is_some() && !present.contains(store));
     let heir_of = |store: StoreId| {
-        // Each store is replaced at most once, so this ends; a ring of them written by hand ends with the count.
+        // A store is replaced at most once, so the chain ends. The bound guards against a cycle in edited records.
         let line = std::iter::successors(next(store), |heir| next(*heir)).take(view.stores.len());
         line.into_iter().find(|heir| present.contains(heir))
     };
     lost.filter_map(|(store, _)| Some((*store, heir_of(*store)?))).collect()
 }
 
-/// Whether some partition is lost that an heir could take over, without any change that says so.
+/// Whether a lost store that has a replacement is still a primary.
 pub(super) fn has_heirs_waiting(view: &View) -> bool {
     let heirs = heirs(view);
     !heirs.is_empty()
         && view.ring.named_slices().iter().any(|slice| slice.owners.iter().any(|owner| heirs.contains_key(owner)))
 }
 
-/// The actions that a change without an operator is recorded with.
+/// The actions recorded for an automatic takeover.
 pub(super) fn inheritances(ring: &RingRecord, target: &Target) -> Vec<Action> {
     let lost = ring.members.iter().filter(|member| target.heirs.contains_key(&member.store));
     lost.map(|member| Action::Replace { node: member.node, by: member.node }).collect()

@@ -1,11 +1,11 @@
-//! What operators stage.
+//! Staging of actions for the next rebalance.
 
 use crate::coordination::api::Session;
 use crate::coordination::tree::{Change, CreateMode, Stat};
 use crate::core::ring::change::{self, Action, Direction};
 use crate::wire::change::{ChangeFailure, StagedReport};
 
-use super::super::access::{self, Attempts, Record, Written};
+use super::super::access::{self, Attempts, Record, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::reading::read;
@@ -13,13 +13,13 @@ use super::super::view::View;
 use super::records::PlanRecord;
 use super::situation::situation;
 
-/// Actions that may be staged at once: more than a cluster has nodes is a mistake.
+/// A sanity limit, above any realistic node count.
 const ACTIONS_MAX: usize = 4096;
 
-/// Stages an action. It takes the place of earlier ones about the same node.
+/// Stages an action, replacing earlier ones for the same node.
 ///
 /// # Errors
-/// [`ChangeFailure::Refused`] of nodes that are no members, or not such ones. Those of the service.
+/// [`ChangeFailure::Refused`] if a node is not a member or has the wrong standing for the action.
 pub async fn stage(session: &dyn Session, action: Action) -> Result<StagedReport, Error> {
     session.sync().await?;
     let parties = situation(&read(session).await?, Direction::Forward).parties;
@@ -29,16 +29,13 @@ pub async fn stage(session: &dyn Session, action: Action) -> Result<StagedReport
     edit(session, |actions| change::stage(actions, action.clone())).await
 }
 
-/// Forgets what is staged.
-///
-/// # Errors
-/// Those of the service.
+/// Discards all staged actions.
 pub async fn clear(session: &dyn Session) -> Result<StagedReport, Error> {
     session.sync().await?;
     edit(session, std::mem::take).await
 }
 
-/// Asks what the service knew when it was last asked to catch up, as writing tells whether that was old.
+/// Updates the staged actions. Needs no sync, because a stale read fails the conditional write.
 async fn edit(session: &dyn Session, edit: impl Fn(&mut Vec<Action>) -> Vec<Action>) -> Result<StagedReport, Error> {
     let path = paths::path(paths::PLAN)?;
     let mut attempts = Attempts::at(paths::PLAN);
@@ -50,7 +47,7 @@ async fn edit(session: &dyn Session, edit: impl Fn(&mut Vec<Action>) -> Vec<Acti
         if let Some(record) = before.as_ref().map(|before| &before.value)
             && let Some((_, superseded)) = written.take_if(|(written, _)| written == record)
         {
-            // Its outcome was unknown, and it happened.
+            // An earlier attempt with an unknown outcome was applied.
             return Ok(StagedReport { version, actions: record.actions.clone(), superseded });
         }
         let mut record = before.as_ref().map(|before| before.value.clone()).unwrap_or_default();
@@ -58,24 +55,23 @@ async fn edit(session: &dyn Session, edit: impl Fn(&mut Vec<Action>) -> Vec<Acti
         if record.actions.len() > ACTIONS_MAX {
             return Err(Error::Invalid { reason: format!("at most {ACTIONS_MAX} actions can be staged") });
         }
-        if access::write(session, vec![replaced(&record, before.as_ref())?]).await? == Written::Yes {
+        if access::write(session, vec![replaced(&record, before.as_ref())?]).await? == WriteOutcome::Applied {
             return Ok(StagedReport { version: version + 1, actions: record.actions, superseded });
         }
         written = Some((record, superseded));
     }
 }
 
-/// The version of what is staged, as operators name it.
+/// The plan version that operators see; 0 if nothing was ever staged.
 pub(in super::super) fn version(staged: Option<&Record<PlanRecord>>) -> u64 {
     staged.map_or(0, |staged| staged.stat.version + 1)
 }
 
-/// What is staged, as it was read.
 pub(super) fn of(view: &View, stat: Stat) -> Record<PlanRecord> {
     Record { value: view.staged.record.clone(), stat }
 }
 
-/// Puts a list of actions in the place of another.
+/// The operation that replaces `before` with `record`.
 pub(super) fn replaced(record: &PlanRecord, before: Option<&Record<PlanRecord>>) -> Result<Change, Error> {
     let path = paths::path(paths::PLAN)?;
     match before {

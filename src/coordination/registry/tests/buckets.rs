@@ -1,4 +1,4 @@
-//! Buckets and their properties.
+//! Bucket property updates.
 
 use super::*;
 use crate::core::bucket::QuorumSize;
@@ -20,7 +20,7 @@ async fn a_bucket_gets_properties_of_its_own_with_a_new_epoch() {
     assert_eq!(view.membership().buckets.get(b"a/b"), &set);
     assert_eq!(view.membership().buckets.get(b"other"), &view.buckets["default"]);
     assert_eq!(view.membership().epoch.counter, 2);
-    // The same again changes nothing, the next change changes what it names.
+    // Repeating an update changes nothing, and the next one changes only the named properties.
     set_bucket(&*session, "a/b", &changes(&[("r", "1")])).await.unwrap();
     assert_eq!(read(&*session).await.unwrap().ring.epoch.counter, 2);
     let set = set_bucket(&*session, "a/b", &changes(&[("conflict", "lww"), ("n", "2")])).await.unwrap();
@@ -29,7 +29,7 @@ async fn a_bucket_gets_properties_of_its_own_with_a_new_epoch() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_met_is_refused() {
+async fn unsatisfiable_properties_are_refused() {
     let (_, session) = founded().await;
     for bad in [
         vec![("n", "4")],
@@ -53,11 +53,11 @@ fn changes_are_read_as_people_write_them() {
     let told = |changes: &mut BucketChanges, property, value| changes.add(property, value).unwrap_err().to_string();
     assert_eq!(
         told(&mut changes, "r", "most"),
-        "'most' is no r of a bucket: give a number from 0 to 255, or one, quorum or all"
+        "invalid value 'most' for r: expected a number from 0 to 255, or one, quorum or all"
     );
-    assert_eq!(told(&mut changes, "n", "0"), "'0' is no n of a bucket: give a number of replicas from 1, or default");
-    let unknown = "'q' is no property of a bucket: there are n, r, w, pr, pw, sloppy, notfound_ok, basic_quorum, conflict, blind_write, \
-                   resp_siblings";
+    assert_eq!(told(&mut changes, "n", "0"), "invalid value '0' for n: expected a number from 1 to 255, or default");
+    let unknown = "unknown bucket property 'q': expected one of n, r, w, pr, pw, sloppy, notfound_ok, \
+                   basic_quorum, conflict, blind_write, resp_siblings";
     assert_eq!(told(&mut changes, "q", "1"), unknown);
     assert_eq!(changes, BucketChanges::default());
     let all = crate::core::bucket::Bucket { n: Some(2), r: QuorumSize::One, ..Default::default() };

@@ -1,4 +1,4 @@
-//! What becomes of a store, case by case.
+//! Registration scenarios.
 
 use super::*;
 use crate::config::ClusterConfig;
@@ -16,7 +16,7 @@ fn path(text: &str) -> Path {
 }
 
 #[tokio::test]
-async fn a_cluster_is_founded_once() {
+async fn bootstrap_happens_once() {
     let (service, session) = founded().await;
     let again = found(&*session, &founding(7), 2, &mut counted()).await.unwrap();
     assert_eq!(again.made_ms, 1);
@@ -25,7 +25,7 @@ async fn a_cluster_is_founded_once() {
 }
 
 #[tokio::test]
-async fn what_could_not_work_is_not_founded() {
+async fn invalid_bootstrap_is_refused() {
     let session = open(&Local::new()).await;
     let twice = Founding { nodes: [founding(7).nodes, founding(7).nodes].concat(), ..founding(7) };
     let strange_voter = Founding { voters: vec![NodeId(9)], ..founding(7) };
@@ -46,7 +46,7 @@ async fn the_ring_is_whole_before_the_nodes_come_and_they_adopt_its_stores() {
     assert_eq!(view.membership().members.iter().map(|m| m.store.0).collect::<Vec<_>>(), [1, 2, 3]);
     let admitted = register(&*session, &fresh(2, 0xb), 5).await.unwrap();
     assert_eq!((admitted.store, admitted.standing, admitted.epoch), (StoreId(2), Standing::Owner, epoch(1)));
-    // The answer never reached it: it says the same again, at its next start.
+    // The reply was lost, so the store repeats the request at its next start.
     let later = Joiner { start: Start { number: 2, nonce: 101, ..fresh(2, 0xb).start }, ..fresh(2, 0xb) };
     assert_eq!(register(&*session, &later, 6).await.unwrap().store, StoreId(2));
     assert_eq!(register(&*session, &again(&admitted, 3, 102), 7).await.unwrap().store, StoreId(2));
@@ -55,12 +55,12 @@ async fn the_ring_is_whole_before_the_nodes_come_and_they_adopt_its_stores() {
 }
 
 #[tokio::test]
-async fn a_founder_s_own_store_keeps_its_id() {
+async fn bootstrapping_store_keeps_its_id() {
     let session = open(&Local::new()).await;
     let mut founding = founding(7);
     founding.nodes[0].1 = Some(StoreId(0xa));
     found(&*session, &founding, 1, &mut counted()).await.unwrap();
-    // It takes part before its start is registered: the embedded service runs on it. Reserved stores are nobody's yet.
+    // It is in the roster before its start is registered, since Nookeeper runs on it. Reserved stores are not.
     let roster = read(&*session).await.unwrap().roster();
     assert_eq!(Vec::from_iter(&roster.voters), [&StoreId(0xa)]);
     assert_eq!(Vec::from_iter(roster.members.keys()), [&StoreId(0xa)]);
@@ -100,7 +100,7 @@ async fn a_changed_address_raises_the_epoch_and_a_restart_does_not() {
 }
 
 #[tokio::test]
-async fn a_wiped_node_comes_back_as_a_guest_and_its_voice_goes_with_it() {
+async fn wiped_node_returns_as_a_guest_and_stays_a_voter() {
     let (service, session) = founded().await;
     register(&*session, &fresh(2, 0xb), 1).await.unwrap();
     assert_eq!(Vec::from_iter(read(&*session).await.unwrap().roster().voters), [StoreId(2)]);
@@ -118,20 +118,20 @@ async fn a_wiped_node_comes_back_as_a_guest_and_its_voice_goes_with_it() {
     assert_eq!(Vec::from_iter(view.roster().voters), [StoreId(0xbb)]);
     assert_eq!(Vec::from_iter(view.roster().members.into_keys()), [StoreId(0xbb)]);
 
-    // Wiped once more: the guest leaves nothing behind, the owner stays.
+    // Wiped again: the guest leaves no trace, and the owner stays.
     other.close().await.unwrap();
     let third = open(&service).await;
     register(&*third, &fresh(2, 0xbbb), 4).await.unwrap();
     let stores: Vec<u128> = read(&*third).await.unwrap().ring.members.iter().map(|m| m.store.0).collect();
     assert_eq!(stores, [1, 2, 3, 0xbbb]);
-    // And the first store is found in a drawer.
+    // The first store reappears.
     let found = register(&*third, &Joiner { node: Some(NodeId(2)), ..again(&admitted, 9, 9) }, 5).await;
     assert_eq!(found, Err(Verdict::Replaced { store: StoreId(0xbb), node: NodeId(2), by: StoreId(0xbbb) }.into()));
 }
 
-/// Nobody can tell a disk that is lost from one that is not mounted yet.
+/// A lost disk is indistinguishable from one that is not mounted yet.
 #[tokio::test]
-async fn whose_place_a_newcomer_would_take_is_known_before() {
+async fn predecessor_is_known_before_registering() {
     let (service, session) = founded().await;
     let before = async |joiner: &Joiner| predecessor(&*open(&service).await, joiner).await.unwrap();
     assert_eq!(before(&fresh(2, 0xb)).await, None, "nobody has come yet");
@@ -157,7 +157,7 @@ async fn a_store_that_was_rolled_back_is_refused_and_named() {
     assert_eq!(register(&*restored, &again(&admitted, 4, 44), 3).await, rolled_back(4));
     session.close().await.unwrap();
     assert_eq!(register(&*restored, &again(&admitted, 5, 55), 4).await, rolled_back(5));
-    // Also if the backup is from before it belonged to the cluster.
+    // The same holds for a backup from before the store joined.
     assert_eq!(
         register(&*restored, &Joiner { start: Start { nonce: 1, ..fresh(3, 0xc).start }, ..fresh(3, 0xc) }, 5).await,
         rolled_back(1)
@@ -165,13 +165,13 @@ async fn a_store_that_was_rolled_back_is_refused_and_named() {
 
     let alarm = |view: &View| view.alarms.get(&StoreId(3)).map(|alarm| (alarm.kind, alarm.start, alarm.since_ms));
     assert_eq!(alarm(&read(&*restored).await.unwrap()), Some((AlarmKind::RolledBack, 1, 5)));
-    // Calling again and again is one alarm.
+    // Repeated attempts raise one alarm.
     let before = read(&*restored).await.unwrap().revision;
     register(&*restored, &Joiner { start: Start { nonce: 1, ..fresh(3, 0xc).start }, ..fresh(3, 0xc) }, 6)
         .await
         .unwrap_err();
     assert_eq!(read(&*restored).await.unwrap().revision, before);
-    // It begins anew. What was forgotten stays a matter for an operator.
+    // The node starts with an empty store. The alarm stays until an operator clears it.
     register(&*restored, &fresh(3, 0xcc), 7).await.unwrap();
     assert_eq!(alarm(&read(&*restored).await.unwrap()), Some((AlarmKind::RolledBack, 1, 5)));
 }
@@ -189,7 +189,7 @@ async fn a_clone_is_refused_and_named_while_the_original_lives() {
     }
     let alarm = &read(&*other).await.unwrap().alarms[&StoreId(1)];
     assert_eq!((alarm.kind, alarm.address.as_str(), alarm.node), (AlarmKind::Cloned, "copy:1", NodeId(1)));
-    // One that was started more often may be the original on another machine; while that lives it has to wait.
+    // A copy with a later start may be the original on a new machine, so it waits while the other is live.
     let waits = register(&*other, &clone(6), 2).await;
     assert_eq!(waits, Err(Error::NodeAlive { node: NodeId(1), address: address(1), store: StoreId(1) }));
     dismiss(&*other, StoreId(1)).await.unwrap();
@@ -221,7 +221,7 @@ async fn a_restart_takes_the_place_of_the_start_before_it() {
 }
 
 #[tokio::test]
-async fn strangers_are_refused() {
+async fn unknown_stores_are_refused() {
     let (_, session) = founded().await;
     let of_another = Joiner { cluster: Some(ClusterId(8)), ..fresh(1, 1) };
     let verdict = Verdict::OtherCluster { own: ClusterId(8), id: ClusterId(7) };
@@ -266,7 +266,7 @@ async fn fields_of_newer_versions_survive_a_change() {
 }
 
 #[tokio::test]
-async fn differences_to_the_configuration_are_told() {
+async fn configuration_differences_are_reported() {
     let (_, session) = founded().await;
     let mut config = ClusterConfig { name: "test".into(), partitions: 16, ..ClusterConfig::default() };
     config.nodes = founding(7).nodes.into_iter().map(|(entry, _)| entry).collect();
@@ -281,11 +281,11 @@ async fn differences_to_the_configuration_are_told() {
     assert_eq!(
         differences(&view, &config),
         [
-            "the configuration says auto_remove_after never, the cluster has 1m",
-            "the configuration says zone of node 1 far, the cluster has default",
-            "the configuration lists node 4 at node3:8000, the cluster has no such node",
+            "the configuration sets auto_remove_after to never, but the cluster has 1m",
+            "the configuration sets zone of node 1 to far, but the cluster has default",
+            "the configuration lists node 4 at node3:8000, which is not in the cluster",
             "the cluster has node 3 at node3:8000, which the configuration does not list",
-            "the configuration says r of bucket 'default' one, the cluster has quorum",
+            "the configuration sets r of bucket 'default' to one, but the cluster has quorum",
         ]
     );
 }

@@ -1,4 +1,4 @@
-//! Ring changes from staging to their end, with nodes that acknowledge and copy at once when they are asked.
+//! Rebalances from staging to completion, with nodes that acknowledge and copy instantly on request.
 
 use super::change::{
     ChangeRecord, Driven, Settings, advance_once, clear, commit, down_report, forget, leaving, plan_report, progress,
@@ -20,18 +20,18 @@ fn store(of: u128) -> StoreId {
     StoreId(of)
 }
 
-/// A cluster whose nodes do what they should when they are told to.
+/// A cluster whose nodes act only when the test tells them to.
 struct Nodes {
     service: Local,
     sessions: BTreeMap<NodeId, Box<dyn Session>>,
     admitted: BTreeMap<NodeId, Admitted>,
     now_ms: u64,
-    /// Stores that hold something for others and get rid of nothing.
+    /// Stores that hold hints and never hand them off.
     keeping: BTreeSet<StoreId>,
 }
 
 impl Nodes {
-    /// Nodes 1, 2 and 3 own everything; those above are guests.
+    /// Nodes 1 to 3 hold all partitions; higher ones are guests.
     async fn new(count: u32) -> Nodes {
         let (service, _) = founded().await;
         let (sessions, admitted, keeping) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
@@ -55,7 +55,7 @@ impl Nodes {
         self.sessions.remove(&n(node)).expect("it lives").close().await.unwrap();
     }
 
-    /// A store of before starts once more.
+    /// Restarts an earlier store.
     async fn restart(&mut self, node: u32, number: u64) -> Result<StoreId, Error> {
         let joiner = again(&self.admitted[&n(node)], number, number);
         self.start(joiner).await
@@ -75,7 +75,7 @@ impl Nodes {
         advance_once(&**session, &Settings { node: *node, window: 4 }, self.now_ms).await.unwrap()
     }
 
-    /// Whoever lives acknowledges the ring.
+    /// Every live node acknowledges the ring.
     async fn acknowledge(&self) {
         let epoch = self.view().await.ring.epoch;
         for (node, session) in &self.sessions {
@@ -83,7 +83,7 @@ impl Nodes {
         }
     }
 
-    /// Whoever lives and is asked to, arrives and drains.
+    /// Every live node reports its due copies and drains.
     async fn work(&self) {
         self.acknowledge().await;
         let view = self.view().await;
@@ -107,7 +107,7 @@ impl Nodes {
         }
     }
 
-    /// Drives until nothing moves any more; answers how the ring is then.
+    /// Drives until nothing changes, and returns the result.
     async fn settle(&self) -> View {
         for _ in 0..500 {
             if self.drive().await == Driven::Nothing {
@@ -129,7 +129,7 @@ impl Nodes {
     }
 }
 
-/// How many partitions each store owns.
+/// The number of partitions per store.
 fn owned(view: &View) -> BTreeMap<u128, usize> {
     let mut owned = BTreeMap::new();
     let slices = view.ring.named_slices();
@@ -221,7 +221,7 @@ async fn of_two_operators_one_wins() {
     };
     let told = ChangeFailure::Running { number: 1, origin: Origin::Operator, through: winner.through };
     assert_eq!(loser, told);
-    // Staging goes on, committing does not.
+    // Staging is still allowed, but committing is not.
     let third = stage(one, Action::Leave { node: n(1) }).await.unwrap();
     assert_eq!(failure(commit(one, third.version, true, n(1), 1).await), told);
     assert_eq!(clear(one).await.unwrap().actions, []);
@@ -230,7 +230,7 @@ async fn of_two_operators_one_wins() {
 }
 
 #[tokio::test]
-async fn what_is_refused_can_be_forced_where_that_makes_sense() {
+async fn some_refusals_can_be_forced() {
     let nodes = Nodes::new(3).await;
     let version = stage(nodes.any(), Action::Leave { node: n(3) }).await.unwrap().version;
     let refused = failure(commit(nodes.any(), version, false, n(1), 1).await);
@@ -241,7 +241,7 @@ async fn what_is_refused_can_be_forced_where_that_makes_sense() {
 }
 
 #[tokio::test]
-async fn a_change_that_is_turned_back_leaves_no_trace() {
+async fn rollback_leaves_no_trace() {
     let nodes = Nodes::new(5).await;
     let before = nodes.view().await.ring;
     nodes.commit(&[Action::Join { node: n(4) }, Action::Replace { node: n(2), by: n(5) }]).await.unwrap();
@@ -291,7 +291,7 @@ async fn a_node_leaves_when_it_holds_nothing() {
     nodes.commit(&[Action::Join { node: n(4) }]).await.unwrap();
     nodes.settle().await;
     nodes.keeping = [4, 5].map(|node| store(0x100 + node)).into();
-    // Node 5 owns nothing, and holds something all the same.
+    // Node 5 has no partitions but still holds data.
     nodes.commit(&[Action::Leave { node: n(4) }, Action::Leave { node: n(5) }]).await.unwrap();
     let stands_in = |view: &View, of| view.membership().ring().unwrap().stands_in(store(of));
     while nodes.drive().await == Driven::Wrote {}
@@ -306,14 +306,14 @@ async fn a_node_leaves_when_it_holds_nothing() {
     assert!(view.running().is_none() && view.transfers.is_empty());
     assert_eq!(view.stores[&store(0x104)].state, StoreState::Left);
 
-    // What it said then does not count when it leaves again.
+    // Its earlier report does not count when it leaves again.
     nodes.kill(4).await;
     nodes.restart(4, 2).await.unwrap();
     report_emptied(nodes.any(), store(0x104), 2).await.unwrap();
     nodes.keeping = [store(0x104)].into();
     nodes.commit(&[Action::Leave { node: n(4) }]).await.unwrap();
     assert_eq!(progress(&nodes.settle().await).unwrap().leaving, [store(0x104)]);
-    // It is lost: nobody can say any more what it held.
+    // The store is lost, so it can never report being empty.
     nodes.kill(4).await;
     nodes.commit(&[Action::Remove { node: n(4) }]).await.unwrap();
     let view = nodes.settle().await;
@@ -331,7 +331,7 @@ async fn a_node_that_is_down_for_long_is_removed_alone() {
     let view = nodes.view().await;
     assert_eq!(view.stores[&store(0x105)].down_since_ms, Some(nodes.now_ms));
     assert_eq!(held(&view, nodes.now_ms + 59_000), [Some(Hold::NotYet { left_ms: 1000 })]);
-    // A second one: nobody is removed.
+    // With a second node down, neither is removed.
     nodes.kill(4).await;
     nodes.now_ms += 60_000;
     let view = nodes.settle().await;
@@ -354,7 +354,7 @@ async fn a_node_that_is_down_for_long_is_removed_alone() {
     assert_eq!(view.cluster.voters, [n(1), n(2), n(3)]);
     assert_eq!((standing(&view, 0x105), view.stores[&store(0x105)].state), (None, StoreState::Removed));
 
-    // It was not gone. It is a guest, which may deliver what only it has.
+    // The node returns as a guest, and may hand off data that only it has.
     nodes.restart(5, 2).await.unwrap();
     assert_eq!(standing(&nodes.settle().await, 0x105), Some(Standing::Guest));
     let alive = forget(nodes.any(), store(0x105), 1).await;
@@ -382,7 +382,7 @@ async fn a_removed_node_that_was_alive_is_a_guest_at_once() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_removed_store_whose_node_came_with_another() {
+async fn removed_store_is_lost_once_its_node_has_a_new_one() {
     let mut nodes = Nodes::new(4).await;
     nodes.kill(4).await;
     nodes.commit(&[Action::Remove { node: n(4) }]).await.unwrap();
@@ -398,7 +398,7 @@ async fn nobody_waits_for_a_removed_store_whose_node_came_with_another() {
 }
 
 #[tokio::test]
-async fn another_one_votes_instead_of_a_voter_that_leaves() {
+async fn leaving_voter_is_replaced() {
     let nodes = Nodes::new(4).await;
     nodes.commit(&[Action::Replace { node: n(2), by: n(4) }]).await.unwrap();
     let view = nodes.settle().await;
@@ -418,7 +418,7 @@ async fn a_wiped_node_gets_its_places_back_without_an_operator() {
         (change.origin, &change.actions[..]),
         (Origin::Automatic, &[Action::Replace { node: n(2), by: n(2) }][..])
     );
-    // Wiped once more while it copies.
+    // Wiped again during the copy.
     nodes.drive().await;
     assert_eq!(standing(&nodes.view().await, 0x202), Some(Standing::Owner));
     nodes.kill(2).await;
@@ -458,7 +458,7 @@ async fn a_change_goes_on_without_a_node_that_died_in_it() {
 }
 
 #[tokio::test]
-async fn turning_back_does_without_a_node_that_died() {
+async fn rollback_skips_a_removed_node() {
     let mut nodes = Nodes::new(5).await;
     nodes.commit(&[Action::Join { node: n(4) }]).await.unwrap();
     nodes.settle().await;

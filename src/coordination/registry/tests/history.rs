@@ -1,5 +1,5 @@
-//! Random histories of machines that found, join, start, stop, die, lose their disk, get it back from a backup, and are cloned,
-//! several at once and with writes whose outcome is unknown.
+//! Random histories in which machines bootstrap, join, restart, crash, lose disks, restore backups and are cloned,
+//! concurrently and with writes of unknown outcome.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,22 +12,22 @@ use super::unsure::Unsure;
 use super::*;
 use crate::core::ring::Ring;
 
-/// Three that the founder lists, one that takes a number of its own, one that takes what it gets.
+/// Three initial nodes, one that chooses its own ID, and one that is assigned an ID.
 const MACHINES: u32 = 5;
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// It starts, and its identity becomes durable unless it crashes before.
+    /// The machine starts, and persists its identity unless it crashes first.
     Start {
         crash: bool,
     },
     Stop,
-    /// Its session lives on for a while.
+    /// The machine crashes; its session outlives it.
     Die,
     Wipe,
     Backup,
     Restore,
-    /// Another machine gets a copy of its disk.
+    /// The disk is copied to another machine.
     Clone,
     Found,
 }
@@ -47,7 +47,7 @@ struct Machine {
     running: Option<(Box<dyn Session>, Start)>,
 }
 
-/// A start that was admitted, and the id that its store had before.
+/// An admitted start, and its store's previous ID.
 struct Admission {
     step: usize,
     token: StoreId,
@@ -59,7 +59,7 @@ struct World {
     service: Local,
     rng: Arc<Mutex<SmallRng>>,
     machines: Vec<Machine>,
-    /// Sessions whose holders died.
+    /// The sessions of crashed machines.
     ghosts: Vec<Box<dyn Session>>,
     admissions: Vec<Admission>,
     last: Option<View>,
@@ -85,7 +85,7 @@ impl World {
         Box::new(Unsure { session: open(&self.service).await, rng: self.rng.clone() })
     }
 
-    /// What needs no answer happens at once; the rest is left to run beside others.
+    /// Applies local actions immediately; registrations run concurrently later.
     async fn act(&mut self, i: usize, action: &Action) -> Option<(usize, bool)> {
         let copies = self.machines.len() - MACHINES as usize;
         let machine = &mut self.machines[i];
@@ -98,7 +98,7 @@ impl World {
             (Action::Die, true) => self.ghosts.push(machine.running.take().unwrap().0),
             (Action::Die, false) => {
                 for ghost in self.ghosts.drain(..) {
-                    // Another may have ended it.
+                    // The session may already have ended.
                     ghost.close().await.unwrap_or_default();
                 }
             }
@@ -131,7 +131,7 @@ impl World {
         session.close().await.unwrap();
     }
 
-    /// Registers the starts of some machines at once.
+    /// Registers several machines concurrently.
     async fn start(&mut self, step: usize, starting: &[(usize, bool)]) {
         let (must_succeed, must_fail) = match starting {
             [(i, _)] => (self.must_succeed(*i), self.is_held_by_another(*i)),
@@ -187,7 +187,7 @@ impl World {
         machine.running = Some((session, start));
     }
 
-    /// Whether nothing speaks against a machine that starts alone: its store is where it was last, and nobody has its place.
+    /// Whether a machine that starts alone must be admitted: its store is current and its node ID is free.
     fn must_succeed(&self, i: usize) -> bool {
         let Machine { node, disk, .. } = &self.machines[i];
         let (Some(view), Some(node)) = (&self.last, node) else { return false };
@@ -207,7 +207,7 @@ impl World {
         nobody && in_place
     }
 
-    /// Whether another machine runs that has the place of this one's node.
+    /// Whether another running machine is registered as the same node.
     fn is_held_by_another(&self, i: usize) -> bool {
         let (Some(view), Some(node)) = (&self.last, self.machines[i].node) else { return false };
         let holder = view.live.get(&node).map(Live::start);
@@ -215,7 +215,7 @@ impl World {
         running.any(|(_, start)| Some(*start) == holder)
     }
 
-    /// What must hold after each step.
+    /// Checks the invariants after each step.
     async fn check(&mut self) {
         let session = self.session().await;
         let Ok(view) = read(&*session).await else { return assert_eq!(self.founded, None) };

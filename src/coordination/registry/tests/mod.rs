@@ -1,4 +1,4 @@
-//! The registry on a service in this process.
+//! Registry tests on the in-process provider.
 
 mod buckets;
 mod cases;
@@ -21,7 +21,7 @@ fn address(node: u32) -> String {
     format!("node{node}:8000")
 }
 
-/// Three nodes, whose stores are not known yet.
+/// Three nodes whose stores are not known yet.
 fn founding(id: u128) -> Founding {
     let nodes = (1..=3).map(|node| (NodeEntry::new(NodeId(node), address(node)), None)).collect();
     let (id, voters) = (ClusterId(id), (1..=3).map(NodeId).collect());
@@ -30,7 +30,7 @@ fn founding(id: u128) -> Founding {
     Founding { id, name, partitions: 16, replication: 3, nodes, voters, auto_remove_after_ms, buckets }
 }
 
-/// Ids that are easy to read: 1, 2, 3.
+/// Generates the store IDs 1, 2, 3 and so on.
 fn counted() -> impl FnMut() -> StoreId + Send {
     let mut last = 0;
     move || {
@@ -43,7 +43,7 @@ async fn open(service: &Local) -> Box<dyn Session> {
     service.open(TIMEOUT).await.expect("a session")
 }
 
-/// A service with a cluster, and a session.
+/// A service with a bootstrapped cluster, and a session.
 async fn founded() -> (Local, Box<dyn Session>) {
     let service = Local::new();
     let session = open(&service).await;
@@ -51,13 +51,13 @@ async fn founded() -> (Local, Box<dyn Session>) {
     (service, session)
 }
 
-/// A store that belongs to no cluster yet, at a node's usual address.
+/// A new store at its node's usual address.
 fn fresh(node: u32, store: u128) -> Joiner {
     let start = Start { store: StoreId(store), number: 1, nonce: 100 };
     Joiner { cluster: None, node: Some(NodeId(node)), start, address: address(node), zone: None, weight: None }
 }
 
-/// The same store once it belongs to the cluster, at a later start.
+/// The same store at a later start, after it has joined.
 fn again(admitted: &Admitted, number: u64, nonce: u64) -> Joiner {
     let start = Start { store: admitted.store, number, nonce };
     let address = address(admitted.node.0);

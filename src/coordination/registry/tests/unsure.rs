@@ -1,4 +1,4 @@
-//! A session whose calls take turns with others', and whose writes sometimes end without an answer.
+//! A session wrapper that interleaves calls with other tasks and sometimes loses the reply to a write.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,7 +12,6 @@ use crate::coordination::api::{Answer, Error, Read, Session, SessionState, Watch
 use crate::coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
 use crate::coordination::watch::Watched;
 
-/// The session.
 pub struct Unsure {
     pub session: Box<dyn Session>,
     pub rng: Arc<Mutex<SmallRng>>,

@@ -1,14 +1,14 @@
-//! Random logs.
+//! Generators for random logs.
 
 use proptest::prelude::*;
 
 use crate::coordination::state::{Action, Command, Numbered, Sequences};
 use crate::coordination::tree::{Change, CreateMode, Path, SessionId};
 
-/// Sessions that steps speak of; some of them are never opened, or end.
+/// The sessions that steps refer to. Some are never opened, or have ended.
 const SESSIONS: u64 = 4;
 
-/// An entry of the log: the term, and the command.
+/// A log entry: its term and command.
 pub type Entry = (u64, Command);
 
 #[derive(Clone, Debug)]
@@ -22,13 +22,13 @@ enum Step {
     Close {
         session: u64,
     },
-    /// A new write; `keeps` if its sender does not settle it.
+    /// A new write, which its sender leaves unsettled if `keeps` is set.
     Write {
         session: u64,
         changes: Vec<Change>,
         keeps: bool,
     },
-    /// An entry of before comes again.
+    /// A duplicate of an earlier entry.
     Repeat {
         earlier: usize,
     },
@@ -82,7 +82,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Logs of up to eighty entries. Most begin with an open session.
+/// Logs of up to 80 entries. Most start by opening a session.
 pub fn log() -> impl Strategy<Value = Vec<Entry>> {
     prop::collection::vec(step(), 0..80).prop_map(|steps| {
         let first = Step::Open { timeout_ms: 1_000 };

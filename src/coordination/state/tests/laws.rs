@@ -1,4 +1,4 @@
-//! What holds after every log.
+//! Properties that hold for every log.
 
 use proptest::prelude::*;
 use proptest::test_runner::Config;
@@ -8,7 +8,6 @@ use super::model::Model;
 use crate::coordination::state::{Action, Reply, State};
 use crate::coordination::tree::{Event, Path};
 
-/// The state after a log.
 fn run(log: &[Entry]) -> State {
     let mut state = State::default();
     for (term, command) in log {
@@ -20,7 +19,7 @@ fn run(log: &[Entry]) -> State {
 proptest! {
     #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(300) })]
 
-    /// The same replies, the same tree and the same sessions as the model; and no change of a node without an event.
+    /// Replies, tree and sessions match the model, and every znode change emits an event.
     #[test]
     fn does_what_the_model_does(log in log()) {
         let (mut state, mut model) = (State::default(), Model::new());
@@ -39,7 +38,7 @@ proptest! {
         }
     }
 
-    /// Replicas that applied the same log hold the same bytes, also those that began with a snapshot.
+    /// Replicas that applied the same log hold the same bytes, even if they started from a snapshot.
     #[test]
     fn replicas_hold_the_same_bytes(log in log(), cut: prop::sample::Index) {
         let cut = cut.index(log.len() + 1);
@@ -53,7 +52,7 @@ proptest! {
         prop_assert_eq!(late.snapshot().unwrap(), run(&log).snapshot().unwrap());
     }
 
-    /// A log in which each write comes twice leads to the same state, and both copies get the same reply.
+    /// Duplicating every write changes neither the state nor the replies.
     #[test]
     fn writes_apply_once(log in log()) {
         let mut twice = State::default();

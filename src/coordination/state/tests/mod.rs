@@ -1,4 +1,4 @@
-//! The state machine: rule by rule, and random histories beside a model.
+//! State machine tests: individual rules, and random logs checked against a model.
 
 mod history;
 mod laws;

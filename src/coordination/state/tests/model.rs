@@ -1,5 +1,5 @@
-//! The service as simply as it can be said: texts for paths, scans for indices, copies for transactions, and every reply
-//! kept for ever.
+//! A naive reference model of the state machine: string paths, scans in place of indexes, copies in place of
+//! transactions, and an unbounded reply cache.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ struct Node {
     created: u64,
     modified: u64,
     version: u64,
-    /// Every child it ever had, with what became of it.
+    /// The history of its children.
     births: u64,
     deaths: u64,
     numbered: u64,
@@ -24,13 +24,12 @@ struct Node {
 #[derive(Default)]
 struct Session {
     timeout_ms: u64,
-    /// By the clock of the leader of the time.
+    /// By the then leader's clock.
     heard_ms: u64,
     settled_below: u64,
     replies: BTreeMap<u64, Reply>,
 }
 
-/// See the module.
 pub struct Model {
     nodes: BTreeMap<String, Node>,
     revision: u64,
@@ -64,7 +63,7 @@ impl Model {
         model
     }
 
-    /// Does what the state machine should do; answers the reply.
+    /// Applies a command and returns the expected reply.
     pub fn apply(&mut self, term: u64, now_ms: u64, action: Action) -> Reply {
         if term > self.term {
             (self.term, self.now_ms) = (term, now_ms);
@@ -109,7 +108,7 @@ impl Model {
         }
     }
 
-    /// Panics where a reader would see something else than the model holds.
+    /// Asserts that reads of the state match the model.
     pub fn assert_same(&self, state: &State) {
         let tree = state.tree();
         assert_eq!(tree.revision(), Revision(self.revision));
@@ -135,7 +134,7 @@ impl Model {
         assert_eq!(owned, self.nodes.values().filter(|node| node.owner.is_some()).count());
     }
 
-    /// Paths at which a reader sees something else here than in another state of the model, children aside.
+    /// The paths whose znodes differ between two model states, ignoring children.
     pub fn changed_since(&self, before: &Snapshot) -> Vec<Path> {
         let differs = |at: &&String| {
             let key = |nodes: &BTreeMap<String, Node>| nodes.get(*at).map(|node| (node.created, node.modified));
@@ -260,5 +259,5 @@ impl Model {
     }
 }
 
-/// The model's nodes at one moment.
+/// A snapshot of the model's znodes.
 pub struct Snapshot(BTreeMap<String, Node>);

@@ -1,4 +1,4 @@
-//! After a forced recovery nothing passes for what the lost majority acknowledged.
+//! A forced recovery never reuses a number that the lost majority issued.
 
 use crate::coordination::state::{Action, Answer, Command, GenerationError, State};
 use crate::coordination::tree::{Change, CreateMode, GENERATION_MAX, Outcome, Path, Refusal, SessionId};
@@ -34,7 +34,7 @@ fn set(expected: u64) -> Change {
     Change::Set { path: path("/a"), data: "y".into(), expected: Some(expected) }
 }
 
-/// What the survivor knows: a session with one node of each kind.
+/// The survivor's state: one session with a znode of each kind.
 fn survivor() -> (State, SessionId) {
     let mut state = State::default();
     let session = open(&mut state);

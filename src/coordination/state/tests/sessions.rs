@@ -1,4 +1,4 @@
-//! The rules of sessions and of writes that come twice.
+//! Session expiry and write deduplication.
 
 use crate::coordination::state::{Action, Answer, Command, IN_FLIGHT_MAX, Reply, SnapshotError, State};
 use crate::coordination::tree::{Change, CreateMode, Limit, Limits, Path, Refusal, SessionId};
@@ -46,7 +46,7 @@ fn only_an_expiry_ends_a_session_and_only_when_its_time_is_over() {
 }
 
 #[test]
-fn writes_are_signs_of_life() {
+fn writes_renew_the_session() {
     let mut state = State::default();
     let session = open(&mut state, 1, 0);
     apply(&mut state, 1, 900, write(session, 0, 0)).unwrap();
@@ -55,7 +55,7 @@ fn writes_are_signs_of_life() {
     assert_eq!(state.tree().owned(session).count(), 0);
 }
 
-/// Whatever the new leader's clock says, and whatever its first command is.
+/// This holds for any clock value and any first command of the new leader.
 #[test]
 fn with_a_new_leader_sessions_begin_their_timeout_again() {
     for now_ms in [0, 999, 1_000_000] {
@@ -109,9 +109,9 @@ fn a_repeated_refusal_stays_one() {
     assert!(apply(&mut state, 1, 0, set(2)).is_ok());
 }
 
-/// A write that was given up before it arrived never happens, once a later one has.
+/// A delayed, abandoned write is never applied after a later one.
 #[test]
-fn what_was_given_up_is_not_applied_any_more() {
+fn abandoned_write_is_not_applied() {
     let mut state = State::default();
     let session = open(&mut state, 1, 0);
     apply(&mut state, 1, 0, write(session, 5, 5)).unwrap();
@@ -120,7 +120,7 @@ fn what_was_given_up_is_not_applied_any_more() {
     assert_eq!(state.tree(), &tree);
 }
 
-/// The number of replies kept is bounded, and a write that was refused for that stays refused.
+/// The reply cache is bounded, and a write refused for that reason stays refused.
 #[test]
 fn writes_are_not_far_ahead_of_the_oldest_without_a_reply() {
     let mut state = State::default();

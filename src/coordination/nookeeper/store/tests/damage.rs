@@ -1,4 +1,4 @@
-//! Files that are not what this program wrote.
+//! Corrupt and foreign files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ async fn filled(directory: &Path) -> PathBuf {
     path
 }
 
-/// Everything there is, or why it cannot be read.
+/// Reads the file's whole contents.
 async fn read_all(path: &Path) -> Result<(Vec<Entry<Types>>, Option<Vec<u8>>), String> {
     let (mut log, mut machine) = open_path(path).map_err(|error| {
         let error = error.to_string();
@@ -34,7 +34,7 @@ async fn read_all(path: &Path) -> Result<(Vec<Entry<Types>>, Option<Vec<u8>>), S
     Ok((entries, snapshot.map(|snapshot| snapshot.snapshot.into_inner())))
 }
 
-/// Bytes are altered all over the file: either nobody needs them, or it is an error.
+/// Corrupts bytes throughout the file. Each change must be harmless or cause an error.
 #[tokio::test]
 async fn damage_is_an_error_that_names_the_file() {
     let directory = tempfile::tempdir().unwrap();
@@ -78,7 +78,7 @@ async fn an_entry_that_was_altered_is_not_read() {
     assert!(error.to_string().contains("entry 30 is damaged"), "{error}");
 }
 
-/// Changes the record of entry 30 as redb would never do by itself.
+/// Corrupts the record of entry 30 in a way that redb cannot detect.
 fn alter(path: &Path, alter: impl FnOnce(&mut Vec<u8>)) {
     let log = TableDefinition::<u64, &[u8]>::new("log");
     let database = Database::open(path).unwrap();

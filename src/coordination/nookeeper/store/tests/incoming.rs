@@ -1,4 +1,4 @@
-//! A snapshot from the leader and the log that it covers: one replaces the other, whenever power fails.
+//! A snapshot from the leader replaces the log atomically, whenever power fails.
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine, Snapshot};
 use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageHelper};
@@ -10,29 +10,29 @@ use crate::coordination::nookeeper::store::log::Outcome;
 use crate::coordination::nookeeper::store::{LogStore, Machine, SimulatedFile, open};
 use crate::coordination::nookeeper::types::Types;
 
-/// Where the leader's snapshot ends.
+/// The last index in the leader's snapshot.
 const LAST: u64 = 20;
 
-/// What a leader sends.
+/// The leader's snapshot.
 async fn snapshot() -> Snapshot<Types> {
     let (mut log, mut leader) = open(SimulatedFile::new().open().unwrap()).unwrap();
     commit(&mut log, &mut leader, (0..=LAST).map(|index| entry(1, index)).collect()).await;
     leader.build_snapshot().await.unwrap()
 }
 
-/// A follower with a snapshot of its own, up to 4, committed entries up to 9 and one more.
+/// A follower with its own snapshot up to 4, committed entries up to 9, and one uncommitted entry.
 async fn follower(file: &SimulatedFile) -> (LogStore, Machine) {
     let (mut log, mut machine) = open(file.open().unwrap()).unwrap();
     commit(&mut log, &mut machine, (0..5).map(|index| entry(1, index)).collect()).await;
     machine.build_snapshot().await.unwrap();
     log.purge(log_id(1, 2)).await.unwrap();
     commit(&mut log, &mut machine, (5..10).map(|index| entry(1, index)).collect()).await;
-    // With it, how far it is committed reaches the disk.
+    // This append also makes the commit index durable.
     log.blocking_append([entry(1, 10)]).await.unwrap();
     (log, machine)
 }
 
-/// What the Raft crate does with one: the machine may be polled only after the log was purged.
+/// Installs a snapshot as openraft may: the state machine runs only after the log purge.
 async fn arrive(log: &mut LogStore, machine: &mut Machine, from_leader: Snapshot<Types>) -> Outcome<()> {
     machine.begin_receiving_snapshot().await?;
     log.purge(log_id(1, LAST)).await?;
@@ -74,7 +74,7 @@ async fn power_that_fails_leaves_the_log_or_the_snapshot() {
 }
 
 #[tokio::test]
-async fn what_comes_after_the_snapshot_stays() {
+async fn entries_after_the_snapshot_are_kept() {
     let file = SimulatedFile::new();
     let (mut log, mut machine) = follower(&file).await;
     let after: Vec<_> = (LAST + 1..LAST + 3).map(|index| entry(1, index)).collect();
@@ -82,7 +82,7 @@ async fn what_comes_after_the_snapshot_stays() {
     arrive(&mut log, &mut machine, snapshot().await).await.unwrap();
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), after);
     machine.apply(after).await.unwrap();
-    // A snapshot of its own later on is none from the leader.
+    // A later local snapshot must not be treated as an incoming one.
     machine.build_snapshot().await.unwrap();
     log.purge(log_id(1, LAST + 1)).await.unwrap();
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), [entry(1, LAST + 2)]);

@@ -1,4 +1,4 @@
-//! The store over real files and over simulated ones.
+//! Storage tests on real and simulated files.
 
 mod damage;
 mod incoming;
@@ -17,7 +17,7 @@ use crate::coordination::nookeeper::types::{RaftId, Types};
 use crate::coordination::state::{Action, Command};
 use crate::coordination::tree::{Change, CreateMode, SessionId};
 
-/// Opens the file of a replica, or makes it.
+/// Opens or creates a replica's file.
 fn open_path(path: &Path) -> Result<(LogStore, Machine), PathError<OpenError>> {
     let database = if path.exists() { existing(path) } else { Database::create(path) };
     at_path(path, database.map_err(|error| FileError::from(error).into()).and_then(open))
@@ -34,7 +34,7 @@ fn command(term: u64, index: u64, action: Action) -> Entry<Types> {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(Command { now_ms: index, action }) }
 }
 
-/// An entry whose index decides what it does: the first opens [`SESSION`], all others create a node there.
+/// The first entry opens [`SESSION`], and every later one creates a znode in it.
 fn entry(term: u64, index: u64) -> Entry<Types> {
     if index == 0 {
         return command(term, index, Action::Open { timeout_ms: 10_000 });
@@ -45,7 +45,7 @@ fn entry(term: u64, index: u64) -> Entry<Types> {
     command(term, index, Action::Write { session: SESSION, sequence: index, settled_below: index, changes })
 }
 
-/// Appends entries and applies them, as a leader without followers does.
+/// Appends and applies entries, like a leader without followers.
 async fn commit(log: &mut LogStore, machine: &mut Machine, entries: Vec<Entry<Types>>) {
     let last = entries.last().map(|entry| entry.log_id);
     log.blocking_append(entries.clone()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Power fails in the middle of a commit, and everything before that commit is still there.
+//! A power failure during a commit preserves all earlier commits.
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{Entry, LogId, RaftLogReader, RaftSnapshotBuilder, Vote};
@@ -13,22 +13,22 @@ use crate::core::id::StoreId;
 const SEEDS: u64 = 150;
 const CALLS: u64 = 25;
 
-/// What the file must hold.
+/// The expected contents of the file.
 #[derive(Clone, PartialEq, Debug, Default)]
-struct Held {
+struct StoredState {
     vote: Option<Vote<RaftId>>,
     purged: Option<LogId<RaftId>>,
     entries: Vec<Entry<Types>>,
     snapshot: Option<LogId<RaftId>>,
 }
 
-impl Held {
-    async fn read(log: &mut LogStore, machine: &mut Machine) -> Held {
+impl StoredState {
+    async fn read(log: &mut LogStore, machine: &mut Machine) -> StoredState {
         let state = log.get_log_state().await.unwrap();
         let entries = log.try_get_log_entries(..).await.unwrap();
         assert_eq!(state.last_log_id, entries.last().map(|entry| entry.log_id).or(state.last_purged_log_id));
         let snapshot = machine.get_current_snapshot().await.unwrap();
-        Held {
+        StoredState {
             vote: log.read_vote().await.unwrap(),
             purged: state.last_purged_log_id,
             entries,
@@ -41,8 +41,14 @@ impl Held {
     }
 }
 
-/// One call of the Raft crate, and what the file is to hold after it.
-async fn call(rng: &mut SmallRng, term: u64, log: &mut LogStore, machine: &mut Machine, held: &Held) -> (Held, bool) {
+/// Makes one random storage call, and returns the expected contents after it.
+async fn call(
+    rng: &mut SmallRng,
+    term: u64,
+    log: &mut LogStore,
+    machine: &mut Machine,
+    held: &StoredState,
+) -> (StoredState, bool) {
     let mut after = held.clone();
     let next = held.next_index();
     let applied = machine.replica().applied();
@@ -93,10 +99,10 @@ async fn all_that_was_committed_is_there_after_the_power_failed_in_a_commit() {
     for seed in 0..SEEDS {
         let mut rng = SmallRng::seed_from_u64(seed);
         let file = SimulatedFile::new();
-        let mut held = Held::default();
+        let mut held = StoredState::default();
         for term in 1..4 {
             let (mut log, mut machine) = open(file.open().unwrap()).unwrap();
-            assert_eq!(Held::read(&mut log, &mut machine).await, held, "seed {seed}, term {term}");
+            assert_eq!(StoredState::read(&mut log, &mut machine).await, held, "seed {seed}, term {term}");
             let replay: Vec<_> =
                 held.entries.iter().filter(|entry| Some(entry.log_id) > held.snapshot).cloned().collect();
             machine.apply(replay).await.unwrap();
@@ -117,7 +123,7 @@ async fn all_that_was_committed_is_there_after_the_power_failed_in_a_commit() {
             drop((log, machine));
 
             let (mut log, mut machine) = open(file.open().unwrap()).unwrap();
-            let found = Held::read(&mut log, &mut machine).await;
+            let found = StoredState::read(&mut log, &mut machine).await;
             assert!(possible.contains(&found), "seed {seed}, term {term}: {found:?} is none of {possible:?}");
             kept += u64::from(found != possible[0]);
             held = found;
@@ -127,7 +133,7 @@ async fn all_that_was_committed_is_there_after_the_power_failed_in_a_commit() {
     assert!(failed > SEEDS && kept > 0, "power failed in {failed} commits, of which {kept} were whole");
 }
 
-/// The first thing that a new replica does may be cut short as well.
+/// Power can also fail while a new replica creates its file.
 #[tokio::test]
 async fn a_file_that_was_half_made_is_made_again() {
     for changes in 0.. {
@@ -141,7 +147,7 @@ async fn a_file_that_was_half_made_is_made_again() {
                 Ok(Ok(opened)) => opened,
                 other => panic!("after {changes} changes, seed {seed}: {:?}", other.map(|opened| opened.map(drop))),
             };
-            assert_eq!(Held::read(&mut log, &mut machine).await, Held::default());
+            assert_eq!(StoredState::read(&mut log, &mut machine).await, StoredState::default());
         }
         if was_made {
             assert!(changes > 3, "it took {changes} changes");

@@ -1,4 +1,4 @@
-//! What a replica is after a restart, after a snapshot from the leader, and after a forced recovery.
+//! A replica's state after a restart, a snapshot installation and a forced recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,7 @@ async fn a_restart_applies_what_was_committed_after_the_snapshot() {
 }
 
 #[tokio::test]
-async fn readers_are_told_of_what_is_applied() {
+async fn applied_entries_notify_watches() {
     let (mut log, mut machine) = open(SimulatedFile::new().open().unwrap()).unwrap();
     let replica = machine.replica();
     let path = "/n1".parse().unwrap();
@@ -69,9 +69,9 @@ async fn readers_are_told_of_what_is_applied() {
     assert!(watch.has_changed().is_err());
 }
 
-/// The session that lives on there, and the one that does not.
+/// Covers a session that is open in the snapshot and one that is not.
 #[tokio::test]
-async fn a_snapshot_from_the_leader_replaces_all_and_tells_all() {
+async fn installed_snapshot_replaces_state_and_triggers_watches() {
     let (mut log, mut leader) = open(SimulatedFile::new().open().unwrap()).unwrap();
     commit(&mut log, &mut leader, (0..5).map(|index| entry(1, index)).collect()).await;
     let opened = command(1, 5, Action::Open { timeout_ms: 10_000 });
@@ -99,7 +99,7 @@ async fn a_snapshot_from_the_leader_replaces_all_and_tells_all() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_none_stops_the_replica() {
+async fn invalid_snapshot_stops_the_replica() {
     let (_, mut machine) = open(SimulatedFile::new().open().unwrap()).unwrap();
     let meta = machine.build_snapshot().await.unwrap().meta;
     let garbage = Box::new(std::io::Cursor::new(vec![1, 2, 3]));
@@ -107,7 +107,7 @@ async fn a_snapshot_that_is_none_stops_the_replica() {
     assert_eq!(machine.replica().read(Clone::clone), Default::default());
 }
 
-/// Snapshot, committed entries, and entries of which it does not know whether they are.
+/// The file has a snapshot, committed entries and uncommitted entries.
 #[tokio::test]
 async fn a_recovered_replica_holds_all_it_held_and_votes_alone() {
     let file = SimulatedFile::new();

@@ -1,4 +1,4 @@
-//! The Raft crate's own suite.
+//! openraft's storage test suite.
 
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
