@@ -101,6 +101,9 @@ mod tests {
         let mut source = Source::new("f");
         source.found("listen", 3);
         source.overridden("listen", "--listen");
-        assert_eq!(source.problem("listen", Complaint::Missing("one")).to_string(), "--listen: is missing; expected one");
+        assert_eq!(
+            source.problem("listen", Complaint::Missing("one")).to_string(),
+            "--listen: is missing; expected one"
+        );
     }
 }

@@ -62,7 +62,7 @@ impl Lease {
     /// Awaits `renewal` and extends the lease from the time at which it was sent. An error or cancellation leaves the
     /// lease unchanged. Drop this future before calling [`Lease::end`], or it could revive the lease.
     ///
-    /// `renewal` must do nothing until it is polled, as [`Session::renew`](crate::coordination::api::Session::renew) promises.
+    /// `renewal` must do nothing until it is polled, like [`crate::coordination::api::Session::renew`].
     ///
     /// # Errors
     /// Those of `renewal`.

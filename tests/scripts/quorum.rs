@@ -172,7 +172,7 @@ fn write_event(machine: &mut WriteMachine, down: &BTreeSet<StoreId>, command: &C
 
 fn write_actions(machine: &WriteMachine, coordinator: StoreId, actions: &[WriteAction]) -> String {
     let stands_in = |hint: &Option<StoreId>| hint.map_or(String::new(), |owner| format!(" for {}", name(owner)));
-    let mut told: String = actions
+    let mut output: String = actions
         .iter()
         .map(|action| match action {
             WriteAction::Mint { hint } => format!("mint at {}{}\n", name(coordinator), stands_in(hint)),
@@ -182,9 +182,9 @@ fn write_actions(machine: &WriteMachine, coordinator: StoreId, actions: &[WriteA
         })
         .collect();
     if machine.is_done() {
-        told += &format!("done, held by {}\n", list(machine.holders()));
+        output += &format!("done, held by {}\n", list(machine.holders()));
     }
-    told
+    output
 }
 
 fn read_event(
@@ -211,7 +211,7 @@ fn read_event(
 }
 
 fn read_actions(machine: &ReadMachine, actions: &[ReadAction]) -> String {
-    let mut told: String = actions
+    let mut output: String = actions
         .iter()
         .map(|action| match action {
             ReadAction::Fetch { from } => format!("ask {}\n", name(*from)),
@@ -223,9 +223,9 @@ fn read_actions(machine: &ReadMachine, actions: &[ReadAction]) -> String {
         })
         .collect();
     if machine.is_done() {
-        told += "done\n";
+        output += "done\n";
     }
-    told
+    output
 }
 
 /// The values of a read's merged object.

@@ -92,10 +92,7 @@ fn arguments_join_with_or_without_a_file() {
 #[test]
 fn the_summary_names_the_seed_nodes() {
     let summary = joining("zone = \"z\"\n").unwrap().summary();
-    assert!(
-        summary.starts_with("This node (id assigned by the cluster) listens on 127.0.0.1:7004 "),
-        "{summary}"
-    );
+    assert!(summary.starts_with("This node (id assigned by the cluster) listens on 127.0.0.1:7004 "), "{summary}");
     let words = " It joins the cluster through 10.0.0.1:8000 as 127.0.0.1:7004 in zone 'z' with weight 100.";
     assert!(summary.ends_with(words), "{summary}");
     assert!(joining("id = 9\n").unwrap().summary().starts_with("Node 9 listens on "));

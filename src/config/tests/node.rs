@@ -65,10 +65,7 @@ fn http_is_disabled_by_default() {
 #[test]
 fn ports_must_differ() {
     let refused = node_refusal("[http]\nlisten = \"localhost:7001\"\n");
-    assert_eq!(
-        refused,
-        "n.toml:5: http.listen: localhost:7001 is already used by listen; choose another port"
-    );
+    assert_eq!(refused, "n.toml:5: http.listen: localhost:7001 is already used by listen; choose another port");
     let refused = node_refusal("http.listen = \"127.0.0.1:1\"\n[resp]\nlisten = \"127.0.0.1:1\"\n");
     assert!(refused.starts_with("n.toml:6: resp.listen: 127.0.0.1:1 is already used by http.listen"), "{refused}");
 }
@@ -275,9 +272,18 @@ fn the_summary_promises_no_more_than_the_quorums() {
             "a read sees every write acknowledged before it (pr + pw > n); \
              the last write wins among concurrent writes.",
         ),
-        ("r = 1", "a read may miss a recent write (r + w <= n); concurrent writes with a causal context are kept as siblings."),
-        ("[buckets.b]", "concurrent writes with a causal context are kept as siblings. One other bucket has its own properties."),
-        ("[buckets.b]\n[buckets.c]", "concurrent writes with a causal context are kept as siblings. 2 other buckets have their own properties."),
+        (
+            "r = 1",
+            "a read may miss a recent write (r + w <= n); concurrent writes with a causal context are kept as siblings.",
+        ),
+        (
+            "[buckets.b]",
+            "concurrent writes with a causal context are kept as siblings. One other bucket has its own properties.",
+        ),
+        (
+            "[buckets.b]\n[buckets.c]",
+            "concurrent writes with a causal context are kept as siblings. 2 other buckets have their own properties.",
+        ),
     ] {
         let summary = load(NODE, &format!("{CLUSTER}{fourth}{keys}\n")).unwrap().summary();
         assert!(summary.ends_with(words), "{summary}");

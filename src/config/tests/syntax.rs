@@ -28,7 +28,10 @@ fn copy_and_paste_mistakes_get_a_hint() {
         ("```", "delete this Markdown code fence"),
     ] {
         let refused = node_refusal(line);
-        assert!(refused.starts_with("n.toml:4: invalid TOML: ") && refused.ends_with(&format!("; {hint}")), "{refused}");
+        assert!(
+            refused.starts_with("n.toml:4: invalid TOML: ") && refused.ends_with(&format!("; {hint}")),
+            "{refused}"
+        );
     }
     let twice = "[nodes]\nid = 1\naddress = \"a:1\"\n[nodes]\n";
     let refused = load(NODE, &format!("name = \"t\"\n{twice}")).unwrap_err();
@@ -37,7 +40,8 @@ fn copy_and_paste_mistakes_get_a_hint() {
 
 #[test]
 fn a_cluster_file_is_rejected_as_a_node_file() {
-    let message = "n.toml: this is a cluster file; pass a node file that refers to it, as in cluster = \"cluster.toml\"";
+    let message =
+        "n.toml: this is a cluster file; pass a node file that refers to it, as in cluster = \"cluster.toml\"";
     assert_eq!(one(load(CLUSTER, CLUSTER)), message);
 }
 

@@ -172,7 +172,7 @@ impl Observed {
         }
         assert_eq!(self.machine.answerers().collect::<BTreeSet<_>>(), self.found.keys().copied().collect());
         assert!(self.answer.is_some() || self.verdict() == Verdict::Open, "decided and not said");
-        assert!(self.answer.is_some() || !self.pending().is_empty(), "open, and nobody is asked");
+        assert!(self.answer.is_some() || !self.pending().is_empty(), "the read is open but no reply is outstanding");
         assert_eq!(self.machine.is_done(), self.answer.is_some() && (deadline || self.pending().is_empty()));
         if self.machine.is_done() {
             self.check_repairs(&repaired);
@@ -305,9 +305,13 @@ fn not_found_can_be_ignored() {
     let (all, basic) = (NotFound::Ignored { basic: false }, NotFound::Ignored { basic: true });
     assert_eq!(read_ignoring(NotFound::Counts, 2, 0), (1, Some(Ok(()))));
     assert_eq!(read_ignoring(all, 2, 0), (3, Some(Ok(()))), "the third knows it");
-    assert_eq!(read_ignoring(all, 3, 0), (3, Some(Ok(()))), "nobody does");
+    assert_eq!(read_ignoring(all, 3, 0), (3, Some(Ok(()))), "no replica has the key");
     assert_eq!(read_ignoring(basic, 2, 0), (2, Some(Ok(()))), "a majority is enough");
     assert_eq!(read_ignoring(all, 1, 1), (2, Some(Ok(()))));
     let (asked, result) = read_ignoring(all, 2, 1);
-    assert_eq!((asked, result.unwrap().unwrap_err().missing), (2, vec![StoreId(3)]), "who is down may know it");
+    assert_eq!(
+        (asked, result.unwrap().unwrap_err().missing),
+        (2, vec![StoreId(3)]),
+        "the replica that is down may have it"
+    );
 }

@@ -1,4 +1,4 @@
-//! Which message leads where.
+//! The Coordinator's actix message handlers.
 
 use actix::prelude::*;
 
@@ -17,7 +17,7 @@ impl Handler<Calls> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, calls: Calls, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| calls.0.into_iter().for_each(|call| this.begin(call, false, None)));
+        self.turn(ctx, |this| calls.0.into_iter().for_each(|call| this.admit(call, false, None)));
     }
 }
 
@@ -26,7 +26,7 @@ impl Handler<OrderedCalls> for Coordinator {
 
     fn handle(&mut self, calls: OrderedCalls, ctx: &mut Context<Self>) {
         self.turn(ctx, |this| {
-            calls.0.into_iter().for_each(|OrderedCall { call, expires_ms }| this.begin(call, true, expires_ms));
+            calls.0.into_iter().for_each(|OrderedCall { call, expires_ms }| this.admit(call, true, expires_ms));
         });
     }
 }
@@ -35,7 +35,7 @@ impl Handler<PeerConnected> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, peer: PeerConnected, _: &mut Context<Self>) {
-        self.peers.on_connected(peer.store, peer.version);
+        self.ops.cluster.peers.on_connected(peer.store, peer.version);
     }
 }
 
@@ -47,9 +47,9 @@ impl Handler<StoreEvent> for Coordinator {
             StoreEvent::Answers { from, answers } => {
                 answers.into_iter().for_each(|answer| this.on_answer(from, answer));
             }
-            StoreEvent::Own(answers) => answers.into_iter().for_each(|answer| this.on_own(answer)),
+            StoreEvent::Own(answers) => answers.into_iter().for_each(|answer| this.on_own_answer(answer)),
             StoreEvent::Refused { from, refused } => {
-                refused.into_iter().for_each(|(id, error)| this.on_refused(id, from, error));
+                refused.into_iter().for_each(|(id, error)| this.on_undelivered(id, from, error));
             }
             StoreEvent::Silent { from } => this.on_silent(from),
             StoreEvent::Lost { from } => this.on_lost(from),
@@ -61,7 +61,7 @@ impl Handler<RingChanged> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| this.follow_ring());
+        self.turn(ctx, |this| this.router().on_ring_changed());
     }
 }
 
@@ -69,7 +69,7 @@ impl Handler<Flush> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, _: Flush, _: &mut Context<Self>) {
-        self.stores.send();
+        self.ops.stores.send();
     }
 }
 
@@ -77,7 +77,7 @@ impl Handler<ReportLatencies> for Coordinator {
     type Result = MessageResult<ReportLatencies>;
 
     fn handle(&mut self, _: ReportLatencies, _: &mut Context<Self>) -> Self::Result {
-        MessageResult(self.latencies.report())
+        MessageResult(self.ops.cluster.latencies.report())
     }
 }
 

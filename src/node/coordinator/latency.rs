@@ -1,13 +1,13 @@
-//! How quickly each replica answered lately: the basis of *nearest* and of *slower than usual*.
+//! Recent reply latencies per replica, used to choose the fastest replicas and to time hedged reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::core::id::StoreId;
 
-/// Answers remembered per replica.
+/// Samples per replica.
 const WINDOW: usize = 128;
-/// After so many new ones the quantiles are computed again.
+/// The quantiles are recomputed after this many new samples.
 const REFRESH: usize = 16;
 
 #[derive(Default)]
@@ -42,22 +42,19 @@ impl Window {
     }
 }
 
-/// Recent answer times of all replicas, as one coordinator sees them.
 #[derive(Default)]
 pub struct Latencies(BTreeMap<StoreId, Window>);
 
 impl Latencies {
-    /// One more answer.
     pub fn record(&mut self, store: StoreId, took: Duration) {
         self.0.entry(store).or_default().record(took.as_micros().min(u32::MAX as u128) as u32);
     }
 
-    /// The median in microseconds; zero if there is none, so that a newcomer is tried.
+    /// The median in microseconds; zero without samples, so that a new replica is tried first.
     pub fn p50_us(&self, store: StoreId) -> u32 {
         self.0.get(&store).map_or(0, |w| w.p50)
     }
 
-    /// The 95th percentile, if anything was measured.
     pub fn p95(&self, store: StoreId) -> Option<Duration> {
         self.0.get(&store).map(|w| Duration::from_micros(w.p95 as u64))
     }
@@ -73,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_answers_are_forgotten() {
+    fn old_samples_are_replaced() {
         let (mut latencies, store) = (Latencies::default(), StoreId(1));
         assert_eq!(latencies.p95(store), None);
         (0..WINDOW).for_each(|_| latencies.record(store, Duration::from_millis(100)));

@@ -1,4 +1,4 @@
-//! What a Coordinator is asked and told.
+//! Messages to a Coordinator.
 
 use std::sync::Arc;
 
@@ -14,21 +14,18 @@ use crate::node::env::Moment;
 #[rtype(result = "()")]
 pub struct Calls(pub Vec<Call>);
 
-/// One call, admitted at the edge.
+/// A request that has passed admission control.
 pub struct Call {
-    /// The caller's number.
+    /// The caller's ID for the request, returned with the answer.
     pub id: u64,
-    /// What to do.
     pub request: Request,
-    /// Who gets the answer.
     pub caller: Arc<dyn Answers>,
-    /// Goes back with the answer.
+    /// Released when the call is answered.
     pub permit: Permit,
-    /// When it came.
     pub arrived: Moment,
-    /// When it is too late: for a forwarded call what its first node says, else what the request says.
+    /// For a forwarded call, the deadline that the first node set.
     pub deadline: Moment,
-    /// It was forwarded once, by a node that knew its partition at this age, and is not forwarded again.
+    /// For a forwarded call, the partition's epoch on the first node. Such a call is not forwarded again.
     pub forwarded: Option<Epoch>,
 }
 
@@ -39,27 +36,27 @@ pub(crate) struct OrderedCalls(pub Vec<OrderedCall>);
 /// A call that takes part in its key's total order.
 pub(crate) struct OrderedCall {
     pub call: Call,
-    /// For a `Put`: when the value expires, in milliseconds since 1970. Unlike a TTL, this does not drift in a queue.
+    /// For a `Put`: when the value expires, in Unix milliseconds. Unlike a TTL, this does not drift in a queue.
     pub expires_ms: Option<u64>,
 }
 
-/// Takes answers, at once and without waiting.
+/// Receives the results of calls. Implementations must not block.
 pub trait Answers: Send + Sync {
-    /// What came of call `id`, by the ring of `epoch`.
+    /// `epoch` is that of this node's current ring.
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>);
 }
 
-/// From itself, behind whatever is in the mailbox: send what was gathered.
+/// Sends the queued requests to replicas. The Coordinator posts this to itself, behind the messages in its mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(super) struct Flush;
 
-/// How quick are the others?
+/// Requests each peer's median and 95th percentile latency in microseconds.
 #[derive(Message)]
 #[rtype(result = "Vec<(StoreId, u64, u64)>")]
 pub struct ReportLatencies;
 
-/// Take nothing more, and tell when the last operation is answered.
+/// Refuses new calls, and completes when the last one in flight is answered.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Drain;

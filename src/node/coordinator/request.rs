@@ -1,26 +1,81 @@
 //! A request on its way through the Coordinator, and where its result goes.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::messages::Answers;
-use crate::core::id::{Epoch, StoreId};
+use crate::core::id::{Epoch, NodeId, StoreId};
 use crate::core::key::Key;
-use crate::core::request::{Answer, Failure, Kind, Operation, Request};
+use crate::core::quorum::age::Reading;
+use crate::core::request::{Answer, Edited, Failure, Kind, Operation, Request};
+use crate::core::ring::Route;
 use crate::core::version::fence::Ballot;
 use crate::core::version::mint::Time;
-use crate::node::admission::Permit;
-use crate::node::env::Moment;
+use crate::node::admission::{Permit, Room};
+use crate::node::env::{Moment, now};
+use crate::node::stores::millis_left;
+use crate::wire::message::ToReplica;
 
-/// A request that is not in the operation table.
+/// A request with its routing state.
+pub struct Job {
+    pub request: Request,
+    /// The partition's epoch on the node that forwarded the request. A request is forwarded only once.
+    pub forwarded: Option<Epoch>,
+    /// The write's timestamp; `None` is the current time.
+    pub time: Option<Time>,
+    /// Set if replicas must treat the write as a proposal.
+    pub ballot: Option<Ballot>,
+    /// Whether the request takes part in its key's total order.
+    pub is_ordered: bool,
+    /// Whether this is the write of a round, which carries the effects of ordered requests.
+    pub is_of_round: bool,
+    /// Overrides the TTL of a `Put` with an expiry time in Unix milliseconds.
+    pub expires_ms: Option<u64>,
+    /// Primaries that refused to queue the request.
+    pub declined: Vec<(StoreId, Failure)>,
+}
+
+impl Job {
+    pub fn new(request: Request) -> Box<Job> {
+        let (forwarded, time, ballot, expires_ms, declined) = (None, None, None, None, vec![]);
+        Box::new(Job { request, forwarded, time, ballot, is_ordered: false, is_of_round: false, expires_ms, declined })
+    }
+
+    pub fn kind(&self) -> Kind {
+        if self.request.operation.is_write() { Kind::Write } else { Kind::Read }
+    }
+
+    pub fn may_queue(&self) -> bool {
+        self.is_ordered || matches!(self.request.operation, Operation::Edit { .. })
+    }
+
+    /// Whether this is a write without a causal context.
+    pub fn is_plain_write(&self) -> bool {
+        matches!(self.request.operation, Operation::Put { context: None, .. } | Operation::Delete { context: None, .. })
+    }
+
+    pub fn is_claimed(&self) -> bool {
+        matches!(self.time, Some(Time::Claimed(_)))
+    }
+
+    /// Whether the request may use a sloppy quorum when it cannot be ordered.
+    pub fn may_fall_back(&self, needs: Requirements) -> bool {
+        self.is_plain_write() && !needs.is_strict
+    }
+}
+
+/// A request that is about to start or restart, and so is not in the operation table.
 pub struct PendingRequest {
-    pub asker: Asker,
-    pub ask: Box<Ask>,
+    pub reply_to: ReplyTo,
+    pub job: Box<Job>,
     pub arrived: Moment,
     pub deadline: Moment,
 }
 
 /// The recipient of an operation's result.
-pub enum Asker {
+pub enum ReplyTo {
     /// A client connection, or the node that forwarded the request.
     Caller {
         id: u64,
@@ -35,28 +90,49 @@ pub enum Continuation {
     Round(Key),
     /// The read that precedes a sloppy `DEL`.
     DeleteRead(Box<PendingRequest>),
-    DeleteWrite(Box<Asker>),
+    DeleteWrite(Box<ReplyTo>),
     /// The read of the version that overtook a plain write: the write to repeat, and its first answer.
     Overtaken(Box<(PendingRequest, Answer)>),
 }
 
-/// A request with its routing state.
-pub struct Ask {
-    pub request: Request,
-    /// The partition's epoch on the node that forwarded the request. A request is forwarded only once.
-    pub forwarded: Option<Epoch>,
-    /// The write's timestamp; `None` is the current time.
-    pub time: Option<Time>,
-    /// Set if replicas must treat the write as a proposal.
-    pub ballot: Option<Ballot>,
-    /// Whether the request takes part in its key's total order.
+/// The state that all kinds of operation share.
+pub struct Header {
+    pub key: Key,
+    pub route: Arc<Route>,
+    /// `None` once the operation is answered.
+    pub reply_to: Option<ReplyTo>,
+    pub lingering: Option<Lingering>,
+    pub arrived: Moment,
+    pub deadline: Moment,
+    /// When the operation's first messages were queued.
+    pub sent: Moment,
+    /// Replicas that were slow to reply and their latencies, for the slow request log.
+    pub slow_replies: Vec<(StoreId, Duration)>,
+    /// As in [`Job`].
     pub is_ordered: bool,
-    /// Whether this is the write of a round, which carries the effects of ordered requests.
-    pub is_of_round: bool,
-    /// Overrides the TTL of a `Put` with a time in milliseconds since 1970.
-    pub expires_ms: Option<u64>,
-    /// Primaries that refused to queue the request.
-    pub declined: Vec<(StoreId, Failure)>,
+}
+
+/// The memory of an operation that has been answered and still waits for replicas.
+pub struct Lingering {
+    pub bytes: u64,
+    pub _reservation: Option<Room>,
+}
+
+impl Header {
+    pub fn new(key: Key, route: Arc<Route>, arrived: Moment, deadline: Moment) -> Header {
+        let (reply_to, lingering, slow_replies) = (None, None, vec![]);
+        Header { key, route, reply_to, lingering, arrived, deadline, sent: now(), slow_replies, is_ordered: false }
+    }
+
+    pub fn store_message(&self, id: u64, object: Bytes, hint: Option<StoreId>) -> ToReplica {
+        let (key, epoch, deadline_ms) = (self.key.clone(), self.route.since, millis_left(self.deadline));
+        ToReplica::Store { id, epoch, deadline_ms, key, object, hint }
+    }
+
+    pub fn fetch_message(&self, id: u64, reading: Reading) -> ToReplica {
+        let (key, epoch, deadline_ms) = (self.key.clone(), self.route.since, millis_left(self.deadline));
+        ToReplica::Fetch { id, epoch, deadline_ms, key, reading }
+    }
 }
 
 /// What a queued request needs of its round. Only requests with equal requirements share one.
@@ -71,35 +147,24 @@ pub struct Requirements {
     pub is_strict: bool,
 }
 
-impl Ask {
-    pub fn new(request: Request) -> Box<Ask> {
-        let (forwarded, time, ballot, expires_ms) = (None, None, None, None);
-        Box::new(Ask {
-            request,
-            forwarded,
-            time,
-            ballot,
-            is_ordered: false,
-            is_of_round: false,
-            expires_ms,
-            declined: vec![],
-        })
-    }
+/// A request in its key's queue, or in a round.
+pub struct Queued {
+    pub job: Box<Job>,
+    pub needs: Requirements,
+    /// Whether a write that contains its effect has been started.
+    pub is_written: bool,
+}
 
-    pub fn kind(&self) -> Kind {
-        if self.request.operation.is_write() { Kind::Write } else { Kind::Read }
+impl Queued {
+    /// The error for a request whose deadline passed in the queue of `node`.
+    pub fn timeout(&self, header: &Header, node: NodeId) -> Failure {
+        let (kind, after_ms) = (self.job.kind(), header.arrived.elapsed().as_millis() as u32);
+        let needed = if kind == Kind::Read { self.needs.r } else { self.needs.w };
+        Failure::Timeout { kind, needed, got: 0, waiting_for: vec![node], after_ms, applied: self.is_written }
     }
+}
 
-    pub fn may_queue(&self) -> bool {
-        self.is_ordered || matches!(self.request.operation, Operation::Edit { .. })
-    }
-
-    pub fn is_plain_write(&self) -> bool {
-        matches!(self.request.operation, Operation::Put { context: None, .. } | Operation::Delete { context: None, .. })
-    }
-
-    /// Whether the request may use a sloppy quorum when it cannot be ordered.
-    pub fn may_fall_back(&self, needs: Requirements) -> bool {
-        self.is_plain_write() && !needs.is_strict
-    }
+/// The answer to an ordered `SET` or `DEL`.
+pub fn changed(done: bool) -> Answer {
+    Answer::Edited(Edited { done, before: None, number: 0, context: None })
 }

@@ -1,76 +1,71 @@
-//! Refusing some of what arrives when there is too much of it.
+//! Load shedding: refuses some requests on arrival when the event loop is overloaded.
 //!
-//! How long work waits for its turn is measured by a timer: it rings late by as much as the arbiter has to do before it looks at
-//! it. That is this node's own delay, whatever the replicas take that operations wait for: a slow peer lets nobody be refused.
-//! What to make of it says [`crate::core::shedding`].
+//! A probe timer measures the queueing delay: it fires late by as long as the arbiter's other work takes. That excludes
+//! the time spent waiting for replicas, so a slow peer causes no shedding. [`crate::core::shedding`] turns the delay
+//! into a fraction to refuse.
 //!
-//! With only a few calls in flight nobody is refused. They are answered soon even if the machine is busy with something else, and then
-//! refusing would not make it faster; and an application that writes a batch at once wants it written. How many are few depends on
-//! how long the caller can wait: who has little time is refused early, while another node or a later moment can still help him.
+//! Nothing is refused while few calls are in flight. The delay then comes from other work on the machine, which
+//! shedding would not reduce, and a client that sends one batch expects all of it to succeed. The threshold grows with
+//! the caller's timeout, so a caller with little time is refused early enough to try another node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use actix::prelude::*;
-
-use super::Coordinator;
 use crate::config::NodeLimits;
 use crate::core::request::Failure;
 use crate::core::shedding::{MEASURE_EVERY, Shedding};
+use crate::node::admission::Admission;
 use crate::node::env::{Moment, now};
 
-/// Calls in flight in the whole node that are few, for each second that is left to answer the next one. In the five seconds that a
-/// request has by default it is what two connections may ask at once.
-const FEW_PER_S: f64 = 400.0;
-/// So many are few for everybody: nothing is measured.
-const FEW: u32 = 100;
-/// Who is refused is to come back later the more are refused: so many milliseconds if nearly all are.
+/// The threshold in calls in flight on the node, per second until the caller's deadline. With the default timeout of
+/// five seconds this allows two connections their full windows.
+const THRESHOLD_PER_S: f64 = 400.0;
+/// The lowest threshold. Below it the delay is not measured.
+const THRESHOLD_MIN: u32 = 100;
+/// The suggested retry delay is proportional to the refused fraction, within these bounds.
 const RETRY_AFTER_MS_MAX: f64 = 1_000.0;
-/// And at least after so many.
 const RETRY_AFTER_MS_MIN: f64 = 50.0;
 
-/// How much one arbiter refuses.
-pub(super) struct Turnstile {
-    shedding: Shedding,
-    /// Whether the timer is set.
-    is_measuring: bool,
+pub struct LoadShedder {
+    controller: Shedding,
+    admission: Arc<Admission>,
+    /// When the probe timer should fire, if it is set.
+    probe_due: Option<Moment>,
 }
 
-impl Turnstile {
-    pub(super) fn new(limits: &NodeLimits) -> Turnstile {
-        let target = Duration::from_millis(limits.turn_delay_ms_max);
-        Turnstile { shedding: Shedding::new(target), is_measuring: false }
+impl LoadShedder {
+    pub fn new(limits: &NodeLimits, admission: Arc<Admission>) -> LoadShedder {
+        let controller = Shedding::new(Duration::from_millis(limits.turn_delay_ms_max));
+        LoadShedder { controller, admission, probe_due: None }
     }
 
-    /// Whether hardly anybody is refused.
-    pub(super) fn is_open(&self) -> bool {
-        self.shedding.is_idle()
+    pub fn is_shedding(&self) -> bool {
+        !self.controller.is_idle()
     }
-}
 
-impl Coordinator {
-    /// Refuses a call that has just arrived if it is one too many, or would be answered too late.
-    pub(super) fn check_delay(&mut self, deadline: Moment) -> Result<(), Failure> {
-        let shedding = &mut self.turnstile.shedding;
+    /// Refuses a new call if it is among the fraction to shed, or would miss its deadline in the queue.
+    pub fn check(&mut self, deadline: Moment) -> Result<(), Failure> {
         let left = deadline.saturating_duration_since(now());
-        let few = FEW.max((FEW_PER_S * left.as_secs_f64()) as u32);
-        if self.parts.admission.taken() <= few || !(left <= shedding.delay() || shedding.refuses()) {
+        let threshold = THRESHOLD_MIN.max((THRESHOLD_PER_S * left.as_secs_f64()) as u32);
+        if self.admission.taken() <= threshold || !(left <= self.controller.delay() || self.controller.refuses()) {
             return Ok(());
         }
-        let retry_after_ms = (shedding.refused() * RETRY_AFTER_MS_MAX).max(RETRY_AFTER_MS_MIN) as u32;
+        let retry_after_ms = (self.controller.refused() * RETRY_AFTER_MS_MAX).max(RETRY_AFTER_MS_MIN) as u32;
         Err(Failure::Overloaded { limit: "limits.turn_delay_ms_max".into(), retry_after_ms })
     }
 
-    /// Measures the delay for as long as there is more than a little to do.
-    pub(super) fn watch_delay(&mut self, ctx: &mut Context<Self>) {
-        if self.turnstile.is_measuring || self.parts.admission.taken() <= FEW && self.turnstile.shedding.is_idle() {
-            return;
+    /// If a measurement is needed, returns the pause after which the caller must call [`Self::on_probe`].
+    pub fn schedule_probe(&mut self) -> Option<Duration> {
+        if self.probe_due.is_some() || self.admission.taken() <= THRESHOLD_MIN && !self.is_shedding() {
+            return None;
         }
-        self.turnstile.is_measuring = true;
-        let due = now() + MEASURE_EVERY;
-        ctx.run_later(MEASURE_EVERY, move |this, ctx| {
-            this.turnstile.is_measuring = false;
-            this.turnstile.shedding.on_delay(now().saturating_duration_since(due));
-            this.watch_delay(ctx);
-        });
+        self.probe_due = Some(now() + MEASURE_EVERY);
+        Some(MEASURE_EVERY)
+    }
+
+    pub fn on_probe(&mut self) {
+        if let Some(due) = self.probe_due.take() {
+            self.controller.on_delay(now().saturating_duration_since(due));
+        }
     }
 }

@@ -1,225 +1,138 @@
-//! Operations in flight and when to look at them again.
+//! The table of operations in flight, and their alarms.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
-use std::time::Duration;
 
-use super::request::{Ask, Asker, PendingRequest, Requirements};
+use super::forward::ForwardOp;
+use super::request::{Header, Job, Lingering, PendingRequest, Queued};
+use super::write::WriteOp;
+use super::write_back::WriteBackOp;
 use crate::core::id::{Epoch, StoreId};
-use crate::core::key::Key;
 use crate::core::quorum::claim::ClaimMachine;
 use crate::core::quorum::read::ReadMachine;
-use crate::core::quorum::write::WriteMachine;
-use crate::core::quorum::write_back::WriteBack;
-use crate::core::request::{Answer, Failure, Kind};
-use crate::core::ring::Route;
-use crate::core::version::fence::Ballot;
+use crate::core::request::Kind;
 use crate::node::admission::Room;
-use crate::node::env::{Moment, now};
+use crate::node::env::Moment;
 
-/// Why an operation is looked at without a message.
+/// A timed event of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Alarm {
     /// A replica is slower than usual.
     Hedge,
-    /// Broken links may be back.
-    Reconnected,
-    /// Time is up.
+    /// Links that were down may be up by now.
+    Retry,
     Deadline,
 }
 
-/// What every operation has.
-pub struct Head {
-    /// Whose key.
-    pub key: Key,
-    /// By what ring it goes.
-    pub route: Arc<Route>,
-    /// Who asked; taken when answered.
-    pub asker: Option<Asker>,
-    /// The memory that it takes, once it is answered and goes on all the same.
-    pub room: Option<Lingering>,
-    /// When it came.
-    pub arrived: Moment,
-    /// When time is up.
-    pub deadline: Moment,
-    /// When its first messages left.
-    pub sent: Moment,
-    /// Replicas that took long to answer, and how long.
-    pub late: Vec<(StoreId, Duration)>,
-    /// As in [`Ask`].
-    pub is_ordered: bool,
-}
-
-/// The memory of an operation that has been answered and still waits for replicas.
-pub struct Lingering {
-    bytes: u64,
-    _reservation: Option<Room>,
-}
-
-impl Head {
-    pub fn new(key: Key, route: Arc<Route>, arrived: Moment, deadline: Moment) -> Head {
-        Head { key, route, asker: None, room: None, arrived, deadline, sent: now(), late: vec![], is_ordered: false }
-    }
-}
-
-/// One operation in flight.
 pub struct Operation {
-    /// What every operation has.
-    pub head: Head,
-    /// What it is.
+    pub header: Header,
     pub kind: OperationKind,
 }
 
-/// What an operation is.
 pub enum OperationKind {
-    /// A read.
     Read(ReadMachine),
-    /// A write that this node coordinates.
-    Write {
-        /// Its quorum.
-        machine: WriteMachine,
-        /// As it was asked for, until it is minted.
-        ask: Option<Box<Ask>>,
-        /// The answer, once minted: context and siblings.
-        minted: Option<(bytes::Bytes, u32)>,
-        /// The merged object, encoded, for whoever is still to get it.
-        object: bytes::Bytes,
-        /// Whether it must meet no other write.
-        alone: bool,
-        /// Whether it may be written again if a newer one was before it: it is plain, and was not yet.
-        again_if_met: bool,
-        /// A replica that holds it and had one, if there is any.
-        met: Option<StoreId>,
-        /// When it is sent again, or was, because its links broke.
-        again: Option<Moment>,
-        /// Set if the write is a round's proposal.
-        ballot: Option<Ballot>,
-        /// Replicas that have reported the proposal as superseded.
-        superseded: u8,
+    Write(WriteOp),
+    Forward(ForwardOp),
+    WriteBack(WriteBackOp),
+    /// A request that starts once its partition reaches epoch `until`, or once a starting node's links are up.
+    Waiting {
+        until: Epoch,
+        job: Box<Job>,
     },
-    /// A write that another node coordinates.
-    Forward {
-        /// Who has it.
-        to: StoreId,
-        /// Others that could have it, should it not reach the first.
-        others: Vec<StoreId>,
-        /// What to send.
-        ask: Box<Ask>,
-    },
-    /// A request in its key's queue, or in a round.
-    Queued {
-        ask: Box<Ask>,
-        needs: Requirements,
-        /// Whether a write that contains its effect has been started.
-        is_written: bool,
-    },
+    Queued(Queued),
     /// A round's claim.
     Claim(ClaimMachine),
     /// The pause before a round is retried. It ends at the deadline.
     Backoff,
-    /// A result that is held back until a majority stores the version behind it.
-    WriteBack { machine: WriteBack, answer: Answer, failure: Option<Failure> },
-    /// A write that has not begun, because this node's ring is older than that of somebody who was asked, or asks.
-    Waiting {
-        /// The age of its partition that is waited for.
-        until: Epoch,
-        /// What begins then.
-        ask: Box<Ask>,
-    },
 }
 
 impl OperationKind {
-    /// A write that has no dot yet.
-    pub fn write(machine: WriteMachine, ask: Option<Box<Ask>>, alone: bool) -> OperationKind {
-        OperationKind::Write {
-            machine,
-            ballot: ask.as_ref().and_then(|ask| ask.ballot),
-            superseded: 0,
-            ask,
-            minted: None,
-            object: bytes::Bytes::new(),
-            alone,
-            again_if_met: false,
-            met: None,
-            again: None,
-        }
-    }
-
     /// Whether the operation's request is a read or a write.
     pub fn request_kind(&self) -> Kind {
         match self {
-            Self::Forward { ask, .. } | Self::Waiting { ask, .. } | Self::Queued { ask, .. } => ask.kind(),
-            Self::Read(_) | Self::WriteBack { .. } => Kind::Read,
-            Self::Write { .. } | Self::Claim(_) | Self::Backoff => Kind::Write,
+            Self::Forward(forward) => forward.job().kind(),
+            Self::Waiting { job, .. } | Self::Queued(Queued { job, .. }) => job.kind(),
+            Self::Read(_) | Self::WriteBack(_) => Kind::Read,
+            Self::Write(_) | Self::Claim(_) | Self::Backoff => Kind::Write,
         }
     }
 
-    /// The request of a write that was not minted here.
-    pub fn into_ask(self) -> Option<Box<Ask>> {
+    /// The request, if the operation can still restart.
+    pub fn into_job(self) -> Option<Box<Job>> {
         match self {
-            Self::Write { ask, .. } => ask,
-            Self::Forward { ask, .. } | Self::Waiting { ask, .. } | Self::Queued { ask, .. } => Some(ask),
-            Self::Read(_) | Self::Claim(_) | Self::Backoff | Self::WriteBack { .. } => None,
+            Self::Write(write) => write.into_job(),
+            Self::Forward(forward) => Some(forward.into_job()),
+            Self::Waiting { job, .. } | Self::Queued(Queued { job, .. }) => Some(job),
+            Self::Read(_) | Self::Claim(_) | Self::Backoff | Self::WriteBack(_) => None,
         }
     }
 }
 
-/// All operations in flight, by number, and their alarms, by time.
+/// Operations by ID, and alarms by time.
 ///
-/// Numbers rise, and operations end about in their order, as do their times: so both are kept in queues, in which each has its place.
+/// IDs increase, and operations end and expire roughly in the order in which they start, so both are kept in queues.
 #[derive(Default)]
 pub struct Table {
-    /// From the oldest in flight on; each at the distance of its number from the first.
+    /// Indexed by ID minus `first`, the ID of the oldest operation in flight.
     operations: VecDeque<Option<Box<Operation>>>,
     first: u64,
-    /// Those of operations that began in their order. Some of them are over.
+    /// The deadlines that were added in ascending order. Some belong to operations that have ended.
     deadlines: VecDeque<(Moment, u64)>,
     /// All other alarms.
     alarms: BTreeSet<(Moment, u64, Alarm)>,
-    /// How many are answered and go on, and the bytes that they hold on to.
+    /// The number and size of the operations that are answered and still wait for replicas.
     lingering: usize,
     lingering_bytes: u64,
     last: u64,
 }
 
 impl Table {
-    /// A number that no operation has had.
-    pub fn number(&mut self) -> u64 {
+    pub fn next_id(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// Inserts an operation under a new number.
-    pub fn add(&mut self, head: Head, kind: OperationKind) -> u64 {
-        let id = self.number();
-        self.insert(id, Operation { head, kind });
+    /// Inserts an operation under a new ID.
+    pub fn add(&mut self, header: Header, kind: OperationKind) -> u64 {
+        let id = self.next_id();
+        self.insert(id, Operation { header, kind });
         id
     }
 
     /// Removes an operation that has had no effect, so that its request can start again.
     pub fn withdraw(&mut self, id: u64) -> Option<PendingRequest> {
-        let Operation { head: Head { asker, arrived, deadline, .. }, kind } = *self.remove(id)?;
-        Some(PendingRequest { asker: asker?, ask: kind.into_ask()?, arrived, deadline })
+        let Operation { header: Header { reply_to, arrived, deadline, .. }, kind } = *self.remove(id)?;
+        Some(PendingRequest { reply_to: reply_to?, job: kind.into_job()?, arrived, deadline })
     }
 
-    /// The request of a queued operation, unless it has timed out.
-    pub fn queued(&self, id: u64) -> Option<&Ask> {
+    /// `None` if the request has timed out.
+    pub fn queued(&self, id: u64) -> Option<&Queued> {
         match &self.operations.get(id.checked_sub(self.first)? as usize)?.as_ref()?.kind {
-            OperationKind::Queued { ask, .. } => Some(ask),
+            OperationKind::Queued(queued) => Some(queued),
             _ => None,
         }
     }
 
-    /// Adds an operation; its deadline rings.
+    pub fn write(&mut self, id: u64) -> Option<(&mut Header, &mut WriteOp)> {
+        let Operation { header, kind: OperationKind::Write(write) } = self.get(id)? else { return None };
+        Some((header, write))
+    }
+
+    /// Operation `id`, if it is currently forwarded to `peer`.
+    pub fn forwarded_to(&mut self, id: u64, peer: StoreId) -> Option<(&Header, &mut ForwardOp)> {
+        let Operation { header, kind: OperationKind::Forward(forward) } = self.get(id)? else { return None };
+        (forward.target() == peer).then_some((&*header, forward))
+    }
+
+    /// Adds an operation and an alarm for its deadline.
     pub fn insert(&mut self, id: u64, operation: Operation) {
-        let deadline = operation.head.deadline;
+        let deadline = operation.header.deadline;
         match self.deadlines.back() {
             Some((last, _)) if *last > deadline => _ = self.alarms.insert((deadline, id, Alarm::Deadline)),
             _ => self.deadlines.push_back((deadline, id)),
         }
-        if let Some(room) = &operation.head.room {
+        if let Some(lingering) = &operation.header.lingering {
             self.lingering += 1;
-            self.lingering_bytes += room.bytes;
+            self.lingering_bytes += lingering.bytes;
         }
         if self.operations.is_empty() {
             self.first = id;
@@ -228,51 +141,50 @@ impl Table {
             self.operations.push_front(None);
             self.first -= 1;
         }
-        let place = (id - self.first) as usize;
-        self.operations.resize_with(self.operations.len().max(place + 1), || None);
-        self.operations[place] = Some(Box::new(operation));
+        let index = (id - self.first) as usize;
+        self.operations.resize_with(self.operations.len().max(index + 1), || None);
+        self.operations[index] = Some(Box::new(operation));
     }
 
-    /// An operation is answered, and may go on.
+    /// Accounts for an operation that is answered but may continue.
     pub fn linger(&mut self, id: u64, reservation: Option<Room>) {
         let Some(operation) = self.get(id) else { return };
         let bytes = match (&reservation, &operation.kind) {
             (Some(room), _) => room.bytes(),
-            (None, OperationKind::Write { object, .. }) => object.len() as u64,
+            (None, OperationKind::Write(write)) => write.object_bytes(),
             (None, _) => 0,
         };
-        operation.head.room = Some(Lingering { bytes, _reservation: reservation });
+        operation.header.lingering = Some(Lingering { bytes, _reservation: reservation });
         self.lingering += 1;
         self.lingering_bytes += bytes;
     }
 
-    /// The oldest operation that is answered, if there are more of these, or of their bytes.
+    /// The oldest answered operation, if their number or size exceeds these limits.
     pub fn lingering_beyond(&self, operations: usize, bytes: u64) -> Option<u64> {
         if self.lingering <= operations && self.lingering_bytes <= bytes {
             return None;
         }
-        let lingers = |operation: &Option<Box<Operation>>| operation.as_ref().is_some_and(|op| op.head.room.is_some());
-        self.operations.iter().position(lingers).map(|place| self.first + place as u64)
+        let lingers =
+            |operation: &Option<Box<Operation>>| operation.as_ref().is_some_and(|op| op.header.lingering.is_some());
+        self.operations.iter().position(lingers).map(|index| self.first + index as u64)
     }
 
-    /// An operation, if it is still in flight.
     pub fn get(&mut self, id: u64) -> Option<&mut Operation> {
-        let place = id.checked_sub(self.first)? as usize;
-        self.operations.get_mut(place)?.as_deref_mut()
+        let index = id.checked_sub(self.first)? as usize;
+        self.operations.get_mut(index)?.as_deref_mut()
     }
 
-    /// Ends an operation.
     pub fn remove(&mut self, id: u64) -> Option<Box<Operation>> {
-        let place = id.checked_sub(self.first)? as usize;
-        let operation = self.operations.get_mut(place)?.take()?;
-        if let Some(room) = &operation.head.room {
+        let index = id.checked_sub(self.first)? as usize;
+        let operation = self.operations.get_mut(index)?.take()?;
+        if let Some(lingering) = &operation.header.lingering {
             self.lingering -= 1;
-            self.lingering_bytes -= room.bytes;
+            self.lingering_bytes -= lingering.bytes;
         }
         while self.operations.pop_front_if(|operation| operation.is_none()).is_some() {
             self.first += 1;
         }
-        // What is over rings for nobody, but would have the arbiter wake.
+        // The deadline of an operation that has ended would wake the arbiter for nothing.
         while let Some((_, id)) = self.deadlines.front().copied()
             && self.get(id).is_none()
         {
@@ -281,27 +193,25 @@ impl Table {
         Some(operation)
     }
 
-    /// Gives an operation another number: replies to the old one find nothing.
+    /// Gives an operation a new ID, so that replies to the old one are dropped.
     pub fn renumber(&mut self, id: u64) -> Option<u64> {
         let operation = self.remove(id)?;
-        let number = self.number();
-        self.insert(number, *operation);
-        Some(number)
+        let new_id = self.next_id();
+        self.insert(new_id, *operation);
+        Some(new_id)
     }
 
-    /// Rings at `at`.
     pub fn set_alarm(&mut self, at: Moment, id: u64, alarm: Alarm) {
         self.alarms.insert((at, id, alarm));
     }
 
-    /// When the next alarm rings. Alarms of operations that are over may ring too.
+    /// The time of the next alarm, which may belong to an operation that has ended.
     pub fn next_alarm(&self) -> Option<Moment> {
         let deadline = self.deadlines.front().map(|(at, _)| *at);
         deadline.into_iter().chain(self.alarms.first().map(|(at, ..)| *at)).min()
     }
 
-    /// An alarm that is due.
-    pub fn due(&mut self, now: Moment) -> Option<(u64, Alarm)> {
+    pub fn pop_due(&mut self, now: Moment) -> Option<(u64, Alarm)> {
         if let Some((_, id)) = self.deadlines.pop_front_if(|(at, _)| *at <= now) {
             return Some((id, Alarm::Deadline));
         }
@@ -310,13 +220,12 @@ impl Table {
         Some((first.1, first.2))
     }
 
-    /// The numbers of all operations in flight.
     pub fn ids(&self) -> Vec<u64> {
         (self.first..).zip(&self.operations).filter_map(|(id, operation)| operation.is_some().then_some(id)).collect()
     }
 
-    /// Operations that somebody waits for.
+    /// The number of operations whose result is still awaited.
     pub fn unanswered(&self) -> usize {
-        self.operations.iter().flatten().filter(|op| op.head.asker.is_some()).count()
+        self.operations.iter().flatten().filter(|op| op.header.reply_to.is_some()).count()
     }
 }

@@ -1,10 +1,10 @@
 //! One order per key, for Redis commands and for the conditional writes (*edits*) of the other APIs.
 //!
-//! `routing` sends a key's writes to its first live primary. There they wait in a `queue` and run in batches, one
-//! `round` at a time. A round is an instance of Paxos on the key's value:
+//! The `Router` sends a key's writes to its first live primary. There they wait in a `queue`, and the `sequencer` runs
+//! them in batches, one `round` at a time. A round is an instance of Paxos on the key's value:
 //!
-//! 1. `claim` the key on a majority of primaries, which also reads it;
-//! 2. apply the batch to that value;
+//! 1. claim the key on a majority of primaries, which also reads it;
+//! 2. apply the batch to that value (`executor`);
 //! 3. propose the result under the claim's ballot, and answer once a majority has stored it.
 //!
 //! Two nodes may both act as the first live primary. Ballots keep that safe, and the lock that comes with a claim makes
@@ -16,18 +16,10 @@
 //! long as every proposal succeeds. A *strict* read must also rule out a failed proposal that survives on an
 //! unreachable primary, so it runs as part of a round.
 //!
-//! Without a majority of primaries, `SET` and `DEL` use the sloppy quorum (`fallback`) and everything else is refused.
+//! Without a majority of primaries, `SET` and `DEL` use the sloppy quorum and everything else is refused.
 
 mod cache;
-mod claim;
-mod fallback;
-mod peers;
-mod queue;
+pub(super) mod executor;
+pub(super) mod queue;
 mod round;
-mod routing;
-mod write_back;
-
-pub(super) use cache::VersionCache;
-pub(super) use peers::Peers;
-pub(super) use queue::{ExecutionBudget, Queues};
-pub(super) use routing::Path;
+pub(super) mod sequencer;

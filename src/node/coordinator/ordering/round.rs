@@ -1,39 +1,76 @@
-//! A round: applying a batch of requests to a key and writing the result once.
+//! The state of one round: a batch of requests, its claim on the key, and its results.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::cache::{Claim, Committed};
-use super::fallback::changed;
-use super::queue::{Base, Confirmation, Round};
-use crate::core::bucket::{OnSiblings, QuorumSize};
-use crate::core::id::NodeId;
+use crate::core::bucket::QuorumSize;
+use crate::core::id::StoreId;
 use crate::core::key::Key;
-use crate::core::request::{
-    self, Answer, Change, Condition, Edit, Edited, Failure, Held, Kind, Lifetime, Options, Request, Value,
-};
+use crate::core::quorum::age::Reading;
+use crate::core::quorum::claim::ClaimMachine;
+use crate::core::quorum::write_back::WriteBack;
+use crate::core::request::{Answer, Condition, Edited, Failure, KeyState, Kind, Operation, Options, Request, Value};
+use crate::core::ring::Route;
 use crate::core::version::fence::Ballot;
 use crate::core::version::mint::Time;
+use crate::core::version::{Object, Timestamp};
 use crate::mutant;
-use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::request::{Ask, Asker, Continuation, PendingRequest};
-use crate::node::coordinator::table::{Head, Operation, OperationKind};
+use crate::node::coordinator::cluster::ClusterView;
+use crate::node::coordinator::request::{Header, Job, Requirements, changed};
+use crate::node::coordinator::table::Table;
 use crate::node::env::now;
+use crate::node::stores::{Stores, millis_left};
 use crate::node::view::RingView;
+use crate::wire::message::ToReplica;
 
 /// Writes under a retained claim carry its timestamp, so a concurrent plain write wins over all of them. This bounds
 /// how old that timestamp gets.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(60);
 
-impl Coordinator {
-    pub(crate) fn start_round(&mut self, key: Key) {
-        let Some((batch, needs)) = self.next_batch(&key) else { return };
-        // The lease is read first, so that it vouches for the ring.
-        let has_lease = self.parts.lease.is_held(self.parts.env.boot_time());
-        let view = self.parts.ring.load_full();
+pub(super) struct Round {
+    key: Key,
+    route: Arc<Route>,
+    needs: Requirements,
+    /// Fixed before the claim is sent: a later request must not be answered from an earlier read.
+    batch: Vec<u64>,
+    /// One for each request of the batch, once it is executed.
+    results: Vec<Result<Answer, Failure>>,
+    claim: Option<Claim>,
+    /// Whether replicas hold a lock that no proposal has ended.
+    is_locked: bool,
+    /// Whether the write is a proposal. An ordinary store request leaves the locks in place.
+    is_proposed: bool,
+    /// At first the key's cached version, later the version to cache if the round succeeds.
+    committed: Option<Committed>,
+}
+
+/// The version that a batch is applied to.
+pub(super) struct Base {
+    pub values: Vec<Value>,
+    pub context: Option<Bytes>,
+    pub confirmation: Confirmation,
+    /// Whether a client that uses causal contexts wrote it. Such writes do not queue, so no claim is retained.
+    pub is_causal: bool,
+}
+
+/// What a round that changes nothing must do before it answers.
+pub(super) enum Confirmation {
+    None,
+    /// The base came from the cache and may be stale.
+    Claim,
+    WriteBack(WriteBack),
+    /// An unreachable primary may hold a failed proposal that outranks the base. A proposal of the base under this
+    /// round's ballot outranks both.
+    Rewrite,
+}
+
+impl Round {
+    pub fn new(view: &RingView, key: Key, needs: Requirements, batch: Vec<u64>, committed: Option<Committed>) -> Round {
         let route = view.route(view.ring.partition_of(&key)).clone();
-        let mut committed = self.cache.take(&key);
-        let retained = committed.as_mut().and_then(|version| Some((version.retained.take()?, version.context.clone())));
-        let round = Round {
+        Round {
             key,
             route,
             needs,
@@ -43,263 +80,243 @@ impl Coordinator {
             is_locked: false,
             is_proposed: false,
             committed,
-        };
-        if let Some(reason) = self.obstacle(&round, has_lease) {
-            return self.decline_round(round, &reason);
         }
-        let mut round = Box::new(round);
-        if self.can_write_plainly(&round) {
-            return self.write_plainly(round);
-        }
-        match retained.filter(|((claim, _), _)| self.can_continue(&view, &round, claim)) {
-            Some(((claim, value), context)) => {
-                round.claim = Some(claim);
-                let (values, context) = (value.into_iter().collect(), Some(context));
-                self.execute(round, Base { values, context, confirmation: Confirmation::Claim, is_causal: false });
-            }
-            None => self.claim(round),
-        }
+    }
+
+    pub fn key(&self) -> &Key {
+        &self.key
+    }
+
+    pub fn into_key(self) -> Key {
+        self.key
+    }
+
+    pub fn route(&self) -> &Arc<Route> {
+        &self.route
+    }
+
+    pub fn needs(&self) -> Requirements {
+        self.needs
+    }
+
+    pub fn batch(&self) -> &[u64] {
+        &self.batch
+    }
+
+    /// The header of an operation that the round starts. Its deadline is independent of those of the batch.
+    pub fn header(&self, cluster: &ClusterView) -> Header {
+        let (config, started) = (cluster.config(), now());
+        let timeout = config.timing.request_timeout().min(config.reap.grace().version_age_max());
+        Header::new(self.key.clone(), self.route.clone(), started, started + timeout)
     }
 
     /// Why this node cannot run the round.
-    fn obstacle(&self, round: &Round, has_lease: bool) -> Option<Failure> {
-        if self.is_stopping {
-            Some(Failure::ShuttingDown)
-        } else if !round.route.owners(round.needs.n).contains(&self.parts.store) {
-            Some(Failure::Moved { epoch: round.route.since })
-        } else if !has_lease {
-            let kind = self.requests(round).next().map_or(Kind::Write, Ask::kind);
-            Some(Failure::RingMayBeStale { kind, node: self.parts.config.node.id, applied: false })
-        } else {
-            None
+    pub fn obstacle(&self, cluster: &ClusterView, table: &Table, has_lease: bool) -> Option<Failure> {
+        if !self.route.owners(self.needs.n).contains(&cluster.store()) {
+            return Some(Failure::Moved { epoch: self.route.since });
         }
+        (!has_lease).then(|| {
+            let kind = self.jobs(table).next().map_or(Kind::Write, Job::kind);
+            Failure::RingMayBeStale { kind, node: cluster.config().id, applied: false }
+        })
     }
 
-    fn requests<'a>(&'a self, round: &'a Round) -> impl DoubleEndedIterator<Item = &'a Ask> {
-        round.batch.iter().filter_map(|id| self.table.queued(*id))
+    /// Whether `store` is the first primary of a partition that is not being rebalanced.
+    pub fn is_first_primary(&self, store: StoreId) -> bool {
+        self.route.owners.first() == Some(&store) && self.route.others.is_empty()
     }
 
-    fn is_first_primary(&self, round: &Round) -> bool {
-        round.route.owners.first() == Some(&self.parts.store) && round.route.others.is_empty()
+    /// The requests of the batch that have not timed out.
+    fn jobs<'a>(&'a self, table: &'a Table) -> impl DoubleEndedIterator<Item = &'a Job> {
+        self.batch.iter().filter_map(|id| table.queued(*id)).map(|queued| &*queued.job)
     }
 
     /// The options of a batch that has only `SET`s and `DEL`s on one sloppy quorum.
-    fn sloppy_options<'a>(&'a self, round: &'a Round) -> Option<&'a Options> {
-        let options = &self.requests(round).next()?.request.options;
-        let is_alike = |ask: &Ask| ask.may_fall_back(round.needs) && ask.request.options == *options;
-        self.requests(round).all(is_alike).then_some(options)
+    fn sloppy_options<'a>(&'a self, table: &'a Table) -> Option<&'a Options> {
+        let options = &self.jobs(table).next()?.request.options;
+        let is_alike = |job: &Job| job.may_fall_back(self.needs) && job.request.options == *options;
+        self.jobs(table).all(is_alike).then_some(options)
     }
 
-    fn can_write_plainly(&self, round: &Round) -> bool {
-        self.requests(round).all(|ask| matches!(ask.request.operation, request::Operation::Put { .. }))
-            && self.sloppy_options(round).is_some()
-            && (self.is_first_primary(round) && self.peers.is_stable_since(now()) || mutant!(StandInSkipsClaim))
+    /// If the batch has only `SET`s and needs no claim, returns the last of them, which replaces the others.
+    pub fn plain_write(&mut self, cluster: &ClusterView, table: &Table) -> Option<Box<Job>> {
+        let is_eligible = self.jobs(table).all(|job| matches!(job.request.operation, Operation::Put { .. }))
+            && self.sloppy_options(table).is_some()
+            && (self.is_first_primary(cluster.store()) && cluster.peers.is_stable_since(now())
+                || mutant!(StandInSkipsClaim));
+        let last = self.jobs(table).next_back().filter(|_| is_eligible)?;
+        let mut job = Job::new(last.request.clone());
+        job.expires_ms = last.expires_ms;
+        (self.results, self.committed) = (vec![Ok(changed(true)); self.batch.len()], None);
+        Some(job)
     }
 
-    fn can_continue(&self, view: &RingView, round: &Round, claim: &Claim) -> bool {
+    /// Takes the cached claim and value, and returns them as the base if the round can continue from them.
+    pub fn continue_from_cache(&mut self, cluster: &ClusterView, view: &RingView, table: &Table) -> Option<Base> {
+        let committed = self.committed.as_mut()?;
+        let ((claim, value), context) = (committed.retained.take()?, Some(committed.context.clone()));
         // A `SET` or `DEL` needs a current timestamp, and a `WATCH` may have read a newer version than the cached one.
-        let is_eligible = |ask: &Ask| match &ask.request.operation {
-            request::Operation::Edit { edit, .. } => {
-                ask.is_ordered && !matches!(edit.condition, Condition::Unchanged { .. })
-            }
+        let is_eligible = |job: &Job| match &job.request.operation {
+            Operation::Edit { edit, .. } => job.is_ordered && !matches!(edit.condition, Condition::Unchanged { .. }),
             operation => !operation.is_write(),
         };
-        // An unreachable node may be taking sloppy writes, which only a current timestamp outranks.
-        let members = view.ring.members().iter().filter(|member| member.node != NodeId(0));
-        claim.epoch == round.route.since
+        let can_continue = claim.epoch == self.route.since
             && claim.made.elapsed() < CLAIM_LIFETIME
-            && self.peers.is_stable_since(claim.made)
-            && self.requests(round).all(is_eligible)
-            && !round.route.owners.iter().any(|store| self.peers.is_legacy(*store))
-            && members.count() == self.parts.health.load().len() + 1
+            && cluster.peers.is_stable_since(claim.made)
+            && self.jobs(table).all(is_eligible)
+            && !self.route.owners.iter().any(|store| cluster.peers.is_legacy(*store))
+            // An unreachable node may be taking sloppy writes, which only a current timestamp outranks.
+            && cluster.reaches_all_members(view);
+        can_continue.then(|| {
+            self.claim = Some(claim);
+            Base { values: value.into_iter().collect(), context, confirmation: Confirmation::Claim, is_causal: false }
+        })
     }
 
-    /// Writes the last of a batch of `SET`s, which replaces the others.
-    fn write_plainly(&mut self, mut round: Box<Round>) {
-        let Some(last) = self.requests(&round).next_back() else { return self.end_round(*round) };
-        let mut ask = Ask::new(last.request.clone());
-        ask.expires_ms = last.expires_ms;
-        (round.results, round.committed) = (vec![Ok(changed(true)); round.batch.len()], None);
-        self.write_round(round, ask);
+    /// Sends a claim to the live primaries, unless they are too few.
+    pub fn claim(
+        &mut self,
+        id: u64,
+        header: &Header,
+        ballot: Timestamp,
+        cluster: &ClusterView,
+        stores: &mut Stores,
+    ) -> ClaimMachine {
+        let conflict = cluster.ring().load().buckets.get(&self.key.bucket).conflict;
+        let (primaries, partition, epoch) = (self.route.owners(self.needs.n), self.route.partition, self.route.since);
+        let mut machine = ClaimMachine::new(cluster.store(), primaries, self.needs.r, conflict, &cluster.live());
+        if machine.outcome().is_none() {
+            for to in machine.pending() {
+                if cluster.peers.is_legacy(to) {
+                    // A refusal of the store request arrives before the answer to the fetch.
+                    stores.ask(to, partition, header.store_message(id, Object::claim(ballot).encode(), None));
+                    stores.ask(to, partition, header.fetch_message(id, Reading::Strict));
+                } else {
+                    let (key, deadline_ms) = (self.key.clone(), millis_left(header.deadline));
+                    stores.ask(to, partition, ToReplica::Claim { id, epoch, deadline_ms, key, ballot });
+                }
+            }
+            (self.claim, self.is_locked) = (Some(Claim { ballot, epoch, made: header.arrived }), true);
+        }
+        // The last primary's answer can save a strict round its rewrite.
+        machine.wait_for_all(self.needs.is_strict);
+        machine
     }
 
-    /// Applies the batch to `base`, then writes the result or confirms that the base is current.
-    pub(super) fn execute(&mut self, mut round: Box<Round>, mut base: Base) {
-        if self.budget.is_exhausted() {
-            return self.budget.defer(round, base);
-        }
-        let now_ms = self.parts.env.wall_ms();
-        base.values.retain(|value| value.expires_ms.is_none_or(|at| at > now_ms));
-        let mut held = Held::new(round.key.clone(), base.values.clone(), base.context.clone());
-        round.batch.retain(|id| self.table.queued(*id).is_some());
-        round.results.clear();
-        for ask in round.batch.iter().filter_map(|id| self.table.queued(*id)) {
-            let started = now();
-            round.results.push(self.apply(ask, &base, &mut held, now_ms));
-            self.budget.spend(started.elapsed());
-            if self.budget.is_exhausted() {
-                break;
-            }
-        }
-        if round.results.len() < round.batch.len() {
-            let rest = round.batch.split_off(round.results.len());
-            self.queues.put_back(&round.key, &rest);
-        }
-        match base.confirmation {
-            _ if held.is_changed() => self.propose(round, held, base.is_causal, now_ms),
-            Confirmation::Rewrite => self.propose(round, held, base.is_causal, now_ms),
-            Confirmation::Claim if mutant!(AnswerFromCache) => {
-                let retained = round.claim.map(|claim| (claim, base.values.pop()));
-                round.committed = base.context.map(|context| Committed { context, retained });
-                self.answer_round(*round);
-            }
-            Confirmation::Claim => self.claim(round),
-            Confirmation::None => self.answer_round(*round),
-            Confirmation::WriteBack(machine) => {
-                let asker = Some(Asker::Internal(Continuation::Round(round.key.clone())));
-                let head = Head { asker, ..self.round_head(&round) };
-                let reason = "too few primaries could store the value that was read".into();
-                let failure = Failure::Unavailable { node: self.parts.config.node.id, reason };
-                self.queues.suspend(round);
-                self.write_back(head, machine, changed(false), Some(failure));
-            }
-        }
-    }
-
-    fn apply(&self, ask: &Ask, base: &Base, held: &mut Held, now_ms: u64) -> Result<Answer, Failure> {
-        let limits = &self.parts.config.node.limits.object;
-        let change = match &ask.request.operation {
-            request::Operation::Edit { edit, .. } => {
-                return held.execute(edit, self.parts.interpret, limits, now_ms).map(Answer::Edited);
-            }
-            // The requests of a batch are concurrent, so its reads may be ordered before its writes.
-            request::Operation::Get { .. } => {
-                return Ok(Answer::Read {
-                    values: base.values.clone(),
-                    context: base.context.clone(),
-                    replicas: vec![],
-                });
-            }
-            request::Operation::Put { value, metadata, .. } => {
-                let lifetime = ask.expires_ms.map_or(Lifetime::Unlimited, |at| Lifetime::Ms(at.saturating_sub(now_ms)));
-                Change::Put { value: value.clone(), metadata: metadata.clone(), lifetime }
-            }
-            request::Operation::Delete { .. } => Change::Delete,
-            request::Operation::Merge { .. } => return Err(Failure::Invalid("a merge cannot be queued".into())),
+    /// The version that a granted claim has read.
+    pub fn on_granted(&mut self, cluster: &ClusterView, view: &RingView, machine: &ClaimMachine) -> Base {
+        let context = machine.merged().map(|object| object.context.encode(&self.key));
+        self.committed.take_if(|version| Some(&version.context) != context.as_ref());
+        let Some(object) = machine.merged() else {
+            return Base { values: vec![], context, confirmation: Confirmation::None, is_causal: false };
         };
-        let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Newest };
-        held.apply(&edit, limits, now_ms).map(Answer::Edited)
+        let slice = &view.ring.slices()[usize::from(self.route.partition.0)];
+        let has_seen_all = machine.is_complete() && slice.motion.is_none() && slice.draining.is_empty();
+        let is_causal = object.siblings.iter().any(|sibling| !sibling.is_command());
+        let confirmation = if self.committed.is_some() {
+            Confirmation::None
+        } else if self.needs.is_strict && !has_seen_all && !is_causal && !mutant!(SkipStrictRewrite) {
+            Confirmation::Rewrite
+        } else {
+            let plan = WriteBack::plan(&self.route, self.needs.n, object, machine.objects());
+            plan.map_or(Confirmation::None, Confirmation::WriteBack)
+        };
+        Base { values: Value::all(object, cluster.env().wall_ms()), context, confirmation, is_causal }
     }
 
-    fn propose(&mut self, mut round: Box<Round>, held: Held, is_causal: bool, now_ms: u64) {
-        let Some(claim) = round.claim else { return self.retry_round(*round, 0) };
-        let expires_ms = held.expires_ms();
-        let mut ask = Ask::new(Request { operation: held.write(now_ms), options: Options::default() });
-        (ask.time, ask.expires_ms) = (Some(Time::Claimed(claim.ballot)), expires_ms);
-        round.committed = None;
+    /// Executes the batch in order until `execute` returns `None`. Removes and returns the remaining requests.
+    pub fn execute(
+        &mut self,
+        table: &Table,
+        mut execute: impl FnMut(&Job) -> Option<Result<Answer, Failure>>,
+    ) -> Vec<u64> {
+        self.batch.retain(|id| table.queued(*id).is_some());
+        self.results.clear();
+        self.results.extend(self.batch.iter().map_while(|id| execute(&table.queued(*id)?.job)));
+        self.batch.split_off(self.results.len())
+    }
+
+    /// Trusts a cached base without confirming it. Only the injected bug `AnswerFromCache` does this.
+    pub fn keep_unconfirmed(&mut self, value: Option<Value>, context: Option<Bytes>) {
+        let retained = self.claim.map(|claim| (claim, value));
+        self.committed = context.map(|context| Committed { context, retained });
+    }
+
+    /// The write that stores `state` under the round's claim. `None` if the round has no claim.
+    pub fn proposal(
+        &mut self,
+        table: &Table,
+        own: StoreId,
+        state: KeyState,
+        is_causal: bool,
+        now_ms: u64,
+    ) -> Option<Box<Job>> {
+        let (claim, expires_ms) = (self.claim?, state.expires_ms());
+        let mut job = Job::new(Request { operation: state.write(now_ms), options: Options::default() });
+        (job.time, job.expires_ms) = (Some(Time::Claimed(claim.ballot)), expires_ms);
+        self.committed = None;
         // `SET` and `DEL` must succeed on their own quorum even if a primary fails after the claim.
-        if let Some(options) = self.sloppy_options(&round) {
-            ask.request.options = options.clone();
-            return self.write_round(round, ask);
+        if let Some(options) = self.sloppy_options(table) {
+            job.request.options = options.clone();
+            return Some(job);
         }
-        let w = Some(QuorumSize::Count(round.needs.w));
-        ask.request.options = Options { w, pw: w, sloppy: Some(false), alone: true, ..Options::default() };
-        ask.ballot = Some(Ballot { time: claim.ballot, is_retained: !round.is_locked });
-        round.is_proposed = true;
-        if !is_causal && self.requests(&round).any(|ask| ask.is_ordered) {
-            let value = match &ask.request.operation {
-                request::Operation::Put { value, metadata, .. } => {
+        let w = Some(QuorumSize::Count(self.needs.w));
+        job.request.options = Options { w, pw: w, sloppy: Some(false), alone: true, ..Options::default() };
+        job.ballot = Some(Ballot { time: claim.ballot, is_retained: !self.is_locked });
+        self.is_proposed = true;
+        if !is_causal && self.jobs(table).any(|job| job.is_ordered) {
+            let value = match &job.request.operation {
+                Operation::Put { value, metadata, .. } => {
                     Some(Value { bytes: value.clone(), metadata: metadata.clone(), written_ms: now_ms, expires_ms })
                 }
                 _ => None,
             };
-            let retained = self.is_first_primary(&round).then_some((claim, value));
-            round.committed = Some(Committed { context: Default::default(), retained });
+            let retained = self.is_first_primary(own).then_some((claim, value));
+            self.committed = Some(Committed { context: Default::default(), retained });
         }
-        self.write_round(round, ask);
+        Some(job)
     }
 
-    fn write_round(&mut self, round: Box<Round>, mut ask: Box<Ask>) {
-        for (id, result) in round.batch.iter().zip(&round.results) {
-            if let Some(Operation { kind: OperationKind::Queued { is_written, .. }, .. }) = self.table.get(*id) {
-                *is_written = is_change(result);
-            }
+    /// Each executed request, and whether it changed the key.
+    pub fn changes(&self) -> impl Iterator<Item = (u64, bool)> {
+        self.batch.iter().copied().zip(self.results.iter().map(is_change))
+    }
+
+    /// The round's write has succeeded with this causal context.
+    pub fn on_written(&mut self, context: Bytes) {
+        if self.claim.is_none() {
+            return;
         }
-        // This node must mint the write itself.
-        (ask.forwarded, ask.is_of_round) = (Some(round.route.since), true);
-        let Head { key, arrived, deadline, .. } = self.round_head(&round);
-        self.queues.suspend(round);
-        self.launch(PendingRequest { asker: Asker::Internal(Continuation::Round(key)), ask, arrived, deadline });
-    }
-
-    /// The head of an operation that a round starts. Its deadline is independent of those of the batch.
-    pub(super) fn round_head(&self, round: &Round) -> Head {
-        let (config, started) = (&self.parts.config.node, now());
-        let timeout = config.timing.request_timeout().min(config.reap.grace().version_age_max());
-        Head::new(round.key.clone(), round.route.clone(), started, started + timeout)
-    }
-
-    /// Drops write `id`, which lost to another write and can never take effect, and retries its round.
-    pub(crate) fn on_conflict(&mut self, id: u64) {
-        if let Some(round) = self.table.remove(id).and_then(|write| self.queues.resume(&write.head.key)) {
-            self.retry_round(*round, 0);
-        }
-    }
-
-    /// A round's write or write-back has ended.
-    pub(crate) fn on_round_result(&mut self, key: &Key, result: Result<Answer, Failure>) {
-        let Some(round) = self.queues.resume(key) else { return };
-        let mut round = *round;
-        match result {
-            Ok(Answer::Written { context, .. }) if round.claim.is_some() => {
-                round.is_locked &= !round.is_proposed;
-                // Only the last change has seen everything that the new context covers.
-                if let Some(Ok(Answer::Edited(last))) = round.results.iter_mut().rfind(|result| is_change(result)) {
-                    last.context = Some(context.clone());
-                } else {
-                    for result in &mut round.results {
-                        if let Ok(Answer::Read { context: rewritten, .. }) = result {
-                            *rewritten = Some(context.clone());
-                        }
-                    }
+        self.is_locked &= !self.is_proposed;
+        // Only the last change has seen everything that the new context covers.
+        if let Some(Ok(Answer::Edited(last))) = self.results.iter_mut().rfind(|result| is_change(result)) {
+            last.context = Some(context.clone());
+        } else {
+            for result in &mut self.results {
+                if let Ok(Answer::Read { context: rewritten, .. }) = result {
+                    *rewritten = Some(context.clone());
                 }
-                round.committed = round.committed.map(|version| Committed { context, ..version });
-                self.answer_round(round);
             }
-            Ok(_) => self.answer_round(round),
-            Err(Failure::Moved { .. }) => self.retry_round(round, 0),
-            Err(failure) if failure.may_succeed_elsewhere() => self.decline_round(round, &failure),
-            // One slow disk must not make its keys unwritable. If the next primary is overloaded too, it says so.
-            Err(failure @ Failure::Overloaded { .. })
-                if self.is_first_primary(&round) && round.needs.w < round.needs.n =>
-            {
-                let (node, reason) = (self.parts.config.node.id, failure.to_string());
-                self.decline_round(round, &Failure::Unavailable { node, reason });
-            }
-            Err(failure) => {
-                let is_unknown = failure.outcome_unknown();
-                if is_unknown {
-                    self.peers.disturb();
-                }
-                // A request that changed nothing can run again, whatever became of the write.
-                for (id, result) in round.batch.iter().zip(&round.results) {
-                    if !is_unknown || is_change(result) && !mutant!(EditAgain) {
-                        self.finish(*id, Err(failure.clone()));
-                    }
-                }
-                self.retry_round(round, 0);
-            }
+        }
+        if let Some(version) = &mut self.committed {
+            version.context = context;
         }
     }
 
-    fn answer_round(&mut self, mut round: Round) {
-        for (id, result) in round.batch.iter().zip(round.results.drain(..)) {
-            self.finish(*id, result);
+    pub fn take_results(&mut self) -> impl Iterator<Item = (u64, Result<Answer, Failure>)> {
+        self.batch.iter().copied().zip(self.results.drain(..))
+    }
+
+    pub fn take_committed(&mut self) -> Option<Committed> {
+        self.committed.take()
+    }
+
+    /// Ends the locks of a round that has not proposed.
+    pub fn release(&self, stores: &mut Stores) {
+        let Some(Claim { ballot, .. }) = self.claim.filter(|_| self.is_locked) else { return };
+        for &to in self.route.owners(self.needs.n) {
+            stores.ask(to, self.route.partition, ToReplica::Release { key: self.key.clone(), ballot });
         }
-        if let Some(version) = round.committed.take() {
-            self.cache.put(&round.key, version);
-        }
-        self.end_round(round);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Failures, named for whoever asked.
+//! Converts replica errors and quorum shortfalls into client errors.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use crate::node::admission::overloaded;
 use crate::node::view::RingView;
 use crate::wire::message::ReplicaError;
 
-/// `node` did nothing with a write and will not.
-pub(super) fn unavailable(node: NodeId, error: &ReplicaError) -> Failure {
+/// The error for a request that `node` refused without executing it.
+pub fn unavailable(node: NodeId, error: &ReplicaError) -> Failure {
     match error {
         ReplicaError::Overloaded(limit) => overloaded(limit),
         error => Failure::Unavailable { node, reason: error.to_string() },
     }
 }
 
-/// Names the nodes in a shortfall.
-pub(super) fn failure(view: &RingView, kind: Kind, short: Shortfall, waited: Duration) -> Failure {
-    let Shortfall { needed, got, primaries_needed, primaries_got, missing, unleased, applied, timed_out } = short;
+/// Translates the stores of a shortfall into node IDs.
+pub fn quorum_failure(view: &RingView, kind: Kind, shortfall: Shortfall, waited: Duration) -> Failure {
+    let Shortfall { needed, got, primaries_needed, primaries_got, missing, unleased, applied, timed_out } = shortfall;
     let nodes = |stores: Vec<StoreId>| {
         let mut nodes: Vec<_> = stores.into_iter().map(|store| view.ring.node_of(store)).collect();
         nodes.sort();

@@ -1,4 +1,4 @@
-//! What the ordering protocol needs to know about links, beyond which are up.
+//! What the Coordinator needs to know about its peers, beyond which are reachable.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const STARTUP_TIME: Duration = Duration::from_millis(500);
 pub struct Peers {
     started: Moment,
     disturbed: Moment,
-    /// Peers whose frames version predates the ordering protocol.
+    /// Peers whose protocol version predates the ordering protocol.
     legacy: BTreeSet<StoreId>,
     /// Peers that are stopping. They still serve as replicas but coordinate nothing.
     drained: BTreeSet<StoreId>,

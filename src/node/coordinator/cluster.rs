@@ -1,0 +1,151 @@
+//! The Coordinator's view of its node and of the cluster.
+
+use std::sync::Arc;
+
+use super::failure::quorum_failure;
+use super::latency::Latencies;
+use super::peers::Peers;
+use super::request::Header;
+use crate::config::{Config, NodeConfig};
+use crate::core::id::{NodeId, StoreId};
+use crate::core::quorum::Shortfall;
+use crate::core::quorum::size::QuorumSizes;
+use crate::core::request::{Failure, Interpret, Kind};
+use crate::node::admission::Admission;
+use crate::node::disk::Gate;
+use crate::node::env::Env;
+use crate::node::lease::{Lease, Term};
+use crate::node::stats::Stats;
+use crate::node::view::{RingView, SharedHealth, SharedRing};
+
+/// The dependencies of a Coordinator.
+#[derive(Clone)]
+pub struct CoordinatorParts {
+    pub store: StoreId,
+    pub config: Arc<Config>,
+    pub ring: SharedRing,
+    /// The peers that this arbiter's links reach.
+    pub health: SharedHealth,
+    /// Whether the local store accepts writes.
+    pub gate: Arc<Gate>,
+    pub lease: Lease,
+    pub admission: Arc<Admission>,
+    /// Runs the programs in edits.
+    pub interpret: Interpret,
+    pub stats: Arc<Stats>,
+    pub env: Env,
+}
+
+/// Everything that decides where an operation is sent and whether its result counts. It holds no operation's state.
+pub struct ClusterView {
+    parts: CoordinatorParts,
+    pub peers: Peers,
+    pub latencies: Latencies,
+}
+
+impl ClusterView {
+    pub fn new(parts: CoordinatorParts) -> ClusterView {
+        ClusterView { parts, peers: Peers::new(), latencies: Latencies::default() }
+    }
+
+    /// The local store.
+    pub fn store(&self) -> StoreId {
+        self.parts.store
+    }
+
+    pub fn config(&self) -> &NodeConfig {
+        &self.parts.config.node
+    }
+
+    pub fn env(&self) -> &Env {
+        &self.parts.env
+    }
+
+    pub fn stats(&self) -> &Stats {
+        &self.parts.stats
+    }
+
+    pub fn admission(&self) -> &Admission {
+        &self.parts.admission
+    }
+
+    pub fn ring(&self) -> &SharedRing {
+        &self.parts.ring
+    }
+
+    pub fn node_of(&self, store: StoreId) -> NodeId {
+        self.parts.ring.load().ring.node_of(store)
+    }
+
+    pub fn accepts_writes(&self) -> bool {
+        self.parts.gate.is_open()
+    }
+
+    /// A snapshot of the reachable stores, including the local one.
+    pub fn live(&self) -> impl Fn(StoreId) -> bool + use<> {
+        let (own, health) = (self.parts.store, self.parts.health.load_full());
+        move |store| store == own || health.binary_search(&store).is_ok()
+    }
+
+    pub fn reaches_all_members(&self, view: &RingView) -> bool {
+        let members = view.ring.members().iter().filter(|member| member.node != NodeId(0));
+        members.count() == self.parts.health.load().len() + 1
+    }
+
+    /// A node with a lease may serve strict requests, and will promptly learn of any newer ring.
+    pub fn has_lease(&self) -> bool {
+        self.parts.lease.is_held(self.parts.env.boot_time())
+    }
+
+    /// The lease and the ring, loaded in that order so that the ring is at least as new as the one the lease covers.
+    pub fn leased_ring(&self) -> (Term, Arc<RingView>) {
+        let term = self.parts.lease.term();
+        (term, self.parts.ring.load_full())
+    }
+
+    /// Refuses to start a strict request without a lease. `term` and `view` come from [`Self::leased_ring`].
+    pub fn check_lease(&self, view: &RingView, term: Term, sizes: QuorumSizes, kind: Kind) -> Result<(), Failure> {
+        if !sizes.is_strict() || term.is_held(self.parts.env.boot_time()) {
+            return Ok(());
+        }
+        Err(Failure::RingMayBeStale { kind, node: view.ring.node_of(self.parts.store), applied: false })
+    }
+
+    /// Checks the lease again before a strict request succeeds. If it has expired, a read is refused, and a write,
+    /// which its replicas have already stored, has an unknown outcome.
+    pub fn recheck_lease(&self, sizes: QuorumSizes, kind: Kind) -> Result<(), Failure> {
+        if !sizes.is_strict() {
+            return Ok(());
+        }
+        if !self.has_lease() {
+            let node = self.node_of(self.parts.store);
+            return Err(Failure::RingMayBeStale { kind, node, applied: kind == Kind::Write });
+        }
+        self.report_lease_use();
+        Ok(())
+    }
+
+    /// Lets a simulation check that this node really has a session whenever it relies on its lease.
+    pub fn report_lease_use(&self) {
+        if let Some(observer) = self.parts.env.observer() {
+            observer.strict_counted(self.parts.store);
+        }
+    }
+
+    /// The error for an operation that missed its quorum.
+    pub fn failure(&self, header: &Header, kind: Kind, shortfall: Shortfall) -> Failure {
+        quorum_failure(&self.parts.ring.load(), kind, shortfall, header.arrived.elapsed())
+    }
+
+    /// The error for a request that timed out before it started here: it was forwarded, or waited for a ring or links.
+    pub fn timeout(&self, header: &Header, kind: Kind, forwarded_to: Option<StoreId>) -> Failure {
+        Failure::Timeout {
+            kind,
+            needed: 1,
+            got: 0,
+            waiting_for: forwarded_to.map(|store| self.node_of(store)).into_iter().collect(),
+            after_ms: header.arrived.elapsed().as_millis() as u32,
+            applied: kind == Kind::Write && forwarded_to.is_some(),
+        }
+    }
+}

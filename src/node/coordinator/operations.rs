@@ -1,0 +1,275 @@
+//! Starts operations, executes the actions of their state machines, and delivers their results.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::cluster::ClusterView;
+use super::failure::quorum_failure;
+use super::forward::{ForwardOp, Placement};
+use super::metrics::RequestMetrics;
+use super::read::{self, ReadRepairer};
+use super::request::{Continuation, Header, Job, ReplyTo};
+use super::table::{Alarm, Operation, OperationKind, Table};
+use super::write::{Content, RESEND_PAUSE, WriteOp};
+use super::write_back::WriteBackOp;
+use crate::core::id::{Epoch, StoreId};
+use crate::core::quorum::read::{ReadAction, ReadMachine};
+use crate::core::quorum::size::write_sizes;
+use crate::core::quorum::write::{WriteAction, WriteMachine};
+use crate::core::request::{Answer, Failure, Kind};
+use crate::core::ring::Route;
+use crate::node::admission::Room;
+use crate::node::env::now;
+use crate::node::lease::Term;
+use crate::node::stats::Counter;
+use crate::node::stores::Stores;
+use crate::node::view::RingView;
+use crate::wire::message::ReplicaError;
+
+/// The limit on answered operations that still wait for replicas, as a multiple of `calls_in_flight_max`.
+const LINGERING_FACTOR: usize = 3;
+
+/// The operations in flight, and the means to advance them. Nothing here restarts a request: that is the `Router`'s
+/// job. The results of internal operations are queued, so no method calls back into a higher layer.
+pub struct Operations {
+    pub cluster: ClusterView,
+    /// Requests to replicas, until the next flush.
+    pub stores: Stores,
+    pub table: Table,
+    continuations: VecDeque<(Continuation, Result<Answer, Failure>)>,
+    repairer: ReadRepairer,
+    metrics: RequestMetrics,
+}
+
+impl Operations {
+    pub fn new(cluster: ClusterView, stores: Stores) -> Operations {
+        let timing = &cluster.config().timing;
+        let repairer = ReadRepairer::new(timing.read_repair_bytes_per_s_max);
+        let metrics = RequestMetrics::new(Duration::from_millis(timing.slow_request_ms));
+        Operations { cluster, stores, table: Table::default(), continuations: VecDeque::new(), repairer, metrics }
+    }
+
+    /// Adds a planned read to the table and sends its first fetches.
+    pub fn start_read(&mut self, header: Header, machine: ReadMachine, actions: Vec<ReadAction>) -> u64 {
+        let id = self.table.add(header, OperationKind::Read(machine));
+        self.send_first_fetches(id, actions);
+        id
+    }
+
+    pub fn send_first_fetches(&mut self, id: u64, actions: Vec<ReadAction>) {
+        self.table.set_alarm(now() + read::hedge_delay(&self.cluster, &actions), id, Alarm::Hedge);
+        self.apply_read(id, actions);
+    }
+
+    pub fn apply_read(&mut self, id: u64, actions: Vec<ReadAction>) {
+        for action in actions {
+            let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
+            match action {
+                ReadAction::Fetch { from } => read::fetch(id, header, machine.sizes(), from, &mut self.stores),
+                ReadAction::Repair { to } => self.repairer.repair(&self.cluster, header, machine, to, &mut self.stores),
+                ReadAction::Answer(Ok(())) => match read::answer(&self.cluster, header, machine) {
+                    Ok(answer) if let Some(plan) = read::plan_write_back(header, machine) => {
+                        let Some(read) = self.table.remove(id) else { return };
+                        return self.start_write_back(read.header, WriteBackOp::new(plan, answer, None));
+                    }
+                    result => self.answer(id, result),
+                },
+                ReadAction::Answer(Err(shortfall)) => {
+                    let failure = self.cluster.failure(header, Kind::Read, shortfall);
+                    self.answer(id, Err(failure));
+                }
+            }
+        }
+        if let Some(Operation { kind: OperationKind::Read(machine), .. }) = self.table.get(id)
+            && machine.is_done()
+        {
+            self.table.remove(id);
+        }
+    }
+
+    /// Starts a write here, forwards it, or parks it until a newer ring arrives.
+    pub fn start_write(&mut self, view: &RingView, term: Term, header: Header, job: Box<Job>) -> Result<u64, Failure> {
+        let (own, bucket) = (self.cluster.store(), view.buckets.get(&header.key.bucket));
+        let sizes = write_sizes(&job.request.options, bucket, view.ring.replication)?;
+        let content = Content::of(&self.cluster, &job, bucket)?;
+        match Placement::choose(&self.cluster, &header.route, sizes, &job)? {
+            Placement::Local => self.cluster.check_lease(view, term, sizes, Kind::Write)?,
+            Placement::Remote(targets) => return Ok(self.forward(header, ForwardOp::new(job, targets))),
+            Placement::AwaitRing(epoch) => return Ok(self.await_ring(header, job, epoch)),
+        }
+        let (mut machine, actions) = WriteMachine::start(sizes, header.route.clone(), own, &self.cluster.live())
+            .map_err(|shortfall| quorum_failure(view, Kind::Write, shortfall, Duration::ZERO))?;
+        machine.prefers_primaries = job.is_of_round;
+        let hint = actions.iter().find_map(|action| match action {
+            WriteAction::Mint { hint } => *hint,
+            _ => None,
+        });
+        let (id, mut write) = (self.table.next_id(), WriteOp::new(machine));
+        match content {
+            Content::New(new) => {
+                write.mint(id, &header, job, new, hint, &mut self.stores);
+                self.table.insert(id, Operation { header, kind: OperationKind::Write(write) });
+            }
+            Content::Restored(minted) => {
+                self.stores.ask(own, header.route.partition, header.store_message(id, minted.object.clone(), hint));
+                let actions = write.on_minted(minted, None);
+                self.table.insert(id, Operation { header, kind: OperationKind::Write(write) });
+                self.apply_write(id, actions);
+            }
+        }
+        Ok(id)
+    }
+
+    pub fn apply_write(&mut self, id: u64, actions: Vec<WriteAction>) {
+        for action in actions {
+            let Some((header, write)) = self.table.write(id) else { return };
+            match action {
+                WriteAction::Mint { .. } => {}
+                WriteAction::Send { to, hint } => {
+                    write.send(id, header, to, hint, &self.cluster.peers, &mut self.stores)
+                }
+                WriteAction::Answer(Ok(())) => match write.answer(&self.cluster) {
+                    Ok(answer)
+                        if let Some(overtaken) = write.overtaken(header, self.cluster.env().wall_ms())
+                            && let Some(reply_to) = header.reply_to.take() =>
+                    {
+                        let (header, machine, actions) = overtaken.into_read(header, reply_to, answer);
+                        self.table.remove(id);
+                        self.start_read(header, machine, actions);
+                        return;
+                    }
+                    result => self.answer(id, result),
+                },
+                WriteAction::Answer(Err(shortfall)) => {
+                    let failure = self.cluster.failure(header, Kind::Write, shortfall);
+                    self.answer(id, Err(failure));
+                }
+            }
+        }
+        if self.table.write(id).is_some_and(|(_, write)| write.is_done()) {
+            self.table.remove(id);
+        }
+    }
+
+    /// Replica `by` has persisted the object of a write or a write-back.
+    pub fn on_stored(&mut self, id: u64, by: StoreId, leased: bool, has_conflict: bool) {
+        self.record_reply(id, by);
+        let Some((_, write)) = self.table.write(id) else { return self.on_written_back(id, by, Ok(())) };
+        let actions = write.on_stored(by, leased, has_conflict);
+        self.apply_write(id, actions);
+    }
+
+    /// Sends a write again after its links broke.
+    pub fn resend_write(&mut self, id: u64) {
+        let Some((header, write)) = self.table.write(id) else { return };
+        if !write.is_minted() {
+            return self.table.set_alarm(now() + RESEND_PAUSE, id, Alarm::Retry);
+        }
+        let route = header.route.clone();
+        self.cluster.stats().count(Counter::SentAgain);
+        self.replan_write(id, route);
+    }
+
+    /// Continues a minted write along `route`, under a new ID so that replies to earlier sends do not count.
+    pub fn replan_write(&mut self, id: u64, route: Arc<Route>) {
+        let Some(id) = self.table.renumber(id) else { return };
+        let Some((header, write)) = self.table.write(id) else { return };
+        header.route = route.clone();
+        let actions = write.replan(route, &self.cluster.live());
+        self.apply_write(id, actions);
+    }
+
+    pub fn forward(&mut self, header: Header, forward: ForwardOp) -> u64 {
+        self.cluster.stats().count(Counter::Forwards);
+        let id = self.table.next_id();
+        forward.send(id, &header, &self.cluster.peers, &mut self.stores);
+        self.table.insert(id, Operation { header, kind: OperationKind::Forward(forward) });
+        id
+    }
+
+    /// Parks a request until its partition reaches epoch `until` in this node's ring.
+    pub fn await_ring(&mut self, header: Header, job: Box<Job>, until: Epoch) -> u64 {
+        self.cluster.stats().count(Counter::RingAwaited);
+        self.table.add(header, OperationKind::Waiting { until, job })
+    }
+
+    pub fn start_write_back(&mut self, header: Header, mut write_back: WriteBackOp) {
+        let id = self.table.next_id();
+        write_back.send(id, &header, &self.cluster, &mut self.stores);
+        let result = write_back.result();
+        self.table.insert(id, Operation { header, kind: OperationKind::WriteBack(write_back) });
+        if let Some(result) = result {
+            self.finish(id, result);
+        }
+    }
+
+    pub fn on_written_back(&mut self, id: u64, by: StoreId, result: Result<(), ReplicaError>) {
+        let Some(Operation { kind: OperationKind::WriteBack(write_back), .. }) = self.table.get(id) else { return };
+        write_back.on_reply(&self.cluster, by, result);
+        if let Some(result) = write_back.result() {
+            self.finish(id, result);
+        }
+    }
+
+    /// Records the latency of a replica's reply and returns it. `None` if the operation has ended.
+    pub fn record_reply(&mut self, id: u64, from: StoreId) -> Option<Duration> {
+        Some(self.metrics.on_reply(&self.cluster, &mut self.table.get(id)?.header, from))
+    }
+
+    /// The oldest answered operation, if those that still wait for slow replicas exceed their limits. It should be
+    /// ended as if its deadline had passed, to make room for new requests.
+    pub fn excess_lingering(&self) -> Option<u64> {
+        let limits = &self.cluster.config().limits;
+        let count_max = LINGERING_FACTOR * limits.calls_in_flight_max as usize;
+        self.table.lingering_beyond(count_max, limits.calls_bytes_max / 2 / self.stores.arbiters() as u64)
+    }
+
+    /// Answers an operation and removes it.
+    pub fn finish(&mut self, id: u64, result: Result<Answer, Failure>) {
+        self.answer(id, result);
+        self.table.remove(id);
+    }
+
+    /// Answers a request that is not in the table.
+    pub fn reply(&mut self, reply_to: ReplyTo, kind: Kind, result: Result<Answer, Failure>) {
+        if let ReplyTo::Caller { .. } = reply_to {
+            RequestMetrics::count(self.cluster.stats(), kind, &result);
+        }
+        self.deliver(reply_to, result);
+    }
+
+    /// The result of an internal operation. These are handled at the end of each turn.
+    pub fn next_continuation(&mut self) -> Option<(Continuation, Result<Answer, Failure>)> {
+        self.continuations.pop_front()
+    }
+
+    /// Answers an operation that may continue in the background.
+    fn answer(&mut self, id: u64, result: Result<Answer, Failure>) {
+        let Some(Operation { header, kind }) = self.table.get(id) else { return };
+        let Some(reply_to) = header.reply_to.take() else { return };
+        let is_write = matches!(kind, OperationKind::Write(_));
+        if let ReplyTo::Caller { id: call, .. } = reply_to {
+            self.metrics.on_answered(&self.cluster, header, kind.request_kind(), call, &result);
+        }
+        let reservation = self.deliver(reply_to, result);
+        // An internal write has no permit, but it too keeps its object while it waits for a slow replica.
+        if reservation.is_some() || is_write {
+            self.table.linger(id, reservation);
+        }
+    }
+
+    /// Returns the memory reservation of the caller's permit, for an operation that continues in the background.
+    fn deliver(&mut self, reply_to: ReplyTo, result: Result<Answer, Failure>) -> Option<Room> {
+        match reply_to {
+            ReplyTo::Caller { id, answers, permit } => {
+                answers.answer(id, self.cluster.ring().load().ring.epoch, result);
+                Some(permit.answered())
+            }
+            ReplyTo::Internal(continuation) => {
+                self.continuations.push_back((continuation, result));
+                None
+            }
+        }
+    }
+}

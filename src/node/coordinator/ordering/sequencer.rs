@@ -1,0 +1,270 @@
+//! Drives each key's rounds through their steps: claim, execute, propose, and then answer, retry or decline.
+
+use std::time::Duration;
+
+use super::cache::VersionCache;
+use super::executor::Executor;
+use super::queue::Queues;
+use super::round::{Base, Confirmation, Round};
+use crate::core::key::Key;
+use crate::core::quorum::claim::{ClaimMachine, ClaimOutcome};
+use crate::core::request::{Answer, Failure, Interpret, KeyState, Kind};
+use crate::core::version::{Timestamp, next_edit};
+use crate::mutant;
+use crate::node::coordinator::operations::Operations;
+use crate::node::coordinator::request::{Continuation, Header, Job, PendingRequest, ReplyTo, changed};
+use crate::node::coordinator::router::Router;
+use crate::node::coordinator::table::{Alarm, Operation, OperationKind};
+use crate::node::coordinator::write_back::WriteBackOp;
+use crate::node::env::now;
+
+/// The pause before a retry grows by this for each attempt and each position in the preference list, so that rivals
+/// do not retry in step.
+const BACKOFF_STEP: Duration = Duration::from_millis(2);
+const BACKOFF_STEPS_MAX: u32 = 8;
+
+pub struct Sequencer {
+    queues: Queues,
+    cache: VersionCache,
+    executor: Executor,
+}
+
+impl Sequencer {
+    pub fn new(interpret: Interpret) -> Sequencer {
+        Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor: Executor::new(interpret) }
+    }
+
+    /// A router that appends to this sequencer's queues.
+    pub fn router<'a>(&'a mut self, ops: &'a mut Operations) -> Router<'a> {
+        Router::new(ops, &mut self.queues)
+    }
+
+    pub fn executor(&mut self) -> &mut Executor {
+        &mut self.executor
+    }
+
+    pub fn has_queue(&self, key: &Key) -> bool {
+        self.queues.contains(key)
+    }
+
+    pub fn schedule(&mut self, key: Key) {
+        self.queues.schedule(key);
+    }
+
+    /// The next key for which [`Self::start_round`] must be called.
+    pub fn next_ready(&mut self) -> Option<Key> {
+        self.queues.next_ready()
+    }
+
+    pub fn start_round(&mut self, ops: &mut Operations, key: Key, is_stopping: bool) {
+        let Some((batch, needs)) = self.queues.next_batch(&key, &ops.table) else { return };
+        // The lease is read first, so that it covers the ring.
+        let has_lease = ops.cluster.has_lease();
+        let view = ops.cluster.ring().load_full();
+        let cached = self.cache.take(&key);
+        let mut round = Box::new(Round::new(&view, key, needs, batch, cached));
+        if is_stopping {
+            self.decline(ops, *round, &Failure::ShuttingDown);
+        } else if let Some(reason) = round.obstacle(&ops.cluster, &ops.table, has_lease) {
+            self.decline(ops, *round, &reason);
+        } else if let Some(job) = round.plain_write(&ops.cluster, &ops.table) {
+            self.write(ops, round, job);
+        } else if let Some(base) = round.continue_from_cache(&ops.cluster, &view, &ops.table) {
+            self.execute(ops, round, base);
+        } else {
+            self.claim(ops, round);
+        }
+    }
+
+    fn claim(&mut self, ops: &mut Operations, mut round: Box<Round>) {
+        let ballot = next_edit(ops.cluster.env().timestamp(), self.queues.rival(round.key()));
+        let (id, header) = (ops.table.next_id(), round.header(&ops.cluster));
+        let machine = round.claim(id, &header, ballot, &ops.cluster, &mut ops.stores);
+        // A strict claim waits for all primaries, but only this long.
+        if round.needs().is_strict {
+            let wait = Duration::from_millis(ops.cluster.config().timing.hedge_max_ms);
+            ops.table.set_alarm(now() + wait, id, Alarm::Hedge);
+        }
+        self.queues.suspend(round);
+        ops.table.insert(id, Operation { header, kind: OperationKind::Claim(machine) });
+        self.update_claim(ops, id, |_| {});
+    }
+
+    /// Applies an event to claim `id` and continues its round if the event decides the claim.
+    pub fn update_claim(&mut self, ops: &mut Operations, id: u64, event: impl FnOnce(&mut ClaimMachine)) {
+        let Some(Operation { header, kind: OperationKind::Claim(machine) }) = ops.table.get(id) else { return };
+        event(machine);
+        let timeout = || (now() >= header.deadline).then(|| ClaimOutcome::Failed(machine.shortfall(true)));
+        if let Some(outcome) = machine.outcome().or_else(timeout) {
+            self.on_claim_decided(ops, id, outcome);
+        }
+    }
+
+    fn on_claim_decided(&mut self, ops: &mut Operations, id: u64, outcome: ClaimOutcome) {
+        let claim = ops.table.remove(id);
+        let Some(Operation { header, kind: OperationKind::Claim(machine) }) = claim.as_deref() else { return };
+        let Some(mut round) = self.queues.resume(&header.key) else { return };
+        let has_lease = ops.cluster.has_lease();
+        let view = ops.cluster.ring().load_full();
+        match outcome {
+            _ if !has_lease || view.ring.since(header.route.partition) != header.route.since => {
+                self.retry(ops, *round, 0)
+            }
+            ClaimOutcome::Granted => {
+                ops.cluster.report_lease_use();
+                let base = round.on_granted(&ops.cluster, &view, machine);
+                self.execute(ops, round, base);
+            }
+            ClaimOutcome::Contended(rival) => self.retry(ops, *round, rival),
+            ClaimOutcome::Failed(shortfall) => {
+                let failure = ops.cluster.failure(header, Kind::Read, shortfall);
+                self.decline(ops, *round, &failure);
+            }
+        }
+    }
+
+    /// Executes the rounds that waited for the executor's budget.
+    pub fn resume_deferred(&mut self, ops: &mut Operations) {
+        while let Some((round, base)) = self.executor.next_deferred() {
+            self.execute(ops, round, base);
+        }
+    }
+
+    /// Applies the batch to `base`, then writes the result or confirms that the base is current.
+    fn execute(&mut self, ops: &mut Operations, mut round: Box<Round>, mut base: Base) {
+        if self.executor.is_exhausted() {
+            return self.executor.defer(round, base);
+        }
+        let (limits, now_ms) = (&ops.cluster.config().limits.object, ops.cluster.env().wall_ms());
+        base.values.retain(|value| value.expires_ms.is_none_or(|at| at > now_ms));
+        let mut state = KeyState::new(round.key().clone(), base.values.clone(), base.context.clone());
+        let postponed = round.execute(&ops.table, |job| self.executor.execute(job, &base, &mut state, limits, now_ms));
+        if !postponed.is_empty() {
+            self.queues.put_back(round.key(), &postponed);
+        }
+        if state.is_changed() || matches!(base.confirmation, Confirmation::Rewrite) {
+            return match round.proposal(&ops.table, ops.cluster.store(), state, base.is_causal, now_ms) {
+                Some(job) => self.write(ops, round, job),
+                None => self.retry(ops, *round, 0),
+            };
+        }
+        match base.confirmation {
+            Confirmation::Claim if mutant!(AnswerFromCache) => {
+                round.keep_unconfirmed(base.values.pop(), base.context);
+                self.answer(ops, *round);
+            }
+            Confirmation::Claim => self.claim(ops, round),
+            Confirmation::WriteBack(machine) => {
+                let reply_to = Some(ReplyTo::Internal(Continuation::Round(round.key().clone())));
+                let header = Header { reply_to, ..round.header(&ops.cluster) };
+                let reason = "too few primaries could store the value that was read".into();
+                let failure = Failure::Unavailable { node: ops.cluster.config().id, reason };
+                self.queues.suspend(round);
+                ops.start_write_back(header, WriteBackOp::new(machine, changed(false), Some(failure)));
+            }
+            Confirmation::None | Confirmation::Rewrite => self.answer(ops, *round),
+        }
+    }
+
+    fn write(&mut self, ops: &mut Operations, round: Box<Round>, mut job: Box<Job>) {
+        for (id, is_change) in round.changes() {
+            if let Some(Operation { kind: OperationKind::Queued(queued), .. }) = ops.table.get(id) {
+                queued.is_written = is_change;
+            }
+        }
+        // Marked as forwarded, because this node must mint the write itself.
+        (job.forwarded, job.is_of_round) = (Some(round.route().since), true);
+        let Header { key, arrived, deadline, .. } = round.header(&ops.cluster);
+        self.queues.suspend(round);
+        let reply_to = ReplyTo::Internal(Continuation::Round(key));
+        self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });
+    }
+
+    /// Drops write `id`, which lost to another write and can never take effect, and retries its round.
+    pub fn on_conflict(&mut self, ops: &mut Operations, id: u64) {
+        if let Some(round) = ops.table.remove(id).and_then(|write| self.queues.resume(&write.header.key)) {
+            self.retry(ops, *round, 0);
+        }
+    }
+
+    /// A round's write or write-back has ended.
+    pub fn on_round_result(&mut self, ops: &mut Operations, key: &Key, result: Result<Answer, Failure>) {
+        let Some(mut round) = self.queues.resume(key).map(|round| *round) else { return };
+        match result {
+            Ok(Answer::Written { context, .. }) => {
+                round.on_written(context);
+                self.answer(ops, round);
+            }
+            Ok(_) => self.answer(ops, round),
+            Err(Failure::Moved { .. }) => self.retry(ops, round, 0),
+            Err(failure) if failure.may_succeed_elsewhere() => self.decline(ops, round, &failure),
+            // One slow disk must not make its keys unwritable. If the next primary is overloaded too, it says so.
+            Err(failure @ Failure::Overloaded { .. })
+                if round.is_first_primary(ops.cluster.store()) && round.needs().w < round.needs().n =>
+            {
+                let (node, reason) = (ops.cluster.config().id, failure.to_string());
+                self.decline(ops, round, &Failure::Unavailable { node, reason });
+            }
+            Err(failure) => {
+                let is_unknown = failure.outcome_unknown();
+                if is_unknown {
+                    ops.cluster.peers.disturb();
+                }
+                // A request that changed nothing can run again, whatever became of the write.
+                for (id, is_change) in round.changes() {
+                    if !is_unknown || is_change && !mutant!(EditAgain) {
+                        ops.finish(id, Err(failure.clone()));
+                    }
+                }
+                self.retry(ops, round, 0);
+            }
+        }
+    }
+
+    fn answer(&mut self, ops: &mut Operations, mut round: Round) {
+        round.take_results().for_each(|(id, result)| ops.finish(id, result));
+        if let Some(version) = round.take_committed() {
+            self.cache.put(round.key(), version);
+        }
+        self.end(ops, round);
+    }
+
+    /// Ends a round that had no effect and passes its requests on to the next primary.
+    fn decline(&mut self, ops: &mut Operations, round: Round, reason: &Failure) {
+        ops.cluster.peers.disturb();
+        let own = ops.cluster.store();
+        round.batch().iter().for_each(|id| self.router(ops).decline(*id, own, reason.clone()));
+        self.end(ops, round);
+    }
+
+    fn end(&mut self, ops: &mut Operations, round: Round) {
+        round.release(&mut ops.stores);
+        self.queues.on_round_ended(round.into_key());
+    }
+
+    /// Ends a round whose requests had no effect, and runs them again with a ballot above `rival`.
+    fn retry(&mut self, ops: &mut Operations, round: Round, rival: Timestamp) {
+        round.release(&mut ops.stores);
+        self.queues.put_back(round.key(), round.batch());
+        let Some(retries) = self.queues.on_retry(round.key(), rival) else { return };
+        for &id in round.batch() {
+            let Some(Operation { header, kind: OperationKind::Queued(queued) }) = ops.table.get(id) else { continue };
+            queued.is_written = false;
+            // Writes of the other APIs do not queue and can defeat every claim. They must not starve a `SET`.
+            let is_starving = retries > BACKOFF_STEPS_MAX && header.arrived.elapsed() > header.deadline - now();
+            if is_starving
+                && queued.job.may_fall_back(queued.needs)
+                && let Some(pending) = ops.table.withdraw(id)
+            {
+                self.router(ops).write_sloppy(pending);
+            }
+        }
+        if retries == 0 {
+            return self.queues.schedule(round.into_key());
+        }
+        let route = round.route().clone();
+        let position = route.owners.iter().position(|store| *store == ops.cluster.store()).unwrap_or(0);
+        let pause = BACKOFF_STEP * retries.min(BACKOFF_STEPS_MAX) * (position as u32 + 1);
+        ops.table.add(Header::new(round.into_key(), route, now(), now() + pause), OperationKind::Backoff);
+    }
+}

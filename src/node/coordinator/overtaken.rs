@@ -1,0 +1,73 @@
+//! Repeats a plain write that lost to a version with a higher timestamp.
+//!
+//! Among writes without a causal context, the highest timestamp wins. A write can find a higher one on a replica and
+//! still be the later of the two, if its node missed the other write and has a slower clock. Acknowledging it would
+//! leave the older value in place for good. So the coordinator reads the other version's timestamp and writes once more
+//! above it. This happens only while replicas disagree or when two writes race; other writes pay nothing for it.
+
+use bytes::Bytes;
+
+use super::request::{Continuation, Header, Job, PendingRequest, ReplyTo};
+use crate::core::bucket::QuorumSize;
+use crate::core::id::StoreId;
+use crate::core::key::Key;
+use crate::core::quorum::read::{Candidates, ReadAction, ReadMachine};
+use crate::core::quorum::size::QuorumSizes;
+use crate::core::quorum::write::WriteMachine;
+use crate::core::request::{Answer, Operation, Options, Request};
+use crate::core::version::{Object, Payload, Sibling};
+use crate::mutant;
+
+/// The write to repeat, and the read of the newer version that precedes it.
+pub struct Overtaken {
+    job: Box<Job>,
+    read: ReadMachine,
+    actions: Vec<ReadAction>,
+}
+
+impl Overtaken {
+    /// `object` is what `write` stored, and replica `at` has the newer version.
+    pub fn new(header: &Header, write: &WriteMachine, object: &Bytes, at: StoreId, now_ms: u64) -> Option<Overtaken> {
+        let object = Object::decode(object).ok()?;
+        let written = object.latest_command().filter(|_| !mutant!(StayOvertaken))?;
+        let mut job = Job::new(request_for(&header.key, written, write.sizes(), now_ms));
+        (job.forwarded, job.expires_ms) = (Some(header.route.since), written.expires_ms);
+        job.is_of_round = write.prefers_primaries;
+        let sizes = QuorumSizes { n: 1, needed: 1, primaries: 0, sloppy: false };
+        let candidates = Candidates { live: vec![at], ..Candidates::default() };
+        let (read, actions) = ReadMachine::start(sizes, Default::default(), candidates).ok()?;
+        Some(Overtaken { job, read, actions })
+    }
+
+    /// The read that replaces the write in the table. `reply_to` gets `answer` if that read fails.
+    pub fn into_read(
+        self,
+        write: &Header,
+        reply_to: ReplyTo,
+        answer: Answer,
+    ) -> (Header, ReadMachine, Vec<ReadAction>) {
+        let (arrived, deadline) = (write.arrived, write.deadline);
+        let repeat = PendingRequest { reply_to, job: self.job, arrived, deadline };
+        let mut header = Header::new(write.key.clone(), write.route.clone(), arrived, deadline);
+        header.reply_to = Some(ReplyTo::Internal(Continuation::Overtaken(Box::new((repeat, answer)))));
+        (header, self.read, self.actions)
+    }
+}
+
+/// Reconstructs the request that wrote `sibling`.
+fn request_for(key: &Key, sibling: &Sibling, sizes: QuorumSizes, now_ms: u64) -> Request {
+    let (key, QuorumSizes { n, needed, primaries, sloppy }) = (key.clone(), sizes);
+    let operation = match &sibling.payload {
+        Payload::Value(value) => Operation::Put {
+            key,
+            value: value.clone(),
+            metadata: sibling.metadata.clone(),
+            context: None,
+            ttl_ms: sibling.expires_ms.map(|at| at.saturating_sub(now_ms)),
+            blind: Some(Default::default()),
+        },
+        Payload::Tombstone => Operation::Delete { key, context: None },
+    };
+    let (w, pw) = (Some(QuorumSize::Count(needed)), Some(QuorumSize::Count(primaries)));
+    Request { operation, options: Options { n: Some(n), w, pw, sloppy: Some(sloppy), ..Options::default() } }
+}

@@ -1,0 +1,103 @@
+//! Decides whether a request runs directly or in its key's queue, and on which primary.
+
+use super::cluster::ClusterView;
+use super::request::{Job, Requirements};
+use crate::core::bucket::{BlindWrite, QuorumSize};
+use crate::core::id::StoreId;
+use crate::core::quorum::size::{read_sizes, write_sizes};
+use crate::core::request::{self, Failure, Options};
+use crate::core::ring::Route;
+use crate::mutant;
+use crate::node::view::RingView;
+
+pub enum Path {
+    /// An ordinary quorum read or write.
+    Direct,
+    /// A `SET` or `DEL` that cannot be ordered.
+    Sloppy,
+    /// This node has just started and cannot tell yet which primaries are up.
+    AwaitLinks,
+    Queue {
+        primary: StoreId,
+        needs: Requirements,
+    },
+}
+
+/// What a request needs of its round; `None` if it does not queue.
+fn requirements(view: &RingView, job: &Job) -> Result<Option<Requirements>, Failure> {
+    use request::Operation::{Delete, Edit, Get, Put};
+    let (operation, options) = (&job.request.operation, &job.request.options);
+    let (bucket, replication) = (view.buckets.get(&operation.key().bucket), view.ring.replication);
+    let n = bucket.n.unwrap_or(replication).min(replication);
+    let majority = QuorumSize::Quorum.of(n);
+    let needs = Requirements { n, r: majority, w: majority, is_strict: false };
+    Ok(match operation {
+        Get { .. } => {
+            let sizes = read_sizes(options, bucket, replication)?;
+            (sizes.primaries >= majority).then_some(Requirements { r: sizes.needed, is_strict: true, ..needs })
+        }
+        Put { .. } if bucket.blind_write == BlindWrite::Sibling || mutant!(SetBypassesQueue) => None,
+        Put { context: None, .. } | Delete { context: None, .. } => {
+            let sizes = write_sizes(options, bucket, replication)?;
+            let is_strict = sizes.primaries >= majority;
+            (sizes.needed >= majority).then_some(Requirements { w: sizes.needed, is_strict, ..needs })
+        }
+        Edit { .. } => {
+            let w = [options.w, options.pw].into_iter().flatten().map(|size| size.of(n)).fold(majority, u8::max);
+            write_sizes(&Options { w: Some(QuorumSize::Count(w)), ..Options::default() }, bucket, replication)?;
+            let is_strict = options.strict || options.pw.unwrap_or(bucket.pw).of(n) >= majority;
+            Some(Requirements { w, is_strict: job.is_ordered && is_strict, ..needs })
+        }
+        _ => None,
+    })
+}
+
+impl Path {
+    /// Fails if the request is invalid, or if it must queue and every live primary has declined it.
+    pub fn choose(cluster: &ClusterView, view: &RingView, route: &Route, job: &Job) -> Result<Path, Failure> {
+        if !job.may_queue() {
+            return Ok(Path::Direct);
+        }
+        let unordered = if job.is_plain_write() { Path::Sloppy } else { Path::Direct };
+        let Some(needs) = requirements(view, job)? else { return Ok(unordered) };
+        if let request::Operation::Put { value, metadata, .. } = &job.request.operation {
+            cluster.config().limits.object.check_value(value, metadata.as_deref())?;
+        }
+        // A request is forwarded once. Its receiver takes it, whichever primaries it considers live.
+        if job.forwarded.is_some() {
+            return Ok(Path::Queue { primary: cluster.store(), needs });
+        }
+        let (primaries, is_live) = (route.owners(needs.n), cluster.live());
+        let live = || primaries.iter().copied().filter(|store| is_live(*store));
+        let live_count = live().count();
+        if live_count < primaries.len() && cluster.peers.is_starting() {
+            return Ok(Path::AwaitLinks);
+        }
+        let is_edit = matches!(job.request.operation, request::Operation::Edit { .. });
+        if !is_edit && live().any(|store| cluster.peers.is_legacy(store)) {
+            return Ok(unordered);
+        }
+        let has_declined = |store: StoreId| job.declined.iter().any(|(by, _)| *by == store);
+        let primary = live().find(|store| !has_declined(*store) && !cluster.peers.is_drained(*store));
+        if job.may_fall_back(needs) && (primary.is_none() || live_count < usize::from(needs.r)) {
+            return Ok(Path::Sloppy);
+        }
+        primary.map(|primary| Path::Queue { primary, needs }).ok_or_else(|| {
+            let own = job.declined.iter().find(|(by, _)| *by == cluster.store());
+            own.or(job.declined.last()).map_or_else(|| no_primary(view, primaries, needs, job), |(_, why)| why.clone())
+        })
+    }
+}
+
+fn no_primary(view: &RingView, primaries: &[StoreId], needs: Requirements, job: &Job) -> Failure {
+    Failure::QuorumNotMet {
+        kind: job.kind(),
+        needed: needs.r,
+        got: 0,
+        primaries_needed: needs.r,
+        primaries_got: 0,
+        missing: primaries.iter().map(|store| view.ring.node_of(*store)).collect(),
+        unleased: vec![],
+        applied: false,
+    }
+}

@@ -1,0 +1,157 @@
+//! Quorum reads: choosing replicas, building the answer, and read repair. A read's state is its [`ReadMachine`].
+
+use std::time::Duration;
+
+use super::cluster::ClusterView;
+use super::failure::quorum_failure;
+use super::request::Header;
+use crate::core::id::StoreId;
+use crate::core::quorum::age::Reading;
+use crate::core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
+use crate::core::quorum::size::{QuorumSizes, read_sizes};
+use crate::core::quorum::write_back::WriteBack;
+use crate::core::request::{Answer, Failure, Kind, Options, Value};
+use crate::core::ring::{Motion, Route};
+use crate::mutant;
+use crate::node::env::{Moment, now};
+use crate::node::lease::Term;
+use crate::node::stats::{Counter, Size};
+use crate::node::stores::{Stores, millis};
+use crate::node::view::RingView;
+use crate::wire::message::ToReplica;
+
+/// No operation has this ID, so replies to it are dropped.
+const NO_OPERATION: u64 = 0;
+
+/// A new read and its first fetches.
+pub fn plan(
+    cluster: &ClusterView,
+    view: &RingView,
+    term: Term,
+    header: &Header,
+    options: &Options,
+) -> Result<(ReadMachine, Vec<ReadAction>), Failure> {
+    let bucket = view.buckets.get(&header.key.bucket);
+    let sizes = read_sizes(options, bucket, view.ring.replication)?;
+    cluster.check_lease(view, term, sizes, Kind::Read)?;
+    let (machine, actions) =
+        ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, &header.route, sizes))
+            .map_err(|shortfall| quorum_failure(view, Kind::Read, shortfall, Duration::ZERO))?;
+    let mut machine = machine.valuing(NotFound::of(options, bucket));
+    machine.prefers_primaries = header.is_ordered && sizes.needed > sizes.n / 2 && !mutant!(HedgeToFallback);
+    Ok((machine, actions))
+}
+
+/// Live primaries, the local one first and then by latency, and live fallbacks if the read is sloppy.
+pub fn candidates(cluster: &ClusterView, view: &RingView, route: &Route, sizes: QuorumSizes) -> Candidates {
+    let (own, is_live) = (cluster.store(), cluster.live());
+    let primaries = match &view.ring.slices()[route.partition.0 as usize].motion {
+        Some(Motion::Pending(_)) if mutant!(ReadFromNewOwnersEarly) => route.others(sizes.n),
+        _ => route.owners(sizes.n),
+    };
+    let (mut live, down): (Vec<_>, Vec<_>) = primaries.iter().partition(|&&store| is_live(store));
+    live.sort_by_key(|&store| (store != own, cluster.latencies.p50_us(store)));
+    let fallbacks = if sizes.sloppy {
+        route.fallbacks(sizes.n).filter(|&store| is_live(store)).take(sizes.n as usize).collect()
+    } else {
+        vec![]
+    };
+    Candidates { live, down, fallbacks }
+}
+
+/// The 95th percentile latency of the slowest contacted peer, within the configured bounds.
+pub fn hedge_delay(cluster: &ClusterView, actions: &[ReadAction]) -> Duration {
+    let timing = &cluster.config().timing;
+    let (min, max) = (Duration::from_millis(timing.hedge_min_ms), Duration::from_millis(timing.hedge_max_ms));
+    let usual = actions.iter().filter_map(|action| match action {
+        ReadAction::Fetch { from } if *from != cluster.store() => Some(cluster.latencies.p95(*from).unwrap_or(max)),
+        _ => None,
+    });
+    usual.max().unwrap_or(max).clamp(min, max)
+}
+
+pub fn fetch(id: u64, header: &Header, sizes: QuorumSizes, from: StoreId, stores: &mut Stores) {
+    let reading = match header.route.is_owner(from, sizes.n) {
+        true if sizes.is_strict() => Reading::Strict,
+        true => Reading::Sloppy,
+        false => Reading::StandIn,
+    };
+    stores.ask(from, header.route.partition, header.fetch_message(id, reading));
+}
+
+/// The result of a read that has its quorum.
+pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> Result<Answer, Failure> {
+    cluster.recheck_lease(machine.sizes(), Kind::Read)?;
+    let (view, now_ms, stats) = (cluster.ring().load(), cluster.env().wall_ms(), cluster.stats());
+    let replicas = machine.answerers().map(|store| view.ring.node_of(store)).collect();
+    let values = machine.merged().map(|object| Value::all(object, now_ms)).unwrap_or_default();
+    let context = machine.merged().map(|object| object.context.encode(&header.key));
+    let bytes = values.iter().map(|value| value.bytes.len() as u64).sum();
+    cluster.admission().on_read(bytes);
+    if !values.is_empty() {
+        stats.size(Size::Siblings, values.len() as u64);
+        stats.size(Size::ObjectBytes, bytes);
+    }
+    match values.len() {
+        0 => stats.count(Counter::NotFound),
+        1 => {}
+        _ => stats.count(Counter::SiblingReads),
+    }
+    Ok(Answer::Read { values, context, replicas })
+}
+
+/// The write-back that an ordered read of a majority needs before it answers, if any.
+pub fn plan_write_back(header: &Header, machine: &ReadMachine) -> Option<WriteBack> {
+    let QuorumSizes { n, needed, .. } = machine.sizes();
+    if !header.is_ordered || needed <= n / 2 || mutant!(SkipWriteBack) {
+        return None;
+    }
+    WriteBack::plan(&header.route, n, machine.merged()?, machine.objects())
+}
+
+/// Sends read repairs, limited by a token bucket that holds one second's worth of bytes.
+pub struct ReadRepairer {
+    bytes_per_s: u64,
+    tokens: u64,
+    refilled: Moment,
+}
+
+impl ReadRepairer {
+    pub fn new(bytes_per_s: u64) -> ReadRepairer {
+        ReadRepairer { bytes_per_s, tokens: bytes_per_s, refilled: now() }
+    }
+
+    /// Sends the merged object to a stale primary, without waiting for the reply.
+    pub fn repair(
+        &mut self,
+        cluster: &ClusterView,
+        header: &Header,
+        read: &ReadMachine,
+        to: StoreId,
+        stores: &mut Stores,
+    ) {
+        // The object was read after the request arrived, which bounds its age.
+        let age_left = cluster.config().reap.grace().version_age_max().saturating_sub(header.arrived.elapsed());
+        let deadline_ms = millis(cluster.config().timing.request_timeout().min(age_left));
+        let Some(object) = read.merged().map(|object| object.encode()) else { return };
+        if !self.take(object.len() as u64) {
+            return cluster.stats().count(Counter::ReadRepairsSkipped);
+        }
+        cluster.stats().count(Counter::ReadRepairs);
+        let (id, epoch, key) = (NO_OPERATION, header.route.since, header.key.clone());
+        stores.ask(to, header.route.partition, ToReplica::Store { id, epoch, deadline_ms, key, object, hint: None });
+    }
+
+    /// An object larger than the bucket passes when the bucket is full.
+    fn take(&mut self, bytes: u64) -> bool {
+        let earned = self.refilled.elapsed().as_micros() as u64 * self.bytes_per_s / 1_000_000;
+        if earned > 0 {
+            self.tokens = (self.tokens + earned).min(self.bytes_per_s);
+            self.refilled = now();
+        }
+        let cost = bytes.min(self.bytes_per_s);
+        let enough = self.tokens >= cost;
+        self.tokens -= if enough { cost } else { 0 };
+        enough
+    }
+}

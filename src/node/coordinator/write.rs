@@ -1,0 +1,272 @@
+//! A quorum write that this node coordinates.
+//!
+//! The local replica first *mints* the write: it assigns the dot and merges the value into its object. That object then
+//! goes to the other replicas. Until it is minted a write can safely restart or move to another node; afterwards it may
+//! take effect even if the client gets an error. An object from a backup already has its dots and is not minted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::cluster::ClusterView;
+use super::failure::unavailable;
+use super::overtaken::Overtaken;
+use super::peers::Peers;
+use super::request::{Header, Job};
+use crate::core::bucket::{BlindWrite, Bucket};
+use crate::core::id::StoreId;
+use crate::core::key::Key;
+use crate::core::quorum::write::{Live, WriteAction, WriteMachine};
+use crate::core::request::{Answer, Failure, Kind, Operation};
+use crate::core::ring::Route;
+use crate::core::version::fence::Ballot;
+use crate::core::version::mint::{Time, Write};
+use crate::core::version::{Context, Object, Payload};
+use crate::mutant;
+use crate::node::env::{Moment, now};
+use crate::node::replica::messages::OwnQuestion;
+use crate::node::stores::{Stores, millis_left};
+use crate::wire::message::{ReplicaError, ToReplica};
+
+/// Long enough to reconnect to a node that is up.
+pub const RESEND_PAUSE: Duration = Duration::from_millis(100);
+
+/// An encoded object that has its dots, and the values to return to the client once a quorum has stored it.
+pub struct Minted {
+    pub object: Bytes,
+    pub context: Bytes,
+    pub siblings: u32,
+}
+
+/// The validated content of a write.
+pub enum Content {
+    New(Box<Write>),
+    Restored(Minted),
+}
+
+impl Content {
+    pub fn of(cluster: &ClusterView, job: &Job, bucket: &Bucket) -> Result<Content, Failure> {
+        if let Operation::Merge { key, object, held_ms } = &job.request.operation {
+            return Content::restored(cluster, key, object, *held_ms);
+        }
+        let now_ms = cluster.env().wall_ms();
+        let time = job.time.unwrap_or_else(|| Time::Now(cluster.env().timestamp()));
+        let (payload, metadata, context, blind, expires_ms) = match &job.request.operation {
+            Operation::Put { value, metadata, context, ttl_ms, blind, .. } => {
+                cluster.config().limits.object.check_value(value, metadata.as_deref())?;
+                let expires_ms = job.expires_ms.or(ttl_ms.map(|ttl| now_ms.saturating_add(ttl)));
+                let blind = blind.unwrap_or(bucket.blind_write);
+                (Payload::Value(value.clone()), metadata.clone(), context, blind, expires_ms)
+            }
+            // A tombstone that became a sibling would delete nothing.
+            Operation::Delete { context, .. } => (Payload::Tombstone, None, context, BlindWrite::Supersede, None),
+            Operation::Get { .. } | Operation::Merge { .. } | Operation::Edit { .. } => {
+                return Err(Failure::Invalid("the operation is not a put or a delete".into()));
+            }
+        };
+        let context = context.as_ref().map(|bytes| Context::decode(bytes, job.request.operation.key()));
+        let context = context.transpose().map_err(|bad| Failure::BadContext(bad.to_string()))?;
+        let conflict = bucket.conflict;
+        Ok(Content::New(Box::new(Write { payload, metadata, context, blind, conflict, expires_ms, now_ms, time })))
+    }
+
+    /// Refuses a backup that is old enough for later tombstones to have been reaped.
+    fn restored(cluster: &ClusterView, key: &Key, object: &Bytes, held_ms: Option<u64>) -> Result<Content, Failure> {
+        let age_ms = held_ms.map_or(0, |held_ms| cluster.env().wall_ms().saturating_sub(held_ms));
+        let age_ms_max = cluster.config().reap.grace().backup_age_max().as_millis() as u64;
+        if age_ms > age_ms_max && !mutant!(MergeOutdated) {
+            return Err(Failure::Outdated { age_ms, age_ms_max });
+        }
+        let decoded =
+            Object::decode(object).map_err(|bad| Failure::Invalid(format!("the object is malformed: {bad}")))?;
+        let (context, siblings) = (decoded.context.encode(key), decoded.values_count(cluster.env().wall_ms()));
+        Ok(Content::Restored(Minted { object: object.clone(), context, siblings }))
+    }
+}
+
+/// How a write proceeds after a replica has failed it.
+pub enum Recovery {
+    /// With the other replicas. If `resend_at` is set, the write is sent again then.
+    Continue { actions: Vec<WriteAction>, resend_at: Option<Moment> },
+    /// It lost to another write and can never take effect, so its round may run again.
+    RetryRound,
+    /// The local replica could not mint it, so the caller may safely try another node.
+    Fail(Failure),
+}
+
+pub struct WriteOp {
+    machine: WriteMachine,
+    /// The request, kept until it is minted in case it has to restart.
+    job: Option<Box<Job>>,
+    minted: Option<Minted>,
+    /// A replica that had a version which the write does not cover.
+    conflict_at: Option<StoreId>,
+    /// Whether such a conflict makes the outcome unknown (`Options::alone`).
+    fails_on_conflict: bool,
+    /// Whether such a conflict repeats the write (see [`Overtaken`]). True only for a plain write's first attempt.
+    repeats_on_conflict: bool,
+    /// When the write is, or was, sent again after its links broke.
+    resend_at: Option<Moment>,
+    /// Set if the write is a round's proposal.
+    ballot: Option<Ballot>,
+    /// Replicas that have reported the proposal as superseded.
+    superseded: u8,
+}
+
+impl WriteOp {
+    pub fn new(machine: WriteMachine) -> WriteOp {
+        WriteOp {
+            machine,
+            job: None,
+            minted: None,
+            conflict_at: None,
+            fails_on_conflict: false,
+            repeats_on_conflict: false,
+            resend_at: None,
+            ballot: None,
+            superseded: 0,
+        }
+    }
+
+    /// Asks the local replica to mint `write`. `hint` is the primary that it is a fallback for.
+    pub fn mint(
+        &mut self,
+        id: u64,
+        header: &Header,
+        job: Box<Job>,
+        write: Box<Write>,
+        hint: Option<StoreId>,
+        stores: &mut Stores,
+    ) {
+        self.fails_on_conflict = job.request.options.alone;
+        self.repeats_on_conflict =
+            write.context.is_none() && write.blind == BlindWrite::Supersede && job.time.is_none();
+        self.ballot = job.ballot;
+        self.job = Some(job);
+        let (key, epoch, expires) = (header.key.clone(), header.route.since, header.deadline);
+        stores.ask_own(header.route.partition, OwnQuestion::Mint { id, epoch, key, write, hint, expires });
+    }
+
+    pub fn is_minted(&self) -> bool {
+        self.machine.is_minted()
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.machine.is_done()
+    }
+
+    pub fn object_bytes(&self) -> u64 {
+        self.minted.as_ref().map_or(0, |minted| minted.object.len() as u64)
+    }
+
+    /// The request, if the write is not minted yet.
+    pub fn into_job(self) -> Option<Box<Job>> {
+        self.job
+    }
+
+    pub fn send(
+        &self,
+        id: u64,
+        header: &Header,
+        to: StoreId,
+        hint: Option<StoreId>,
+        peers: &Peers,
+        stores: &mut Stores,
+    ) {
+        let object = self.minted.as_ref().map(|minted| minted.object.clone()).unwrap_or_default();
+        let message = match self.ballot.filter(|_| !peers.is_legacy(to)) {
+            Some(ballot) => {
+                let (key, epoch, deadline_ms) = (header.key.clone(), header.route.since, millis_left(header.deadline));
+                ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot }
+            }
+            None => header.store_message(id, object, hint),
+        };
+        stores.ask(to, header.route.partition, message);
+    }
+
+    pub fn on_minted(&mut self, minted: Minted, conflict_at: Option<StoreId>) -> Vec<WriteAction> {
+        (self.minted, self.job, self.conflict_at) = (Some(minted), None, conflict_at);
+        self.machine.on_minted()
+    }
+
+    pub fn on_stored(&mut self, by: StoreId, leased: bool, has_conflict: bool) -> Vec<WriteAction> {
+        self.conflict_at = self.conflict_at.or(has_conflict.then_some(by));
+        self.machine.on_stored(by, leased)
+    }
+
+    pub fn on_failed(&mut self, header: &Header, cluster: &ClusterView, by: StoreId, error: &ReplicaError) -> Recovery {
+        if by == cluster.store() && !self.is_minted() {
+            let has_lost_claim = *error == ReplicaError::Late && self.job.as_ref().is_some_and(|job| job.is_claimed());
+            return if has_lost_claim {
+                Recovery::RetryRound
+            } else {
+                Recovery::Fail(unavailable(cluster.node_of(by), error))
+            };
+        }
+        let mut actions = self.machine.on_failed(by, &cluster.live());
+        let is_link_failure = *error == ReplicaError::Unreachable;
+        let resend_at = if is_link_failure { self.postpone_failure(&mut actions, header.deadline) } else { None };
+        Recovery::Continue { actions, resend_at }
+    }
+
+    /// Removes a failure from `actions` if there is time to resend the write once, and returns when to do so.
+    ///
+    /// A node that was paused or cut off finds all its links broken, and has new ones a moment later. A write that it
+    /// minted in between cannot simply be retried on another node, so it gets a second chance here.
+    fn postpone_failure(&mut self, actions: &mut Vec<WriteAction>, deadline: Moment) -> Option<Moment> {
+        let is_failure = |action: &WriteAction| matches!(action, WriteAction::Answer(Err(_)));
+        let now = now();
+        let at = self.resend_at.unwrap_or(now + RESEND_PAUSE);
+        if !actions.iter().any(is_failure) || at <= now || at >= deadline {
+            return None;
+        }
+        actions.retain(|action| !is_failure(action));
+        self.machine.take_back();
+        // Returned even if it was already set: a ring change may have given the write a new ID, which has no alarm.
+        self.resend_at = Some(at);
+        self.resend_at
+    }
+
+    /// Once a majority reports a proposal as superseded, no claim has read it and none will, so its round can retry.
+    pub fn on_superseded(&mut self, header: &Header, cluster: &ClusterView, by: StoreId) -> Recovery {
+        self.superseded += 1;
+        if self.superseded > self.machine.sizes().n / 2 && header.route.others.is_empty() && header.reply_to.is_some() {
+            return Recovery::RetryRound;
+        }
+        self.on_failed(header, cluster, by, &ReplicaError::Late)
+    }
+
+    pub fn on_deadline(&mut self) -> Vec<WriteAction> {
+        self.machine.on_deadline()
+    }
+
+    /// Sends a minted write to every store on `route` that should have it and has not confirmed it.
+    pub fn replan(&mut self, route: Arc<Route>, live: Live) -> Vec<WriteAction> {
+        self.superseded = 0;
+        self.machine.rebase(route, live)
+    }
+
+    /// The result of a write that has its quorum.
+    pub fn answer(&self, cluster: &ClusterView) -> Result<Answer, Failure> {
+        if self.fails_on_conflict && self.conflict_at.is_some() && !mutant!(IgnoreOtherWrites) {
+            let reason = "the key was written concurrently; read it to see which write took effect";
+            return Err(Failure::OutcomeUnknown(reason.into()));
+        }
+        cluster.recheck_lease(self.machine.sizes(), Kind::Write)?;
+        let Some(Minted { context, siblings, .. }) = &self.minted else {
+            return Err(Failure::OutcomeUnknown(
+                "internal error: a write reached its quorum before it was minted".into(),
+            ));
+        };
+        let view = cluster.ring().load();
+        let replicas = self.machine.holders().map(|store| view.ring.node_of(store)).collect();
+        Ok(Answer::Written { context: context.clone(), siblings: *siblings, replicas })
+    }
+
+    /// `Some` if a successful write must be repeated before it is answered.
+    pub fn overtaken(&self, header: &Header, now_ms: u64) -> Option<Overtaken> {
+        let at = self.conflict_at.filter(|_| self.repeats_on_conflict)?;
+        Overtaken::new(header, &self.machine, &self.minted.as_ref()?.object, at, now_ms)
+    }
+}
