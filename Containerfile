@@ -13,6 +13,6 @@ WORKDIR /var/lib/kv
 VOLUME /var/lib/kv
 EXPOSE 8000 8098 6380
 STOPSIGNAL SIGTERM
-# One node for a first look. A node of a cluster gets its files instead: -v ./kv:/etc/kv kv --config /etc/kv/node1.toml
+# Default: a single node without authentication. For a cluster node: -v ./kv:/etc/kv kv --config /etc/kv/node1.toml
 ENTRYPOINT ["kv-server"]
 CMD ["--dev", "--insecure", "--data-dir", "/var/lib/kv/dev", "--listen", "0.0.0.0:8000", "--http", "0.0.0.0:8098", "--resp", "0.0.0.0:6380"]

@@ -1,18 +1,18 @@
 #!/bin/sh
 # Runs the local cluster in the foreground: config/cluster.sh KV_SERVER
 #
-# Each line of a log begins with its node's name, in colour on a terminal. Ctrl-C stops all nodes and waits for them. A
-# node that cannot run takes the others with it; one that is killed does not, for outliving that is what they are for.
+# Each log line is prefixed with its node's name. Ctrl-C stops all nodes and waits for them. If a node exits with an
+# error, the others are stopped too. If it is killed by a signal, they keep running, so that failover can be tried out.
 
 set -eu
 
 server=${1:?usage: config/cluster.sh KV_SERVER}
 config=$(dirname "$0")
 nodes="node1 node2 node3"
-unset KV_CONFIG KV_ID KV_LISTEN KV_HTTP KV_RESP KV_DATA_DIR KV_JOIN # they would make three nodes of one
+unset KV_CONFIG KV_ID KV_LISTEN KV_HTTP KV_RESP KV_DATA_DIR KV_JOIN # they would override all three nodes' files
 run=$(mktemp -d "${TMPDIR:-/tmp}/kv-cluster-XXXXXX")
 
-# Writes a line as the node's, or as the cluster's.
+# say COLOUR NAME TEXT
 say() {
     if [ -t 1 ]; then
         printf '\033[%sm%-7s |\033[0m %s\n' "$1" "$2" "$3"
@@ -21,7 +21,7 @@ say() {
     fi
 }
 
-# Asks all nodes that still run to stop. Asking twice does no harm.
+# Sends SIGTERM to the running nodes. Safe to call repeatedly.
 stop() {
     : >"$run/stopping"
     for node in $nodes; do
@@ -31,26 +31,26 @@ stop() {
     done
 }
 
-# Runs a node to its end, and says what its end means to the others.
+# Runs a node until it exits, and stops the others if it failed.
 node() {
     name=$1 colour=$2
     set -- "$server" --config "$config/$name.toml"
     {
         status=0
-        # The shell that writes its process id becomes the server, so the id is the server's.
+        # exec keeps the shell's PID, so the PID file names the server.
         sh -c 'echo $$ >"$1"; shift; exec "$@"' - "$run/$name.pid" "$@" </dev/null 2>&1 || status=$?
         echo "$status" >"$run/$name.ended"
     } | while IFS= read -r line; do
         say "$colour" "$name" "$line"
     done
     status=$(cat "$run/$name.ended")
-    # Status 0 is an orderly stop that somebody asked for: Ctrl-C reaches a node before this script has run its trap.
+    # Status 0 is a graceful stop: Ctrl-C can reach a node before this script has run its trap.
     if [ -e "$run/stopping" ] || [ "$status" -eq 0 ]; then
         say 0 cluster "$name has stopped"
     elif [ "$status" -gt 128 ]; then
-        say 0 cluster "$name was killed (signal $((status - 128))); the others go on; 'make run${name#node}' in another terminal brings it back"
+        say 0 cluster "$name was killed (signal $((status - 128))); restart it with 'make run${name#node}'"
     else
-        say 0 cluster "$name has ended with status $status; stopping the others"
+        say 0 cluster "$name exited with status $status; stopping the others"
         : >"$run/failed"
         stop
     fi
@@ -63,6 +63,6 @@ node node1 36 &
 node node2 33 &
 node node3 35 &
 
-# A signal ends a wait early, after its trap has run.
+# A trapped signal interrupts wait.
 until wait; do :; done
 [ ! -e "$run/failed" ]

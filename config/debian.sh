@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes a Debian package of the programs in BIN: config/debian.sh BIN FOLDER. Needs dpkg-dev.
+# Builds a Debian package in FOLDER from the programs in BIN: config/debian.sh BIN FOLDER. Needs dpkg-dev.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${1:?usage: config/debian.sh BIN FOLDER} folder=${2:?usage: config/debian.sh BIN FOLDER}
@@ -12,7 +12,7 @@ chmod 755 "$root"
 install -Dt "$root/usr/bin" "$bin"/kv-{server,cli,bench}
 install -d "$root/lib/systemd/system"
 sed 's|/usr/local/bin/|/usr/bin/|' 'config/systemd/kv@.service' >"$root/lib/systemd/system/kv@.service"
-# As in the repository, so that the pages' links lead somewhere.
+# Same layout as the repository, so that relative links work.
 install -Dm644 -t "$root/usr/share/doc/kv" README.md
 install -Dm644 -t "$root/usr/share/doc/kv/docs" docs/*.md
 install -Dm644 -t "$root/usr/share/doc/kv/config" config/{reference.toml,grafana.json}
@@ -24,7 +24,7 @@ install -d "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions
 "$bin/kv-cli" man "$root/usr/share/man/man1"
 gzip -9n "$root"/usr/share/man/man1/*
 
-# Which libraries, and which versions of them, the programs need.
+# Find the shared library dependencies.
 mkdir -p "$root/debian" "$root/DEBIAN"
 echo 'Source: kv' >"$root/debian/control"
 needs=$(cd "$root" && dpkg-shlibdeps -O usr/bin/* 2>/dev/null | sed -n 's/^shlibs:Depends=//p')
@@ -40,8 +40,8 @@ Suggests: redis-tools
 Section: database
 Priority: optional
 Description: Dynamo-style replicated key-value store
- Equal nodes replicate keys and values by consistent hashing. Each request says how many replicas must answer, and concurrent writes are
- kept apart. Nodes of /etc/kv are started as kv@NAME.
+ KV partitions keys by consistent hashing and replicates them with tunable
+ quorums. The systemd unit kv@NAME runs the node of /etc/kv/NAME.toml.
 END
 cat >"$root/DEBIAN/postinst" <<'END'
 #!/bin/sh
