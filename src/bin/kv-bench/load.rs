@@ -1,8 +1,8 @@
-//! A load of applications that use the client library. Half of its requests are reads.
+//! A load generator that uses the client library, with half reads and half writes.
 //!
-//! It may arrive at a fixed rate, as that of many users does: a slow answer holds back no other request. Each request is then due at
-//! a moment that was fixed before, and its latency counts from then, so that what a stall keeps from being sent in time is
-//! measured as waiting. Or a number of callers ask again whenever they are answered, which finds out what a cluster can do.
+//! At a fixed arrival rate (open loop), each request has a scheduled time and its latency counts from then. A stall
+//! that delays sending therefore shows up as latency, which avoids coordinated omission. With a fixed number of callers
+//! (closed loop), the generator finds the maximum throughput instead.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,19 +20,16 @@ use crate::BenchError;
 use crate::driver;
 use crate::measure::{Measured, latencies_us};
 
-/// Keys written with one call in the beginning.
-const FILLED_AT_ONCE: u32 = 500;
-/// How often requests that have become due are sent.
+const FILL_BATCH_KEYS: u32 = 500;
+/// Interval at which due requests are sent.
 const TICK: Duration = Duration::from_millis(1);
-/// Requests under way beyond which those that become due are counted as failed.
-const UNDER_WAY_MAX: usize = 100_000;
+/// Due requests beyond this many in flight count as failed.
+const IN_FLIGHT_MAX: usize = 100_000;
 
-/// What is asked.
+/// The data set.
 #[derive(Clone, Copy)]
 pub struct Shape {
-    /// Keys among which the requests are spread.
     pub keys: u32,
-    /// Bytes of a value.
     pub value_bytes: usize,
 }
 
@@ -42,8 +39,8 @@ impl Shape {
         let style = ProgressStyle::with_template("loading {wide_bar} {human_pos}/{human_len} keys, {eta} left");
         let progress = ProgressBar::new(self.keys.into()).with_style(style.expect("a constant template is valid"));
         let value = vec![b'v'; self.value_bytes];
-        for first in (0..self.keys).step_by(FILLED_AT_ONCE as usize) {
-            let some = first..self.keys.min(first + FILLED_AT_ONCE);
+        for first in (0..self.keys).step_by(FILL_BATCH_KEYS as usize) {
+            let some = first..self.keys.min(first + FILL_BATCH_KEYS);
             for written in client.multi_put(some.clone().map(|number| Put::new(key(number), value.clone()))).await {
                 written.map_err(|error| BenchError::Cluster(format!("a key could not be loaded: {error}")))?;
             }
@@ -61,31 +58,31 @@ fn key(number: u32) -> String {
 /// When the next request is sent.
 #[derive(Clone, Copy)]
 pub enum Pace {
-    /// So many a second, whatever becomes of them.
+    /// Open loop: this many requests per second.
     Arrivals(u32),
-    /// By each of so many callers as soon as the last is answered.
+    /// Closed loop: this many callers, each with one request in flight.
     Callers(u32),
 }
 
-/// What was seen in a stretch of time. A request belongs to the one in which it was due.
+/// The measurements of one period. A request belongs to the period in which it was scheduled.
 #[derive(Clone)]
-pub struct Window(Rc<RefCell<Seen>>);
+pub struct Window(Rc<RefCell<Samples>>);
 
-struct Seen {
+struct Samples {
     begun: Instant,
     ended: Option<Instant>,
     latencies_us: Histogram<u64>,
-    /// The same, without what the load was behind.
+    /// Latencies from the actual send time instead of the scheduled one.
     since_sent_us: Histogram<u64>,
     errors: BTreeMap<String, u64>,
-    /// The longest time by which a request was sent too late.
+    /// The longest delay between a request's scheduled and actual send time.
     behind: Duration,
 }
 
 impl Window {
     fn begin() -> Window {
         let (begun, errors) = (Instant::now(), BTreeMap::new());
-        Window(Rc::new(RefCell::new(Seen {
+        Window(Rc::new(RefCell::new(Samples {
             begun,
             ended: None,
             latencies_us: latencies_us(),
@@ -99,24 +96,24 @@ impl Window {
         *self.0.borrow_mut().errors.entry(kind.into()).or_default() += 1;
     }
 
-    /// What is known by now: requests that were due in it may still be under way.
+    /// Returns the results so far. Some of the window's requests may still be in flight.
     pub fn measured(&self) -> Measured {
-        let seen = self.0.borrow();
-        let ended = seen.ended.unwrap_or_else(Instant::now);
-        Measured::of(&seen.latencies_us, ended - seen.begun, seen.errors.clone())
+        let samples = self.0.borrow();
+        let ended = samples.ended.unwrap_or_else(Instant::now);
+        Measured::of(&samples.latencies_us, ended - samples.begun, samples.errors.clone())
     }
 
-    /// How far the load was behind its rate, at the worst: if much, it was the limit itself.
+    /// The longest send delay. A large one means that the generator was the bottleneck.
     pub fn behind(&self) -> Duration {
         self.0.borrow().behind
     }
 
-    /// The 99th percentile of the latencies in microseconds, counted from when the requests were really sent.
+    /// The p99 latency from the actual send time.
     pub fn p99_since_sent_us(&self) -> u64 {
         self.0.borrow().since_sent_us.value_at_quantile(0.99)
     }
 
-    /// Many as one, as long as all of them together.
+    /// Merges windows into one whose length is the sum of theirs.
     pub fn joined<'a>(windows: impl IntoIterator<Item = &'a Window>) -> Window {
         let all = Window::begin();
         for window in windows {
@@ -131,14 +128,14 @@ impl Window {
     }
 }
 
-/// Goes on until it is dropped; requests that are under way then are still answered and counted.
+/// Runs until dropped. Open-loop requests that are then in flight still complete and are counted.
 pub struct Load {
     window: Rc<RefCell<Window>>,
     tasks: JoinSet<()>,
 }
 
 impl Load {
-    /// Begins; the requests take turns among the clients. Must run inside a `LocalSet`.
+    /// Starts the load, spread randomly over `clients`. Must run inside a `LocalSet`.
     pub fn start(clients: &[Client], shape: Shape, pace: Pace) -> Load {
         let window = Rc::new(RefCell::new(Window::begin()));
         let source = |seed| Source {
@@ -150,15 +147,15 @@ impl Load {
         };
         let mut tasks = JoinSet::new();
         match pace {
-            Pace::Arrivals(rate) => drop(tasks.spawn_local(arrive(source(0), rate))),
+            Pace::Arrivals(rate) => drop(tasks.spawn_local(open_loop(source(0), rate))),
             Pace::Callers(callers) => {
-                (0..callers).for_each(|caller| drop(tasks.spawn_local(take_turns(source(caller.into())))));
+                (0..callers).for_each(|caller| drop(tasks.spawn_local(closed_loop(source(caller.into())))));
             }
         }
         Load { window, tasks }
     }
 
-    /// What was seen since the last call, or since it began.
+    /// Closes and returns the current window, and starts a new one.
     pub fn take(&self) -> Window {
         let taken = self.window.replace(Window::begin());
         taken.0.borrow_mut().ended = Some(Instant::now());
@@ -172,7 +169,6 @@ impl Drop for Load {
     }
 }
 
-/// Where requests come from.
 struct Source {
     clients: Vec<Client>,
     shape: Shape,
@@ -182,7 +178,7 @@ struct Source {
 }
 
 impl Source {
-    /// The next request, to be measured as if it had been sent when it was due.
+    /// Returns the next request, whose latency counts from `due`.
     fn next(&mut self, due: Instant) -> impl Future<Output = ()> + use<> {
         let client = self.clients[self.random.random_range(0..self.clients.len())].clone();
         let (key, is_read) = (key(self.random.random_range(0..self.shape.keys)), self.random.random());
@@ -190,19 +186,19 @@ impl Source {
         async move {
             let sent = Instant::now();
             {
-                let mut seen = window.0.borrow_mut();
-                seen.behind = seen.behind.max(sent - due);
+                let mut samples = window.0.borrow_mut();
+                samples.behind = samples.behind.max(sent - due);
             }
-            let met = if is_read {
+            let result = if is_read {
                 client.get(key).r(2).await.map(drop)
             } else {
                 client.put(key, value).w(2).await.map(drop)
             };
-            match met {
+            match result {
                 Ok(()) => {
-                    let (mut seen, now) = (window.0.borrow_mut(), Instant::now());
-                    seen.latencies_us.saturating_record((now - due).as_micros() as u64);
-                    seen.since_sent_us.saturating_record((now - sent).as_micros() as u64);
+                    let (mut samples, now) = (window.0.borrow_mut(), Instant::now());
+                    samples.latencies_us.saturating_record((now - due).as_micros() as u64);
+                    samples.since_sent_us.saturating_record((now - sent).as_micros() as u64);
                 }
                 Err(error) => {
                     log::debug!("{error}");
@@ -213,14 +209,14 @@ impl Source {
     }
 }
 
-async fn take_turns(mut source: Source) {
+async fn closed_loop(mut source: Source) {
     loop {
         source.next(Instant::now()).await;
     }
 }
 
-async fn arrive(mut source: Source, rate: u32) {
-    let under_way = Rc::new(());
+async fn open_loop(mut source: Source, rate: u32) {
+    let in_flight = Rc::new(());
     let (start, mut sent) = (Instant::now(), 0u64);
     let mut ticks = tokio::time::interval(TICK);
     loop {
@@ -231,20 +227,20 @@ async fn arrive(mut source: Source, rate: u32) {
                 break;
             }
             sent += 1;
-            if Rc::strong_count(&under_way) > UNDER_WAY_MAX {
+            if Rc::strong_count(&in_flight) > IN_FLIGHT_MAX {
                 source.window.borrow().failed("not sent: too many under way");
                 continue;
             }
-            let (request, under_way) = (source.next(due), under_way.clone());
+            let (request, in_flight) = (source.next(due), in_flight.clone());
             tokio::task::spawn_local(async move {
                 request.await;
-                drop(under_way);
+                drop(in_flight);
             });
         }
     }
 }
 
-/// What a caller has to know first: whether the write may have taken effect.
+/// Classifies an error. An unknown outcome takes precedence over its cause.
 fn kind(error: &ClientError) -> &'static str {
     match error {
         error if error.outcome_unknown() => "outcome unknown",

@@ -1,14 +1,13 @@
-//! How fast a cluster is, and how much of that this machine leaves to be won.
+//! Benchmarks for a KV cluster.
 //!
-//! A figure alone says little: half of it is the machine. So every result can be printed beside the [`floor`]: the same closed loop
-//! over the same number of processes and copies, with nothing in them but the network. `kv-bench floor` measures that
-//! alone, `kv-bench run` measures a cluster that is running, `kv-bench cluster` starts one, runs the standard set on it and stops it.
+//! Absolute figures depend mostly on the machine, so results can be compared with a network-only baseline, the
+//! [`floor`].
 //!
-//! A closed loop keeps a fixed number of requests in flight and sends the next when one is answered. It finds what a cluster
-//! can do; it does not find what users meet at a fixed arrival rate, since a slow answer holds back the requests behind it.
+//! There are two load generators. [`driver`] is a closed loop: it keeps a fixed number of requests in flight, which
+//! finds the maximum throughput but hides queueing delay. [`load`] can also send at a fixed arrival rate, which
+//! measures the latency that users would see.
 
 mod cluster;
-mod doors;
 mod driver;
 mod exchange;
 mod floor;
@@ -20,9 +19,10 @@ mod nodes;
 mod overload;
 mod peers;
 mod plan;
+mod protocols;
 mod report;
 mod run;
-mod strangers;
+mod unauthenticated;
 
 use std::process::ExitCode;
 
@@ -30,20 +30,20 @@ use clap::{Parser, Subcommand};
 
 const EXAMPLES: &str = "\
 Examples:
-  kv-bench cluster --dir .                    the standard set on three nodes of its own, data on this disk
-  kv-bench run --in-flight 16 --w 3           against the cluster of `make cluster`; leaves its keys there
-  kv-bench run --read-percent 90 --floor      a mix, as a share of what this machine could do
-  kv-bench floor                              only what this machine could do
-  kv-bench join --rate 2000 --dir .           what applications notice while a fourth node gets its share
-  kv-bench overload --times 2 --dir .         what becomes of twice the load that three nodes can carry
-  kv-bench doors --dir .                      processor time of an operation by native frames, Redis's protocol and HTTP
-  kv-bench doors --tls --dir .                the same with TLS and a user, as a multiple of without
-  kv-bench strangers --dir .                  what users notice of half handshakes and wrong logins by the thousand
-  kv-bench peers --dir .                      the same work by Redis and etcd, if they are installed
-  kv-bench exchange --different 0,1,100,10000  what two owners pay to find out where they differ
-  kv-bench plan --nodes 100 --zones 3         who owns what: time, memory, balance and moves";
+  kv-bench cluster --dir .                     Standard suite on a temporary cluster, with data on this disk
+  kv-bench run --in-flight 16 --w 3            Load the cluster of `make cluster`; leaves its keys there
+  kv-bench run --read-percent 90 --floor       Mixed load, compared with the network-only baseline
+  kv-bench floor                               The network-only baseline alone
+  kv-bench join --rate 2000 --dir .            Latency while a fourth node joins
+  kv-bench overload --times 2 --dir .          Twice the load that three nodes can sustain
+  kv-bench protocols --dir .                   CPU time per operation for the native, Redis and HTTP protocols
+  kv-bench protocols --tls --dir .             The overhead of TLS and authentication
+  kv-bench unauthenticated --dir .             Latency during a flood of handshakes and failed logins
+  kv-bench peers --dir .                       Comparison with Redis and etcd, if they are installed
+  kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
+  kv-bench plan --nodes 100 --zones 3          Time, memory, balance and data movement of partition placement";
 
-/// Measures a KV cluster, and this machine as the limit to measure it against.
+/// Benchmark a KV cluster
 #[derive(Parser)]
 #[command(version, after_help = EXAMPLES)]
 struct Arguments {
@@ -53,61 +53,54 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// The bare network work of a replicated request: no storage, no encoding, no actors.
+    /// Measure the network-only baseline: replication traffic without storage or serialization
     Floor(floor::Floor),
-    /// A closed loop against a cluster that is running.
+    /// Measure throughput and latency of a running cluster
     Run(run::Run),
-    /// Starts three nodes on this machine, runs the standard set on them, and stops them.
+    /// Run the standard suite on a temporary three-node cluster
     Cluster(cluster::Cluster),
-    /// A node joins three under a steady load: its latencies meanwhile and in between, and the speed of the copying.
+    /// Measure request latency and transfer rate while a fourth node joins
     Join(join::Join),
-    /// More requests arrive than three nodes can carry: how many are answered and how fast, what is refused, memory, recovery.
+    /// Measure throughput, latency, memory and recovery under overload
     Overload(overload::Overload),
-    /// The same operations by native frames, Redis's protocol and HTTP: the processor time that the nodes take for each.
-    Doors(doors::Doors),
-    /// Starts a locked cluster, and measures what its users notice of strangers who call all the time.
-    Strangers(strangers::Strangers),
-    /// The same work by three nodes, by a Redis with two replicas and by three members of etcd, in turns.
+    /// Compare CPU time per operation across the native, Redis and HTTP protocols
+    #[command(name = "doors", visible_alias = "protocols")]
+    Protocols(protocols::Protocols),
+    /// Measure request latency while unauthenticated clients flood a TLS cluster with connections
+    #[command(name = "strangers", visible_alias = "unauthenticated")]
+    Unauthenticated(unauthenticated::Unauthenticated),
+    /// Compare KV with Redis and etcd, each on three servers
     Peers(peers::Peers),
-    /// Two owners compare a million keys of which a few differ: bytes and time; and what a put pays for that.
+    /// Measure the traffic and time of an anti-entropy session, and the Merkle tree's cost per write
     Exchange(exchange::Exchange),
-    /// Works out who owns what in a large cluster, then after a join, a loss and more. Needs no cluster.
+    /// Measure partition placement for a large cluster, without starting one
     Plan(plan::Plan),
-    /// One process of the floor; started by the others.
+    /// Run one server process of the network-only baseline
     #[command(hide = true)]
     FloorNode(floor::node::FloorNode),
 }
 
-/// What ends the program early.
 #[derive(Debug, thiserror::Error)]
 enum BenchError {
-    /// A process could not be started or spoken to.
     #[error("{what}: {source}")]
-    Io {
-        /// What was tried.
-        what: String,
-        /// What the system said.
-        source: std::io::Error,
-    },
-    /// The cluster cannot be measured as it is.
+    Io { what: String, source: std::io::Error },
     #[error("{0}")]
     Cluster(String),
-    /// The same, as the client library says it.
     #[error(transparent)]
     Client(#[from] kv::client::ClientError),
 }
 
 impl BenchError {
-    /// For `map_err`: names what was tried.
+    /// For `map_err`: adds the failed action to an I/O error.
     fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> BenchError {
         move |source| BenchError::Io { what: what.into(), source }
     }
 }
 
-/// One thread and one event loop: more would take cores from the nodes that are measured.
+/// Single-threaded, because more threads would take CPU from the nodes under test.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    // Nodes in this process end while others still call them.
+    // In-process nodes are stopped while their peers still call them, which openraft logs as errors.
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error,openraft=off")).init();
     let done = match Arguments::parse().command {
         Command::Floor(floor) => floor.execute().await,
@@ -115,8 +108,8 @@ async fn main() -> ExitCode {
         Command::Cluster(cluster) => cluster.execute().await,
         Command::Join(join) => join.execute().await,
         Command::Overload(overload) => overload.execute().await,
-        Command::Doors(doors) => doors.execute().await,
-        Command::Strangers(strangers) => strangers.execute().await,
+        Command::Protocols(protocols) => protocols.execute().await,
+        Command::Unauthenticated(flood) => flood.execute().await,
         Command::Peers(peers) => peers.execute().await,
         Command::Exchange(exchange) => exchange.execute().await,
         Command::Plan(plan) => plan.execute(),

@@ -1,4 +1,4 @@
-//! What one loop measured.
+//! Records the throughput, latencies and errors of a benchmark run.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,28 +6,26 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// The longest latency that is told apart, in microseconds; a longer one counts as this.
+/// Longer latencies are recorded as this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
 
-/// The shape of a closed loop.
+/// Parameters of a closed-loop run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Load {
-    /// Connections.
+    /// Number of connections.
     pub clients: usize,
-    /// Requests that each keeps outstanding.
+    /// Outstanding requests per connection.
     pub in_flight: usize,
-    /// Not measured, before.
     pub warmup: Duration,
-    /// Measured.
     pub measured: Duration,
 }
 
-/// Latencies in microseconds, to three digits.
+/// Creates a histogram of microseconds with three significant digits.
 pub fn latencies_us() -> Histogram<u64> {
     Histogram::new_with_max(LATENCY_US_MAX, 3).expect("constant bounds are in range")
 }
 
-/// Collects a closed loop's answers. Only those that come inside the window are measured, wherever they were sent.
+/// Records a closed loop's responses. A response counts if it arrives inside the measurement window.
 #[derive(Debug)]
 pub struct Recorder {
     from: Instant,
@@ -37,66 +35,57 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// A window that opens after `load.warmup` from now.
+    /// Opens the measurement window `load.warmup` from now.
     pub fn new(load: &Load) -> Recorder {
         let from = Instant::now() + load.warmup;
         Recorder { from, until: from + load.measured, latencies_us: latencies_us(), errors: BTreeMap::new() }
     }
 
-    /// Whether requests are still to be sent at `now`.
     pub fn open(&self, now: Instant) -> bool {
         now < self.until
     }
 
-    /// When the window closes.
     pub fn closes_at(&self) -> Instant {
         self.until
     }
 
-    /// A request that was met.
-    pub fn met(&mut self, sent: Instant, now: Instant) {
+    /// Records a successful request.
+    pub fn succeeded(&mut self, sent: Instant, now: Instant) {
         if self.from <= now && now < self.until {
             self.latencies_us.saturating_record((now - sent).as_micros() as u64);
         }
     }
 
-    /// `count` requests that were not, at any time: an error during warm-up makes a run no less doubtful.
+    /// Records failures even outside the window, because errors during warm-up also invalidate a run.
     pub fn failed(&mut self, kind: &str, count: u64) {
         *self.errors.entry(kind.into()).or_default() += count;
     }
 
-    /// Only what failed, for a loop that is not measured.
+    /// Returns only the failures, for a run that is not timed.
     pub fn into_errors(self) -> BTreeMap<String, u64> {
         self.errors
     }
 
-    /// What came of it.
     pub fn measured(self) -> Measured {
         Measured::of(&self.latencies_us, self.until - self.from, self.errors)
     }
 }
 
-/// Throughput and latencies of one loop.
+/// Throughput and latencies of one run.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Measured {
-    /// Requests met inside the window.
+    /// Successful requests inside the measurement window.
     pub ops: u64,
-    /// The same by second.
     pub ops_per_s: f64,
-    /// Median latency in microseconds.
     pub p50_us: u64,
-    /// 95th percentile.
     pub p95_us: u64,
-    /// 99th percentile.
     pub p99_us: u64,
-    /// The longest.
     pub max_us: u64,
-    /// Requests not met, by kind, warm-up included.
+    /// Failed requests by kind, including those during warm-up.
     pub errors: BTreeMap<String, u64>,
 }
 
 impl Measured {
-    /// Of a loop that met these requests, and no others but those that failed, in this time.
     pub fn of(latencies_us: &Histogram<u64>, time: Duration, errors: BTreeMap<String, u64>) -> Measured {
         let at = |quantile| latencies_us.value_at_quantile(quantile);
         Measured {
@@ -125,7 +114,7 @@ mod tests {
             let at = |s: i64| {
                 if s < 0 { opens - Duration::from_secs(-s as u64) } else { opens + Duration::from_secs(s as u64) }
             };
-            recorder.met(at(sent_s), at(answered_s));
+            recorder.succeeded(at(sent_s), at(answered_s));
         }
         recorder.failed("timeout", 2);
         recorder.failed("timeout", 1);

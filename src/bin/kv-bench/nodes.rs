@@ -1,4 +1,4 @@
-//! `kv-server` processes with generated configuration in a directory of their own: three that make a cluster, and who joins it.
+//! A temporary cluster of `kv-server` processes with generated configuration.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -17,27 +17,23 @@ use serde::Serialize;
 use tempfile::TempDir;
 
 use crate::BenchError;
-use crate::driver::{self, Interface, Pass};
+use crate::driver::{self, Credentials, Interface};
 use crate::machine::{self, MemoryMib};
 
-/// What the cluster is called, and the user of a locked one.
+/// Name of the cluster, and of its user when it requires TLS.
 const NAME: &str = "bench";
-/// How long its certificates are valid.
-const VALID: Duration = Duration::from_secs(7 * 86_400);
-/// How many make the cluster.
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(7 * 86_400);
 const NODES: u32 = 3;
-/// How long they may take to find each other.
-const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How often they are asked meanwhile.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `storage.sync` of the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Sync {
-    /// A write is acknowledged once it is on disk.
+    /// Acknowledge a write after fsync
     Always,
-    /// The system writes it at leisure.
+    /// Never fsync
     Never,
 }
 
@@ -50,7 +46,7 @@ impl fmt::Display for Sync {
     }
 }
 
-/// What all nodes share, as `kv-server` reads it.
+/// `cluster.toml`.
 #[derive(Serialize)]
 struct ClusterFile {
     name: &'static str,
@@ -71,15 +67,13 @@ struct NodeEntry {
     address: String,
 }
 
-/// What is one node's own.
+/// A node's configuration. Founding nodes set `cluster` and `id`; a joining node sets `join`.
 #[derive(Serialize)]
 struct NodeFile {
-    /// For those that make the cluster,
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<u32>,
-    /// and for those that join it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     join: Vec<String>,
     listen: String,
@@ -104,28 +98,28 @@ struct StorageTable {
     sync: Sync,
 }
 
-/// The processes, where the `i`th is node `i + 1`, and their directory. Killed and removed when dropped.
+/// The node processes, in ID order, and their directory. Dropping this kills them and deletes the directory.
 pub struct Nodes {
     processes: Vec<Child>,
     addresses: Vec<String>,
-    /// Where each listens for Redis's clients, and for HTTP.
+    /// Each node's RESP and HTTP addresses.
     others: Vec<[String; 2]>,
     directory: TempDir,
     sync: Sync,
     transfer: toml::Table,
-    /// Who alone comes in, if they are locked.
+    /// The only user, if the cluster requires TLS.
     user: Option<Login>,
 }
 
 impl Nodes {
-    /// Starts three, with their data below a directory or in the system's temporary one. What `[transfer]` leaves out is as usual. They may
-    /// not serve yet.
+    /// Starts three nodes with their data under `below`, or in the temporary directory. `transfer` overrides
+    /// `[transfer]` settings. Does not wait until the nodes are ready.
     pub fn start(sync: Sync, transfer: toml::Table, below: Option<&Path>) -> Result<Nodes, BenchError> {
         Nodes::start_for(None, sync, transfer, below)
     }
 
-    /// The same, taking only TLS, and only one user, who may read and write the keys of benchmarks once [`Nodes::add_user`] is done.
-    pub fn start_locked(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
+    /// Starts three nodes that require TLS and authentication. Call [`Nodes::add_user`] before sending requests.
+    pub fn start_with_tls(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
         Nodes::start_for(Some(Login { user: NAME.into(), secret: Secret::draw() }), sync, toml::Table::new(), below)
     }
 
@@ -139,16 +133,16 @@ impl Nodes {
             Some(below) => TempDir::with_prefix_in("kv-bench-", below),
             None => TempDir::with_prefix("kv-bench-"),
         };
-        let directory = made.map_err(BenchError::io("make a directory for the nodes"))?;
+        let directory = made.map_err(BenchError::io("create a directory for the nodes"))?;
         let (addresses, others) = free_addresses(NODES).map_err(BenchError::io("find free ports"))?;
         let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, sync, transfer, user };
-        nodes.certify().map_err(BenchError::io("make certificates"))?;
+        nodes.certify().map_err(BenchError::io("create certificates"))?;
         nodes.write_files().map_err(BenchError::io("write the nodes' configuration"))?;
         (1..=NODES).try_for_each(|id| nodes.spawn(id))?;
         Ok(nodes)
     }
 
-    /// Starts one more, which becomes a member that owns nothing yet. Its number.
+    /// Starts another node, which joins without partitions, and returns its ID.
     pub fn join(&mut self) -> Result<u32, BenchError> {
         let id = self.addresses.len() as u32 + 1;
         let (addresses, others) = free_addresses(1).map_err(BenchError::io("find free ports"))?;
@@ -159,42 +153,42 @@ impl Nodes {
         Ok(id)
     }
 
-    /// Waits until each of them sees all others.
+    /// Waits until every node is connected to all the others.
     pub async fn wait_until_ready(&mut self) -> Result<(), BenchError> {
-        let deadline = Instant::now() + READY_WITHIN;
+        let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             let Err(reason) =
-                driver::check_ready(&self.addresses, &Pass::new(self.certificate("node.pem"), None)).await
+                driver::check_ready(&self.addresses, &Credentials::new(self.certificate("node.pem"), None)).await
             else {
                 return Ok(());
             };
             let ended = self.processes.iter_mut().any(|p| !matches!(p.try_wait(), Ok(None)));
             if ended || Instant::now() >= deadline {
-                let verdict = if ended { "a node has ended" } else { "the nodes are not ready" };
-                return Err(BenchError::Cluster(format!("{verdict}: {reason}\n{}", self.last_words())));
+                let verdict = if ended { "a node exited" } else { "the nodes are not ready" };
+                return Err(BenchError::Cluster(format!("{verdict}: {reason}\n{}", self.log_tails())));
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Makes their user known to nodes that are locked, and ready.
+    /// Creates the benchmark's user on a ready cluster. Does nothing without TLS.
     pub async fn add_user(&self) -> Result<(), ClientError> {
         let (Some(Login { user, secret }), Some(file)) = (&self.user, self.certificate("node.pem")) else {
             return Ok(());
         };
-        let admin = Client::builder().servers(&self.addresses).tls(file).timeout(READY_WITHIN).connect().await?;
+        let admin = Client::builder().servers(&self.addresses).tls(file).timeout(READY_TIMEOUT).connect().await?;
         let scope = Scope { bucket: Some(DEFAULT_BUCKET.into()), prefix: Some("bench-".into()) };
         let grants = [Right::Read, Right::Write].map(|right| Grant { scope: scope.clone(), right });
         admin.change_user(user, UserChange::Add(Some(secret.digest()))).await?;
         admin.change_user(user, UserChange::Grant(grants.into())).await.map(drop)
     }
 
-    /// What a load comes in with.
-    pub fn pass(&self) -> Pass {
-        Pass::new(self.certificate("ca.crt"), self.user.clone())
+    /// Credentials for the driver.
+    pub fn credentials(&self) -> Credentials {
+        Credentials::new(self.certificate("ca.crt"), self.user.clone())
     }
 
-    /// The same for the client library.
+    /// A client builder with this cluster's addresses and credentials.
     pub fn client(&self) -> kv::client::Builder {
         let client = Client::builder().servers(&self.addresses);
         let (Some(Login { user, secret }), Some(file)) = (&self.user, self.certificate("ca.crt")) else {
@@ -203,35 +197,36 @@ impl Nodes {
         client.tls(file).user(user, &secret.0)
     }
 
-    /// A file that nodes have if they are locked.
+    /// Path of a certificate file, or `None` without TLS.
     fn certificate(&self, name: &str) -> Option<PathBuf> {
         self.user.as_ref().map(|_| self.directory.path().join(name))
     }
 
     fn certify(&self) -> std::io::Result<()> {
-        let Some((own, believed)) = self.certificate("node.pem").zip(self.certificate("ca.crt")) else { return Ok(()) };
-        let valid = SystemTime::now() - VALID..SystemTime::now() + VALID;
+        let Some((node_file, ca_file)) = self.certificate("node.pem").zip(self.certificate("ca.crt")) else {
+            return Ok(());
+        };
+        let valid = SystemTime::now() - CERTIFICATE_VALIDITY..SystemTime::now() + CERTIFICATE_VALIDITY;
         let authority = Authority::new(valid.clone()).map_err(std::io::Error::other)?;
-        fs::write(own, authority.issue(&Holder::node(NAME, &[]), valid).map_err(std::io::Error::other)?)?;
-        fs::write(believed, authority.believed)
+        fs::write(node_file, authority.issue(&Holder::node(NAME, &[]), valid).map_err(std::io::Error::other)?)?;
+        fs::write(ca_file, authority.believed)
     }
 
-    /// The memory of each; empty where the system does not tell.
+    /// Memory of each node; empty without `/proc`.
     pub fn memory_mib(&self) -> Vec<MemoryMib> {
         self.processes.iter().filter_map(|process| machine::memory_mib(Some(process.id()))).collect()
     }
 
-    /// The processor time that all of them have had; `None` where the system does not tell.
+    /// Total CPU time of the nodes; `None` without `/proc`.
     pub fn processor_time(&self) -> Option<Duration> {
         self.processes.iter().map(|process| machine::processor_time_of(process.id())).sum()
     }
 
-    /// Where they listen.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// Where the node of that address listens for another interface.
+    /// Maps a node's native address to its address for `interface`.
     pub fn address_for(&self, interface: Interface, address: &str) -> String {
         let other = self.addresses.iter().position(|own| own == address).map(|node| &self.others[node]);
         match (interface, other) {
@@ -251,12 +246,12 @@ impl Nodes {
     }
 
     fn write_file(&self, id: u32) -> std::io::Result<()> {
-        let is_one_of_the_first = id <= NODES;
+        let is_founder = id <= NODES;
         let (address, [resp, http]) = (&self.addresses[id as usize - 1], &self.others[id as usize - 1]);
         let node = NodeFile {
-            cluster: is_one_of_the_first.then_some("cluster.toml"),
-            id: is_one_of_the_first.then_some(id),
-            join: if is_one_of_the_first { vec![] } else { vec![self.addresses[0].clone()] },
+            cluster: is_founder.then_some("cluster.toml"),
+            id: is_founder.then_some(id),
+            join: if is_founder { vec![] } else { vec![self.addresses[0].clone()] },
             listen: address.clone(),
             advertise: address.clone(),
             data_dir: self.directory.path().join(format!("data{id}")),
@@ -271,7 +266,7 @@ impl Nodes {
     }
 
     fn spawn(&mut self, id: u32) -> Result<(), BenchError> {
-        let server = std::env::current_exe().map_err(BenchError::io("find this program"))?.with_file_name("kv-server");
+        let server = std::env::current_exe().map_err(BenchError::io("locate kv-bench"))?.with_file_name("kv-server");
         let run = || {
             let log = File::create(self.file(id, "log"))?;
             Command::new(&server)
@@ -291,30 +286,30 @@ impl Nodes {
         self.directory.path().join(format!("node{id}.{extension}"))
     }
 
-    /// The end of each node's log, for when they do not come up.
-    fn last_words(&self) -> String {
-        let mut words = String::new();
+    /// The last lines of each node's log, for startup errors.
+    fn log_tails(&self) -> String {
+        let mut tails = String::new();
         for id in 1..=self.addresses.len() as u32 {
             let log = fs::read_to_string(self.file(id, "log")).unwrap_or_else(|error| error.to_string());
             let lines: Vec<&str> = log.lines().collect();
             let tail = &lines[lines.len().saturating_sub(5)..];
-            tail.iter().for_each(|line| words += &format!("node {id}: {line}\n"));
+            tail.iter().for_each(|line| tails += &format!("node {id}: {line}\n"));
         }
-        words
+        tails
     }
 }
 
 impl Drop for Nodes {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }
     }
 }
 
-/// For so many nodes, ports that were free a moment ago, all different: for native frames, and for the other interfaces.
+/// Returns distinct, recently free addresses: the native ones, and a RESP and HTTP pair for each node.
 fn free_addresses(nodes: u32) -> std::io::Result<(Vec<String>, Vec<[String; 2]>)> {
     let listeners: Vec<TcpListener> =
         (0..3 * nodes).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<std::io::Result<_>>()?;

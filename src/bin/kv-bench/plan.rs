@@ -1,7 +1,7 @@
-//! Working out who owns what: from nothing, then after one change after the other.
+//! `kv-bench plan`: the cost and quality of partition placement, initially and after a series of membership changes.
 //!
-//! No cluster is needed, nor measured: a plan is a function. The nodes have weights from 1 to 4 and are dealt out to the zones;
-//! their stores' ids look like chance and are the same in every run, so that every run plans the same.
+//! Placement is a pure function, so no cluster runs. Store IDs and weights (1 to 4) are hashes of the node number,
+//! which makes every run identical.
 
 use std::time::Instant;
 
@@ -13,42 +13,40 @@ use serde::Serialize;
 
 use crate::{BenchError, machine};
 
-/// `kv-bench plan`.
 #[derive(Args)]
 pub struct Plan {
-    /// Nodes to begin with.
+    /// Initial number of nodes
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(2..=60_000))]
     nodes: u16,
-    /// Partitions, a power of two.
+    /// Number of partitions, a power of two
     #[arg(long, default_value_t = 16_384, value_parser = clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
     partitions: u32,
-    /// Zones among which the nodes are dealt out.
+    /// Number of zones, assigned to nodes round robin
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     zones: u16,
-    /// Owners of each partition.
+    /// Replicas per partition
     #[arg(long, default_value_t = REPLICATION_DEFAULT, value_parser = clap::value_parser!(u8).range(1..))]
     replication: u8,
-    /// JSON instead of a table.
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// What one change took.
+/// The result of planning one change.
 #[derive(Serialize)]
 struct Planned {
     what: String,
     seconds: f64,
-    /// Of the process so far.
+    /// Peak of the whole process so far.
     peak_memory_mib: Option<f64>,
-    /// How far any node is from its fair share, at most, in replicas.
+    /// Largest deviation of a node from its fair share, in replicas.
     unfairness: f64,
-    /// Replicas that get a new owner.
+    /// Replicas assigned to a different node.
     moved: u64,
     fewest: Fewest,
 }
 
 impl Plan {
-    /// Runs the command.
     pub fn execute(self) -> Result<(), BenchError> {
         let mut members: Vec<Member> = (1..=self.nodes).map(|n| self.member(n)).collect();
         let mut owners = None;
@@ -89,7 +87,7 @@ impl Plan {
         }
     }
 
-    /// Plans for `members` what `owners` are to become, and lets them become it.
+    /// Computes the placement for `members`, starting from `owners`, and stores it in `owners`.
     fn plan(
         &self,
         what: &str,
@@ -121,8 +119,8 @@ impl Plan {
             self.nodes, self.zones, self.partitions, self.replication
         );
         println!(
-            "{:<22}{:>9}{:>12}{:>13}{:>9}{:>9}  known by",
-            "", "seconds", "peak MiB", "from fair", "moved", "fewest"
+            "{:<22}{:>9}{:>12}{:>13}{:>9}{:>9}  reason for the minimum",
+            "", "seconds", "peak MiB", "imbalance", "moved", "minimum"
         );
         for row in planned {
             let memory = row.peak_memory_mib.map_or("-".to_string(), |mib| format!("{mib:.0}"));

@@ -1,48 +1,43 @@
-//! Results, as a table for people and as JSON for programs.
+//! Prints results as a table or as JSON.
 
 use serde::Serialize;
 
 use crate::measure::Measured;
 
-/// One measured loop and what it is to be held against.
+/// The result of one run, with its network-only baseline if that was measured.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Row {
-    /// What was done: `writes`, `reads`, `floor writes` …
+    /// The workload, such as `writes`, `reads` or `floor writes`.
     pub what: String,
-    /// Connections.
     pub clients: usize,
-    /// Requests outstanding on each.
     pub in_flight: usize,
-    /// What was measured.
     #[serde(flatten)]
     pub measured: Measured,
-    /// The floor's operations by second, if it was measured.
     pub floor_ops_per_s: Option<f64>,
-    /// `ops_per_s` as a share of it.
+    /// Throughput as a fraction of the baseline's.
     pub floor_share: Option<f64>,
 }
 
 impl Row {
-    /// A row that is held against nothing yet.
     pub fn new(what: impl Into<String>, clients: usize, in_flight: usize, measured: Measured) -> Row {
         Row { what: what.into(), clients, in_flight, measured, floor_ops_per_s: None, floor_share: None }
     }
 
-    /// The same as a share of a floor.
+    /// Adds the baseline's throughput.
     pub fn against(self, floor_ops_per_s: f64) -> Row {
         let floor_share = (floor_ops_per_s > 0.0).then(|| self.measured.ops_per_s / floor_ops_per_s);
         Row { floor_ops_per_s: Some(floor_ops_per_s), floor_share, ..self }
     }
 }
 
-/// The one in the middle; of an even number the upper of both.
+/// The median, or the upper of the two middle values.
 pub fn median(figures: impl Iterator<Item = f64>) -> f64 {
     let mut figures: Vec<f64> = figures.collect();
     figures.sort_by(f64::total_cmp);
     figures[figures.len() / 2]
 }
 
-/// Prints what came of a benchmark on standard output: as JSON, or as this text.
+/// Prints `outcome` as JSON, or else the result of `text`.
 pub fn show(outcome: &(impl Serialize + ?Sized), json: bool, text: impl FnOnce() -> String) {
     match json {
         true => println!("{}", serde_json::to_string_pretty(outcome).expect("plain numbers and strings")),
@@ -50,7 +45,7 @@ pub fn show(outcome: &(impl Serialize + ?Sized), json: bool, text: impl FnOnce()
     }
 }
 
-/// Prints `rows` on standard output; errors also as sentences on standard error.
+/// Prints `rows` to standard output, and a warning about any failed requests to standard error.
 pub fn print(rows: &[Row], json: bool) {
     show(rows, json, || table(rows));
     for row in rows {
@@ -59,7 +54,7 @@ pub fn print(rows: &[Row], json: bool) {
             let kinds: Vec<String> =
                 row.measured.errors.iter().map(|(kind, count)| format!("{count} × {kind}")).collect();
             eprintln!(
-                "{} {}×{}: {errors} requests FAILED, so the figures are of a disturbed run: {}",
+                "{} {}×{}: {errors} requests FAILED, so these figures are unreliable: {}",
                 row.what,
                 row.clients,
                 row.in_flight,
@@ -69,11 +64,11 @@ pub fn print(rows: &[Row], json: bool) {
     }
 }
 
-/// A table of what one load met with at different times, with what failed below each.
+/// Formats one row per period of a load, each followed by its errors.
 pub fn stretches(stretches: &[(&str, &Measured)]) -> String {
     let mut text = format!(
         "{:<15} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7}\n",
-        "", "answers/s", "p50 µs", "p95 µs", "p99 µs", "max µs", "errors"
+        "", "ops/s", "p50 µs", "p95 µs", "p99 µs", "max µs", "errors"
     );
     for (what, m) in stretches {
         let errors: u64 = m.errors.values().sum();
@@ -90,7 +85,7 @@ fn table(rows: &[Row]) -> String {
     let width = rows.iter().map(|r| r.what.chars().count()).max().unwrap_or(0).max(8);
     let mut text = format!(
         "{:<width$} {:>8} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>10} {:>6}\n",
-        "", "clients", "ops/s", "p50 µs", "p95 µs", "p99 µs", "max µs", "errors", "floor", "share"
+        "", "clients", "ops/s", "p50 µs", "p95 µs", "p99 µs", "max µs", "errors", "baseline", "ratio"
     );
     for row in rows {
         let m = &row.measured;
@@ -122,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_says_its_share_and_its_errors() {
+    fn a_row_has_its_baseline_ratio_and_errors() {
         let text = table(&[row().against(400.0)]);
         let line: Vec<&str> = text.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!(line, ["writes", "50×16", "100", "10", "20", "30", "40", "3", "400", "0.25"]);

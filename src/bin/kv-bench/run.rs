@@ -1,4 +1,4 @@
-//! `kv-bench run`: closed loops against a cluster that is running.
+//! `kv-bench run`: closed-loop workloads against a running cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,70 +9,68 @@ use kv::core::bucket::QuorumSize;
 use kv::core::request::Options;
 
 use crate::BenchError;
-use crate::driver::{Data, Driver, Pass};
+use crate::driver::{Credentials, Data, Driver};
 use crate::floor::{self, Direction};
 use crate::measure::Load;
 use crate::report::{self, Row};
 
-/// Seconds that each floor is measured, before and after a run. It varies far less than what it is held against.
+/// Limit on each baseline measurement, which varies far less than the cluster's.
 const FLOOR_SECONDS_MAX: u64 = 3;
 /// The cluster of `make cluster`.
 const LOCAL: &str = "localhost:8000,localhost:8001,localhost:8002";
 
-/// `kv-bench run`.
 #[derive(Args)]
 pub struct Run {
-    /// Nodes to learn the ring from: host:port,host:port or 1|host:port,2|host:port; the first that answers is enough.
+    /// Nodes to fetch the ring from, as HOST:PORT,... or ID|HOST:PORT,...; one reachable node is enough
     #[arg(long, env = "KV_SERVERS", value_delimiter = ',', value_parser = address, default_value = LOCAL)]
     servers: Vec<String>,
-    /// Connections, spread over all nodes.
+    /// Number of connections, spread over all nodes
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
-    /// Requests that each connection keeps outstanding.
+    /// Outstanding requests per connection
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
-    /// How many of a hundred requests are reads; left out: writes alone, then reads alone.
+    /// Percentage of reads [default: one run of writes, then one of reads]
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=100))]
     read_percent: Option<u8>,
-    /// Keys to spread the requests over; each is written once before.
+    /// Number of keys; each is written once first
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
-    /// Bytes of a value.
+    /// Value size in bytes
     #[arg(long, default_value_t = 100)]
     value_bytes: u32,
-    /// Ask only the first so many owners.
+    /// Use only the first N primary replicas
     #[arg(long)]
     n: Option<u8>,
-    /// Replicas that must answer a read: a number, one, quorum or all.
+    /// Read quorum: a number, one, quorum or all
     #[arg(long)]
     r: Option<QuorumSize>,
-    /// Replicas that must hold a write.
+    /// Write quorum: a number, one, quorum or all
     #[arg(long)]
     w: Option<QuorumSize>,
-    /// Seconds to measure.
+    /// Seconds to measure
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Seconds before that are not measured.
+    /// Seconds of warm-up
     #[arg(long, default_value_t = 2)]
     warmup: u32,
-    /// Measures the floor right before and after, and prints each result as a share of it.
+    /// Measure the network-only baseline before and after, and report each result as a fraction of it
     #[arg(long)]
     floor: bool,
-    /// For a cluster that is locked: the certificate of an administrator, or of a user who may read and write.
+    /// PEM file of an administrator, or of a user with read and write permission, for a cluster that requires TLS
     #[arg(long, value_name = "FILE", env = "KV_TLS")]
     tls: Option<PathBuf>,
-    /// JSON instead of a table.
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// The address in one entry of a list of servers.
+/// Parses one entry of a server list.
 fn address(entry: &str) -> Result<String, BadServers> {
     servers::parse(entry).map(|mut one| one.remove(0).address)
 }
 
 impl Run {
-    /// Runs the command.
     pub async fn execute(self) -> Result<(), BenchError> {
         let options = Options { n: self.n, r: self.r, w: self.w, ..Options::default() };
         let data = Data { keys: self.keys as usize, value_bytes: self.value_bytes as usize, options };
@@ -82,7 +80,7 @@ impl Run {
             warmup: Duration::from_secs(self.warmup.into()),
             measured: Duration::from_secs(self.seconds.into()),
         };
-        let driver = Driver::new(&self.servers, Pass::new(self.tls, None), load.clients, data).await?;
+        let driver = Driver::new(&self.servers, Credentials::new(self.tls, None), load.clients, data).await?;
         driver.load(load.clients).await?;
         let mut rows = Vec::new();
         for read_percent in self.read_percent.map_or(vec![0, 100], |mix| vec![mix]) {
@@ -93,7 +91,7 @@ impl Run {
     }
 }
 
-/// One closed loop, between two measurements of its floor if `floor`.
+/// Runs one workload. With `floor`, also measures the baseline before and after it.
 pub async fn step(
     driver: &Driver,
     load: &Load,
@@ -113,7 +111,7 @@ pub async fn step(
     Ok(row.against((before + after) / 2.0))
 }
 
-/// The floor's operations by second; for a mix, those at which the times that its reads and its writes take alone add up.
+/// The baseline's throughput. For a mixed workload, this is the weighted harmonic mean of reads and writes.
 async fn mixed_floor(load: &Load, read_percent: u8, value_bytes: u32) -> Result<f64, BenchError> {
     let reads = f64::from(read_percent) / 100.0;
     let measured = load.measured.min(Duration::from_secs(FLOOR_SECONDS_MAX));

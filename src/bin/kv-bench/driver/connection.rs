@@ -1,4 +1,4 @@
-//! One connection to a node, greeted.
+//! A native protocol connection to one node.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,26 +18,23 @@ use tokio::time::timeout;
 
 use crate::BenchError;
 
-/// How long a node may take to greet or to show something, and how long a loop waits for any answer at all.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for a handshake or a response.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What it takes to be let in; by default nothing.
+/// How to connect and authenticate. The default is plaintext and anonymous.
 #[derive(Clone, Debug, Default)]
-pub struct Pass {
-    /// Encrypted or not.
+pub struct Credentials {
     pub transport: Transport,
-    /// As which user, if not by a certificate.
+    /// `None` for an anonymous client, or one that authenticates by certificate.
     pub login: Option<Login>,
 }
 
-impl Pass {
-    /// With this file of certificates, if any.
-    pub fn new(tls: Option<PathBuf>, login: Option<Login>) -> Pass {
-        Pass { transport: Transport::new(tls.map(Tls::new), false), login }
+impl Credentials {
+    pub fn new(tls: Option<PathBuf>, login: Option<Login>) -> Credentials {
+        Credentials { transport: Transport::new(tls.map(Tls::new), false), login }
     }
 }
 
-/// A connection in the role of a client.
 #[derive(Debug)]
 pub struct Connection {
     address: String,
@@ -48,33 +45,33 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects and greets.
-    pub async fn open(address: &str, pass: &Pass) -> Result<Connection, BenchError> {
-        Connection::greet(address, pass).await.map_err(BenchError::io(format!("connect to {address}")))
+    /// Connects and completes the handshake.
+    pub async fn open(address: &str, credentials: &Credentials) -> Result<Connection, BenchError> {
+        Connection::handshake(address, credentials).await.map_err(BenchError::io(format!("connect to {address}")))
     }
 
-    async fn greet(address: &str, pass: &Pass) -> io::Result<Connection> {
+    async fn handshake(address: &str, credentials: &Credentials) -> io::Result<Connection> {
         let name = "kv-bench".into();
-        let role = match pass.login.clone() {
+        let role = match credentials.login.clone() {
             Some(login) => Role::User { name, login },
             None => Role::Client { name },
         };
-        let (welcome, stream) = dial(address, &Hello::new(None, role), PATIENCE, &pass.transport).await?;
+        let (welcome, stream) =
+            dial(address, &Hello::new(None, role), RESPONSE_TIMEOUT, &credentials.transport).await?;
         let Welcome::Accepted { frame_bytes_max, .. } = welcome else { return Err(io::ErrorKind::InvalidData.into()) };
         let reader = FrameReader::new(stream, FrameLimits::default());
         Ok(Connection { address: address.into(), reader, frame_bytes_max, frames: Vec::new(), out: BytesMut::new() })
     }
 
-    /// Sends a batch as one message.
     pub async fn send(&mut self, batch: &[ToNode]) -> io::Result<()> {
         frame::encode(batch, self.frame_bytes_max, &mut self.out);
         self.reader.get_mut().write_all_buf(&mut self.out).await?;
         self.reader.get_mut().flush().await
     }
 
-    /// Waits for answers, for up to [`PATIENCE`], and takes all that have come. `false`: the connection ended.
+    /// Waits up to [`RESPONSE_TIMEOUT`] for responses and appends all that have arrived. Returns false at end of stream.
     pub async fn receive(&mut self, answers: &mut Vec<ToClient>) -> io::Result<bool> {
-        let reading = timeout(PATIENCE, self.reader.read(&mut self.frames)).await;
+        let reading = timeout(RESPONSE_TIMEOUT, self.reader.read(&mut self.frames)).await;
         let open = reading.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         for frame in self.frames.drain(..) {
             answers.append(&mut frame::decode::<Vec<ToClient>>(&frame)?);
@@ -82,7 +79,7 @@ impl Connection {
         Ok(open)
     }
 
-    /// Asks the node to show something, on a connection that has no calls in flight.
+    /// Requests a report. The connection must have no requests in flight.
     pub async fn inspect(&mut self, what: Inspect) -> Result<Inspection, BenchError> {
         let asked = format!("ask {} for its {what:?}", self.address);
         let mut answers = Vec::new();
@@ -94,7 +91,7 @@ impl Connection {
         match exchange.await {
             Ok(ToClient::Shown { result: Ok(inspection), .. }) => Ok(*inspection),
             Ok(ToClient::Shown { result: Err(failure), .. }) => Err(BenchError::Cluster(format!("{asked}: {failure}"))),
-            Ok(other) => Err(BenchError::Cluster(format!("{asked}: it said {other:?}"))),
+            Ok(other) => Err(BenchError::Cluster(format!("{asked}: unexpected response {other:?}"))),
             Err(source) => Err(BenchError::Io { what: asked, source }),
         }
     }

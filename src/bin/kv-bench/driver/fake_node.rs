@@ -1,4 +1,4 @@
-//! A node that is only its wire: it keeps keys in a set and answers as told.
+//! A mock node for the driver's tests. It speaks the native protocol and keeps its keys in a set.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -15,12 +15,11 @@ use kv::wire::report::{Inspect, Inspection, RingReport};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
-/// How it behaves.
 #[derive(Clone, Copy, Default)]
 pub struct FakeNode {
-    /// Every so many calls one is answered with *overloaded*.
+    /// Rejects every nth request as overloaded.
     pub refuse_every: Option<u64>,
-    /// After so many calls all connections are closed at their next call.
+    /// After this many requests, closes each connection on its next request.
     pub hang_up_after: Option<u64>,
 }
 
@@ -31,7 +30,7 @@ struct State {
 }
 
 impl FakeNode {
-    /// Starts it as the only member of its ring; gives back its address.
+    /// Starts the node as the only member of its ring, and returns its address.
     pub async fn start(self) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

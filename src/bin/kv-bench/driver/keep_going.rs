@@ -1,4 +1,4 @@
-//! The closed loop of one connection: for every answer a new request, one write for all answers of a read.
+//! The closed loop of one connection: each response triggers a new request, batched into one write per read.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -11,27 +11,25 @@ use kv::core::key::Key;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::line::{Line, Met};
+use super::line::{Line, Reply};
 use crate::measure::Recorder;
 
-/// Which request comes next, and whether one does.
+/// Generates a connection's requests.
 #[derive(Debug)]
 pub enum Source {
-    /// A write of each key, once; the connections of a node share the cursor.
+    /// Writes each key once. The connections to one node share the cursor.
     Each(Rc<Cell<usize>>),
-    /// Random keys until a time.
+    /// Accesses random keys until a deadline.
     Random {
-        /// Seeded by the connection's number, so that a run can be repeated.
+        /// Seeded with the connection's number, so that runs are repeatable.
         random: SmallRng,
-        /// How many of a hundred are reads.
         read_percent: u8,
-        /// No request is sent after it.
         until: Instant,
     },
 }
 
 impl Source {
-    /// The index of a key, and whether to read it.
+    /// Returns the next key's index and whether to read it.
     fn next(&mut self, keys: usize, now: Instant) -> Option<(usize, bool)> {
         match self {
             Source::Each(cursor) => {
@@ -46,27 +44,21 @@ impl Source {
     }
 }
 
-/// One connection's loop.
 #[derive(Debug)]
 pub struct Loop {
-    /// Greeted.
     pub line: Line,
-    /// What to send.
     pub source: Source,
-    /// The keys that go to this node; at least one.
+    /// The keys routed to this node; never empty.
     pub keys: Rc<[Key]>,
-    /// What every write writes.
     pub value: Bytes,
-    /// When each request in flight was sent; a request's id is its index here.
+    /// Send time of each request in flight, indexed by request ID.
     pub sent: Vec<Instant>,
-    /// Shared by all loops.
     pub recorder: Rc<RefCell<Recorder>>,
-    /// Moves with every answer.
     pub progress: Option<ProgressBar>,
 }
 
 impl Loop {
-    /// Runs until the source is dry and all is answered, or the connection ends.
+    /// Runs until the source is exhausted and all requests are answered, or the connection closes.
     pub async fn run(mut self) {
         let mut outstanding = 0;
         if let Err(error) = self.exchange(&mut outstanding).await {
@@ -92,8 +84,8 @@ impl Loop {
             }
             let open = self.line.receive(&mut answers).await?;
             let now = Instant::now();
-            for (id, met) in answers.drain(..) {
-                let slot = self.take(id, met, now)?;
+            for (id, reply) in answers.drain(..) {
+                let slot = self.take(id, reply, now)?;
                 *outstanding -= 1;
                 free.push(slot);
             }
@@ -103,13 +95,13 @@ impl Loop {
         }
     }
 
-    /// Records an answer; gives back the slot of its request.
-    fn take(&self, id: u64, met: Met, now: Instant) -> io::Result<usize> {
+    /// Records a response and returns its request's slot.
+    fn take(&self, id: u64, reply: Reply, now: Instant) -> io::Result<usize> {
         let slot = id as usize;
-        let sent = *self.sent.get(slot).ok_or_else(|| io::Error::other(format!("an answer to call {id}")))?;
+        let sent = *self.sent.get(slot).ok_or_else(|| io::Error::other(format!("response to unknown request {id}")))?;
         let mut recorder = self.recorder.borrow_mut();
-        match met {
-            Ok(()) => recorder.met(sent, now),
+        match reply {
+            Ok(()) => recorder.succeeded(sent, now),
             Err(kind) => recorder.failed(&kind, 1),
         }
         if let Some(progress) = &self.progress {

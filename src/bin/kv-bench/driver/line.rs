@@ -1,4 +1,4 @@
-//! One connection of a loop: the same reads and writes, whatever interface carries them.
+//! A benchmark connection that sends the same reads and writes over any supported protocol.
 
 use std::borrow::Cow;
 use std::{fmt, io};
@@ -10,28 +10,24 @@ use kv::core::request::{Answer, Failure, Operation, Options, Request};
 use kv::wire::message::{ToClient, ToNode};
 use serde::Serialize;
 
-use super::connection::{Connection, Pass};
+use super::connection::{Connection, Credentials};
 use super::text::{self, TextLine};
 use crate::BenchError;
 
-/// What a node is spoken to in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Interface {
-    /// As the client library does.
     Native,
-    /// As Redis's clients do.
     Resp,
-    /// As Riak's clients do.
     Http,
-    /// Redis's protocol, where a write is answered once a second server has it (`WAIT 1`).
+    /// RESP with `WAIT 1`, so that a write completes once a second server has it.
     RedisWait,
-    /// The JSON that etcd takes over HTTP.
+    /// etcd's JSON gateway.
     Etcd,
 }
 
 impl Interface {
-    /// Those of KV; native frames, which the others are held against, come first.
+    /// KV's protocols. The native one comes first because the others are compared with it.
     pub const ALL: [Interface; 3] = [Interface::Native, Interface::Resp, Interface::Http];
 }
 
@@ -47,34 +43,34 @@ impl fmt::Display for Interface {
     }
 }
 
-/// What came of a request: a failure in a word or two, if it was not met.
-pub type Met = Result<(), Cow<'static, str>>;
+/// Success, or a short error kind.
+pub type Reply = Result<(), Cow<'static, str>>;
 
-/// A connection.
 #[derive(Debug)]
 pub enum Line {
-    /// In native frames.
     Native(Box<NativeLine>),
-    /// In text.
     Text(Box<TextLine>),
 }
 
-/// One in native frames, and what waits to be sent on it.
 #[derive(Debug)]
 pub struct NativeLine {
     connection: Connection,
-    /// The quorums of every request.
     options: Options,
     calls: Vec<ToNode>,
     answers: Vec<ToClient>,
 }
 
 impl Line {
-    /// Connects. Only native frames carry `options`; by the others every request is as sure as its bucket says.
-    pub async fn open(interface: Interface, address: &str, pass: &Pass, options: Options) -> Result<Line, BenchError> {
+    /// Connects. Only the native protocol sends `options`; the others use the bucket's quorums.
+    pub async fn open(
+        interface: Interface,
+        address: &str,
+        credentials: &Credentials,
+        options: Options,
+    ) -> Result<Line, BenchError> {
         let dialect = match interface {
             Interface::Native => {
-                let connection = Connection::open(address, pass).await?;
+                let connection = Connection::open(address, credentials).await?;
                 let native = NativeLine { connection, options, calls: vec![], answers: vec![] };
                 return Ok(Line::Native(Box::new(native)));
             }
@@ -83,10 +79,10 @@ impl Line {
             Interface::RedisWait => text::REDIS_WAIT,
             Interface::Etcd => text::ETCD,
         };
-        TextLine::open(dialect, address, pass).await.map(|line| Line::Text(Box::new(line)))
+        TextLine::open(dialect, address, credentials).await.map(|line| Line::Text(Box::new(line)))
     }
 
-    /// Puts a request under a number that is not in use: a write of `value`, or a read.
+    /// Queues a write of `value`, or a read if there is none. `id` must not be in flight.
     pub fn ask(&mut self, id: u64, key: &Key, value: Option<&Bytes>) {
         match self {
             Line::Native(native) => native.calls.push(call(id, key.clone(), value, &native.options)),
@@ -94,7 +90,7 @@ impl Line {
         }
     }
 
-    /// Sends what was put, at once.
+    /// Sends the queued requests in one batch.
     pub async fn send(&mut self) -> io::Result<()> {
         match self {
             Line::Native(native) if native.calls.is_empty() => Ok(()),
@@ -107,18 +103,18 @@ impl Line {
         }
     }
 
-    /// Waits for answers, and takes all that have come. `false`: the connection ended.
-    pub async fn receive(&mut self, met: &mut Vec<(u64, Met)>) -> io::Result<bool> {
+    /// Waits for responses and appends all that have arrived. Returns false at end of stream.
+    pub async fn receive(&mut self, replies: &mut Vec<(u64, Reply)>) -> io::Result<bool> {
         let native = match self {
             Line::Native(native) => native,
-            Line::Text(text) => return text.receive(met).await,
+            Line::Text(text) => return text.receive(replies).await,
         };
         let is_open = native.connection.receive(&mut native.answers).await?;
         for answer in native.answers.drain(..) {
             let ToClient::Answer { id, result, .. } = answer else {
-                return Err(io::Error::other(format!("the node said {answer:?}")));
+                return Err(io::Error::other(format!("unexpected response {answer:?}")));
             };
-            met.push((id, judge(result)));
+            replies.push((id, classify(result)));
         }
         Ok(is_open)
     }
@@ -135,7 +131,7 @@ fn call(id: u64, key: Key, value: Option<&Bytes>, options: &Options) -> ToNode {
     ToNode::Call { id, epoch: None, request: Request { operation, options: options.clone() } }
 }
 
-fn judge(result: Result<Answer, Failure>) -> Met {
+fn classify(result: Result<Answer, Failure>) -> Reply {
     match result {
         Ok(Answer::Read { values, .. }) if values.is_empty() => Err("not found".into()),
         Ok(_) => Ok(()),
@@ -146,7 +142,7 @@ fn judge(result: Result<Answer, Failure>) -> Met {
     }
 }
 
-/// A failure in a word or two.
+/// The error kind under which reports count a failure.
 pub fn kind(failure: &Failure) -> &'static str {
     match failure {
         Failure::Invalid(_) => "invalid",
@@ -155,7 +151,7 @@ pub fn kind(failure: &Failure) -> &'static str {
         Failure::TooMany { .. } => "too many siblings or context entries",
         Failure::Outdated { .. } => "outdated",
         Failure::Siblings { .. } => "siblings",
-        Failure::QuorumNotMet { .. } => "quorum not met",
+        Failure::QuorumNotMet { .. } => "quorum not replies",
         Failure::RingMayBeStale { .. } => "ring may be stale",
         Failure::Timeout { .. } => "timeout",
         Failure::OutcomeUnknown(_) => "outcome unknown",

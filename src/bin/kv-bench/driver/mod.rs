@@ -1,11 +1,10 @@
-//! A closed loop against a cluster, speaking the wire protocol itself.
+//! A closed-loop load generator that speaks the native, Redis and HTTP protocols directly.
 //!
-//! Not through the client library: the loop shares its cores with the nodes that it measures, and what a library does for its callers
-//! would be counted as the cluster's time. Like a good client it learns the ring and sends each key to an owner;
-//! unlike one it retries nothing, so that an error is seen as what it is. It can ask the same in text, as Redis's and Riak's clients do.
+//! It bypasses the client library, whose CPU cost would be taken from the nodes that share its cores. It routes each
+//! key to a primary, as the library does, but never retries, so every error is reported.
 //!
-//! Connections are spread over the nodes round robin. Every key goes to one and the same node throughout, one of its owners that
-//! has a connection, so that blind writes never become siblings.
+//! Connections are assigned to nodes round robin. Each key always goes to the same node, so that writes without a
+//! context never become siblings.
 
 mod connection;
 #[cfg(test)]
@@ -33,62 +32,63 @@ use crate::measure::{Load, Measured, Recorder};
 use connection::Connection;
 use keep_going::{Loop, Source};
 
-pub use connection::Pass;
+pub use connection::Credentials;
 pub use line::{Interface, Line, kind};
 
-/// Requests in flight on each connection while the keys are loaded.
+/// Requests in flight per connection during the initial load.
 const LOAD_IN_FLIGHT: usize = 16;
 
-/// What is read and written.
+/// The data set and the request options.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Data {
-    /// How many keys.
     pub keys: usize,
-    /// Bytes of each value.
     pub value_bytes: usize,
-    /// With which quorums.
     pub options: Options,
 }
 
-/// A cluster, and what is sent to which of its nodes.
+/// The target nodes and the keys routed to each.
 #[derive(Debug)]
 pub struct Driver {
-    /// The nodes that get connections.
     nodes: Vec<Node>,
     interface: Interface,
-    pass: Pass,
+    credentials: Credentials,
     data: Data,
 }
 
 #[derive(Debug)]
 struct Node {
     address: String,
-    /// The keys that go there.
     keys: Rc<[Key]>,
 }
 
 impl Driver {
-    /// Learns the ring from the first of `servers` that answers, and plans for `clients` connections.
-    pub async fn new(servers: &[String], pass: Pass, clients: usize, data: Data) -> Result<Driver, BenchError> {
-        let report = learn(servers, &pass).await?;
+    /// Fetches the ring from the first of `servers` that answers, and routes the keys over `clients` connections.
+    pub async fn new(
+        servers: &[String],
+        credentials: Credentials,
+        clients: usize,
+        data: Data,
+    ) -> Result<Driver, BenchError> {
+        let report = fetch_ring(servers, &credentials).await?;
         let n = data.options.n.unwrap_or(report.ring.replication);
         let keys = (0..data.keys).map(name);
-        Ok(Driver { nodes: route(&report.ring, n, clients, keys), interface: Interface::Native, pass, data })
+        Ok(Driver { nodes: route(&report.ring, n, clients, keys), interface: Interface::Native, credentials, data })
     }
 
-    /// For servers of another kind, which all have every key.
+    /// Creates a driver for another system, in which every server has every key.
     pub fn to(interface: Interface, servers: &[String], data: Data) -> Driver {
         let keys: Vec<Key> = (0..data.keys).map(name).collect();
         let share = |i: usize| keys.iter().skip(i).step_by(servers.len()).cloned().collect::<Vec<_>>();
         let nodes = servers.iter().enumerate();
         let nodes = nodes.map(|(i, address)| Node { address: address.clone(), keys: share(i).into() }).collect();
-        Driver { nodes, interface, pass: Pass::default(), data }
+        Driver { nodes, interface, credentials: Credentials::default(), data }
     }
 
-    /// The same requests to the same nodes by another interface, for which each node has another address. Its options are the buckets'.
+    /// Copies this driver for another protocol. `address` maps a node's native address to its address for that
+    /// protocol.
     pub fn through(&self, interface: Interface, address: impl Fn(&str) -> String) -> Driver {
         let nodes = self.nodes.iter().map(|node| Node { address: address(&node.address), keys: node.keys.clone() });
-        Driver { nodes: nodes.collect(), interface, pass: self.pass.clone(), data: self.data.clone() }
+        Driver { nodes: nodes.collect(), interface, credentials: self.credentials.clone(), data: self.data.clone() }
     }
 
     /// Writes every key once, with a progress bar on standard error.
@@ -106,7 +106,7 @@ impl Driver {
         }
     }
 
-    /// Runs a closed loop; `read_percent` of its requests are reads of random keys, the others writes.
+    /// Runs a closed loop over random keys, with `read_percent` reads and the rest writes.
     pub async fn run(&self, load: &Load, read_percent: u8) -> Result<Measured, BenchError> {
         let recorder = Recorder::new(load);
         let until = recorder.closes_at();
@@ -131,7 +131,7 @@ impl Driver {
         for i in 0..load.clients {
             let node = i % self.nodes.len();
             let Node { address, keys } = &self.nodes[node];
-            let line = Line::open(self.interface, address, &self.pass, self.data.options.clone()).await?;
+            let line = Line::open(self.interface, address, &self.credentials, self.data.options.clone()).await?;
             loops.push(Loop {
                 source: source(node, i),
                 keys: keys.clone(),
@@ -150,39 +150,38 @@ impl Driver {
     }
 }
 
-/// The name of a key.
 fn name(number: usize) -> Key {
     Key::bare(format!("bench-{number:010}"))
 }
 
-/// Whether every one of `servers` sees all others up; if not, why.
-pub async fn check_ready(servers: &[String], pass: &Pass) -> Result<(), BenchError> {
+/// Checks that every server sees all the others as up.
+pub async fn check_ready(servers: &[String], credentials: &Credentials) -> Result<(), BenchError> {
     for server in servers {
-        let peers = status(server, pass).await?.peers;
+        let peers = status(server, credentials).await?.peers;
         if peers.len() + 1 < servers.len() || peers.iter().any(|p| !p.up) {
-            return Err(BenchError::Cluster(format!("{server} does not see all its peers")));
+            return Err(BenchError::Cluster(format!("{server} is not connected to all its peers")));
         }
     }
     Ok(())
 }
 
-async fn status(server: &str, pass: &Pass) -> Result<StatusReport, BenchError> {
-    match Connection::open(server, pass).await?.inspect(Inspect::Status).await? {
+async fn status(server: &str, credentials: &Credentials) -> Result<StatusReport, BenchError> {
+    match Connection::open(server, credentials).await?.inspect(Inspect::Status).await? {
         Inspection::Status(report) => Ok(report),
-        _ => Err(BenchError::Cluster(format!("{server} showed something else than its status"))),
+        _ => Err(BenchError::Cluster(format!("unexpected response from {server} to a status request"))),
     }
 }
 
-async fn learn(servers: &[String], pass: &Pass) -> Result<RingReport, BenchError> {
+async fn fetch_ring(servers: &[String], credentials: &Credentials) -> Result<RingReport, BenchError> {
     let mut failed = Vec::new();
     for server in servers {
-        let shown = match Connection::open(server, pass).await {
+        let shown = match Connection::open(server, credentials).await {
             Ok(mut connection) => connection.inspect(Inspect::Ring).await,
             Err(error) => Err(error),
         };
         match shown {
             Ok(Inspection::Ring(report)) => return Ok(report),
-            Ok(_) => failed.push(format!("{server} showed something else than the ring")),
+            Ok(_) => failed.push(format!("unexpected response from {server} to a ring request")),
             Err(error) => failed.push(error.to_string()),
         }
     }
@@ -197,7 +196,7 @@ fn route(ring: &Ring, n: u8, clients: usize, keys: impl Iterator<Item = Key>) ->
         let partition = ring.partition_of(&key);
         let owners: Vec<usize> =
             (0..connected.len()).filter(|&c| ring.owns(connected[c].store, partition, n)).collect();
-        // A key none of whose owners has a connection is forwarded by whichever node gets it.
+        // If none of the key's primaries has a connection, the receiving node forwards the request.
         let node = if owners.is_empty() { i % connected.len() } else { owners[i % owners.len()] };
         routed[node].push(key);
     }
@@ -219,7 +218,7 @@ mod tests {
 
     async fn measure(node: FakeNode, read_percent: u8, loaded: bool) -> Measured {
         let server = [node.start().await];
-        let driver = Driver::new(&server, Pass::default(), LOAD.clients, data(100)).await.unwrap();
+        let driver = Driver::new(&server, Credentials::default(), LOAD.clients, data(100)).await.unwrap();
         if loaded {
             driver.load(LOAD.clients).await.unwrap();
         }
@@ -248,15 +247,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_connection_is_told() {
+    async fn a_lost_connection_is_reported() {
         let node = FakeNode { hang_up_after: Some(40), ..FakeNode::default() };
         let measured = measure(node, 0, false).await;
         assert!(measured.errors["connection lost"] > 0, "{measured:?}");
     }
 
     #[tokio::test]
-    async fn nobody_there_is_an_error_that_names_the_server() {
-        let error = Driver::new(&["127.0.0.1:1".into()], Pass::default(), 1, data(1)).await.unwrap_err();
+    async fn a_connection_error_names_the_server() {
+        let error = Driver::new(&["127.0.0.1:1".into()], Credentials::default(), 1, data(1)).await.unwrap_err();
         assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
     }
 }

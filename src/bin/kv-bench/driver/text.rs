@@ -1,4 +1,4 @@
-//! A connection in text, as a Redis client has it, or an HTTP one. Answers come in the order of the requests.
+//! Pipelined RESP and HTTP connections. Responses arrive in request order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,25 +12,24 @@ use kv::wire::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::connection::{PATIENCE, Pass};
-use super::line::Met;
+use super::connection::{Credentials, RESPONSE_TIMEOUT};
+use super::line::Reply;
 use crate::BenchError;
 
-/// How much is read at once.
 const READ_CHUNK: usize = 64 << 10;
 const LINE_END: &[u8] = b"\r\n";
 const HEAD_END: &[u8] = b"\r\n\r\n";
 
-/// How requests are written and answers read.
+/// Encodes requests and parses responses for one protocol.
 #[derive(Clone, Copy, Debug)]
 pub struct Dialect {
-    /// Appends a write of a value under a name, or a read, with these headers if it has any.
+    /// Appends a request, given the key, the value of a write, and extra HTTP headers.
     ask: fn(&mut BytesMut, &[u8], Option<&[u8]>, &str),
-    /// Whether a user is named once, by `AUTH`; otherwise by a header of each request.
+    /// Whether to authenticate once with `AUTH` instead of with a header on each request.
     has_auth: bool,
-    /// Takes an answer off the front, if it is there whole.
-    answer: fn(&mut BytesMut) -> io::Result<Option<Met>>,
-    /// What follows the writes that are sent together: only its answer says that they are done.
+    /// Removes and returns the first response, if it is complete.
+    answer: fn(&mut BytesMut) -> io::Result<Option<Reply>>,
+    /// A command sent after each batch of writes. The writes complete when it is answered.
     confirm: Option<&'static [u8]>,
 }
 
@@ -43,30 +42,29 @@ pub const HTTP: Dialect = Dialect { ask: ask_http, has_auth: false, answer: answ
 /// `/v3/kv/put` and `/v3/kv/range`.
 pub const ETCD: Dialect = Dialect { ask: ask_etcd, ..HTTP };
 
-/// Stands for a confirmation among the requests.
+/// Request ID of a confirmation command.
 const CONFIRMATION: u64 = u64::MAX;
 
-/// One connection.
 #[derive(Debug)]
 pub struct TextLine {
     dialect: Dialect,
     stream: Stream,
     headers: String,
-    /// The numbers of the requests that are not answered yet, and whether each is a write.
+    /// ID of each unanswered request, and whether it is a write.
     asked: VecDeque<(u64, bool)>,
-    /// Writes since the last confirmation was asked for.
+    /// Whether a write was queued since the last confirmation command.
     has_written: bool,
-    /// Writes that were answered, and not confirmed yet.
-    unconfirmed: Vec<(u64, Met)>,
+    /// Writes that are answered but not yet confirmed.
+    unconfirmed: Vec<(u64, Reply)>,
     input: BytesMut,
     output: BytesMut,
 }
 
 impl TextLine {
-    /// Connects.
-    pub async fn open(dialect: Dialect, address: &str, pass: &Pass) -> Result<TextLine, BenchError> {
-        let connect = pass.transport.connect(address, None);
-        let connected = timeout(PATIENCE, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    pub async fn open(dialect: Dialect, address: &str, credentials: &Credentials) -> Result<TextLine, BenchError> {
+        let connect = credentials.transport.connect(address, None);
+        let connected =
+            timeout(RESPONSE_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = connected.map_err(BenchError::io(format!("connect to {address}")))?;
         let mut line = TextLine {
             dialect,
@@ -78,7 +76,7 @@ impl TextLine {
             input: BytesMut::new(),
             output: BytesMut::new(),
         };
-        if let Some(login) = &pass.login {
+        if let Some(login) = &credentials.login {
             line.log_in(login).await.map_err(BenchError::io(format!("log in at {address}")))?;
         }
         Ok(line)
@@ -92,19 +90,17 @@ impl TextLine {
         self.output.put_slice(format!("AUTH {user} {}\r\n", secret.0).as_bytes());
         self.asked.push_back((0, false));
         self.send().await?;
-        let mut met = vec![];
-        while met.is_empty() && self.receive(&mut met).await? {}
-        met.pop().ok_or(io::ErrorKind::UnexpectedEof)?.1.map_err(io::Error::other)
+        let mut parsed = vec![];
+        while parsed.is_empty() && self.receive(&mut parsed).await? {}
+        parsed.pop().ok_or(io::ErrorKind::UnexpectedEof)?.1.map_err(io::Error::other)
     }
 
-    /// Puts a request.
     pub fn ask(&mut self, id: u64, key: &Key, value: Option<&Bytes>) {
         self.asked.push_back((id, value.is_some()));
         self.has_written |= value.is_some();
         (self.dialect.ask)(&mut self.output, &key.name, value.map(|value| &value[..]), &self.headers);
     }
 
-    /// Sends what was put.
     pub async fn send(&mut self) -> io::Result<()> {
         if let Some(confirm) = self.dialect.confirm.filter(|_| std::mem::take(&mut self.has_written)) {
             self.asked.push_back((CONFIRMATION, false));
@@ -114,16 +110,16 @@ impl TextLine {
         self.stream.flush().await
     }
 
-    /// Waits for answers, and takes all that have come whole. `false`: the connection ended.
-    pub async fn receive(&mut self, met: &mut Vec<(u64, Met)>) -> io::Result<bool> {
+    /// Waits for responses and appends all complete ones. Returns false at end of stream.
+    pub async fn receive(&mut self, parsed: &mut Vec<(u64, Reply)>) -> io::Result<bool> {
         self.input.reserve(READ_CHUNK);
-        let reading = timeout(PATIENCE, self.stream.read_buf(&mut self.input)).await;
+        let reading = timeout(RESPONSE_TIMEOUT, self.stream.read_buf(&mut self.input)).await;
         let read = reading.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         while let Some(answer) = (self.dialect.answer)(&mut self.input)? {
-            match self.asked.pop_front().ok_or_else(|| io::Error::other("an answer to nothing"))? {
-                (CONFIRMATION, _) => met.append(&mut self.unconfirmed),
+            match self.asked.pop_front().ok_or_else(|| io::Error::other("response without a request"))? {
+                (CONFIRMATION, _) => parsed.append(&mut self.unconfirmed),
                 (id, true) if self.dialect.confirm.is_some() => self.unconfirmed.push((id, answer)),
-                (id, _) => met.push((id, answer)),
+                (id, _) => parsed.push((id, answer)),
             }
         }
         Ok(read > 0)
@@ -143,24 +139,24 @@ fn ask_resp(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, _: &str) {
     }
 }
 
-fn answer_resp(input: &mut BytesMut) -> io::Result<Option<Met>> {
+fn answer_resp(input: &mut BytesMut) -> io::Result<Option<Reply>> {
     let Some(end) = find(input, LINE_END) else { return Ok(None) };
     let line = String::from_utf8_lossy(&input[..end]).into_owned();
-    let (mut length, mut met) = (end + LINE_END.len(), Ok(()));
+    let (mut length, mut parsed) = (end + LINE_END.len(), Ok(()));
     if line == "$-1" {
-        met = Err("not found".into());
+        parsed = Err("not found".into());
     } else if let Some(bytes) = line.strip_prefix('$') {
         length += number(bytes)? + LINE_END.len();
     } else if let Some(error) = line.strip_prefix('-') {
         log::debug!("{error}");
-        met = Err(error.split(' ').next().unwrap_or_default().to_string().into());
+        parsed = Err(error.split(' ').next().unwrap_or_default().to_string().into());
     }
-    Ok(take(input, length).then_some(met))
+    Ok(take(input, length).then_some(parsed))
 }
 
 fn ask_http(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, headers: &str) {
     let method = if value.is_some() { "PUT" } else { "GET" };
-    // The names of a benchmark's keys need no escapes.
+    // Benchmark keys need no escaping.
     out.put_slice(format!("{method} /buckets/default/keys/").as_bytes());
     out.put_slice(name);
     out.put_slice(b" HTTP/1.1\r\nHost: kv\r\n");
@@ -183,17 +179,17 @@ fn ask_etcd(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, _: &str) {
     out.put_slice(body.as_bytes());
 }
 
-fn answer_http(input: &mut BytesMut) -> io::Result<Option<Met>> {
+fn answer_http(input: &mut BytesMut) -> io::Result<Option<Reply>> {
     let Some(end) = find(input, HEAD_END) else { return Ok(None) };
     let head = String::from_utf8_lossy(&input[..end]).to_ascii_lowercase();
     let status = head.split(' ').nth(1).unwrap_or_default();
     let body = head.lines().find_map(|line| line.strip_prefix("content-length:")).map_or(Ok(0), number)?;
-    let met = match status {
+    let parsed = match status {
         "200" | "204" => Ok(()),
         "404" => Err("not found".into()),
         other => Err(format!("status {other}").into()),
     };
-    Ok(take(input, end + HEAD_END.len() + body).then_some(met))
+    Ok(take(input, end + HEAD_END.len() + body).then_some(parsed))
 }
 
 fn find(input: &[u8], end: &[u8]) -> Option<usize> {
@@ -204,7 +200,7 @@ fn number(text: &str) -> io::Result<usize> {
     text.trim().parse().map_err(io::Error::other)
 }
 
-/// Drops the first so many bytes, if they are there.
+/// Consumes `length` bytes if that many are buffered.
 fn take(input: &mut BytesMut, length: usize) -> bool {
     let is_whole = input.len() >= length;
     if is_whole {
@@ -223,23 +219,23 @@ mod tests {
         String::from_utf8(out.into()).unwrap()
     }
 
-    /// What is read off a stream that comes byte by byte.
-    fn answers(dialect: Dialect, stream: &str) -> Vec<Met> {
-        let (mut input, mut met) = (BytesMut::new(), vec![]);
+    /// Parses a stream delivered one byte at a time.
+    fn answers(dialect: Dialect, stream: &str) -> Vec<Reply> {
+        let (mut input, mut parsed) = (BytesMut::new(), vec![]);
         for byte in stream.bytes() {
             input.put_u8(byte);
-            met.extend((dialect.answer)(&mut input).unwrap());
+            parsed.extend((dialect.answer)(&mut input).unwrap());
         }
         assert!(input.is_empty());
-        met
+        parsed
     }
 
     #[test]
     fn redis() {
         assert_eq!(asked(RESP, None), "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
         assert_eq!(asked(RESP, Some(b"v v")), "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$3\r\nv v\r\n");
-        let met = answers(RESP, "+OK\r\n$2\r\n\r\n\r\n$-1\r\n-NOREPLICAS only 1\r\n");
-        assert_eq!(met, [Ok(()), Ok(()), Err("not found".into()), Err("NOREPLICAS".into())]);
+        let parsed = answers(RESP, "+OK\r\n$2\r\n\r\n\r\n$-1\r\n-NOREPLICAS only 1\r\n");
+        assert_eq!(parsed, [Ok(()), Ok(()), Err("not found".into()), Err("NOREPLICAS".into())]);
     }
 
     #[test]
@@ -254,7 +250,7 @@ mod tests {
         assert!(asked(HTTP, Some(b"vv")).ends_with("Content-Length: 2\r\n\r\nvv"));
         let stream = "HTTP/1.1 204 No Content\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc\
                       HTTP/1.1 404 Not Found\r\n\r\nHTTP/1.1 503 Busy\r\ncontent-length: 1\r\n\r\n\n";
-        let met = answers(HTTP, stream);
-        assert_eq!(met, [Ok(()), Ok(()), Err("not found".into()), Err("status 503".into())]);
+        let parsed = answers(HTTP, stream);
+        assert_eq!(parsed, [Ok(()), Ok(()), Err("not found".into()), Err("status 503".into())]);
     }
 }

@@ -1,11 +1,9 @@
-//! `kv-bench exchange`: what it costs two owners to find out that they hold the same, or where not.
+//! `kv-bench exchange`: the cost of anti-entropy between two replicas.
 //!
-//! Two nodes in this process own everything together. One is stopped, some keys are written, it comes back, and the other compares all
-//! partitions with it: the time and the bytes of that are measured, for none, one, some and many keys that differ. Nodes do nothing of
-//! that by themselves here, and hints are not left.
+//! Two in-process nodes replicate all partitions, with automatic anti-entropy and hints disabled. For each measurement,
+//! one node is stopped while some keys are written. After it restarts, the other compares all partitions with it.
 //!
-//! The trees by which they compare cost something at each write. How much is measured as well: the CPU of the nodes for a put, and what the
-//! entering of one write into a tree takes, on each of the two owners.
+//! The benchmark also compares the cost of a Merkle tree update with the total CPU time of a put.
 
 mod tree;
 
@@ -21,47 +19,42 @@ use kv::wire::report::{Inspect, Inspection, RepairReport};
 
 use crate::BenchError;
 
-/// Keys written with one call.
-const AT_ONCE: u32 = 500;
-/// How often it is asked whether it is over.
-const LOOK: Duration = Duration::from_millis(20);
-const COMPARES: NodeId = NodeId(1);
-const MISSES: NodeId = NodeId(2);
+const BATCH_KEYS: u32 = 500;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const REPAIRING_NODE: NodeId = NodeId(1);
+const STALE_NODE: NodeId = NodeId(2);
 
-/// `kv-bench exchange`.
 #[derive(Args)]
 pub struct Exchange {
-    /// Keys that both hold.
+    /// Number of keys on both replicas
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
-    /// Of these, how many differ; one measurement for each.
+    /// Numbers of differing keys, one measurement for each
     #[arg(long, value_delimiter = ',', default_value = "0,1,100,10000")]
     different: Vec<u32>,
-    /// Bytes of a value.
+    /// Value size in bytes
     #[arg(long, default_value_t = 100)]
     value_bytes: u32,
 }
 
-/// What one comparison came to.
 struct Compared {
     different: u32,
     run: RepairReport,
-    /// Of sums, versions and objects.
+    /// Hashes, versions and objects transferred.
     bytes: u64,
     took: Duration,
 }
 
 impl Exchange {
-    /// Runs the command.
     pub async fn execute(self) -> Result<(), BenchError> {
         let builder = Cluster::builder().nodes(2).sync(SyncPolicy::Never).configure(|config| {
             let repair = &mut config.node.anti_entropy;
             (repair.enabled, repair.bytes_per_s_max, repair.keys_per_s_max) = (false, 1 << 40, 1 << 40);
         });
-        let mut cluster = builder.start().await.map_err(started)?;
-        let client = cluster.client().await.map_err(started)?;
+        let mut cluster = builder.start().await.map_err(cluster_error)?;
+        let client = cluster.client().await.map_err(cluster_error)?;
         self.write(&client, 0..self.keys, 2, "loading").await?;
-        // Without trees so far.
+        // The Merkle trees are not built yet, so this excludes their cost.
         let cpu = self.put_cpu(&client).await?;
         compare(&client).await?;
 
@@ -74,26 +67,26 @@ impl Exchange {
             let (moved, each) = (run.received + run.sent, bytes / run.pairs.max(1));
             println!("{different:>10} {:>10} {moved:>10} {bytes:>14} {each:>14} {:>10.1?}", run.pairs, took);
         }
-        let entering = tree::entering(self.value_bytes as usize);
-        let share = 100.0 * 2.0 * entering.as_secs_f64() / cpu.as_secs_f64();
+        let tree_update = tree::update_time(self.value_bytes as usize);
+        let share = 100.0 * 2.0 * tree_update.as_secs_f64() / cpu.as_secs_f64();
         println!(
-            "\na put costs both nodes {cpu:.1?} of CPU together; entering it into a tree takes {entering:.2?} on each: {share:.1} %"
+            "\nCPU time per put: {cpu:.1?} on both nodes together; Merkle tree update: {tree_update:.2?} on each ({share:.1} %)"
         );
         Ok(())
     }
 
-    /// Writes keys while one node is away, and has the other one compare.
+    /// Writes keys while one node is stopped, then measures the repair.
     async fn diverge(&self, cluster: &mut Cluster, client: &Client, different: u32) -> Result<Compared, BenchError> {
-        cluster.stop(MISSES).await.map_err(started)?;
-        let apart = self.keys / different.max(1);
-        self.write(client, (0..different.min(self.keys)).map(|i| i * apart), 1, "diverging").await?;
-        cluster.restart(MISSES).await.map_err(started)?;
+        cluster.stop(STALE_NODE).await.map_err(cluster_error)?;
+        let stride = self.keys / different.max(1);
+        self.write(client, (0..different.min(self.keys)).map(|i| i * stride), 1, "diverging").await?;
+        cluster.restart(STALE_NODE).await.map_err(cluster_error)?;
         let before = counter(client, "exchange_bytes").await?;
         let began = Instant::now();
         let run = compare(client).await?;
         let (took, bytes) = (began.elapsed(), counter(client, "exchange_bytes").await? - before);
         if run.sent != u64::from(different.min(self.keys)) {
-            return Err(BenchError::Cluster(format!("{different} keys should have been sent: {run:?}")));
+            return Err(BenchError::Cluster(format!("expected the repair to send {different} keys: {run:?}")));
         }
         Ok(Compared { different, run, bytes, took })
     }
@@ -109,10 +102,10 @@ impl Exchange {
         let progress = ProgressBar::new(keys.len() as u64).with_style(style.expect("a constant template is valid"));
         let (value, keys) = (vec![b'v'; self.value_bytes as usize], keys.collect::<Vec<u32>>());
         progress.set_message(what);
-        for some in keys.chunks(AT_ONCE as usize) {
+        for some in keys.chunks(BATCH_KEYS as usize) {
             let puts = some.iter().map(|key| Put::new(format!("key{key:08}"), value.clone()).w(w as u8).sloppy(false));
             for written in client.multi_put(puts).await {
-                written.map_err(asked("a key could not be written"))?;
+                written.map_err(context("write a key"))?;
             }
             progress.inc(some.len() as u64);
         }
@@ -120,7 +113,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// CPU that the nodes spend on one put.
+    /// CPU time of both nodes per put.
     async fn put_cpu(&self, client: &Client) -> Result<Duration, BenchError> {
         let puts = self.keys.min(100_000);
         let before = tree::nodes_cpu();
@@ -129,14 +122,14 @@ impl Exchange {
     }
 }
 
-/// Has one node compare everything with the other.
+/// Runs a full repair and waits for it to finish.
 async fn compare(client: &Client) -> Result<RepairReport, BenchError> {
     let mut before = None;
     loop {
         let Inspection::AntiEntropy(report) = inspect(client, Inspect::AntiEntropy).await? else {
-            return Err(strange());
+            return Err(unexpected_report());
         };
-        // The other one may not be reached again yet.
+        // The restarted node may not be reachable yet.
         let number = report.run.as_ref().map_or(0, |run| run.number);
         match (before, report.run) {
             (None, _) => {
@@ -144,29 +137,33 @@ async fn compare(client: &Client) -> Result<RepairReport, BenchError> {
                 inspect(client, Inspect::Repair { bucket: None, all: true }).await?;
             }
             (Some(before), Some(run)) if run.number > before && run.is_over => return Ok(run),
-            _ => tokio::time::sleep(LOOK).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 async fn inspect(client: &Client, what: Inspect) -> Result<Inspection, BenchError> {
-    client.inspect(COMPARES, what).await.map_err(asked("the node that compares"))
+    client.inspect(REPAIRING_NODE, what).await.map_err(context("query the repairing node"))
 }
 
 async fn counter(client: &Client, name: &str) -> Result<u64, BenchError> {
-    let Inspection::Stats(stats) = inspect(client, Inspect::Stats).await? else { return Err(strange()) };
-    stats.counters.into_iter().find(|(counter, _)| counter == name).map(|(_, value)| value).ok_or_else(strange)
+    let Inspection::Stats(stats) = inspect(client, Inspect::Stats).await? else { return Err(unexpected_report()) };
+    stats
+        .counters
+        .into_iter()
+        .find(|(counter, _)| counter == name)
+        .map(|(_, value)| value)
+        .ok_or_else(unexpected_report)
 }
 
-fn started(error: ClusterError) -> BenchError {
+fn cluster_error(error: ClusterError) -> BenchError {
     BenchError::Cluster(error.to_string())
 }
 
-/// Names what was asked.
-fn asked(what: &'static str) -> impl FnOnce(ClientError) -> BenchError {
+fn context(what: &'static str) -> impl FnOnce(ClientError) -> BenchError {
     move |error| BenchError::Cluster(format!("{what}: {error}"))
 }
 
-fn strange() -> BenchError {
-    BenchError::Cluster("the node showed another report than was asked for".into())
+fn unexpected_report() -> BenchError {
+    BenchError::Cluster("unexpected report from the node".into())
 }

@@ -1,4 +1,4 @@
-//! What a tree costs a write.
+//! The cost of a Merkle tree update.
 
 use std::fs;
 use std::hint::black_box;
@@ -11,13 +11,12 @@ use kv::core::merkle::{Leaves, leaf_count};
 use kv::core::ring::PARTITIONS_DEFAULT;
 use kv::core::version::{Actor, Dot, Object, Payload, Record, Sibling};
 
-/// Writes that are entered.
 const WRITES: u32 = 200_000;
-/// Of the clock in which the system counts a process's time.
+/// The unit of CPU time in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What it takes to enter a write in place of the one before it, as a store does for each that has become durable.
-pub fn entering(value_bytes: usize) -> Duration {
+/// Time to replace a key's version in the tree, which a replica does for every durable write.
+pub fn update_time(value_bytes: usize) -> Duration {
     let (before, after) = (record(1, value_bytes), record(2, value_bytes));
     let mut leaves = Leaves::new(leaf_count(PARTITIONS_DEFAULT));
     let keys: Vec<Bytes> = (0..1000).map(|i| Key::bare(format!("key{i:08}")).stored(Partition(7))).collect();
@@ -31,7 +30,7 @@ pub fn entering(value_bytes: usize) -> Duration {
     took / WRITES
 }
 
-/// A record of so many events, of which the last one is live.
+/// Encodes a record that has seen `events` writes, the last of which is live.
 fn record(events: u64, value_bytes: usize) -> Bytes {
     let dot = |counter| Dot { actor: Actor { incarnation: 7, birth: 1 }, counter };
     let mut object = Object::default();
@@ -41,16 +40,16 @@ fn record(events: u64, value_bytes: usize) -> Bytes {
     Record { mark: Some(dot(1).actor), since_ms: 0, object }.encode().0
 }
 
-/// CPU of all threads but this one, which is the client's.
+/// CPU time of all threads except this one, which runs the client.
 pub fn nodes_cpu() -> Duration {
     cpu("/proc/self/stat").saturating_sub(cpu("/proc/thread-self/stat"))
 }
 
-/// User and system time, where the system tells it like Linux does.
+/// User plus system time, or zero without `/proc`.
 fn cpu(path: &str) -> Duration {
     let ticks = || {
         let stat = fs::read_to_string(path).ok()?;
-        // The name may have blanks; it ends with the last parenthesis. These are fields 14 and 15.
+        // Fields 14 and 15. The program name before them may contain spaces, and ends at the last parenthesis.
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
         let mut number = || fields.next()?.parse::<u32>().ok();
         Some(number()? + number()?)

@@ -1,4 +1,4 @@
-//! The client of the floor: a closed loop over bare messages.
+//! The closed-loop client of the network-only baseline.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -22,25 +22,25 @@ async fn run_local(coordinator: SocketAddr, request_bytes: usize, load: &Load) -
     tokio::task::spawn_local(flusher.clone().run());
     let mut connections = Vec::new();
     for _ in 0..load.clients {
-        let stream = TcpStream::connect(coordinator).await.map_err(BenchError::io("connect to the floor"))?;
+        let stream = TcpStream::connect(coordinator).await.map_err(BenchError::io("connect to the baseline server"))?;
         connections.push(link::open(stream, &flusher).map_err(BenchError::io("set TCP_NODELAY"))?);
     }
     let recorder = Rc::new(RefCell::new(Recorder::new(load)));
     let loops: Vec<_> = connections
         .into_iter()
         .map(|(inbox, outbox)| {
-            tokio::task::spawn_local(keep_going(inbox, outbox, request_bytes, load.in_flight, recorder.clone()))
+            tokio::task::spawn_local(closed_loop(inbox, outbox, request_bytes, load.in_flight, recorder.clone()))
         })
         .collect();
     for one in loops {
-        one.await.expect("no loop panics").map_err(BenchError::io("a process of the floor"))?;
+        one.await.expect("no loop panics").map_err(BenchError::io("run the baseline"))?;
     }
     let recorder = Rc::into_inner(recorder).expect("all loops have ended");
     Ok(recorder.into_inner().measured())
 }
 
-/// One connection: as many new requests as there were answers in a read. A request's number is its place among those in flight.
-async fn keep_going(
+/// Sends a new request for each response on one connection. A request's ID is its slot in `sent`.
+async fn closed_loop(
     mut inbox: Inbox,
     outbox: Rc<Outbox>,
     request_bytes: usize,
@@ -59,7 +59,7 @@ async fn keep_going(
         let mut recorder = recorder.borrow_mut();
         for answer in answers.drain(..) {
             let started = sent.get_mut(answer.id as usize).ok_or(std::io::ErrorKind::InvalidData)?;
-            recorder.met(*started, now);
+            recorder.succeeded(*started, now);
             if recorder.open(now) {
                 *started = now;
                 outbox.send(answer.id, &payload);

@@ -1,7 +1,7 @@
-//! A connection of the floor: eight bytes of header (length of the payload, number), then the payload.
+//! The baseline's framing: an eight-byte header (payload length, message ID), then the payload.
 //!
-//! Sending is batched by turn: whoever has something to say appends it to an [`Outbox`]; when all tasks that were ready in this turn of the
-//! event loop have run, the [`Flusher`] writes each outbox with one system call.
+//! Senders append to an [`Outbox`]. After all ready tasks of an event loop iteration have run, the [`Flusher`] writes
+//! each outbox with one system call.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -14,21 +14,17 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 
 const HEADER: usize = 8;
-/// How much is read at once, at most.
 const READ_CHUNK: usize = 64 << 10;
-/// The largest payload, so that a stray connection cannot make a process allocate without limit.
+/// Bounds the memory that a stray connection can make a process allocate.
 pub const PAYLOAD_BYTES_MAX: u32 = 16 << 20;
 
-/// A numbered message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The caller's number.
     pub id: u32,
-    /// The value, or nothing.
     pub payload: Bytes,
 }
 
-/// Splits a connection, with TCP_NODELAY: else a reply waits for a delayed acknowledgement.
+/// Splits a connection and sets `TCP_NODELAY`, without which a reply waits for a delayed ACK.
 pub fn open(stream: TcpStream, flusher: &Rc<Flusher>) -> io::Result<(Inbox, Rc<Outbox>)> {
     stream.set_nodelay(true)?;
     let (read, write) = stream.into_split();
@@ -45,7 +41,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Waits for bytes and appends the messages that are then whole; one system call. `false`: the connection ended.
+    /// Reads once and appends the complete messages. Returns false at end of stream.
     pub async fn read(&mut self, messages: &mut Vec<Message>) -> io::Result<bool> {
         self.buffer.reserve(READ_CHUNK);
         if self.read.read_buf(&mut self.buffer).await? == 0 {
@@ -81,7 +77,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// Sends at the end of this turn.
+    /// Queues a message for the end of this event loop iteration.
     pub fn send(self: &Rc<Self>, id: u32, payload: &[u8]) {
         let mut buffer = self.buffer.borrow_mut();
         buffer.put_u32(payload.len() as u32);
@@ -93,7 +89,7 @@ impl Outbox {
         }
     }
 
-    /// Writes what was appended; once, unless the socket's buffer is full.
+    /// Writes the queued bytes, with one system call unless the socket buffer is full.
     async fn flush(&self) -> io::Result<()> {
         self.queued.set(false);
         let mut pending = self.buffer.take();
@@ -113,7 +109,7 @@ impl Outbox {
     }
 }
 
-/// Writes a thread's outboxes at the end of each turn.
+/// Flushes a thread's outboxes at the end of each event loop iteration.
 #[derive(Default, Debug)]
 pub struct Flusher {
     queue: RefCell<Vec<Rc<Outbox>>>,
@@ -121,14 +117,14 @@ pub struct Flusher {
 }
 
 impl Flusher {
-    /// Runs for ever. The scheduler of one thread runs woken tasks in order, so this one comes after all that were ready
-    /// when it was woken.
+    /// Runs forever. The single-threaded scheduler runs tasks in wake order, so a flush follows every task that was
+    /// already ready.
     pub async fn run(self: Rc<Self>) {
         loop {
             self.wake.notified().await;
             let queue = self.queue.take();
             for outbox in &queue {
-                // The reading half of a broken connection ends, and tells.
+                // The reading half reports a broken connection.
                 let _ = outbox.flush().await;
             }
         }

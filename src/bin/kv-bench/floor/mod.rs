@@ -1,10 +1,9 @@
-//! The floor: what a replicated request costs this machine before any of it is a store.
+//! The network-only baseline, or *floor*: the cost of a replicated request's messages without storage, serialization or
+//! actors. Cluster results are reported as a fraction of it.
 //!
-//! Four processes, like the real thing: this one is the client; A coordinates; B and C hold copies. A write goes from the
-//! client to A, from A to B and C, and is answered when the first of the two replies: A's own copy is the first, that the second. A
-//! read goes from A to B alone and brings the value back. A message is eight bytes and a payload ([`link`]): no
-//! MessagePack, no storage, no actors. Nobody does better than one system call for each read and each write that
-//! batching leaves over, so what a cluster reaches is told as a share of this.
+//! It has the same processes as a real cluster: this client, a coordinator A, and replicas B and C. A write goes from A
+//! to both B and C, and completes on the first reply, because A's own copy also counts toward W=2. A read goes from A
+//! to B, which returns the value. See [`link`] for the framing and batching.
 
 mod client;
 mod link;
@@ -19,40 +18,37 @@ use crate::measure::{Load, Measured};
 use crate::report::{self, Row};
 use node::Processes;
 
-/// Reads or writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
-    /// One peer is asked and sends the value back.
+    /// One peer returns the value.
     Reads,
-    /// Two peers get the value; the first acknowledgement counts.
+    /// Two peers receive the value, and the first acknowledgement completes the write.
     Writes,
 }
 
-/// `kv-bench floor`.
 #[derive(Args)]
 pub struct Floor {
-    /// Connections.
+    /// Number of connections
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
-    /// Requests that each connection keeps outstanding.
+    /// Outstanding requests per connection
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
-    /// Bytes of a value.
+    /// Value size in bytes
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=i64::from(link::PAYLOAD_BYTES_MAX)))]
     value_bytes: u32,
-    /// Seconds to measure, after one to warm up.
+    /// Seconds to measure, after one second of warm-up
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Reads instead of writes.
+    /// Measure reads instead of writes
     #[arg(long)]
     reads: bool,
-    /// JSON instead of a table.
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
 impl Floor {
-    /// Runs the command.
     pub async fn execute(self) -> Result<(), BenchError> {
         let load = Load {
             clients: self.clients.into(),
@@ -68,7 +64,7 @@ impl Floor {
     }
 }
 
-/// Starts the processes, runs the loop, ends them.
+/// Starts the server processes, runs the load and stops them.
 pub async fn measure(direction: Direction, load: &Load, value_bytes: u32) -> Result<Measured, BenchError> {
     let processes = Processes::start(direction, value_bytes)?;
     let request_bytes = if direction == Direction::Writes { value_bytes } else { 0 };

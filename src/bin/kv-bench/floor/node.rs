@@ -1,7 +1,7 @@
-//! The processes of the floor: this program, started again.
+//! The baseline's server processes, which are copies of this program.
 //!
-//! Each listens on a free port, prints its address as one line, and serves until its standard input ends: so none outlives the process
-//! that started it, however that ends.
+//! Each listens on a free port, prints its address, and serves until its standard input closes, so it cannot outlive
+//! its parent.
 
 use std::cell::RefCell;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -17,22 +17,20 @@ use super::Direction;
 use super::link::{self, Flusher, Inbox, Outbox};
 use crate::BenchError;
 
-/// `kv-bench floor-node`.
 #[derive(Args)]
 pub struct FloorNode {
-    /// Whom to copy each request to; none: answer it.
+    /// Peer to forward each request to; without peers, answer requests directly
     #[arg(long)]
     peer: Vec<SocketAddr>,
-    /// Bytes of each answer that this process makes itself.
+    /// Size in bytes of a direct answer
     #[arg(long, default_value_t = 0)]
     answer_bytes: u32,
 }
 
 impl FloorNode {
-    /// Serves until standard input ends.
     pub async fn execute(self) -> Result<(), BenchError> {
         std::thread::spawn(|| {
-            // Whatever ends the wait, an end of file or an error, the parent is gone.
+            // Both end of file and an error mean that the parent has exited.
             let _ = io::stdin().read_to_end(&mut Vec::new());
             std::process::exit(0);
         });
@@ -40,7 +38,7 @@ impl FloorNode {
         let address = listener.local_addr().map_err(BenchError::io("listen"))?;
         println!("{address}");
         io::stdout().flush().map_err(BenchError::io("print the address"))?;
-        LocalSet::new().run_until(self.serve(listener)).await.map_err(BenchError::io("serve the floor"))
+        LocalSet::new().run_until(self.serve(listener)).await.map_err(BenchError::io("serve the baseline"))
     }
 
     async fn serve(self, listener: TcpListener) -> io::Result<()> {
@@ -53,7 +51,7 @@ impl FloorNode {
         let (inboxes, outboxes): (Vec<_>, Vec<_>) = peers.into_iter().unzip();
         let coordinator = Rc::new(Coordinator { peers: outboxes, pending: RefCell::default() });
         for inbox in inboxes {
-            spawn_local(coordinator.clone().hear_peer(inbox));
+            spawn_local(coordinator.clone().serve_peer(inbox));
         }
         let answer = vec![b'v'; self.answer_bytes as usize];
         loop {
@@ -61,13 +59,13 @@ impl FloorNode {
             if self.peer.is_empty() {
                 spawn_local(answer_all(inbox, outbox, answer.clone()));
             } else {
-                spawn_local(coordinator.clone().hear_client(inbox, outbox));
+                spawn_local(coordinator.clone().serve_client(inbox, outbox));
             }
         }
     }
 }
 
-/// B and C.
+/// Serves one connection of a replica (B or C).
 async fn answer_all(mut inbox: Inbox, outbox: Rc<Outbox>, answer: Vec<u8>) {
     let mut requests = Vec::new();
     while inbox.read(&mut requests).await.unwrap_or(false) {
@@ -75,14 +73,14 @@ async fn answer_all(mut inbox: Inbox, outbox: Rc<Outbox>, answer: Vec<u8>) {
     }
 }
 
-/// A.
+/// Forwards each request to all peers and returns the first reply (process A).
 struct Coordinator {
     peers: Vec<Rc<Outbox>>,
     pending: RefCell<Pending>,
 }
 
 impl Coordinator {
-    async fn hear_client(self: Rc<Self>, mut inbox: Inbox, outbox: Rc<Outbox>) {
+    async fn serve_client(self: Rc<Self>, mut inbox: Inbox, outbox: Rc<Outbox>) {
         let mut requests = Vec::new();
         while inbox.read(&mut requests).await.unwrap_or(false) {
             for request in requests.drain(..) {
@@ -92,7 +90,7 @@ impl Coordinator {
         }
     }
 
-    async fn hear_peer(self: Rc<Self>, mut inbox: Inbox) {
+    async fn serve_peer(self: Rc<Self>, mut inbox: Inbox) {
         let mut answers = Vec::new();
         while inbox.read(&mut answers).await.unwrap_or(false) {
             let mut pending = self.pending.borrow_mut();
@@ -105,7 +103,7 @@ impl Coordinator {
     }
 }
 
-/// Requests that wait for peers. The slot of one is its number on the links; free when every peer has answered.
+/// Requests that wait for peers. A slot's index is the message ID sent to them, and is reused once all have replied.
 #[derive(Default)]
 struct Pending {
     slots: Vec<Waiting>,
@@ -113,7 +111,7 @@ struct Pending {
 }
 
 struct Waiting {
-    /// Whom to answer, and by which number; taken by the first answer.
+    /// The client and its request ID; taken by the first reply.
     client: Option<(Rc<Outbox>, u32)>,
     /// Peers that have not answered.
     left: usize,
@@ -144,14 +142,14 @@ impl Pending {
     }
 }
 
-/// A, B and C, running. Killed when dropped.
+/// The running server processes, killed on drop.
 pub struct Processes {
     children: Vec<Child>,
     coordinator: SocketAddr,
 }
 
 impl Processes {
-    /// Starts B and, for writes, C; then A, which is told of them.
+    /// Starts the replicas (one for reads, two for writes), then the coordinator.
     pub fn start(direction: Direction, value_bytes: u32) -> Result<Processes, BenchError> {
         let (copies, answer_bytes) = match direction {
             Direction::Reads => (1, value_bytes),
@@ -167,32 +165,31 @@ impl Processes {
         Ok(processes)
     }
 
-    /// A's address.
     pub fn coordinator(&self) -> SocketAddr {
         self.coordinator
     }
 
     fn spawn(&mut self, arguments: &[String]) -> Result<SocketAddr, BenchError> {
-        let itself = std::env::current_exe().map_err(BenchError::io("find this program"))?;
+        let itself = std::env::current_exe().map_err(BenchError::io("locate kv-bench"))?;
         let mut child = Command::new(itself)
             .arg("floor-node")
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(BenchError::io("start a process of the floor"))?;
+            .map_err(BenchError::io("start a baseline server"))?;
         let stdout = child.stdout.take().expect("it is piped");
         self.children.push(child);
         let mut line = String::new();
-        BufReader::new(stdout).read_line(&mut line).map_err(BenchError::io("hear from a process of the floor"))?;
-        line.trim().parse().map_err(|_| BenchError::Cluster("a process of the floor did not start".into()))
+        BufReader::new(stdout).read_line(&mut line).map_err(BenchError::io("read a baseline server's address"))?;
+        line.trim().parse().map_err(|_| BenchError::Cluster("a baseline server did not start".into()))
     }
 }
 
 impl Drop for Processes {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,4 +1,4 @@
-//! What came of it: two rows, their ratio, and the copying.
+//! The report of `kv-bench join`: latency with and without rebalancing, and the transfer rate.
 
 use std::time::Duration;
 
@@ -9,26 +9,23 @@ use crate::measure::Measured;
 use crate::report;
 
 const MB: f64 = 1e6;
-/// Below that it is not worth a word.
+/// CPU steal below this is not reported.
 const STOLEN_PERCENT_MIN: f64 = 1.0;
 
-/// What the node got.
+/// The data transferred to the new node.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Copied {
-    /// Partitions of which it got a replica, and replicas that were copied in all.
     partitions: u32,
     replicas: u32,
     keys: u64,
-    /// Of their objects.
     bytes: u64,
-    /// From the commit until nothing was left to do.
+    /// Total time from each commit to the end of its rebalance.
     seconds: f64,
     keys_per_s: f64,
     mb_per_s: f64,
 }
 
 impl Copied {
-    /// In this time.
     pub fn new(partitions: u32, replicas: u32, keys: u64, bytes: u64, took: Duration) -> Copied {
         let seconds = took.as_secs_f64();
         let (keys_per_s, mb_per_s) = (keys as f64 / seconds, bytes as f64 / MB / seconds);
@@ -36,20 +33,18 @@ impl Copied {
     }
 }
 
-/// All that is shown.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Outcome {
     quiet: Measured,
     joining: Measured,
     copied: Copied,
-    /// The 99th percentile while the node joins, by that of the quiet cluster.
+    /// p99 latency during rebalancing, relative to the quiet periods.
     p99_ratio: f64,
-    /// How much of the processor time the machine's host gave to others, in the quiet stretches and in the others.
+    /// CPU steal in the quiet periods and during rebalancing.
     stolen_percent: [f64; 2],
 }
 
 impl Outcome {
-    /// Of one load.
     pub fn new(quiet: Stretch, joining: Stretch, copied: Copied) -> Outcome {
         let stolen_percent = [&quiet, &joining].map(Stretch::stolen_percent);
         let (quiet, joining) = (quiet.measured(), joining.measured());
@@ -57,21 +52,20 @@ impl Outcome {
         Outcome { quiet, joining, copied, p99_ratio, stolen_percent }
     }
 
-    /// Prints it on standard output.
     pub fn print(&self, json: bool) {
         report::show(self, json, || self.text());
     }
 
     fn text(&self) -> String {
-        let mut text = report::stretches(&[("quiet", &self.quiet), ("a node joins", &self.joining)]);
+        let mut text = report::stretches(&[("quiet", &self.quiet), ("joining", &self.joining)]);
         let Copied { partitions, replicas, keys, bytes, seconds, keys_per_s, mb_per_s } = &self.copied;
         let mb = *bytes as f64 / MB;
-        text += &format!("p99 while it joins: {:.2} of the quiet cluster's\n", self.p99_ratio);
+        text += &format!("p99 while joining: {:.2} times the quiet p99\n", self.p99_ratio);
         let [quiet, joining] = self.stolen_percent;
         if quiet.max(joining) >= STOLEN_PERCENT_MIN {
             text += &format!(
-                "This machine's host gave {quiet:.0} % of its processor time to others while it was quiet, {joining:.0} % while the node \
-                 joined: the ratio is fair if those are about the same.\n"
+                "CPU steal was {quiet:.0} % when quiet and {joining:.0} % while joining; \
+                 the ratio is reliable only if these are similar.\n"
             );
         }
         text += &format!(
@@ -94,17 +88,17 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_ratio_speed_and_errors() {
+    fn reports_ratio_rate_and_errors() {
         let copied = Copied::new(64, 64, 1_000, 5_000_000, Duration::from_secs(2));
         let [quiet, joining] = [200, 300].map(measured);
         let outcome = |stolen_percent| {
             let (quiet, joining, copied) = (quiet.clone(), joining.clone(), copied.clone());
             Outcome { quiet, joining, copied, p99_ratio: 1.5, stolen_percent }.text()
         };
-        assert!(!outcome([0.0, 0.3]).contains("host"));
+        assert!(!outcome([0.0, 0.3]).contains("steal"));
         let text = outcome([7.0, 12.4]);
-        assert!(text.contains("p99 while it joins: 1.50 of"), "{text}");
-        assert!(text.contains("7 % of its") && text.contains("12 % while"), "{text}");
+        assert!(text.contains("p99 while joining: 1.50 times"), "{text}");
+        assert!(text.contains("7 % when quiet") && text.contains("12 % while"), "{text}");
         assert!(text.contains("5.0 MB in 2.0 s: 2.5 MB/s, 500 keys/s"), "{text}");
         assert_eq!(text.matches("2 × timeout").count(), 2, "{text}");
     }

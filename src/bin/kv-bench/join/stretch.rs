@@ -1,7 +1,6 @@
-//! A stretch of the load, second by second.
+//! Per-second measurements of a load, with the CPU time stolen by the hypervisor.
 //!
-//! A virtual machine gets its processors from a host, which may give them to others for a while. Then everything waits, whatever the nodes
-//! do. So it is counted how much that was: two stretches can be compared if it is about the same in both.
+//! CPU steal delays everything on a virtual machine, so two periods are comparable only if it is similar in both.
 
 use std::num::NonZero;
 use std::pin::pin;
@@ -16,18 +15,18 @@ const SECOND: Duration = Duration::from_secs(1);
 
 struct Second {
     window: Window,
-    /// Shorter, if it is the last.
+    /// Less than a second at the end of a period.
     length: Duration,
-    /// Of all processors together.
+    /// Summed over all CPUs.
     stolen: Duration,
 }
 
-/// What was seen while something went on, once or several times.
+/// The measurements of one or more periods of the same kind.
 #[derive(Default)]
 pub struct Stretch(Vec<Second>);
 
 impl Stretch {
-    /// Adds what the load meets until `what` is there.
+    /// Records the load until `what` completes.
     pub async fn observe<T>(&mut self, load: &Load, what: impl Future<Output = T>) -> T {
         let mut what = pin!(what);
         load.take();
@@ -42,12 +41,10 @@ impl Stretch {
         }
     }
 
-    /// All of it.
     pub fn measured(&self) -> Measured {
         Window::joined(self.0.iter().map(|second| &second.window)).measured()
     }
 
-    /// How much of the machine's processor time its host gave to others.
     pub fn stolen_percent(&self) -> f64 {
         let processors = available_parallelism().map_or(1, NonZero::get) as f64;
         let length: Duration = self.0.iter().map(|second| second.length).sum();
@@ -55,13 +52,11 @@ impl Stretch {
         100.0 * stolen.as_secs_f64() / length.as_secs_f64().max(f64::EPSILON) / processors
     }
 
-    /// Tells each second to who wants to know (`RUST_LOG=debug`).
+    /// Logs each second at debug level.
     pub fn log(&self, what: &str) {
         for (number, Second { window, stolen, .. }) in self.0.iter().enumerate() {
             let Measured { p50_us, p99_us, max_us, .. } = window.measured();
-            log::debug!(
-                "{what}, second {number}: p50 {p50_us} p99 {p99_us} max {max_us} µs, {stolen:?} taken by the host"
-            );
+            log::debug!("{what}, second {number}: p50 {p50_us} p99 {p99_us} max {max_us} µs, {stolen:?} CPU steal");
         }
     }
 }

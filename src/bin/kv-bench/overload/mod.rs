@@ -1,11 +1,9 @@
-//! `kv-bench overload`: what becomes of more requests than a cluster can carry.
+//! `kv-bench overload`: behavior under more load than the cluster can sustain.
 //!
-//! Callers who ask again whenever they are answered find out the best rate. Then requests arrive at a fixed one: half of
-//! the best, a multiple of it, half of it again. Users do not wait for each other, so nothing but the cluster's own limits, and the
-//! client library's, keeps the work from piling up.
+//! A closed loop first finds the peak throughput. Requests then arrive at a fixed rate: half the peak, a multiple of
+//! it, and half again. Only load shedding in the nodes and the client library keeps the backlog bounded.
 //!
-//! The load takes as much of a processor as a node. Where there is more than one core it has one to itself, so that more requests
-//! take nothing from the nodes but by what they bring.
+//! The load generator needs as much CPU as a node, so it is pinned to its own core if there are several.
 
 mod outcome;
 
@@ -23,59 +21,57 @@ use crate::machine;
 use crate::nodes::{Nodes, Sync};
 use outcome::{Offered, Outcome};
 
-/// How many callers look for the best rate, one number after the other: few leave the nodes idle, many are no faster.
+/// Concurrency levels tried to find the peak throughput.
 const CALLERS: [u32; 3] = [64, 256, 1024];
-/// For how long each time, after a moment that is not measured.
-const LOOK: Duration = Duration::from_secs(2);
+/// Measurement time per concurrency level.
+const PROBE_TIME: Duration = Duration::from_secs(2);
 const WARM_UP: Duration = Duration::from_millis(500);
-/// The time before and after the overload, and the slices in which the return to normal is looked for.
+/// Duration of the measurement before the overload. Recovery is observed for twice as long, in steps of `SLICE`.
 const QUIET: Duration = Duration::from_secs(5);
 const SLICE: Duration = Duration::from_millis(250);
 
-/// `kv-bench overload`.
 #[derive(Args)]
 pub struct Overload {
-    /// How many times the best rate is offered.
+    /// Offered load as a multiple of the peak throughput
     #[arg(long, default_value_t = 2.0)]
     times: f64,
-    /// Requests a second that count as the best; left out: it is found out.
+    /// Peak throughput in requests per second [default: measured]
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..=1_000_000))]
     best: Option<u32>,
-    /// Seconds of overload.
+    /// Seconds of overload
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Applications, each with a connection to every node.
+    /// Number of clients, each with a connection to every node
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=300))]
     clients: u16,
-    /// Milliseconds that a request may take with all its retries: the deadline.
+    /// Deadline of a request in milliseconds, including retries
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     timeout_ms: u32,
-    /// Keys to spread the requests over; each is written once before.
+    /// Number of keys; each is written once first
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
-    /// Bytes of a value.
+    /// Value size in bytes
     #[arg(long, default_value_t = 100)]
     value_bytes: u32,
-    /// When the nodes sync.
+    /// Fsync policy of the nodes (`storage.sync`)
     #[arg(long, value_enum, default_value_t = Sync::Always)]
     sync: Sync,
-    /// Where to put the data, on the disk that is to be measured; the default is the system's temporary directory.
+    /// Data directory, on the disk to measure [default: the system's temporary directory]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// JSON instead of a table.
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
 impl Overload {
-    /// Runs the command.
     pub async fn execute(self) -> Result<(), BenchError> {
         LocalSet::new().run_until(self.run()).await
     }
 
     async fn run(self) -> Result<(), BenchError> {
         let start = || Nodes::start(self.sync, toml::Table::new(), self.dir.as_deref());
-        let (nodes, has_own_core) = machine::apart(start);
+        let (nodes, has_own_core) = machine::isolate_cores(start);
         let mut nodes = nodes?;
         nodes.wait_until_ready().await?;
         let clients = self.connect(&nodes).await?;
@@ -104,7 +100,7 @@ impl Overload {
             slices.push(load.take());
         }
         drop(load);
-        // What is still under way ends by its deadline.
+        // Let the requests still in flight reach their deadline.
         sleep(Duration::from_millis(self.timeout_ms.into()) + SLICE).await;
         let (behind_s, p99_since_sent_us) = (overloaded.behind().as_secs_f64(), overloaded.p99_since_sent_us());
         let offered = Offered { best_per_s: best, per_s: many, behind_s, p99_since_sent_us, load_busy, has_own_core };
@@ -118,13 +114,14 @@ impl Overload {
         for _ in 0..self.clients {
             let timeout = Duration::from_millis(self.timeout_ms.into());
             let connecting = nodes.client().timeout(timeout).connect();
-            clients.push(connecting.await.map_err(|error| BenchError::Cluster(format!("the nodes: {error}")))?);
+            clients
+                .push(connecting.await.map_err(|error| BenchError::Cluster(format!("connect to the nodes: {error}")))?);
         }
         Ok(clients)
     }
 }
 
-/// What is seen in so much time, after a warm-up.
+/// Measures `load` for `time` after a warm-up.
 async fn during(load: &Load, time: Duration) -> Window {
     sleep(WARM_UP).await;
     load.take();
@@ -132,11 +129,11 @@ async fn during(load: &Load, time: Duration) -> Window {
     load.take()
 }
 
-/// The most requests that are answered in a second, whatever the number of callers.
+/// Finds the peak throughput over all concurrency levels.
 async fn best(clients: &[Client], shape: Shape) -> f64 {
     let mut best = 0.0f64;
     for callers in CALLERS {
-        let measured = during(&Load::start(clients, shape, Pace::Callers(callers)), LOOK).await.measured();
+        let measured = during(&Load::start(clients, shape, Pace::Callers(callers)), PROBE_TIME).await.measured();
         log::info!("{callers} callers: {measured:?}");
         best = best.max(measured.ops_per_s);
     }

@@ -1,4 +1,4 @@
-//! What came of it: three stretches, what was refused, memory, and the return to normal.
+//! The report of `kv-bench overload`: latency and errors before, during and after the overload, and memory use.
 
 use std::time::Duration;
 
@@ -9,25 +9,24 @@ use crate::machine::MemoryMib;
 use crate::measure::Measured;
 use crate::report;
 
-/// A slice is as good as before if its 95th percentile is at most so many times that of before, and nothing failed in it.
+/// The cluster has recovered when a slice has no errors and its p95 is within this factor of the p95 before.
 const NORMAL: u64 = 2;
-/// Seconds that the load may be behind its rate. Beyond, it was the limit itself.
+/// A longer send delay means that the load generator may have been the bottleneck.
 const BEHIND_MAX_S: f64 = 0.1;
 
-/// What was offered, and whether it could be.
+/// The offered load, and how well the generator kept up.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Offered {
-    /// Answers a second when callers wait for them.
+    /// Peak closed-loop throughput.
     pub best_per_s: f64,
-    /// Requests a second in the overload.
+    /// Request rate during the overload.
     pub per_s: u32,
-    /// Seconds by which the load was behind that at the worst.
+    /// The longest send delay.
     pub behind_s: f64,
-    /// The 99th percentile of the latencies in the overload without that: counted from when the requests were really sent.
+    /// p99 latency during the overload, from the actual send time.
     pub p99_since_sent_us: u64,
-    /// The part of a core that the load took meanwhile.
+    /// Fraction of a core that the generator used.
     pub load_busy: f64,
-    /// Whether that core was its own.
     pub has_own_core: bool,
 }
 
@@ -37,22 +36,21 @@ struct NodeMemory {
     peak_mib: f64,
 }
 
-/// All that is shown.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Outcome {
     offered: Offered,
     quiet: Measured,
     overload: Measured,
     after: Measured,
-    /// Answers a second in the overload, by those of the best.
+    /// Throughput during the overload as a fraction of the peak.
     answered_share: f64,
-    /// From the end of the overload until a slice was as good as before it.
+    /// Time from the end of the overload to the first normal slice.
     recovered_after_s: Option<f64>,
     memory: Vec<NodeMemory>,
 }
 
 impl Outcome {
-    /// `slices` of the quiet load that followed, and each node's memory before and at the end.
+    /// `slices` cover the time after the overload, and `memory` has each node's use before it and at the end.
     pub fn new(
         offered: Offered,
         quiet: Measured,
@@ -77,7 +75,6 @@ impl Outcome {
         }
     }
 
-    /// Prints it on standard output.
     pub fn print(&self, json: bool) {
         report::show(self, json, || self.text());
     }
@@ -85,28 +82,28 @@ impl Outcome {
     fn text(&self) -> String {
         let Offered { best_per_s, per_s, behind_s, p99_since_sent_us, load_busy, has_own_core } = &self.offered;
         let stretches = [("quiet", &self.quiet), ("overloaded", &self.overload), ("afterwards", &self.after)];
-        let mut text = format!("best: {best_per_s:.0} answers/s; offered in the overload: {per_s} requests/s\n");
+        let mut text = format!("peak: {best_per_s:.0} requests/s; offered during overload: {per_s} requests/s\n");
         text += &report::stretches(&stretches);
         let p99_ms = *p99_since_sent_us as f64 / 1_000.0;
         text += &format!(
-            "latencies count from when requests were due; from when they were sent the p99 of the overload is {p99_ms:.0} ms\n"
+            "latencies count from the scheduled send time; from the actual send time, the overload p99 is {p99_ms:.0} ms\n"
         );
-        text += &format!("answered in the overload: {:.0} % of the best\n", 100.0 * self.answered_share);
+        text += &format!("throughput during overload: {:.0} % of peak\n", 100.0 * self.answered_share);
         text += &match self.recovered_after_s {
-            Some(seconds) => format!("back to normal {seconds:.2} s after it\n"),
-            None => "NOT back to normal by the end\n".to_string(),
+            Some(seconds) => format!("recovered {seconds:.2} s after the overload\n"),
+            None => "NOT recovered by the end of the run\n".to_string(),
         };
         for (node, memory) in (1..).zip(&self.memory) {
             let NodeMemory { before_mib, peak_mib } = memory;
-            text += &format!("memory of node {node}: {before_mib:.0} MiB before, {peak_mib:.0} MiB at the most\n");
+            text += &format!("memory of node {node}: {before_mib:.0} MiB before, {peak_mib:.0} MiB peak\n");
         }
-        let whose = if *has_own_core { "a core of its own" } else { "a core that it SHARES with the nodes" };
+        let core = if *has_own_core { "its own core" } else { "a core shared with the nodes" };
         text += &format!(
-            "the load took {:.0} % of {whose}, and was behind by {behind_s:.3} s at the worst\n",
+            "the load generator used {:.0} % of {core} and lagged by at most {behind_s:.3} s\n",
             100.0 * load_busy
         );
         if *behind_s > BEHIND_MAX_S {
-            text += "that is too much: the load, not the cluster, may have been the limit\n";
+            text += "that lag is too high: the load generator may have been the bottleneck\n";
         }
         text
     }
@@ -124,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_share_refusals_memory_and_a_late_load() {
+    fn reports_throughput_errors_memory_and_generator_lag() {
         let offered = Offered {
             best_per_s: 1_000.0,
             per_s: 2_000,
@@ -137,9 +134,9 @@ mod tests {
         let slice = Duration::from_millis(250);
         let outcome = Outcome::new(offered, measured(500.0), measured(900.0), &[], slice, vec![memory]);
         let text = outcome.text();
-        for told in ["90 % of the best", "2 × overloaded", "NOT back", "is 25 ms", "50 MiB before, 80 MiB", "too much"]
+        for part in ["90 % of peak", "2 × overloaded", "NOT recovered", "is 25 ms", "50 MiB before, 80 MiB", "too high"]
         {
-            assert!(text.contains(told), "{told} is not told:\n{text}");
+            assert!(text.contains(part), "{part} is missing:\n{text}");
         }
     }
 }

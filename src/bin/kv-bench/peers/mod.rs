@@ -1,8 +1,8 @@
-//! `kv-bench peers`: what the same work costs others.
+//! `kv-bench peers`: the same workloads on KV, Redis and etcd.
 //!
-//! A write counts when two of three servers have it: with Redis after a `WAIT 1`, one for all writes that were sent together. Each has its turn on
-//! the same machine, so that whatever else happens there meets all of them. The processor time of all its servers for an operation is the
-//! steadiest figure where a machine is shared.
+//! A write completes when two of three servers have it; Redis gets one `WAIT 1` per batch of writes. The systems
+//! alternate, so that background noise affects them equally. On a shared machine, CPU time per operation is the most
+//! stable figure.
 
 mod outcome;
 mod servers;
@@ -20,32 +20,29 @@ use crate::nodes::{Nodes, Sync};
 use outcome::{Outcome, Turn};
 use servers::Servers;
 
-/// Connections.
 const CLIENTS: usize = 50;
-/// How many keys are read and written.
 const KEYS: usize = 10_000;
 
-/// `kv-bench peers`.
 #[derive(Args)]
 pub struct Peers {
-    /// Bytes of a value.
+    /// Value size in bytes
     #[arg(long, default_value_t = 100)]
     value_bytes: u32,
-    /// How often each has its turn; the median counts.
+    /// Measurements per system; the median is reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Milliseconds of a turn.
+    /// Duration of one measurement in milliseconds
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(100..))]
     turn_ms: u32,
-    /// Where to put the data, on the disk that is to be measured; the default is the system's temporary directory.
+    /// Data directory, on the disk to measure [default: the system's temporary directory]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// JSON instead of a table.
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// Who does the work.
+/// A system under test.
 enum Peer {
     Kv(Nodes),
     Other(Servers),
@@ -61,7 +58,6 @@ impl Peer {
 }
 
 impl Peers {
-    /// Runs the command.
     pub async fn execute(self) -> Result<(), BenchError> {
         let mut outcome = Outcome::default();
         for sync in [Sync::Never, Sync::Always] {
@@ -84,12 +80,12 @@ impl Peers {
         Ok(())
     }
 
-    /// Starts all that are installed, with their keys. KV comes first, then Redis.
+    /// Starts and loads every installed system, KV first.
     async fn start(&self, sync: Sync, outcome: &mut Outcome) -> Result<Vec<(&'static str, Peer, Driver)>, BenchError> {
         let data = || Data { keys: KEYS, value_bytes: self.value_bytes as usize, options: Options::default() };
         let mut nodes = Nodes::start(sync, toml::Table::new(), self.dir.as_deref())?;
         nodes.wait_until_ready().await?;
-        let native = Driver::new(nodes.addresses(), nodes.pass(), CLIENTS, data()).await?;
+        let native = Driver::new(nodes.addresses(), nodes.credentials(), CLIENTS, data()).await?;
         let driver = native.through(Interface::Resp, |node| nodes.address_for(Interface::Resp, node));
         let mut peers = vec![("KV", Peer::Kv(nodes), driver)];
         let others = [
@@ -120,8 +116,8 @@ async fn turn(
     read_percent: u8,
 ) -> Result<Turn, BenchError> {
     let processor = || {
-        let told = peer.processor_time();
-        told.ok_or_else(|| BenchError::Cluster("this system does not tell the processor time of servers".into()))
+        let time = peer.processor_time();
+        time.ok_or_else(|| BenchError::Cluster("cannot read the servers' CPU time from /proc".into()))
     };
     let before = processor()?;
     let measured = driver.run(load, read_percent).await?;

@@ -1,4 +1,4 @@
-//! What came of it: a line for each of them and each load, held against Redis.
+//! The report of `kv-bench peers`: one row per system and workload, relative to Redis.
 
 use serde::Serialize;
 
@@ -6,18 +6,14 @@ use crate::measure::Load;
 use crate::nodes::Sync;
 use crate::report::{self, median};
 
-/// What one did in one of its turns.
+/// One measurement of one system.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Turn {
-    /// Who.
     pub name: &'static str,
-    /// Operations a second.
     pub ops_per_s: f64,
-    /// Median latency in microseconds.
     pub p50_us: f64,
-    /// 99th percentile.
     pub p99_us: f64,
-    /// Processor time of all its servers by operation, in microseconds.
+    /// CPU time of all servers per operation.
     pub processor_us: f64,
 }
 
@@ -29,11 +25,10 @@ struct Row {
     in_flight: usize,
     #[serde(flatten)]
     median: Turn,
-    /// Operations a second by those of Redis in the same round, and processor time likewise.
+    /// Throughput and CPU time relative to Redis in the same round.
     to_redis: Option<[f64; 2]>,
 }
 
-/// All that is shown.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct Outcome {
     rows: Vec<Row>,
@@ -41,12 +36,12 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Somebody does not take part.
+    /// Records why a system was skipped.
     pub fn missing(&mut self, name: &str, sync: Sync, reason: String) {
-        self.missing.push(format!("no {name} with sync {sync}: {reason}"));
+        self.missing.push(format!("skipped {name} with sync {sync}: {reason}"));
     }
 
-    /// Adds a load; each round has the same names in the same order.
+    /// Adds a workload. Every round must list the same systems in the same order.
     pub fn add(&mut self, sync: Sync, read_percent: u8, load: &Load, rounds: &[Vec<Turn>]) {
         let Some(first) = rounds.first() else { return };
         let redis = first.iter().position(|turn| turn.name == "Redis");
@@ -72,7 +67,6 @@ impl Outcome {
         }
     }
 
-    /// Prints it on standard output.
     pub fn print(&self, json: bool) {
         report::show(self, json, || self.text());
     }
@@ -104,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_round_counts_and_each_is_held_against_its_own() {
+    fn ratios_are_medians_of_per_round_ratios() {
         let turn =
             |name, ops_per_s| Turn { name, ops_per_s, p50_us: 1.0, p99_us: 2.0, processor_us: 100.0 / ops_per_s };
         let round = |kv, redis| vec![turn("KV", kv), turn("Redis", redis)];

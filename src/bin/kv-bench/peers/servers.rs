@@ -1,4 +1,4 @@
-//! Servers of others, three of a kind, on free ports of this machine.
+//! Temporary three-server Redis and etcd clusters on free local ports.
 
 use std::fs::File;
 use std::io;
@@ -15,27 +15,24 @@ use crate::BenchError;
 use crate::machine;
 use crate::nodes::Sync;
 
-/// How many there are of each kind.
 const SERVERS: usize = 3;
-/// How long they may take to find each other.
-const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How often they are asked meanwhile.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The processes and their directory. Killed and removed when dropped.
+/// The server processes and their directory. Dropping this kills them and deletes the directory.
 pub struct Servers {
     processes: Vec<Child>,
     addresses: Vec<String>,
     directory: TempDir,
 }
 
-/// Those, or why there are none.
+/// The inner error is the reason for skipping the system.
 type Started = Result<Result<Servers, String>, BenchError>;
 
 impl Servers {
-    /// A Redis with two replicas; only the first takes requests.
+    /// Starts a Redis primary, which takes all requests, and two replicas.
     pub async fn redis(sync: Sync, below: Option<&Path>) -> Started {
-        let (mut servers, ports) = Servers::none(below)?;
+        let (mut servers, ports) = Servers::empty(below)?;
         for (i, port) in ports.iter().enumerate() {
             let folder = servers.folder(i)?;
             let append = if sync == Sync::Always {
@@ -58,12 +55,12 @@ impl Servers {
         Ok(Ok(servers))
     }
 
-    /// Three members of etcd. They always sync.
+    /// Starts three etcd members. Skipped for `Sync::Never`, because etcd always fsyncs.
     pub async fn etcd(sync: Sync, below: Option<&Path>) -> Started {
         if sync == Sync::Never {
-            return Ok(Err("it always syncs".into()));
+            return Ok(Err("it always fsyncs".into()));
         }
-        let (mut servers, clients) = Servers::none(below)?;
+        let (mut servers, clients) = Servers::empty(below)?;
         let peers = free_ports().map_err(BenchError::io("find free ports"))?;
         let url = |port: &String| format!("http://127.0.0.1:{port}");
         let all: Vec<String> = peers.iter().enumerate().map(|(i, port)| format!("m{i}={}", url(port))).collect();
@@ -83,26 +80,27 @@ impl Servers {
         Ok(Ok(servers))
     }
 
-    fn none(below: Option<&Path>) -> Result<(Servers, Vec<String>), BenchError> {
+    fn empty(below: Option<&Path>) -> Result<(Servers, Vec<String>), BenchError> {
         let made = match below {
             Some(below) => TempDir::with_prefix_in("kv-bench-", below),
             None => TempDir::with_prefix("kv-bench-"),
         };
-        let directory = made.map_err(BenchError::io("make a directory for the servers"))?;
+        let directory = made.map_err(BenchError::io("create a directory for the servers"))?;
         let ports = free_ports().map_err(BenchError::io("find free ports"))?;
         Ok((Servers { processes: vec![], addresses: vec![], directory }, ports))
     }
 
     fn folder(&self, server: usize) -> Result<std::path::PathBuf, BenchError> {
         let folder = self.directory.path().join(server.to_string());
-        std::fs::create_dir_all(&folder).map_err(BenchError::io("make a directory for a server"))?;
+        std::fs::create_dir_all(&folder).map_err(BenchError::io("create a directory for a server"))?;
         Ok(folder)
     }
 
     fn spawn(&mut self, mut server: Command, i: usize) -> Result<Result<(), String>, BenchError> {
         let name = server.get_program().display().to_string();
-        let log = File::create(self.directory.path().join(format!("{i}.log"))).map_err(BenchError::io("make a log"))?;
-        let errors = log.try_clone().map_err(BenchError::io("make a log"))?;
+        let log = File::create(self.directory.path().join(format!("{i}.log")))
+            .map_err(BenchError::io("create a log file"))?;
+        let errors = log.try_clone().map_err(BenchError::io("create a log file"))?;
         match server.stdin(Stdio::null()).stdout(log).stderr(errors).spawn() {
             Ok(process) => {
                 self.processes.push(process);
@@ -114,24 +112,24 @@ impl Servers {
     }
 
     async fn wait_until_ready(&self, ask: &str, is_ready: impl Fn(&str) -> bool) -> Result<(), BenchError> {
-        let deadline = Instant::now() + READY_WITHIN;
+        let deadline = Instant::now() + READY_TIMEOUT;
         for address in &self.addresses {
             while !answer(address, ask).await.is_ok_and(|answer| is_ready(&answer)) {
                 if Instant::now() >= deadline {
                     return Err(BenchError::Cluster(format!("the server at {address} is not ready")));
                 }
-                tokio::time::sleep(ASK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// The processor time that all of them have had; `None` where the system does not tell.
+    /// Total CPU time of the servers; `None` without `/proc`.
     pub fn processor_time(&self) -> Option<Duration> {
         self.processes.iter().map(|process| machine::processor_time_of(process.id())).sum()
     }
 
-    /// Where they take requests.
+    /// The addresses that accept requests.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
@@ -140,14 +138,14 @@ impl Servers {
 impl Drop for Servers {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }
     }
 }
 
-/// The beginning of what a server answers.
+/// Sends `ask` and returns the start of the response.
 async fn answer(address: &str, ask: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(ask.as_bytes()).await?;
@@ -156,7 +154,7 @@ async fn answer(address: &str, ask: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes[..read]).into_owned())
 }
 
-/// Ports that were free a moment ago.
+/// Returns recently free ports.
 fn free_ports() -> io::Result<Vec<String>> {
     let listeners: Vec<TcpListener> =
         (0..SERVERS).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<_>>()?;

@@ -1,4 +1,4 @@
-//! What came of it: one row for each load, one pair of columns for each interface.
+//! The report of `kv-bench protocols`: one row per workload and two columns per protocol.
 
 use serde::Serialize;
 
@@ -6,23 +6,19 @@ use crate::driver::Interface;
 use crate::measure::Load;
 use crate::report::{self, median};
 
-/// What an interface cost in one of its turns.
+/// One measurement of one protocol.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Cost {
-    /// Which.
     pub interface: Interface,
-    /// Whether the cluster is locked.
     pub tls: bool,
-    /// Processor time of all nodes by operation, in microseconds.
+    /// CPU time of all nodes per operation.
     pub processor_us: f64,
-    /// Operations a second.
     pub ops_per_s: f64,
 }
 
-/// All that is shown.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Outcome {
-    /// Whether the load had a core to itself.
+    /// Whether the load generator was pinned to its own core.
     has_own_core: bool,
     rows: Vec<Row>,
 }
@@ -35,25 +31,25 @@ struct Row {
     interfaces: Vec<Median>,
 }
 
-/// Of all turns of an interface.
+/// The median of a protocol's measurements.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 struct Median {
     #[serde(flatten)]
     cost: Cost,
-    /// Its processor time by that of native frames in the same round.
+    /// CPU time relative to the native protocol in the same round.
     to_native: f64,
-    /// With TLS: by that of the same interface without.
+    /// With TLS: CPU time relative to the same protocol without TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     to_plain: Option<f64>,
 }
 
 impl Outcome {
-    /// Nothing yet.
     pub fn new(has_own_core: bool) -> Outcome {
         Outcome { has_own_core, rows: vec![] }
     }
 
-    /// Adds a load; each round has the interfaces in the same order, native frames first, and each with TLS right after itself without.
+    /// Adds a workload. Every round must list the protocols in the same order: native first, and each TLS variant
+    /// directly after its plaintext one.
     pub fn add(&mut self, operation: &'static str, load: &Load, rounds: &[Vec<Cost>]) {
         let interfaces = rounds.first().map_or(0, Vec::len);
         let median_of = |place: usize| {
@@ -71,21 +67,21 @@ impl Outcome {
         self.rows.push(Row { operation, clients: load.clients, in_flight: load.in_flight, interfaces });
     }
 
-    /// Prints it on standard output.
     pub fn print(&self, json: bool) {
         report::show(self, json, || self.text());
     }
 
     fn text(&self) -> String {
-        let mut text = "processor time of all nodes for an operation, and as a multiple of native frames\n".to_string();
+        let mut text =
+            "CPU time of all nodes per operation; the ratio is relative to the native protocol\n".to_string();
         let Some(first) = self.rows.first() else { return text };
         if first.interfaces.iter().any(|median| median.cost.tls) {
-            text += "with TLS: as a multiple of the same door without\n";
+            text += "TLS ratios are relative to the same protocol without TLS\n";
         }
         text += &format!("{:<8} {:>8}", "", "clients");
         for median in &first.interfaces {
             let name = if median.cost.tls { "TLS".into() } else { median.cost.interface.to_string() };
-            text += &format!("  {:>10} {:>5}", format!("{name} µs"), "times");
+            text += &format!("  {:>10} {:>5}", format!("{name} µs"), "ratio");
         }
         for row in &self.rows {
             text += &format!("\n{:<8} {:>8}", row.operation, format!("{}×{}", row.clients, row.in_flight));
@@ -99,7 +95,7 @@ impl Outcome {
         }
         text += "\n";
         if !self.has_own_core {
-            text += "the load SHARED its core with the nodes\n";
+            text += "the load generator shared its core with the nodes\n";
         }
         text
     }
@@ -112,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_round_counts_and_each_is_held_against_its_own() {
+    fn ratios_are_medians_of_per_round_ratios() {
         let cost = |interface, processor_us| Cost { interface, tls: false, processor_us, ops_per_s: 1.0 };
         let round = |native, resp| {
             vec![
