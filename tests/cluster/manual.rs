@@ -1,9 +1,10 @@
-//! The commands of the README and of the pages under `docs/` do what stands below them.
+//! Runs the examples in the README and in `docs/`, and checks their links.
 //!
-//! A block of `console` has commands and what they print; a block of `sh` only commands, which must succeed; `sh ignore` is for machines
-//! of one's own. Each page has a cluster that `kv-server demo try` runs beside it.
+//! A `console` block has commands and their expected output. An `sh` block has commands that must succeed. An
+//! `sh ignore` block is not run. Each page gets its own `kv-server demo try` cluster.
 
 use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -13,21 +14,24 @@ use kv::testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
+use crate::skip::skip;
 use crate::wait::until;
 
-/// Stands before what each command prints.
+/// Separates the output of consecutive commands.
 const MARK: char = '\u{1e}';
-/// Words after a number that depend on its size.
+/// Units that vary with the number before them.
 const UNITS: [&str; 9] = ["B", "KiB", "MiB", "GiB", "µs", "ms", "s", "m", "h"];
+/// Programs that the examples use and that may not be installed.
+const OPTIONAL_PROGRAMS: [&str; 2] = ["curl", "redis-cli"];
 
-/// A command, and what it should print; `None` if it only has to succeed.
+/// A command and its expected output, or `None` if it only has to succeed.
 type Step = (String, Option<Vec<String>>);
 
-/// The steps of a page.
+/// Extracts a page's commands, including those in blocks that are indented under a list item.
 fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = vec![];
     let mut kind = None;
-    for line in page.lines() {
+    for line in page.lines().map(str::trim_start) {
         match (kind, line.strip_prefix("```")) {
             (None, Some("sh")) => {
                 kind = Some("sh");
@@ -46,23 +50,23 @@ fn steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Calls `word` with each run of letters and digits; what is between stays.
-fn by_words(text: &str, word: impl Fn(&str) -> String) -> String {
-    let (mut made, mut rest) = (String::new(), text);
+/// Replaces each alphanumeric run in `text` with the result of `word`.
+fn map_words(text: &str, word: impl Fn(&str) -> String) -> String {
+    let (mut mapped, mut rest) = (String::new(), text);
     while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
         let length = rest[start..].find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(rest.len() - start);
-        made += &rest[..start];
-        made += &word(&rest[start..start + length]);
+        mapped += &rest[..start];
+        mapped += &word(&rest[start..start + length]);
         rest = &rest[start + length..];
     }
-    made + rest
+    mapped + rest
 }
 
-/// What stays of a line from one run to the next: no numbers, identities, sizes, times or widths.
-fn stable(line: &str) -> String {
+/// Removes what varies between runs: numbers, IDs, sizes, durations and column widths.
+fn normalize(line: &str) -> String {
     let is_identity = |word: &str| word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit());
     let has_digit = |word: &str| word.contains(|c: char| c.is_ascii_digit());
-    let marked = by_words(line, |word| if has_digit(word) || is_identity(word) { "#".into() } else { word.into() });
+    let marked = map_words(line, |word| if has_digit(word) || is_identity(word) { "#".into() } else { word.into() });
     let mut words: Vec<&str> = vec![];
     for word in marked.split_whitespace() {
         let is_number = word != "..." && word.chars().all(|c| "#.,:+~<-".contains(c));
@@ -74,26 +78,26 @@ fn stable(line: &str) -> String {
     words.join(" ")
 }
 
-/// Whether lines are as expected, where `...` stands for any lines, or for the rest of one.
-fn are_as(expected: &[String], found: &[String]) -> bool {
+/// Compares output lines. In `expected`, `...` matches any number of lines, or the rest of a line.
+fn matches_output(expected: &[String], found: &[String]) -> bool {
     match expected.split_first() {
         None => found.is_empty(),
-        Some((line, rest)) if line == "..." => (0..=found.len()).any(|from| are_as(rest, &found[from..])),
+        Some((line, rest)) if line == "..." => (0..=found.len()).any(|from| matches_output(rest, &found[from..])),
         Some((line, rest)) => found.split_first().is_some_and(|(first, others)| {
-            let is_it = match line.strip_suffix("...") {
+            let is_match = match line.strip_suffix("...") {
                 Some(begin) => first.starts_with(begin.trim_end()),
                 None => first == line,
             };
-            is_it && are_as(rest, others)
+            is_match && matches_output(rest, others)
         }),
     }
 }
 
-/// The cluster beside a page, in a folder that is its own.
+/// A demo cluster in its own temporary directory.
 struct Demo {
     folder: TempDir,
     process: Child,
-    /// What the pages call the ports, and which they are.
+    /// Each port as the pages write it, and the free port that replaces it.
     ports: Vec<(String, String)>,
     servers: String,
 }
@@ -106,6 +110,8 @@ impl Demo {
         let usual = [8000, 8098, 6380, 8001, 8099, 6381, 8002, 8100, 6382, 8003];
         let ports = usual.iter().map(usize::to_string).zip(free.iter().map(port)).collect();
         fs::create_dir(folder.path().join("try")).unwrap();
+        // The README uses `make cluster`, which keeps its data in `data`.
+        symlink("try", folder.path().join("data")).unwrap();
         let nodes: Vec<&[String]> = free[..9].chunks(3).collect();
         let file = |name: &str, text: String| fs::write(folder.path().join("try").join(name), text).unwrap();
         let listed: String =
@@ -115,16 +121,16 @@ impl Demo {
             let [listen, http, resp] = node else { unreachable!() };
             let place =
                 format!("cluster = \"cluster.toml\"\nid = {id}\nlisten = \"{listen}\"\ndata_dir = \"node{id}\"\n");
-            let doors = format!("http = {{ listen = \"{http}\" }}\nresp = {{ listen = \"{resp}\" }}\n");
-            file(&format!("node{id}.toml"), place + "arbiters = 1\n" + &doors);
+            let listeners = format!("http = {{ listen = \"{http}\" }}\nresp = {{ listen = \"{resp}\" }}\n");
+            file(&format!("node{id}.toml"), place + "arbiters = 1\n" + &listeners);
         }
-        let said = folder.path().join("said");
+        let stdout = folder.path().join("stdout");
         let mut demo = Command::new(env!("CARGO_BIN_EXE_kv-server"));
-        demo.args(["demo", "try"]).current_dir(&folder).stdin(Stdio::null()).stdout(File::create(&said).unwrap());
+        demo.args(["demo", "try"]).current_dir(&folder).stdin(Stdio::null()).stdout(File::create(&stdout).unwrap());
         let servers = nodes.iter().map(|node| node[0].as_str()).collect::<Vec<_>>().join(",");
         let demo = Demo { process: demo.spawn().unwrap(), folder, ports, servers };
-        until("the demo says that its nodes are ready", async || {
-            fs::read_to_string(&said).unwrap().contains("Ctrl-C stops them").then_some(())
+        until("the demo is ready", async || {
+            fs::read_to_string(&stdout).unwrap().contains("Ctrl-C stops them").then_some(())
         })
         .await;
         let client = Client::connect(demo.servers.split(',')).await.unwrap();
@@ -139,10 +145,10 @@ impl Demo {
     }
 
     fn with_ports(&self, text: &str) -> String {
-        by_words(text, |word| self.ports.iter().find(|(usual, _)| usual == word).map_or(word, |(_, port)| port).into())
+        map_words(text, |word| self.ports.iter().find(|(usual, _)| usual == word).map_or(word, |(_, port)| port).into())
     }
 
-    /// What each of the commands prints.
+    /// Runs the steps in one shell and returns the output of each.
     fn run(&self, steps: &[Step]) -> Vec<String> {
         let mut script = String::from("exec 2>&1\n");
         for (command, expected) in steps {
@@ -162,7 +168,7 @@ impl Demo {
         let mut bash = bash.spawn().unwrap();
         let group = Pid::from_child(&bash);
         bash.wait().unwrap();
-        // Nodes that the page has started; there may be none.
+        // Stop any nodes that the page started.
         _ = kill_process_group(group, Signal::KILL);
         let printed = fs::read(printed).unwrap();
         String::from_utf8_lossy(&printed).split(MARK).skip(1).map(String::from).collect()
@@ -176,9 +182,15 @@ impl Drop for Demo {
     }
 }
 
-async fn holds(name: &str) {
+async fn check_page(name: &str) {
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
     let steps = steps(&page);
+    for program in OPTIONAL_PROGRAMS {
+        let is_used = steps.iter().any(|(command, _)| command.contains(program));
+        if is_used && Command::new(program).arg("--version").output().is_err() {
+            return skip(&format!("{program} is not installed"));
+        }
+    }
     let printed = Demo::start().await.run(&steps);
     let mut wrong = vec![];
     for (i, (command, expected)) in steps.iter().enumerate() {
@@ -186,43 +198,43 @@ async fn holds(name: &str) {
             wrong.push(format!("not reached: {command}"));
             break;
         };
-        let lines = |text: &mut dyn Iterator<Item = &str>| text.map(stable).collect::<Vec<_>>();
+        let lines = |text: &mut dyn Iterator<Item = &str>| text.map(normalize).collect::<Vec<_>>();
         let found_lines = lines(&mut found.trim_end().lines());
         let is_last_reached = printed.len() == i + 1;
         let is_right = expected
             .as_ref()
-            .is_none_or(|expected| are_as(&lines(&mut expected.iter().map(String::as_str)), &found_lines));
+            .is_none_or(|expected| matches_output(&lines(&mut expected.iter().map(String::as_str)), &found_lines));
         if is_last_reached || !is_right {
             wrong.push(format!("$ {command}\n{found}"));
         }
     }
-    assert!(wrong.is_empty(), "{name} says something else than:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "{name} does not match the actual output:\n{}", wrong.join("\n"));
 }
 
-/// Each page with commands, as a test of its own.
+/// Defines one test for each page that has commands.
 macro_rules! pages {
     ($($test:ident $page:literal)*) => {
         const PAGES: &[&str] = &[$($page),*];
         $(#[tokio::test]
         async fn $test() {
-            holds($page).await;
+            check_page($page).await;
         })*
     };
 }
 
 pages! {
-    the_first_screen_holds "README.md"
-    backups_hold "docs/backup.md"
-    consistency_holds "docs/consistency.md"
-    deletes_hold "docs/deletes.md"
-    exports_hold "docs/export.md"
-    http_holds "docs/http.md"
-    membership_holds "docs/membership.md"
-    redis_holds "docs/redis.md"
-    repair_holds "docs/repair.md"
-    scaling_holds "docs/scaling.md"
-    siblings_hold "docs/siblings.md"
-    users_hold "docs/security.md"
+    readme_examples "README.md"
+    backup_examples "docs/backup.md"
+    consistency_examples "docs/consistency.md"
+    deletes_examples "docs/deletes.md"
+    export_examples "docs/export.md"
+    http_examples "docs/http.md"
+    membership_examples "docs/membership.md"
+    redis_examples "docs/redis.md"
+    repair_examples "docs/repair.md"
+    scaling_examples "docs/scaling.md"
+    siblings_examples "docs/siblings.md"
+    security_examples "docs/security.md"
 }
 
 #[test]
@@ -232,24 +244,42 @@ fn every_page_is_linked_and_every_command_is_run() {
     let mut pages = vec![("README.md".to_string(), readme.clone())];
     for entry in fs::read_dir(root.join("docs")).unwrap() {
         let name = format!("docs/{}", entry.unwrap().file_name().display());
-        assert!(readme.contains(&format!("({name})")), "the README leads nobody to {name}");
+        assert!(readme.contains(&format!("({name})")), "the README does not link to {name}");
         pages.push((name.clone(), fs::read_to_string(root.join(&name)).unwrap()));
     }
     for (name, text) in pages {
-        assert!(steps(&text).is_empty() || PAGES.contains(&name.as_str()), "nobody runs the commands of {name}");
-        let folder = root.join(&name).parent().unwrap().to_path_buf();
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let is_there = link.contains("://") || folder.join(link.split('#').next().unwrap()).exists();
-            assert!(is_there, "{name} links {link}, which is not there");
+        assert!(steps(&text).is_empty() || PAGES.contains(&name.as_str()), "{name} has commands: add it to `pages!`");
+        let page = root.join(&name);
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
+            assert!(target.exists(), "{name} links to {link}, which does not exist");
+            assert!(anchor.is_empty() || has_heading(&target, anchor), "{name} links to {link}: no such heading");
         }
     }
 }
 
+/// Whether a Markdown file has a heading with this GitHub-style anchor.
+fn has_heading(file: &Path, anchor: &str) -> bool {
+    let text = fs::read_to_string(file).unwrap();
+    text.lines().filter(|line| line.starts_with('#')).any(|heading| {
+        let slug = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        slug.chars().filter(|&c| c.is_alphanumeric() || "-_".contains(c)).eq(anchor.chars())
+    })
+}
+
 #[test]
-fn what_changes_from_run_to_run_is_not_compared() {
-    assert_eq!(stable("written, held by node 1, 2"), stable("written,  held by node 1, 2, 3"));
-    assert_eq!(stable("backed up 1 keys, 1.76 KiB in 0.0 s, to x"), stable("backed up 22 keys, 99 B in 12 ms, to x"));
-    assert_ne!(stable("node 1 is up"), stable("node 1 is down"));
-    let lines = |text: &str| text.lines().map(stable).collect::<Vec<_>>();
-    assert!(are_as(&lines("a\n...\nb c..."), &lines("a\nx\ny\nb c d")) && !are_as(&lines("a\n..."), &lines("b")));
+fn output_that_varies_between_runs_is_ignored() {
+    assert_eq!(normalize("written, held by node 1, 2"), normalize("written,  held by node 1, 2, 3"));
+    assert_eq!(
+        normalize("backed up 1 keys, 1.76 KiB in 0.0 s, to x"),
+        normalize("backed up 22 keys, 99 B in 12 ms, to x")
+    );
+    assert_ne!(normalize("node 1 is up"), normalize("node 1 is down"));
+    let lines = |text: &str| text.lines().map(normalize).collect::<Vec<_>>();
+    assert!(
+        matches_output(&lines("a\n...\nb c..."), &lines("a\nx\ny\nb c d"))
+            && !matches_output(&lines("a\n..."), &lines("b"))
+    );
 }
