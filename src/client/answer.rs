@@ -1,4 +1,4 @@
-//! What operations return.
+//! Results of reads and writes.
 
 use bytes::Bytes;
 
@@ -6,19 +6,19 @@ use super::{ClientError, Context};
 use crate::core::id::NodeId;
 use crate::core::request::{Answer, Edited, Value};
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Read {
-    /// Every surviving sibling, newest first. None: not found. More than one: concurrent writes that nobody has resolved yet.
+    /// All siblings, newest first. Empty if the key was not found; more than one if concurrent writes are unresolved.
     pub values: Vec<Value>,
-    /// To be given to the write that follows, so that it replaces all of `values`. `None` if no replica knows the key.
+    /// Pass this to the next write to replace all of `values`. `None` if no replica that answered knows the key.
     pub context: Option<Context>,
-    /// Who answered.
+    /// The nodes that answered.
     pub replicas: Vec<NodeId>,
 }
 
 impl Read {
-    /// The newest value; `None` if the key was not found. Of siblings it is only one: see [`Read::is_conflict`].
+    /// The newest value, or `None` if the key was not found. Ignores other siblings: see [`Read::is_conflict`].
     pub fn value(&self) -> Option<&Bytes> {
         self.values.first().map(|value| &value.bytes)
     }
@@ -28,24 +28,23 @@ impl Read {
         self.values.iter().map(|value| &value.bytes)
     }
 
-    /// Whether there is more than one value: merge them and write the result with [`Read::context`].
+    /// Whether the key has siblings. To resolve them, merge the values and write the result with [`Read::context`].
     pub fn is_conflict(&self) -> bool {
         self.values.len() > 1
     }
 }
 
-/// A write that as many replicas as asked hold durably.
+/// The result of a write that reached its quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Written {
-    /// This write and all that it covered: give it to the next write of the same key to follow one's own.
+    /// Covers this write and everything that it replaced. Pass it to the next write of the key to replace this one.
     pub context: Context,
-    /// How many values the key has now, none after a delete; more than one means that a concurrent write was kept beside this one.
+    /// The key's number of values after the write. More than one means that a concurrent write was kept as a sibling.
     pub siblings: u32,
-    /// Who holds it.
+    /// The nodes that acknowledged the write.
     pub replicas: Vec<NodeId>,
 }
 
-/// Takes the answer of the right kind out of what a node said.
 pub(crate) trait FromAnswer: Sized {
     fn from_answer(answer: Answer, address: &str) -> Result<Self, ClientError>;
 }
@@ -56,7 +55,7 @@ impl FromAnswer for Read {
             Answer::Read { values, context, replicas } => {
                 Ok(Read { values, context: context.map(Context::from_bytes), replicas })
             }
-            _ => Err(mismatch(address, "a read as a write")),
+            _ => Err(mismatch(address, "a read")),
         }
     }
 }
@@ -67,7 +66,7 @@ impl FromAnswer for Written {
             Answer::Written { context, siblings, replicas } => {
                 Ok(Written { context: Context::from_bytes(context), siblings, replicas })
             }
-            _ => Err(mismatch(address, "a write as a read")),
+            _ => Err(mismatch(address, "a write")),
         }
     }
 }
@@ -76,11 +75,11 @@ impl FromAnswer for Edited {
     fn from_answer(answer: Answer, address: &str) -> Result<Edited, ClientError> {
         match answer {
             Answer::Edited(edited) => Ok(edited),
-            _ => Err(mismatch(address, "an edit as something else")),
+            _ => Err(mismatch(address, "an atomic update")),
         }
     }
 }
 
 fn mismatch(address: &str, what: &str) -> ClientError {
-    ClientError::Protocol { address: address.into(), reason: format!("it answered {what}") }
+    ClientError::Protocol { address: address.into(), reason: format!("unexpected response to {what}") }
 }

@@ -1,10 +1,8 @@
-//! All that a cluster holds, as of one moment, and the way back: for tools.
+//! Backup and restore, for administration tools.
 //!
-//! [`Client::backup`] has every node take a snapshot, all at the same time, and [`Backup::next_page`] goes through them side by side. All
-//! hold their keys in the same order, so what several hold of a key comes together and is merged, as a read would: each key comes
-//! once, whole, with its context and all siblings, its tombstones included. In memory there is a page of each node.
-//!
-//! [`Client::merge`] gives such an object back to a cluster.
+//! [`Client::backup`] asks all nodes for a snapshot concurrently, and [`Backup::next_page`] merges the snapshots, which
+//! are all sorted in the same order. Each key appears once, with its context, siblings and tombstones. The client
+//! buffers one page per node. [`Client::merge`] restores an object.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -23,61 +21,62 @@ use crate::core::transfer::Objects;
 use crate::core::version::Object;
 use crate::wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport};
 
-/// How often a node is asked for a page; a snapshot survives a connection that breaks.
+/// Attempts per request. A snapshot survives a broken connection.
 const ATTEMPTS: u32 = 6;
-/// Pause before the second attempt; it doubles.
+/// Initial backoff, which doubles.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often a node whose turn has not come hears that its snapshot is still wanted.
+/// Keepalive interval for snapshots that are not being read.
 const KEEP_EVERY: Duration = Duration::from_secs(15);
 
-/// A backup that is being read.
+/// A backup in progress, from [`Client::backup`]. Read it with [`Backup::next_page`].
 pub struct Backup {
     client: Client,
     sources: Vec<Source>,
     snapshots: Vec<SnapshotReport>,
     missing: Vec<(NodeId, String)>,
     partitions: u32,
-    /// Whether copies are taken that nodes keep for others.
+    /// Whether to include the copies that nodes hold for other nodes.
     strays: bool,
     kept: Instant,
     unreadable: u64,
 }
 
-/// Some objects of a backup.
+/// One page of a [`Backup`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Copied {
-    /// Each key with its object, encoded, in the order of the backup.
+    /// Keys with their encoded objects, which [`Client::merge`] accepts.
     pub objects: Vec<(Key, Bytes)>,
-    /// Partitions that have been read to their end: how far the backup is.
+    /// Progress: how many partitions have been read completely.
     pub partitions_done: u32,
 }
 
-/// One node's part.
+/// One node's snapshot.
 struct Source {
     node: NodeId,
     snapshot: u64,
-    /// What was read and not given out, by stored key.
-    held: VecDeque<(Bytes, Key, Bytes)>,
+    /// Fetched but not yet returned, sorted by stored key.
+    buffered: VecDeque<(Bytes, Key, Bytes)>,
     rest: Rest,
 }
 
-/// What has not been read.
+/// The part of a snapshot that has not been fetched.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Rest {
-    /// What lies behind this place; `None`: everything.
+    /// Everything after this cursor; `None` is the start.
     After(Option<Bytes>),
     Nothing,
 }
 
 impl Client {
-    /// Has these nodes take a snapshot, or, if none are named, all members.
+    /// Starts a backup of `nodes`, or of all members if `nodes` is empty.
     ///
-    /// Members that do not answer are left out as long as the others have a majority of the owners of each partition
-    /// ([`Backup::missing`]): every write that a quorum acknowledged is among what these hold. Whoever names nodes is asked for no such
-    /// majority; without it their copies of what others own are left out, since only those others know what became of it.
+    /// A full backup skips unreachable members ([`Backup::missing`]) as long as it reaches a majority of each
+    /// partition's primaries, which together have every write that a quorum acknowledged. A backup of named nodes needs
+    /// no majority. Without one, it omits their copies of partitions that they do not own, because only the primaries
+    /// know whether those copies are obsolete.
     ///
     /// # Errors
-    /// [`Failure::NotCovered`] if too few owners of a partition answer, or a node that was named does not.
+    /// [`Failure::NotCovered`] if a full backup lacks such a majority, or the error of a named node that fails.
     pub async fn backup(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
         let ring = &self.ring().ring;
         let is_wanted =
@@ -90,7 +89,7 @@ impl Client {
         for (node, answer) in self.ask_all(members.into_iter().map(|node| (node, BackupRequest::Take))).await {
             match answer {
                 Ok(BackupAnswer::Taken(snapshot)) => snapshots.push(snapshot),
-                Ok(_) => missing.push((node, "it answered something else".into())),
+                Ok(_) => missing.push((node, "unexpected response to a backup request".into())),
                 Err(error) if !nodes.is_empty() || error.is_denied() => return Err(error),
                 Err(error) => missing.push((node, error.to_string())),
             }
@@ -103,7 +102,7 @@ impl Client {
         let source = |snapshot: &SnapshotReport| Source {
             node: snapshot.node,
             snapshot: snapshot.snapshot,
-            held: VecDeque::new(),
+            buffered: VecDeque::new(),
             rest: Rest::After(None),
         };
         Ok(Backup {
@@ -118,12 +117,13 @@ impl Client {
         })
     }
 
-    /// Merges an object that was held at `held_ms`, in milliseconds since 1970, into what the cluster holds now. It replaces what that version
-    /// had replaced, and nothing newer. May be done again at any time.
+    /// Restores an object from a backup by merging it into the key's current state. It replaces only the versions that
+    /// it had already replaced, and repeating the call is safe. `held_ms` is the Unix time of the backup in
+    /// milliseconds.
     ///
     /// # Errors
-    /// [`Failure::Outdated`] if that is so long ago that keys which were deleted since could come back. Without a time there is no such
-    /// check.
+    /// [`Failure::Outdated`] if the backup is so old that restoring it could resurrect deleted keys. `held_ms: None`
+    /// skips this check.
     pub async fn merge(&self, key: Key, object: Bytes, held_ms: Option<u64>) -> Result<Written, ClientError> {
         let request = Request { operation: Operation::Merge { key, object, held_ms }, options: Options::default() };
         let (mut attempts, mut pause) = (0, PAUSE);
@@ -139,18 +139,18 @@ impl Client {
         }
     }
 
-    /// Asks several nodes at once; their answers in the same order.
+    /// Sends the requests concurrently and returns the responses in order.
     async fn ask_all(
         &self,
-        questions: impl Iterator<Item = (NodeId, BackupRequest)>,
+        requests: impl Iterator<Item = (NodeId, BackupRequest)>,
     ) -> Vec<(NodeId, Result<BackupAnswer, ClientError>)> {
-        let ask = |(node, question)| {
+        let ask = |(node, request)| {
             let client = self.clone();
-            (node, tokio::spawn(async move { client.ask_for_backup(node, question).await }))
+            (node, tokio::spawn(async move { client.ask_for_backup(node, request).await }))
         };
-        let (asked, mut answers): (Vec<_>, _) = (questions.map(ask).collect(), vec![]);
+        let (asked, mut answers): (Vec<_>, _) = (requests.map(ask).collect(), vec![]);
         for (node, answer) in asked {
-            // The task neither panics nor is it aborted.
+            // The task neither panics nor is aborted.
             if let Ok(answer) = answer.await {
                 answers.push((node, answer));
             }
@@ -158,21 +158,21 @@ impl Client {
         answers
     }
 
-    async fn ask_for_backup(&self, node: NodeId, question: BackupRequest) -> Result<BackupAnswer, ClientError> {
+    async fn ask_for_backup(&self, node: NodeId, request: BackupRequest) -> Result<BackupAnswer, ClientError> {
         let (mut attempts, mut pause) = (0, PAUSE);
         loop {
             attempts += 1;
-            let error = match self.inspect(node, Inspect::Backup(question.clone())).await {
+            let error = match self.inspect(node, Inspect::Backup(request.clone())).await {
                 Ok(Inspection::Backup(BackupAnswer::Refused(reason))) => Failure::Unavailable { node, reason }.into(),
                 Ok(Inspection::Backup(answer)) => return Ok(answer),
                 Ok(_) => {
-                    let reason = "it answered a question about a backup as something else".into();
+                    let reason = "unexpected response to a backup request".into();
                     return Err(ClientError::Protocol { address: format!("node {node}"), reason });
                 }
                 Err(error) => error,
             };
-            // A second snapshot would be one too many, and a node that is down is down.
-            if !error.retryable() || attempts >= ATTEMPTS || question == BackupRequest::Take {
+            // Retrying `Take` could create a second snapshot, and would only delay skipping a node that is down.
+            if !error.retryable() || attempts >= ATTEMPTS || request == BackupRequest::Take {
                 return Err(error);
             }
             sleep(pause).await;
@@ -181,52 +181,52 @@ impl Client {
     }
 }
 
-/// The first partition of which less than a majority of the owners is there: how many are needed, and how many there are.
-fn uncovered(ring: &Ring, is_there: impl Fn(NodeId) -> bool) -> Option<(Partition, u8, u8)> {
+/// The first partition without a majority of available primaries, with the numbers of needed and of all primaries.
+fn uncovered(ring: &Ring, is_available: impl Fn(NodeId) -> bool) -> Option<(Partition, u8, u8)> {
     (0..ring.partitions()).map(|number| Partition(number as u16)).find_map(|partition| {
         let owners = ring.owners(partition);
-        let (all, there) = (owners.len(), owners.filter(|owner| is_there(owner.node)).count());
+        let (all, available) = (owners.len(), owners.filter(|owner| is_available(owner.node)).count());
         let needed = all / 2 + 1;
-        (there < needed).then_some((partition, needed as u8, all as u8))
+        (available < needed).then_some((partition, needed as u8, all as u8))
     })
 }
 
 impl Backup {
-    /// What each node holds for it.
+    /// The snapshots that make up the backup, sorted by node.
     pub fn snapshots(&self) -> &[SnapshotReport] {
         &self.snapshots
     }
 
-    /// Members that did not answer, and why. The others make up for them.
+    /// The members that were skipped, with the reasons. The other primaries cover their partitions.
     pub fn missing(&self) -> &[(NodeId, String)] {
         &self.missing
     }
 
-    /// Partitions of the cluster.
+    /// The cluster's total number of partitions.
     pub fn partitions(&self) -> u32 {
         self.partitions
     }
 
-    /// Records that a node could not read. What other nodes hold of them is there.
+    /// How many corrupt records were skipped so far. Other nodes' copies of those keys are included.
     pub fn unreadable(&self) -> u64 {
         self.unreadable
     }
 
-    /// The next objects; `None` at the end, when the nodes have been told to drop their snapshots.
+    /// Returns the next page. At the end it releases the snapshots and returns `None`.
     ///
     /// # Errors
-    /// Those of a node that does not answer any more, or has been restarted: the backup cannot go on.
+    /// If a node stops answering or has restarted. The backup cannot be resumed.
     pub async fn next_page(&mut self) -> Result<Option<Copied>, ClientError> {
         self.keep().await?;
-        while self.sources.iter().any(|source| source.held.is_empty() && source.rest != Rest::Nothing) {
+        while self.sources.iter().any(|source| source.buffered.is_empty() && source.rest != Rest::Nothing) {
             self.refill().await?;
         }
-        if self.sources.iter().all(|source| source.held.is_empty()) {
+        if self.sources.iter().all(|source| source.buffered.is_empty()) {
             self.release().await;
             return Ok(None);
         }
-        let held = take_common(&mut self.sources);
-        let partitions_done = held.last_key_value().and_then(|(stored, _)| stored.first_chunk()).copied();
+        let buffered = take_common(&mut self.sources);
+        let partitions_done = buffered.last_key_value().and_then(|(stored, _)| stored.first_chunk()).copied();
         let partitions_done = partitions_done.map_or(0, |bytes| u16::from_be_bytes(bytes).into());
         let ring = self.client.ring();
         let conflict = |key: &Key| {
@@ -237,10 +237,10 @@ impl Backup {
             let merged = merged(copies, conflict(&key))?;
             Some((key, merged))
         };
-        Ok(Some(Copied { objects: held.into_values().filter_map(merge).collect(), partitions_done }))
+        Ok(Some(Copied { objects: buffered.into_values().filter_map(merge).collect(), partitions_done }))
     }
 
-    /// Tells the nodes that the backup has ended before its end. Otherwise they find out in a minute.
+    /// Releases the snapshots of an unfinished backup. Otherwise the nodes drop them after a minute.
     pub async fn release(&mut self) {
         let release = |source: Source| (source.node, BackupRequest::Release { snapshot: source.snapshot });
         self.client.ask_all(std::mem::take(&mut self.sources).into_iter().map(release)).await;
@@ -257,17 +257,17 @@ impl Backup {
         answers.into_iter().try_for_each(|(_, answer)| answer.map(drop))
     }
 
-    /// Reads a page of every node of which nothing is held.
+    /// Fetches a page for every source whose buffer is empty.
     async fn refill(&mut self) -> Result<(), ClientError> {
         let strays = self.strays;
-        let question = |source: &Source| match &source.rest {
-            Rest::After(after) if source.held.is_empty() => {
+        let request = |source: &Source| match &source.rest {
+            Rest::After(after) if source.buffered.is_empty() => {
                 let (snapshot, after) = (source.snapshot, after.clone());
                 Some((source.node, BackupRequest::Read { snapshot, after, strays }))
             }
             _ => None,
         };
-        for (node, answer) in self.client.ask_all(self.sources.iter().filter_map(question)).await {
+        for (node, answer) in self.client.ask_all(self.sources.iter().filter_map(request)).await {
             let BackupAnswer::Page(page) = answer? else { continue };
             self.unreadable += page.unreadable.len() as u64;
             if let Some(source) = self.sources.iter_mut().find(|source| source.node == node) {
@@ -281,27 +281,26 @@ impl Backup {
 impl Source {
     fn add(&mut self, page: Objects, partitions: u32) {
         let stored = |key: &Key| key.stored(key.token().partition(partitions));
-        self.held.extend(page.objects.into_iter().map(|(key, object)| (stored(&key), key, object)));
+        self.buffered.extend(page.objects.into_iter().map(|(key, object)| (stored(&key), key, object)));
         self.rest = page.next.map_or(Rest::Nothing, |next| Rest::After(Some(next)));
     }
 }
 
-/// Takes out what is held of all keys up to the nearest place beyond which some node has more: by stored key, a copy of each node that has
-/// one.
+/// Removes and groups the buffered copies up to the last key for which no source can have further copies.
 fn take_common(sources: &mut [Source]) -> BTreeMap<Bytes, (Key, Vec<Bytes>)> {
     let ends = sources.iter().filter(|source| source.rest != Rest::Nothing);
-    let end = ends.filter_map(|source| source.held.back()).map(|(stored, ..)| stored.clone()).min();
+    let end = ends.filter_map(|source| source.buffered.back()).map(|(stored, ..)| stored.clone()).min();
     let mut taken = BTreeMap::<Bytes, (Key, Vec<Bytes>)>::new();
     for source in sources {
-        let is_common = |held: &mut (Bytes, Key, Bytes)| end.as_ref().is_none_or(|end| held.0 <= *end);
-        while let Some((stored, key, object)) = source.held.pop_front_if(is_common) {
+        let is_common = |buffered: &mut (Bytes, Key, Bytes)| end.as_ref().is_none_or(|end| buffered.0 <= *end);
+        while let Some((stored, key, object)) = source.buffered.pop_front_if(is_common) {
             taken.entry(stored).or_insert_with(|| (key, vec![])).1.push(object);
         }
     }
     taken
 }
 
-/// What the copies of a key say together; mostly they are the same bytes.
+/// Merges the copies of one key. They are usually identical, which avoids decoding.
 fn merged(mut copies: Vec<Bytes>, conflict: Conflict) -> Option<Bytes> {
     let first = copies.pop()?;
     if copies.iter().all(|copy| *copy == first) {
@@ -322,7 +321,6 @@ mod tests {
 
     const PARTITIONS: u32 = 4;
 
-    /// What a write of `actor` left.
     fn object(actor: u64) -> Object {
         let dot = Dot { actor: Actor { incarnation: actor, birth: 1 }, counter: 1 };
         let mut object = Object::default();
@@ -332,16 +330,16 @@ mod tests {
         object
     }
 
-    /// By key, who wrote it as one node knows.
-    type Held = BTreeMap<u8, u64>;
+    /// One node's keys, each with the actor that wrote it.
+    type NodeKeys = BTreeMap<u8, u64>;
 
-    /// The pages of a node, of this many keys each. One may be empty and have more behind it.
-    fn pages(held: &Held, size: usize) -> VecDeque<Objects> {
+    /// Splits a node's keys into pages of `size`, followed by an empty last page.
+    fn pages(buffered: &NodeKeys, size: usize) -> VecDeque<Objects> {
         let keyed = |(name, actor): (&u8, &u64)| {
             let key = Key::bare(vec![*name]);
             (key.stored(key.token().partition(PARTITIONS)), key, object(*actor).encode())
         };
-        let mut all: Vec<_> = held.iter().map(keyed).collect();
+        let mut all: Vec<_> = buffered.iter().map(keyed).collect();
         all.sort();
         let mut pages: VecDeque<Objects> = all
             .chunks(size)
@@ -357,20 +355,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_key_comes_once_and_says_what_all_nodes_know(
+        fn each_key_appears_once_with_all_copies_merged(
             nodes in proptest::collection::vec((proptest::collection::btree_map(0..40u8, 1..4u64, 0..30), 1..7usize), 1..4),
         ) {
-            let mut left: Vec<_> = nodes.iter().map(|(held, size)| pages(held, *size)).collect();
-            let source = |_| Source { node: NodeId(1), snapshot: 1, held: VecDeque::new(), rest: Rest::After(None) };
+            let mut left: Vec<_> = nodes.iter().map(|(buffered, size)| pages(buffered, *size)).collect();
+            let source = |_| Source { node: NodeId(1), snapshot: 1, buffered: VecDeque::new(), rest: Rest::After(None) };
             let mut sources: Vec<Source> = left.iter().map(source).collect();
             let mut found = vec![];
             loop {
                 for (source, pages) in sources.iter_mut().zip(&mut left) {
-                    while source.held.is_empty() && source.rest != Rest::Nothing {
+                    while source.buffered.is_empty() && source.rest != Rest::Nothing {
                         source.add(pages.pop_front().expect("the last one says so"), PARTITIONS);
                     }
                 }
-                if sources.iter().all(|source| source.held.is_empty()) {
+                if sources.iter().all(|source| source.buffered.is_empty()) {
                     break;
                 }
                 let taken = take_common(&mut sources);
@@ -379,7 +377,7 @@ mod tests {
             }
             prop_assert!(found.is_sorted_by(|(one, ..), (next, ..)| one < next));
             let mut wanted = BTreeMap::<u8, Object>::new();
-            for (name, actor) in nodes.iter().flat_map(|(held, _)| held) {
+            for (name, actor) in nodes.iter().flat_map(|(buffered, _)| buffered) {
                 wanted.entry(*name).or_default().merge(&object(*actor), Conflict::Siblings);
             }
             let found: BTreeMap<u8, Object> = found

@@ -1,11 +1,11 @@
-//! Many operations at once.
+//! Concurrent operations on many keys.
 
 use tokio::task::JoinSet;
 
 use super::{Client, ClientError, Delete, Get, Put, Read, Written};
 
 impl Client {
-    /// Reads many keys at once; results come in the order of the keys. Each item is a key, or a [`Get`] with options of its own.
+    /// Reads many keys concurrently and returns the results in input order. Each item is a key or a [`Get`].
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) {
@@ -22,8 +22,8 @@ impl Client {
         self.all(gets, |client, get| async move { get.on(&client).await }).await
     }
 
-    /// Writes many keys at once; results come in the order of the items. Each is a pair of key and value, or a [`Put`] with
-    /// options of its own. They are separate writes: some may fail while others hold.
+    /// Writes many keys concurrently and returns the results in input order. Each item is a `(key, value)` pair or a
+    /// [`Put`]. The batch is not atomic: some writes can fail while others succeed.
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) {
@@ -41,7 +41,7 @@ impl Client {
         self.all(puts, |client, put| async move { put.on(&client).await }).await
     }
 
-    /// Deletes many keys at once, as [`Client::multi_put`] writes them. Each is a key, or a [`Delete`] with options of its own.
+    /// Deletes many keys, like [`Client::multi_put`]. Each item is a key or a [`Delete`].
     pub async fn multi_delete<D: Into<Delete>>(
         &self,
         items: impl IntoIterator<Item = D>,
@@ -50,7 +50,7 @@ impl Client {
         self.all(deletes, |client, delete| async move { delete.on(&client).await }).await
     }
 
-    /// Does everything at the same time. Dropped, it stops what is not done.
+    /// Dropping the future aborts the operations that are still running.
     async fn all<I, T, F>(&self, items: Vec<I>, each: impl Fn(Client, I) -> F) -> Vec<T>
     where
         T: Send + 'static,
@@ -58,13 +58,13 @@ impl Client {
     {
         let mut results: Vec<Option<T>> = items.iter().map(|_| None).collect();
         let mut running = JoinSet::new();
-        for (place, item) in items.into_iter().enumerate() {
+        for (index, item) in items.into_iter().enumerate() {
             let operation = each(self.clone(), item);
-            running.spawn(async move { (place, operation.await) });
+            running.spawn(async move { (index, operation.await) });
         }
         while let Some(done) = running.join_next().await {
             match done {
-                Ok((place, result)) => results[place] = Some(result),
+                Ok((index, result)) => results[index] = Some(result),
                 Err(error) => {
                     if let Ok(panic) = error.try_into_panic() {
                         std::panic::resume_unwind(panic);

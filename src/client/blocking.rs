@@ -1,4 +1,4 @@
-//! The client for programs without an event loop.
+//! A blocking client for programs without an async runtime.
 //!
 //! ```no_run
 //! use kv::client::blocking::Client;
@@ -18,24 +18,26 @@ use tokio::sync::oneshot;
 
 use super::ClientError;
 
-/// A [`client`](super::Client) with an event loop of its own, on a thread: any operation of that is waited for with [`Client::wait`].
+/// An async [`Client`](super::Client) with its own runtime on a background thread.
+///
+/// It dereferences to the async client. Build an operation as usual and pass it to [`Client::wait`].
 pub struct Client {
     client: super::Client,
     runtime: Handle,
-    /// Dropped, it ends the thread.
+    /// Dropping it ends the thread.
     _stop: oneshot::Sender<()>,
 }
 
 impl Client {
-    /// As [`super::Client::connect`]. Blocks.
+    /// The blocking form of [`super::Client::connect`].
     ///
     /// # Errors
-    /// As there; [`ClientError::Connect`] also if the system gives no thread.
+    /// As [`super::Client::connect`]. Failure to start the runtime or its thread is also a [`ClientError::Connect`].
     pub fn connect<S: Into<String>>(servers: impl IntoIterator<Item = S>) -> Result<Client, ClientError> {
         Client::with(super::Client::builder().servers(servers))
     }
 
-    /// The same with other settings than the default.
+    /// Connects with the settings of `builder`.
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -49,7 +51,10 @@ impl Client {
         Ok(Client { client: handle.block_on(builder.connect())?, runtime: handle, _stop: stop })
     }
 
-    /// Does an operation and blocks until it is done. Not from within an event loop, which would stand still.
+    /// Runs an operation and blocks until it completes.
+    ///
+    /// # Panics
+    /// If it is called from async code.
     pub fn wait<F: IntoFuture>(&self, operation: F) -> F::Output {
         self.runtime.block_on(operation.into_future())
     }

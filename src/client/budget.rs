@@ -1,21 +1,17 @@
-//! How much more than its callers ask for a client may send.
+//! The retry budget, as in Finagle and gRPC.
 //!
-//! Whoever is refused because a node has too much to do, or waits longer than usual, would like to ask once more. If all do, a cluster
-//! that has a little too much to do gets several times as much, and does not recover when the cause is gone. So what is sent again or
-//! to a second node is paid for out of what is sent at all: a part of a token is earned with each request, and a whole one is spent on each
-//! that is added. What is saved up carries a client over a short trouble; in a long one its callers are told.
-//! (Finagle's `RetryBudget` and gRPC's retry throttling do the same.)
+//! Unlimited retries and hedges would multiply the load on an overloaded cluster and keep it from recovering. So each
+//! request earns a fraction of a token, and each overload retry or hedge spends a whole one. Saved tokens cover a short
+//! overload; in a long one, callers get the error.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Thousandths of a token that a request earns: one in ten may be followed by another.
+/// Per request, in thousandths of a token.
 const EARNED: u32 = 100;
-/// A token, in thousandths.
 const SPENT: u32 = 1_000;
-/// The most that is saved, and what a client begins with: a hundred tokens.
+/// Also the initial balance.
 const SAVED_MAX: u32 = 100 * SPENT;
 
-/// What a client has saved up.
 pub(crate) struct Budget(AtomicU32);
 
 impl Default for Budget {
@@ -25,13 +21,12 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// A caller asks for something.
     pub fn earn(&self) {
         let more = |saved: u32| Some((saved + EARNED).min(SAVED_MAX));
         let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 
-    /// Whether something more may be sent.
+    /// Takes a token if one is available.
     pub fn spend(&self) -> bool {
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |saved| saved.checked_sub(SPENT)).is_ok()
     }

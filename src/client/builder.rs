@@ -1,4 +1,4 @@
-//! How a client is made.
+//! Client settings.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +9,6 @@ use super::{Client, ClientError, servers};
 use crate::wire::access::{Login, Secret};
 use crate::wire::tls::{Tls, Transport};
 
-/// What a [`Builder`] collects.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub servers: Vec<String>,
@@ -24,7 +23,7 @@ pub(crate) struct Settings {
     pub login: Option<Login>,
 }
 
-/// Makes a [`Client`].
+/// Configures and connects a [`Client`].
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), kv::client::ClientError> {
@@ -42,7 +41,7 @@ pub(crate) struct Settings {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "a builder makes nothing until connect"]
+#[must_use = "a builder does nothing until `connect` is called"]
 pub struct Builder(Settings);
 
 impl Default for Builder {
@@ -63,77 +62,84 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Adds nodes from which the ring can be learnt, as `host:port` or `1|host:port`. One that lives is enough.
+    /// Adds seed nodes, as `host:port` or `1|host:port`. One reachable node is enough to discover the cluster.
     pub fn servers<S: Into<String>>(mut self, servers: impl IntoIterator<Item = S>) -> Builder {
         self.0.servers.extend(servers.into_iter().map(S::into));
         self
     }
 
-    /// The cluster that it must be; a node of another one refuses the connection. By default the first that answers.
+    /// Requires this cluster name; nodes of other clusters refuse the connection. By default, the client uses the
+    /// cluster of the first node that answers.
     pub fn cluster(mut self, name: impl Into<String>) -> Builder {
         self.0.cluster = Some(name.into());
         self
     }
 
-    /// A file with this program's certificate, its key, and then the authorities that it believes, in PEM: all connections are encrypted, and
-    /// only nodes of the cluster are talked to. It is read again when it has changed. If several clusters have one authority, name
-    /// [`cluster`](Builder::cluster), too.
+    /// Enables TLS. The PEM file holds the client's certificate, its key and the trusted CA certificates, in that
+    /// order, and is reloaded when it changes.
+    ///
+    /// The client then connects only to peers with a node certificate. If several clusters share a CA, also set
+    /// [`cluster`](Builder::cluster).
     pub fn tls(mut self, file: impl Into<PathBuf>) -> Builder {
         self.0.transport = Transport::new(Some(Tls::new(file)), false);
         self
     }
 
-    /// Comes as this user, with the secret that `kv-cli user add` has printed. The file of [`tls`](Builder::tls) then needs nothing but the
-    /// authorities (`ca.crt`). Without such a file a secret is sent to no other machine.
+    /// Authenticates with a user name and the secret that `kv-cli user add` printed.
+    ///
+    /// The [`tls`](Builder::tls) file then needs only the CA certificates (`ca.crt`). Without TLS, the client refuses
+    /// to send the secret to another machine.
     pub fn user(mut self, name: impl Into<String>, secret: impl Into<String>) -> Builder {
-        // One that was read from a file has the end of its line.
+        // A secret read from a file may end in a newline.
         self.0.login = Some(Login { user: name.into(), secret: Secret(secret.into().trim().into()) });
         self
     }
 
-    /// A short name for the logs of the nodes.
+    /// Sets a short name that identifies this client in the nodes' logs.
     pub fn name(mut self, name: impl Into<String>) -> Builder {
         self.0.name = name.into();
         self
     }
 
-    /// How long a request may take, with all its retries, unless it says so itself; 5 s by default.
+    /// Sets the default request timeout, including retries. Default: 5 s.
     pub fn timeout(mut self, timeout: Duration) -> Builder {
         self.0.timeout = timeout;
         self
     }
 
-    /// How long connecting to one node may take, greeting included; 1 s by default.
+    /// Sets the timeout for connecting to one node, including the handshake. Default: 1 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Builder {
         self.0.connect_timeout = timeout;
         self
     }
 
-    /// A node that owes an answer and sends nothing for so long, not even the answer to a ping, counts as dead; 1 s by
-    /// default. Raise it for slow or far links.
+    /// Sets how long a node with requests in flight may stay silent, even to pings, before its connection is closed.
+    /// Default: 1 s; minimum: 10 ms. Raise it on slow networks.
     pub fn dead_after(mut self, silence: Duration) -> Builder {
         self.0.dead_after = silence.max(Duration::from_millis(10));
         self
     }
 
-    /// How often a request is tried again when surely nothing was done; 3 by default. Asking the next node when one cannot be
-    /// reached is no retry; asking all of them once more is. Waiting for an overloaded node is bounded by the
-    /// timeout, and by how much a client may send again at all ([`crate::client`], *What is tried again*).
+    /// Sets how many times a request that certainly was not applied is retried. Default: 3.
+    ///
+    /// Failing over from an unreachable node does not count, but another round over all nodes does. Retries after an
+    /// overload are limited by the timeout and the [retry budget](crate::client#retries) instead.
     pub fn retries(mut self, retries: u32) -> Builder {
         self.0.retries = retries;
         self
     }
 
-    /// Seed of everything that is random here, pauses between retries and dials: a simulation hands in its own.
+    /// Seeds the jitter of retries and reconnects, for deterministic simulations.
     pub fn seed(mut self, seed: u64) -> Builder {
         self.0.seed = Some(seed);
         self
     }
 
-    /// Learns the ring and returns the client.
+    /// Fetches the ring from a seed node and returns the client.
     ///
     /// # Errors
-    /// [`ClientError::Servers`] for an address that is none; [`ClientError::Connect`] if no node shows its ring in time.
+    /// [`ClientError::Servers`] if an address is malformed, and [`ClientError::Connect`] if no node returns the ring in
+    /// time.
     pub async fn connect(self) -> Result<Client, ClientError> {
         let mut settings = self.0;
         let list = settings.servers.join(",");

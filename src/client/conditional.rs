@@ -1,4 +1,4 @@
-//! Writes that depend on what is there, and changes of a value that lose nobody else's.
+//! Conditional writes (compare-and-set) and read-modify-write.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::{Client, ClientError, Context, Read};
 use crate::core::bucket::OnSiblings;
 use crate::core::request::{Change, Condition, Edit, Edited, Lifetime, Operation, Request};
 
-/// A write that is made only if the key is as it should be: awaited, whether it was made.
+/// A conditional write or delete. Await it to learn whether the condition held and the change was applied.
 #[derive(Clone)]
 #[must_use = "an operation does nothing until it is awaited"]
 pub struct Conditional<'c> {
@@ -23,7 +23,7 @@ pub struct Conditional<'c> {
 impl Conditional<'_> {
     key_options!();
 
-    /// A value that is written counts as deleted after so long.
+    /// Expires the written value after `ttl`. Has no effect on a delete.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         if let Change::Put { lifetime, .. } = &mut self.change {
             *lifetime = Lifetime::Ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
@@ -45,17 +45,17 @@ impl<'c> IntoFuture for Conditional<'c> {
 }
 
 impl Client {
-    /// Writes a key only if it has no value. Of parallel calls one succeeds.
+    /// Writes a key only if it has no value. At most one of several concurrent calls succeeds.
     ///
-    /// This, [`Client::put_if_unchanged`] and [`Client::delete_if_unchanged`] need a majority of the key's owners, whatever the bucket says. If
-    /// the outcome is unknown, read before trying again.
+    /// All conditional operations need a majority of the key's primaries, regardless of the bucket's quorums. If the
+    /// outcome is unknown, read the key before retrying.
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) -> Result<(), kv::client::ClientError> {
     /// use std::time::Duration;
     ///
     /// if client.put_if_absent("lock", "mine").ttl(Duration::from_secs(30)).await? {
-    ///     println!("nobody else has it");
+    ///     println!("acquired the lock");
     /// }
     /// # Ok(())
     /// # }
@@ -64,7 +64,7 @@ impl Client {
         self.conditional(key, Condition::Absent, put(value))
     }
 
-    /// Writes a key only if nothing was written to it since a read: `read.context.as_ref()`.
+    /// Writes a key only if it has not changed since a read. Pass `read.context.as_ref()` as `since`.
     pub fn put_if_unchanged(
         &self,
         key: impl AsRef<[u8]>,
@@ -74,13 +74,15 @@ impl Client {
         self.conditional(key, unchanged(since), put(value))
     }
 
-    /// Deletes a key only if nothing was written to it since a read.
+    /// Deletes a key only if it has not changed since a read. Pass `read.context.as_ref()` as `since`.
     pub fn delete_if_unchanged(&self, key: impl AsRef<[u8]>, since: Option<&Context>) -> Conditional<'_> {
         self.conditional(key, unchanged(since), Change::Delete)
     }
 
-    /// Reads a key of a bucket, has a new value made of what is there, and writes that unless somebody else wrote meanwhile: then it begins
-    /// again. So `change` may be called several times, and sees all siblings; `None` leaves the key as it is. The answer is what was written.
+    /// Reads a key, computes a new value with `change` and writes it, starting over if another write intervened.
+    ///
+    /// `change` sees all siblings and may run several times. If it returns `None`, the key is left unchanged. Returns
+    /// the value that was written.
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) -> Result<(), kv::client::ClientError> {

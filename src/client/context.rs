@@ -1,13 +1,13 @@
-//! What a reader has seen, to be handed back with the write that follows.
+//! Causal contexts.
 
 use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
 
-/// A causal context: opaque bytes that name every write which a read found or which was covered by one that it found.
+/// A causal context: an opaque version vector of the writes that a read has seen.
 ///
-/// A write with a context covers exactly that. As text it is hexadecimal, for command lines and logs:
+/// A write with a context replaces exactly those writes. The text form is hexadecimal:
 ///
 /// ```
 /// use kv::client::Context;
@@ -19,18 +19,18 @@ use bytes::Bytes;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Context(Bytes);
 
-/// Text that is no context.
+/// The error from parsing a [`Context`]. Holds the rejected text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{0}' is no context: give the hexadecimal digits that a read printed, all of them")]
+#[error("'{0}' is not a valid context; pass all the hexadecimal digits that a read printed")]
 pub struct BadContext(pub String);
 
 impl Context {
-    /// A context as an answer carried it. It is checked by the node that gets it.
+    /// Wraps bytes from [`Context::as_bytes`]. The node validates them when they are used.
     pub fn from_bytes(bytes: impl Into<Bytes>) -> Context {
         Context(bytes.into())
     }
 
-    /// The bytes, to be kept anywhere.
+    /// The encoded context, which can be stored and used later.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
@@ -38,7 +38,7 @@ impl Context {
 
 impl fmt::Display for Context {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(&self.0))
     }
 }
 
@@ -52,13 +52,8 @@ impl FromStr for Context {
     type Err = BadContext;
 
     fn from_str(text: &str) -> Result<Context, BadContext> {
-        let bad = || BadContext(text.into());
-        let digits: Vec<u8> =
-            text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect::<Option<_>>().ok_or_else(bad)?;
-        if digits.is_empty() || !digits.len().is_multiple_of(2) {
-            return Err(bad());
-        }
-        Ok(Context(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()))
+        let bytes = hex::decode(text).ok().filter(|bytes| !bytes.is_empty());
+        bytes.map(Context::from_bytes).ok_or_else(|| BadContext(text.into()))
     }
 }
 
@@ -72,6 +67,7 @@ mod tests {
         fn text_round_trips(bytes in proptest::collection::vec(any::<u8>(), 1..50)) {
             let context = Context::from_bytes(bytes);
             prop_assert_eq!(context.to_string().parse(), Ok(context));
+            prop_assert_eq!(context.to_string().to_uppercase().parse::<Context>(), context.to_string().parse());
         }
     }
 

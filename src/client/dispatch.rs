@@ -1,4 +1,4 @@
-//! One request, from the first attempt to its result.
+//! The attempt loop of a request: failover, hedging and backoff.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,28 +6,26 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ClientError;
-use super::link::{Ask, Link, LinkError, Rank, Told};
-use super::retry::{Next, Outcome, judge};
+use super::link::{LinkRequest, Link, LinkError, Rank, LinkResponse};
+use super::retry::{Next, Outcome, next_step};
 use super::topology::{Topology, View};
 use crate::core::id::Partition;
 use crate::core::request::{Answer, Request};
 use crate::wire::list::{ListPage, ListRequest};
 use crate::wire::report::{Inspect, Inspection};
 
-/// A read that has waited so long, or half its time, also asks another node.
+/// A read is also sent to a second node after this delay or half its remaining time, whichever is shorter.
 const HEDGE_AFTER: Duration = Duration::from_millis(200);
-/// A request waits this part of the connect timeout for a first connection while other nodes could be asked.
-const PATIENCE: u32 = 4;
-/// Pause before all nodes are tried again; it grows with each round.
+/// While other nodes are available, a request waits only `connect_timeout` divided by this for a connection.
+const CONNECT_WAIT_DIVISOR: u32 = 4;
+/// Backoff before all nodes are tried again; grows linearly with each round.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
-/// The pause for a node with too much to do doubles so many times.
+/// How many times the backoff for an overloaded node doubles.
 const GROWTH_MAX: u32 = 5;
-/// A node that asks for no pause at all gets one.
 const WAIT_MIN: Duration = Duration::from_millis(1);
-/// The longest time a request may be given.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Does a request, and says who answered.
+/// Returns the answer and the address of the node that sent it.
 pub(crate) async fn perform(
     topology: &Arc<Topology>,
     request: Request,
@@ -42,14 +40,14 @@ pub(crate) async fn perform(
             continue;
         };
         let (link, outcome) = attempts.ask(&view, link, &request).await;
-        match judge(!request.operation.is_repeatable(), link.address(), timeout, outcome) {
+        match next_step(!request.operation.is_repeatable(), link.address(), timeout, outcome) {
             Next::Finish(result) => return result.map(|answer| (answer, link.address().to_string())),
             Next::Unreached(reason) => attempts.unreached(link, reason),
             Next::Elsewhere(error) => attempts.elsewhere(link, error)?,
-            Next::Learn(epoch, error) => {
+            Next::Refresh(epoch, error) => {
                 attempts.spend(error)?;
-                // An old ring costs another detour, no more; the attempt that follows tells what is wrong.
-                let _ = topology.learn(Some(epoch), Some(link), attempts.deadline).await;
+                // A failed refresh only costs another redirect, and the next attempt reports any real error.
+                let _ = topology.refresh(Some(epoch), Some(link), attempts.deadline).await;
                 attempts.tried.clear();
             }
             Next::After(pause, error) => attempts.overloaded(pause, error).await?,
@@ -57,7 +55,7 @@ pub(crate) async fn perform(
     }
 }
 
-/// Asks for a page of a listing that has `done` so many partitions: an owner of the next one first, then any node.
+/// Fetches the page after `done` complete partitions, preferably from a primary of the next one.
 pub(crate) async fn list(topology: &Arc<Topology>, request: &ListRequest, done: u32) -> Result<ListPage, ClientError> {
     let timeout = topology.settings().timeout;
     let mut attempts = Attempts::new(topology, timeout);
@@ -69,23 +67,22 @@ pub(crate) async fn list(topology: &Arc<Topology>, request: &ListRequest, done: 
             attempts.next_round().await?;
             continue;
         };
-        let outcome = match link.ask(Ask::List(request.clone()), attempts.deadline, None).await {
-            Ok(Told::Listed { epoch, result }) => {
+        let outcome = match link.ask(LinkRequest::List(request.clone()), attempts.deadline, None).await {
+            Ok(LinkResponse::Listed { epoch, result }) => {
                 topology.saw_epoch(epoch);
                 Outcome::Answered(result)
             }
             other => unanswered(other),
         };
-        match judge(false, link.address(), timeout, outcome) {
+        match next_step(false, link.address(), timeout, outcome) {
             Next::Finish(result) => return result,
             Next::Unreached(reason) => attempts.unreached(link, reason),
-            Next::Elsewhere(error) | Next::Learn(_, error) => attempts.elsewhere(link, error)?,
+            Next::Elsewhere(error) | Next::Refresh(_, error) => attempts.elsewhere(link, error)?,
             Next::After(pause, error) => attempts.overloaded(pause, error).await?,
         }
     }
 }
 
-/// Asks any node for a report.
 pub(crate) async fn inspect_any(topology: &Arc<Topology>, what: Inspect) -> Result<Inspection, ClientError> {
     let timeout = topology.settings().timeout;
     let mut attempts = Attempts::new(topology, timeout);
@@ -94,23 +91,22 @@ pub(crate) async fn inspect_any(topology: &Arc<Topology>, what: Inspect) -> Resu
             attempts.next_round().await?;
             continue;
         };
-        match link.ask(Ask::Inspect(what.clone()), attempts.deadline, None).await {
+        match link.ask(LinkRequest::Inspect(what.clone()), attempts.deadline, None).await {
             Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => attempts.unreached(link, reason),
-            told => return shown(told, link.address(), timeout),
+            response => return into_report(response, link.address(), timeout),
         }
     }
 }
 
-/// Asks this node for a report.
 pub(crate) async fn inspect(link: &Link, what: Inspect, timeout: Duration) -> Result<Inspection, ClientError> {
-    shown(link.ask(Ask::Inspect(what), Instant::now() + timeout, None).await, link.address(), timeout)
+    into_report(link.ask(LinkRequest::Inspect(what), Instant::now() + timeout, None).await, link.address(), timeout)
 }
 
-fn shown(told: Result<Told, LinkError>, address: &str, after: Duration) -> Result<Inspection, ClientError> {
+fn into_report(response: Result<LinkResponse, LinkError>, address: &str, after: Duration) -> Result<Inspection, ClientError> {
     let address = address.to_string();
-    match told {
-        Ok(Told::Shown(result)) => Ok(*result?),
-        Ok(_) => Err(ClientError::Protocol { address, reason: "it answered an inspection as something else".into() }),
+    match response {
+        Ok(LinkResponse::Report(result)) => Ok(*result?),
+        Ok(_) => Err(ClientError::Protocol { address, reason: "unexpected response to a report request".into() }),
         Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => {
             Err(ClientError::Connect { tried: vec![(address, reason)] })
         }
@@ -118,30 +114,29 @@ fn shown(told: Result<Told, LinkError>, address: &str, after: Duration) -> Resul
     }
 }
 
-/// What came of an attempt that was not answered as it was asked.
-fn unanswered<T>(told: Result<Told, LinkError>) -> Outcome<T> {
-    match told {
-        Ok(_) => Outcome::Lost("it answered something else than was asked".into()),
+/// The outcome of an attempt that got no response of the expected type.
+fn unanswered<T>(response: Result<LinkResponse, LinkError>) -> Outcome<T> {
+    match response {
+        Ok(_) => Outcome::Lost("the node sent an unexpected response".into()),
         Err(LinkError::NotSent(reason)) => Outcome::NotSent(reason),
         Err(LinkError::Lost(reason)) => Outcome::Lost(reason),
         Err(LinkError::Late { sent }) => Outcome::Late { sent },
     }
 }
 
-/// What a request has tried, and what it still may.
+/// The retry state of one request.
 struct Attempts<'t> {
     topology: &'t Arc<Topology>,
     deadline: Instant,
-    /// When half of the time is over.
     halfway: Instant,
-    /// Nodes that were asked in this round.
+    /// Nodes tried in this round.
     tried: Vec<Arc<Link>>,
-    /// Who could not be reached in this round, and why.
+    /// Addresses that were unreachable in this round, with the reasons.
     unreached: Vec<(String, String)>,
-    /// The last answer that was no result.
+    /// The last error that a node returned.
     last: Option<ClientError>,
     rounds: u32,
-    /// How often a node had too much to do.
+    /// Overload responses so far.
     refusals: u32,
     retries_left: u32,
 }
@@ -163,18 +158,18 @@ impl<'t> Attempts<'t> {
         }
     }
 
-    /// Asks a node. A read that waits long asks a second one too, and takes what comes first.
+    /// Sends the request. A slow read is hedged to a second node, and the first success wins.
     async fn ask(&self, view: &View, link: Arc<Link>, request: &Request) -> (Arc<Link>, Outcome<Answer>) {
         let first = self.attempt(view, &link, request);
         if request.operation.is_write() {
             return (link.clone(), first.await);
         }
         tokio::pin!(first);
-        let patience = HEDGE_AFTER.min(self.deadline.saturating_duration_since(Instant::now()) / 2);
+        let wait = HEDGE_AFTER.min(self.deadline.saturating_duration_since(Instant::now()) / 2);
         tokio::select! {
             biased;
             outcome = &mut first => return (link.clone(), outcome),
-            () = sleep(patience) => link.was_slow(),
+            () = sleep(wait) => link.was_slow(),
         }
         let other = self.alternative(view, &link, request).filter(|_| self.topology.budget().spend());
         let Some(other) = other else { return (link.clone(), first.await) };
@@ -194,11 +189,11 @@ impl<'t> Attempts<'t> {
     }
 
     async fn attempt(&self, view: &View, link: &Arc<Link>, request: &Request) -> Outcome<Answer> {
-        let ask = Ask::Call { epoch: view.report.ring.epoch, request: request.clone() };
+        let ask = LinkRequest::Call { epoch: view.report.ring.epoch, request: request.clone() };
         let waits = !link.is_connected() && self.alternative(view, link, request).is_some();
-        let patience = waits.then(|| self.topology.settings().connect_timeout / PATIENCE);
-        match link.ask(ask, self.deadline, patience).await {
-            Ok(Told::Answer { epoch, result }) => {
+        let wait = waits.then(|| self.topology.settings().connect_timeout / CONNECT_WAIT_DIVISOR);
+        match link.ask(ask, self.deadline, wait).await {
+            Ok(LinkResponse::Answer { epoch, result }) => {
                 self.topology.saw_epoch(epoch);
                 Outcome::Answered(result)
             }
@@ -206,7 +201,7 @@ impl<'t> Attempts<'t> {
         }
     }
 
-    /// Another node that could be asked at once.
+    /// Another untried node that is ready.
     fn alternative(&self, view: &View, link: &Arc<Link>, request: &Request) -> Option<Arc<Link>> {
         let tried: Vec<_> = self.tried.iter().chain([link]).cloned().collect();
         view.pick(request.operation.key(), request.options.n, &tried).filter(|other| other.rank() == Rank::Ready)
@@ -218,7 +213,7 @@ impl<'t> Attempts<'t> {
         self.topology.saw_failure();
     }
 
-    /// Goes on with the other nodes; the answer is the result if there is none.
+    /// Moves on to another node, or fails with `error` if none is ready.
     fn elsewhere(&mut self, link: Arc<Link>, error: ClientError) -> Result<(), ClientError> {
         self.tried.push(link);
         self.topology.saw_failure();
@@ -229,14 +224,14 @@ impl<'t> Attempts<'t> {
         self.spend(error)
     }
 
-    /// Takes one of the retries, or gives up.
+    /// Uses one retry, or fails with `error`.
     fn spend(&mut self, error: ClientError) -> Result<(), ClientError> {
         let left = self.retries_left.checked_sub(1).filter(|_| Instant::now() < self.deadline);
         self.retries_left = left.ok_or(error)?;
         Ok(())
     }
 
-    /// All nodes were tried: tries them again after a while, or gives up.
+    /// Every node was tried: backs off before the next round, or gives up.
     async fn next_round(&mut self) -> Result<(), ClientError> {
         let error = match self.last.take() {
             Some(error) => error,
@@ -251,13 +246,12 @@ impl<'t> Attempts<'t> {
         Ok(())
     }
 
-    /// A node has too much to do, and says for how long not to ask it again: each time that is waited for longer, and by nobody as
-    /// long as by the others.
+    /// Waits for an overloaded node's retry delay, with exponential backoff and jitter.
     async fn overloaded(&mut self, pause: Duration, error: ClientError) -> Result<(), ClientError> {
         let pause = pause.max(WAIT_MIN) * (1 << self.refusals.min(GROWTH_MAX));
         let pause = pause + self.topology.jittered(pause / 2);
         self.refusals += 1;
-        // Whoever came again late would be answered late, or in vain, and takes nothing from the others.
+        // A retry in the second half of the timeout would probably be too late and only add load.
         if Instant::now() + pause >= self.halfway || !self.topology.budget().spend() {
             return Err(error);
         }

@@ -1,4 +1,4 @@
-//! What a caller can be told, and what it may do then.
+//! The client's error type.
 
 use std::time::Duration;
 
@@ -12,55 +12,60 @@ use crate::wire::tree::TreeFailure;
 /// so this prefix is what carries the cause from the connection task to [`ClientError::is_tls_failure`].
 pub(super) const TLS_FAILURE: &str = "TLS error: ";
 
-/// Why a request was not met.
+/// Why a request failed.
+///
+/// [`retryable`](Self::retryable) says whether it is safe and useful to send the request again, and
+/// [`outcome_unknown`](Self::outcome_unknown) whether a write may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The cluster's own answer.
+    /// A node received the request and returned an error.
     #[error(transparent)]
     Failure(#[from] Failure),
-    /// The answer of the coordination service, or of the node that asked it.
+    /// A request to the coordination service failed.
     #[error(transparent)]
     Tree(#[from] TreeFailure),
-    /// No node could be reached, or none lets this client in ([`ClientError::is_denied`]); nothing was done.
-    #[error("{}", unreached(tried))]
+    /// No node could be reached, or none accepted this client. Nothing was changed. See [`ClientError::is_denied`] and
+    /// [`ClientError::is_tls_failure`].
+    #[error("{}", describe_connect_failure(tried))]
     Connect {
-        /// Each address that was tried, and what went wrong there.
+        /// Each address that was tried, with the reason it failed.
         tried: Vec<(String, String)>,
     },
-    /// The write was sent and its answer never came: it may have taken effect, now or later. Read the key before writing it again.
+    /// The write was sent but no response arrived. It may take effect, now or later, so read the key before writing it
+    /// again.
     #[error("the outcome is unknown: the write was sent to {address}, then {reason}")]
     OutcomeUnknown {
-        /// Where it was sent.
+        /// The node that the write was sent to, as `host:port`.
         address: String,
-        /// What happened then.
+        /// What happened instead of a response.
         reason: String,
     },
-    /// Time ran out; nothing was changed.
+    /// The request timed out. Nothing was changed, and it can be retried.
     #[error("no answer from {address} within {} ms", after.as_millis())]
     Timeout {
-        /// Who was asked last.
+        /// The last node that was tried, as `host:port`.
         address: String,
-        /// How long was waited.
+        /// The timeout that expired.
         after: Duration,
     },
-    /// A node answered what was not asked.
-    #[error("{address} broke the protocol: {reason}")]
+    /// A node sent a response that does not match the request.
+    #[error("protocol error from {address}: {reason}")]
     Protocol {
-        /// The node's address.
+        /// The node that sent the response.
         address: String,
-        /// What it did.
+        /// What was wrong with the response.
         reason: String,
     },
-    /// No such node in the ring.
-    #[error("node {0} is no member of the cluster")]
+    /// The request names a node that is not in the ring.
+    #[error("node {0} is not a cluster member")]
     UnknownNode(NodeId),
-    /// The list of servers cannot be read.
+    /// The server list is malformed.
     #[error(transparent)]
     Servers(#[from] BadServers),
 }
 
 impl ClientError {
-    /// Whether a node has said that this client is no user, or lacks a grant. Nothing was done.
+    /// Whether authentication failed or the user lacks a permission. Nothing was changed.
     pub fn is_denied(&self) -> bool {
         match self {
             ClientError::Failure(failure) => failure.is_denied(),
@@ -77,7 +82,7 @@ impl ClientError {
         matches!(self, ClientError::Connect { tried } if tried.iter().any(|(_, why)| why.starts_with(TLS_FAILURE)))
     }
 
-    /// Whether the write may have taken effect all the same. Never send such a write again as a new one.
+    /// Whether the write may have taken effect despite the error. Read the key before writing it again.
     pub fn outcome_unknown(&self) -> bool {
         match self {
             ClientError::Failure(failure) => failure.outcome_unknown(),
@@ -87,7 +92,7 @@ impl ClientError {
         }
     }
 
-    /// Whether the same request may succeed later without risk of taking effect twice.
+    /// Whether the same request may succeed later and cannot take effect twice.
     pub fn retryable(&self) -> bool {
         match self {
             ClientError::Failure(failure) => failure.retryable(),
@@ -98,7 +103,7 @@ impl ClientError {
     }
 }
 
-fn unreached(tried: &[(String, String)]) -> String {
+fn describe_connect_failure(tried: &[(String, String)]) -> String {
     match tried {
         [(_, first), rest @ ..] if is_denial(first) && rest.iter().all(|(_, reason)| reason == first) => first.clone(),
         _ => {

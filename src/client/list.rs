@@ -1,4 +1,4 @@
-//! Going through a bucket.
+//! Paged listing of a bucket.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,46 +15,45 @@ use crate::core::listing::PAGE_KEYS_MAX;
 use crate::core::request::Value;
 use crate::wire::list::{ListRequest, Listed};
 
-/// A key with what it holds.
+/// A listed key with its values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The key's name in the bucket.
+    /// The key, without its bucket.
     pub key: Bytes,
-    /// Every surviving sibling, newest first; at least one.
+    /// All siblings, newest first; never empty.
     pub values: Vec<Value>,
-    /// To be given to a write that follows, so that it replaces all of `values`.
+    /// Pass this to the next write to replace all of `values`.
     pub context: Option<Context>,
 }
 
-/// What one request for more has brought.
+/// One page of a [`Listing`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page<I> {
-    /// Keys or entries. There may be none, although more follow: deleted keys are passed over on the way.
+    /// Keys or entries. Can be empty before the end of the listing, because tombstones are skipped.
     pub items: Vec<I>,
-    /// Partitions that have been listed to their end, of `partitions`: how far the listing is.
+    /// Progress: how many partitions have been listed completely.
     pub partitions_done: u32,
-    /// Partitions of the cluster.
+    /// The cluster's total number of partitions.
     pub partitions: u32,
 }
 
-/// A way through a bucket: made by [`Client::keys`] and [`Client::entries`], followed with [`Listing::next_page`].
+/// A cursor over a bucket, from [`Client::keys`] or [`Client::entries`]. Advance it with [`Listing::next_page`].
 #[derive(Clone)]
-#[must_use = "a listing asks for nothing until next_page"]
+#[must_use = "a listing does nothing until `next_page` is called"]
 pub struct Listing<I> {
     client: Client,
-    /// The next page.
     request: ListRequest,
     partitions_done: u32,
     ended: bool,
     item: PhantomData<fn() -> I>,
 }
 
-/// What a listing is made of.
+/// The item type of a listing.
 pub trait FromListed: Sized {
-    /// Whether values must be asked for.
+    /// Whether the listing must fetch values.
     const VALUES: bool;
 
-    /// Takes it out of what a node said.
+    /// Converts a key from a node's response.
     fn from_listed(listed: Listed) -> Self;
 }
 
@@ -75,11 +74,11 @@ impl FromListed for Entry {
 }
 
 impl Client {
-    /// Goes through the live keys of a bucket.
+    /// Lists the live keys of a bucket.
     ///
-    /// Each key comes once, in an order of the cluster's own: by partition, and within one by name. A key that is written or
-    /// deleted meanwhile may come or not. What comes is as recent as a read with the bucket's r, and as there, what only
-    /// a fallback holds may be missing until it is handed off.
+    /// Each key appears once, ordered by partition and then by name. Keys written or deleted during the listing may or
+    /// may not appear. The result is as fresh as a read with the bucket's R, so a key that only a fallback holds may be
+    /// missing until hinted handoff delivers it.
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) -> Result<(), kv::client::ClientError> {
@@ -93,12 +92,12 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// [`Listing::items`] is the same as a stream.
+    /// [`Listing::items`] turns the listing into a stream.
     pub fn keys(&self, bucket: impl AsRef<[u8]>) -> Listing<Bytes> {
         Listing::new(self, bucket.as_ref())
     }
 
-    /// Goes through the live keys of a bucket with their values and contexts; as [`Client::keys`] otherwise.
+    /// Like [`Client::keys`], but also returns each key's values and context.
     pub fn entries(&self, bucket: impl AsRef<[u8]>) -> Listing<Entry> {
         Listing::new(self, bucket.as_ref())
     }
@@ -116,26 +115,25 @@ impl<I: FromListed> Listing<I> {
         Listing { client: client.clone(), request, partitions_done: 0, ended: false, item: PhantomData }
     }
 
-    /// Only keys that begin so. Costs a fraction of the whole: keys of one partition lie in the order of their names.
+    /// Lists only keys with this prefix. Each partition is sorted by key, so other keys are not scanned.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Listing<I> {
         self.request.prefix = Bytes::copy_from_slice(prefix.as_ref());
         self
     }
 
-    /// At most so many keys in a page; 1,000 by default, which is also the most. A page of large values has fewer: owners end
-    /// it at about a mebibyte.
+    /// Sets the maximum number of keys per page, from 1 to 1,000 (the default). Pages also end at about 1 MiB.
     pub fn page_size(mut self, keys: u32) -> Listing<I> {
         self.request.keys_max = keys.clamp(1, PAGE_KEYS_MAX);
         self
     }
 
-    /// Asks for the next page; `None` at the end. If a node fails another one goes on.
+    /// Fetches the next page, or returns `None` at the end. Fails over to another node if necessary.
     ///
-    /// An error does not end the listing: call again to go on from the same place. May be dropped and called again.
+    /// After an error or cancellation, call it again to resume from the same position.
     ///
     /// # Errors
-    /// [`Failure::NotCovered`](super::Failure::NotCovered), which names the partition and the owners that did not answer;
-    /// [`ClientError::Connect`] and [`ClientError::Timeout`] if no node answers.
+    /// [`Failure::NotCovered`](super::Failure::NotCovered) if too few primaries of a partition answer, and
+    /// [`ClientError::Connect`] or [`ClientError::Timeout`] if no node does.
     pub async fn next_page(&mut self) -> Result<Option<Page<I>>, ClientError> {
         if self.ended {
             return Ok(None);
@@ -150,13 +148,13 @@ impl<I: FromListed> Listing<I> {
 }
 
 impl<I: FromListed + Send + 'static> Listing<I> {
-    /// One item after the other. It ends after an error; a listing by pages can go on from there.
+    /// Converts the listing into a stream of items. The stream ends after an error; use [`Listing::next_page`] to be
+    /// able to resume.
     pub fn items(self) -> Items<I> {
         Items { page: VecDeque::new(), next: Some(Box::pin(page_after(self))) }
     }
 }
 
-/// The rest of a listing, and what came next of it.
 type Paged<I> = (Listing<I>, Result<Option<Page<I>>, ClientError>);
 
 /// The items of a [`Listing`], as a stream.

@@ -1,7 +1,8 @@
-//! The library for applications.
+//! The asynchronous client library. See [`blocking`] for programs without a tokio runtime.
 //!
-//! A [`Client`] learns from any one node who owns what, and from then on sends each key straight to an owner. It keeps one
-//! connection per node, on which all its clones pipeline: whatever is asked while a frame is being written travels together in the next.
+//! A [`Client`] fetches the ring from any node and then sends each request directly to a primary replica of its key. It
+//! keeps one connection per node. All clones share those connections, and concurrent requests are pipelined and
+//! batched.
 //!
 //! ```
 //! # #[cfg(feature = "server")]
@@ -22,36 +23,36 @@
 //! # fn main() {}
 //! ```
 //!
-//! # A request's way
+//! # Routing
 //!
-//! 1. An operation is described ([`Get`], [`Put`], [`Delete`]) and awaited.
-//! 2. The topology picks the node: the key's favourite owner, another one if that is down or slow, then anybody.
-//! 3. The link to that node queues the call (bounded; a full queue is waited for), writes it with everything else that is queued, and
-//!    completes it when the answer comes.
-//! 4. What came of it is judged: a result, a reason to ask elsewhere, to learn the ring again, or to wait.
+//! Awaiting a [`Get`], [`Put`] or [`Delete`] sends it to the key's preferred primary. If that node is down or slow, the
+//! client tries the other primaries and then any node. Each connection has a bounded queue, and a request waits for
+//! room in it until its timeout.
 //!
-//! # What is tried again
+//! # Retries
 //!
-//! Reads, freely. Writes, only if surely nothing was done: not a byte was sent, or the node said so. A write whose
-//! connection broke after it was sent ends in [`ClientError::OutcomeUnknown`]: it may take effect. Read the key, then decide.
+//! Reads are retried freely. A write is retried only if it certainly was not applied: it was never sent, or the node
+//! said so. If the connection breaks after a write was sent, the result is [`ClientError::OutcomeUnknown`]. Read the
+//! key before writing it again.
 //!
-//! A node that has too much to do says when to ask again, and is asked then, later each time. But of all that a client sends only one request
-//! in ten may be such a repetition, or a read's question to a second node; beyond, the caller is told at once: [`Failure::Overloaded`]. A
-//! hundred are saved up for a short trouble. So a cluster is never asked for much more than applications want of it.
+//! An overloaded node returns a retry delay, which the client follows with exponential backoff. These retries and
+//! hedged reads share a budget of one per ten requests, with a burst of 100, so that clients cannot amplify an
+//! overload. When the budget is used up, the caller gets [`Failure::Overloaded`] immediately.
 //!
-//! # Nodes that do not answer
+//! # Failure detection
 //!
-//! A refused or broken connection turns requests to other nodes at once. A node that is stopped, or behind a network
-//! that swallows everything, is told by its silence: as long as it owes answers it is pinged, and after a second without a sign of life
-//! ([`Builder::dead_after`]) its connection is closed. A read that waits for 200 ms on a node that does answer pings is also
-//! sent to another one.
+//! A refused or broken connection moves requests to other nodes immediately. A connection with requests in flight is
+//! pinged, and closed after one second of silence ([`Builder::dead_after`]). A read that has waited 200 ms is also sent
+//! to a second node (a hedged read).
 //!
 //! # Listing
 //!
-//! [`Client::keys`] and [`Client::entries`] go through a bucket page by page, each live key once, also while nodes come and go. Nothing but
-//! the place is kept in between, here and in the nodes.
+//! [`Client::keys`] and [`Client::entries`] page through a bucket and return each live key once, even while nodes join
+//! and leave. The only state between pages is a cursor in the client.
 //!
-//! What it does not do: it keeps no cache, resolves no conflict, and promises no order between requests that are in flight together.
+//! # Limits
+//!
+//! The client does not cache values, does not resolve siblings and does not order concurrent requests.
 
 mod answer;
 mod backup;
@@ -91,16 +92,16 @@ pub use crate::core::request::{Failure, Value};
 use crate::core::id::NodeId;
 use crate::wire::report::{Inspect, Inspection, RingReport};
 
-/// An application's access to a cluster. Clones share the connections; the last one to go closes them.
+/// A handle to a cluster. Clones are cheap and share the connections, which close when the last clone is dropped.
 ///
-/// Made and used inside a tokio runtime; its connections live on the runtime that made it.
+/// A client must be created inside a tokio runtime, and its connections run on that runtime.
 #[derive(Clone)]
 pub struct Client {
     topology: Arc<topology::Topology>,
 }
 
 impl Client {
-    /// Connects with the defaults of [`Builder`] to the cluster that these servers, `host:port`, belong to.
+    /// Connects with default settings. `servers` are the `host:port` addresses of one or more nodes.
     ///
     /// # Errors
     /// As [`Builder::connect`].
@@ -108,45 +109,46 @@ impl Client {
         Client::builder().servers(servers).connect().await
     }
 
-    /// Begins a client with other settings than the default.
+    /// Returns a [`Builder`] for timeouts, TLS and authentication.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// The ring and the buckets, as they are known now.
+    /// The client's cached copy of the ring and the bucket properties.
     pub fn ring(&self) -> Arc<RingReport> {
         self.topology.view().report.clone()
     }
 
-    /// Asks one node for a report; for tools.
+    /// Requests a diagnostic report from one node. Meant for administration tools.
     ///
     /// # Errors
-    /// [`ClientError::UnknownNode`] if not even a ring that was just asked for knows it, [`ClientError::Connect`] if it cannot be reached.
+    /// [`ClientError::UnknownNode`] if the node is not in the ring even after a refresh, and [`ClientError::Connect`]
+    /// if it cannot be reached.
     pub async fn inspect(&self, node: NodeId, what: Inspect) -> Result<Inspection, ClientError> {
-        const LEARN_AGAIN: Duration = Duration::from_millis(50);
+        const REFRESH_PAUSE: Duration = Duration::from_millis(50);
         let timeout = self.topology.settings().timeout;
         let deadline = Instant::now() + timeout;
         loop {
             let link = self.topology.node(node, deadline).await?;
-            let shown = dispatch::inspect(&link, what.clone(), timeout).await;
-            let Some(other) = link.node().filter(|answers| *answers != node) else { return shown };
-            // They have changed places, which the ring that is known here does not say.
+            let report = dispatch::inspect(&link, what.clone(), timeout).await;
+            let Some(other) = link.node().filter(|answers| *answers != node) else { return report };
+            // Another node has taken this address, so the cached ring is stale.
             if Instant::now() >= deadline {
-                let reason = format!("node {other} answers there, and not node {node}");
+                let reason = format!("this address belongs to node {other}, not node {node}");
                 return Err(ClientError::Connect { tried: vec![(link.address().into(), reason)] });
             }
-            tokio::time::sleep(LEARN_AGAIN).await;
-            self.topology.learn(None, None, deadline).await?;
+            tokio::time::sleep(REFRESH_PAUSE).await;
+            self.topology.refresh(None, None, deadline).await?;
         }
     }
 
-    /// Asks any node for a report.
+    /// Requests a diagnostic report from any reachable node.
     pub async fn inspect_any(&self, what: Inspect) -> Result<Inspection, ClientError> {
         dispatch::inspect_any(&self.topology, what).await
     }
 }
 
-/// What the manual shows must compile.
+/// Compiles the examples in the manual.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/client.md")]
 struct Manual;

@@ -1,7 +1,7 @@
-//! Operations with their options.
+//! Builders for single-key operations.
 //!
-//! [`Get`], [`Put`], [`Delete`] and [`Add`] describe one operation. Bound to a client ([`Client::get`] and its like) they are awaited;
-//! free (made by `new`) they are items for [`Client::multi_get`], [`Client::multi_put`] and [`Client::multi_delete`].
+//! An operation from [`Client::get`] or a similar method is bound to that client and can be awaited. One from `new` is
+//! unbound and is an item for [`Client::multi_get`], [`Client::multi_put`] or [`Client::multi_delete`].
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -15,10 +15,10 @@ use crate::core::bucket::{BlindWrite, OnSiblings, QuorumSize};
 use crate::core::key::{DEFAULT_BUCKET, Key};
 use crate::core::request::{Change, Condition, Edit, Edited, Operation, Options, Request};
 
-/// A future of a bound operation.
+/// The future that awaiting an operation produces.
 pub type Answering<'c, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + 'c>>;
 
-/// What all operations have: a key, and how sure to be.
+/// The key and options that every operation has.
 #[derive(Clone, Debug)]
 pub(super) struct Common {
     pub(super) bucket: Bytes,
@@ -45,13 +45,13 @@ impl Common {
 /// Options that all operations share.
 macro_rules! key_options {
     () => {
-        /// The key's bucket; `default` unless said.
+        /// Sets the key's bucket. Default: `default`.
         pub fn bucket(mut self, bucket: impl AsRef<[u8]>) -> Self {
             self.common.bucket = Bytes::copy_from_slice(bucket.as_ref());
             self
         }
 
-        /// How long to try, retries included; the client's timeout unless said.
+        /// Overrides the client's timeout, which includes retries.
         pub fn timeout(mut self, timeout: Duration) -> Self {
             self.common.timeout = Some(timeout);
             self
@@ -66,19 +66,21 @@ macro_rules! common_options {
     () => {
         key_options!();
 
-        /// Asks only the first so many owners, at most the bucket's n.
+        /// Uses only the first `n` primary replicas (N). It cannot exceed the bucket's `n`.
         pub fn n(mut self, n: u8) -> Self {
             self.common.options.n = Some(n);
             self
         }
 
-        /// Whether fallbacks may stand in for owners that are down.
+        /// Sets whether fallback nodes may replace primaries that are down (a sloppy quorum). Default: the bucket's
+        /// setting.
         pub fn sloppy(mut self, sloppy: bool) -> Self {
             self.common.options.sloppy = Some(sloppy);
             self
         }
 
-        /// Only owners count. With r + w > n a read then sees every write that was acknowledged before it.
+        /// Counts only primaries towards the quorum. With R + W > N, a strict read sees every strict write that was
+        /// acknowledged before it.
         pub fn strict(mut self) -> Self {
             self.common.options.strict = true;
             self
@@ -89,20 +91,20 @@ macro_rules! common_options {
 /// Options of writes.
 macro_rules! write_options {
     () => {
-        /// What was read: the write covers exactly that. Takes a context, or a [`Read`](super::Read)'s, which has none if the
-        /// key was never written.
+        /// Sets the causal context, so that the write replaces exactly the values that were read. Concurrent writes
+        /// become siblings. Accepts `&context` or `read.context.as_ref()`.
         pub fn context<'a>(mut self, context: impl Into<Option<&'a Context>>) -> Self {
             self.context = context.into().map(|context| context.as_bytes().clone());
             self
         }
 
-        /// How many replicas, or fallbacks, must hold it durably; a number, or [`QuorumSize`].
+        /// Sets how many replicas, including fallbacks, must persist the write (W): a number or a [`QuorumSize`].
         pub fn w(mut self, w: impl Into<QuorumSize>) -> Self {
             self.common.options.w = Some(w.into());
             self
         }
 
-        /// How many of w must be owners.
+        /// Sets how many of the W replicas must be primaries (PW).
         pub fn pw(mut self, pw: impl Into<QuorumSize>) -> Self {
             self.common.options.pw = Some(pw.into());
             self
@@ -110,7 +112,7 @@ macro_rules! write_options {
     };
 }
 
-/// A read: awaited, a [`Read`].
+/// A read. Await it to get a [`Read`]. Options that are not set come from the bucket.
 #[derive(Clone, Debug)]
 #[must_use = "an operation does nothing until it is awaited"]
 pub struct Get<C = ()> {
@@ -118,7 +120,7 @@ pub struct Get<C = ()> {
     common: Common,
 }
 
-/// A write: awaited, [`Written`].
+/// A write. Await it to get a [`Written`]. Options that are not set come from the bucket.
 #[derive(Clone, Debug)]
 #[must_use = "an operation does nothing until it is awaited"]
 pub struct Put<C = ()> {
@@ -131,7 +133,7 @@ pub struct Put<C = ()> {
     blind: Option<BlindWrite>,
 }
 
-/// A delete, which is a write of a tombstone: awaited, [`Written`].
+/// A delete, which writes a tombstone. Await it to get a [`Written`].
 #[derive(Clone, Debug)]
 #[must_use = "an operation does nothing until it is awaited"]
 pub struct Delete<C = ()> {
@@ -140,7 +142,7 @@ pub struct Delete<C = ()> {
     context: Option<Bytes>,
 }
 
-/// An addition to a key whose value is a number: awaited, the sum.
+/// An atomic increment from [`Client::add`]. Await it to get the new value.
 #[derive(Clone)]
 #[must_use = "an operation does nothing until it is awaited"]
 pub struct Add<'c> {
@@ -150,7 +152,7 @@ pub struct Add<'c> {
 }
 
 impl Get {
-    /// A read of a key, for [`Client::multi_get`].
+    /// Creates a read for [`Client::multi_get`].
     pub fn new(key: impl AsRef<[u8]>) -> Get {
         Get { client: (), common: Common::new(key) }
     }
@@ -163,7 +165,7 @@ impl<K: AsRef<[u8]>> From<K> for Get {
 }
 
 impl Put {
-    /// A write of a key, for [`Client::multi_put`].
+    /// Creates a write for [`Client::multi_put`].
     pub fn new(key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
         let (common, value) = (Common::new(key), value.into());
         Put { client: (), common, value, metadata: None, context: None, ttl: None, blind: None }
@@ -177,7 +179,7 @@ impl<K: AsRef<[u8]>, V: Into<Bytes>> From<(K, V)> for Put {
 }
 
 impl Delete {
-    /// A delete of a key, for [`Client::multi_delete`].
+    /// Creates a delete for [`Client::multi_delete`].
     pub fn new(key: impl AsRef<[u8]>) -> Delete {
         Delete { client: (), common: Common::new(key), context: None }
     }
@@ -192,13 +194,13 @@ impl<K: AsRef<[u8]>> From<K> for Delete {
 impl<C> Get<C> {
     common_options!();
 
-    /// How many replicas must answer; a number, or [`QuorumSize`].
+    /// Sets how many replicas must answer (R): a number or a [`QuorumSize`].
     pub fn r(mut self, r: impl Into<QuorumSize>) -> Self {
         self.common.options.r = Some(r.into());
         self
     }
 
-    /// How many of r must be owners.
+    /// Sets how many of the R replicas must be primaries (PR).
     pub fn pr(mut self, pr: impl Into<QuorumSize>) -> Self {
         self.common.options.pr = Some(pr.into());
         self
@@ -218,23 +220,29 @@ impl<C> Put<C> {
     common_options!();
     write_options!();
 
-    /// The value counts as deleted after so long, by the clock of whoever coordinates a read.
+    /// Expires the value after `ttl`. The clock of the node that coordinates a read decides whether it has expired.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// What to keep with the value, as a read has found it ([`Value::metadata`](super::Value::metadata)): to copy a value with its headers
-    /// of HTTP.
+    /// Stores opaque metadata with the value. Pass [`Value::metadata`](super::Value::metadata) from a read to copy a
+    /// value together with its HTTP headers.
     pub fn metadata(mut self, metadata: impl Into<Option<Bytes>>) -> Self {
         self.metadata = metadata.into();
         self
     }
 
-    /// What the write covers if it has no context; the bucket's choice unless said.
+    /// Sets what the write replaces if it has no context, overriding the bucket's `blind_write`.
     pub fn blind(mut self, blind: BlindWrite) -> Self {
         self.blind = Some(blind);
         self
+    }
+
+    /// Adds the value as a sibling of the existing values instead of overwriting them. Has no effect on a write with a
+    /// context. Short for `.blind(BlindWrite::Sibling)`.
+    pub fn sibling(self) -> Self {
+        self.blind(BlindWrite::Sibling)
     }
 
     pub(super) fn on<D>(self, client: D) -> Put<D> {
@@ -299,14 +307,14 @@ impl Client {
 
     /// Writes a key.
     ///
-    /// With the context of a read the new value replaces exactly what was read; a value that was written meanwhile stays
-    /// beside it as a sibling. Without one the bucket says what it covers.
+    /// With the [context](Put::context) of a read, the value replaces exactly what was read, and a concurrent write
+    /// becomes a sibling. Without one, the bucket's `blind_write` applies: by default the last write wins.
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) -> Result<(), kv::client::ClientError> {
     /// client.put("foo", "bar").w(3).await?;
     ///
-    /// // Add to what is there, without losing what others add meanwhile.
+    /// // Append without losing concurrent updates.
     /// let read = client.get("cart").await?;
     /// let mut items: Vec<u8> = read.siblings().flatten().copied().collect();
     /// items.push(b'x');
@@ -322,15 +330,16 @@ impl Client {
         Put::new(key, value).on(self)
     }
 
-    /// Deletes a key: with the context of a read exactly what was read, without one what the coordinating replica holds.
+    /// Deletes a key. With a [context](Delete::context) it removes exactly the values that were read; without one, the
+    /// values that the coordinating replica has.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete<&Client> {
         Delete::new(key).on(self)
     }
 
-    /// Adds to a key whose value is a decimal number; one without a value counts as 0.
+    /// Atomically adds `number` to a key that holds a decimal integer, and returns the sum. A missing key counts as 0.
     ///
-    /// No addition that is answered is lost, and no two are answered the same sum. It needs a majority of the key's owners, whatever the
-    /// bucket says. If the outcome is unknown, read before adding again.
+    /// Acknowledged additions are never lost and are applied one after another. The operation needs a majority of the
+    /// key's primaries, regardless of the bucket's quorums. If the outcome is unknown, read the key before retrying.
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) -> Result<(), kv::client::ClientError> {
@@ -352,7 +361,6 @@ impl Client {
     }
 }
 
-/// A bound operation is awaited where it stands.
 macro_rules! awaited {
     ($operation:ident, $answer:ty) => {
         impl<'c> IntoFuture for $operation<&'c Client> {

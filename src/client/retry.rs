@@ -1,7 +1,7 @@
-//! What may be tried again, and how.
+//! The retry policy.
 //!
-//! A read may be sent as often as one likes. A write is sent again only if surely no replica holds it: because not a byte of it
-//! was written, or because the node said so. All else is for the caller to decide, who is told *outcome unknown*.
+//! Reads can always be retried. A write is retried only if no replica can have it: it was never sent, or the node said
+//! so. Otherwise the caller gets an unknown outcome.
 
 use std::time::Duration;
 
@@ -10,59 +10,54 @@ use crate::core::id::Epoch;
 use crate::core::request::Failure;
 use crate::mutant;
 
-/// What came of one attempt.
+/// The result of one attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome<T> {
-    /// The node answered.
     Answered(Result<T, Failure>),
-    /// Not a byte was written.
+    /// No byte of the request was written.
     NotSent(String),
-    /// It was written, then the connection broke.
+    /// The request was written, and then the connection broke.
     Lost(String),
-    /// Its time is over.
-    Late {
-        /// Whether it was written.
-        sent: bool,
-    },
+    /// The deadline passed.
+    Late { sent: bool },
 }
 
-/// What to do about it.
+/// The step after an attempt. Where a variant holds an error, the request fails with it if it cannot continue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Next<T> {
-    /// That is the result.
     Finish(Result<T, ClientError>),
-    /// Ask another node at once; this one could not be reached.
+    /// The node was unreachable: try another immediately.
     Unreached(String),
-    /// Ask another node at once; this is the result if there is none.
+    /// The node returned an error: try another immediately.
     Elsewhere(ClientError),
-    /// Learn a ring that is at least as new from that node, then ask again.
-    Learn(Epoch, ClientError),
-    /// Wait, then ask again; this is the result if there is no time left.
+    /// Fetch a ring of at least this epoch from the node, then retry.
+    Refresh(Epoch, ClientError),
+    /// Retry after a delay.
     After(Duration, ClientError),
 }
 
-/// Judges an attempt at `address`. `timeout` is the request's whole time.
-pub(crate) fn judge<T>(is_write: bool, address: &str, timeout: Duration, outcome: Outcome<T>) -> Next<T> {
+/// `timeout` is the whole request's timeout, for error messages.
+pub(crate) fn next_step<T>(is_write: bool, address: &str, timeout: Duration, outcome: Outcome<T>) -> Next<T> {
     let lost = |reason: String| ClientError::OutcomeUnknown { address: address.into(), reason };
     match outcome {
         Outcome::Answered(Ok(answer)) => Next::Finish(Ok(answer)),
-        Outcome::Answered(Err(failure)) => judge_failure(failure),
+        Outcome::Answered(Err(failure)) => step_after_failure(failure),
         Outcome::NotSent(reason) => Next::Unreached(reason),
         Outcome::Lost(reason) if is_write && !mutant!(RetryPut) => Next::Finish(Err(lost(reason))),
         Outcome::Lost(reason) => Next::Unreached(reason),
         Outcome::Late { sent: true } if is_write => {
-            Next::Finish(Err(lost(format!("no answer came within {} ms", timeout.as_millis()))))
+            Next::Finish(Err(lost(format!("no response arrived within {} ms", timeout.as_millis()))))
         }
         Outcome::Late { .. } => Next::Finish(Err(ClientError::Timeout { address: address.into(), after: timeout })),
     }
 }
 
-fn judge_failure<T>(failure: Failure) -> Next<T> {
+fn step_after_failure<T>(failure: Failure) -> Next<T> {
     match failure {
         Failure::Overloaded { retry_after_ms, .. } => {
             Next::After(Duration::from_millis(retry_after_ms.into()), failure.into())
         }
-        Failure::Moved { epoch } => Next::Learn(epoch, failure.into()),
+        Failure::Moved { epoch } => Next::Refresh(epoch, failure.into()),
         failure if failure.may_succeed_elsewhere() => Next::Elsewhere(failure.into()),
         failure => Next::Finish(Err(failure.into())),
     }
@@ -105,7 +100,7 @@ mod tests {
             Outcome::Answered(Err(Failure::OutcomeUnknown("the link broke".into()))),
         ];
         for outcome in unknown {
-            match judge(true, "a:1", TIME, outcome.clone()) {
+            match next_step(true, "a:1", TIME, outcome.clone()) {
                 Next::Finish(Err(error)) => assert!(error.outcome_unknown() && !error.retryable(), "{error}"),
                 next => panic!("{outcome:?} led to {next:?}"),
             }
@@ -113,24 +108,24 @@ mod tests {
     }
 
     #[test]
-    fn what_surely_was_not_applied_is_tried_again() {
-        assert!(matches!(judge(true, "a:1", TIME, Outcome::NotSent("refused".into())), Next::Unreached(_)));
-        assert!(matches!(judge(false, "a:1", TIME, Outcome::Lost("it broke".into())), Next::Unreached(_)));
+    fn a_request_that_was_not_applied_is_retried() {
+        assert!(matches!(next_step(true, "a:1", TIME, Outcome::NotSent("refused".into())), Next::Unreached(_)));
+        assert!(matches!(next_step(false, "a:1", TIME, Outcome::Lost("it broke".into())), Next::Unreached(_)));
         let partition = crate::core::id::Partition(0);
         let not_covered = Failure::NotCovered { partition, needed: 2, owners: 3, missing: vec![] };
         for failure in [quorum_not_met(false), ring_may_be_stale(false), Failure::ShuttingDown, not_covered] {
-            let next = judge(true, "a:1", TIME, Outcome::Answered(Err(failure.clone())));
+            let next = next_step(true, "a:1", TIME, Outcome::Answered(Err(failure.clone())));
             assert_eq!(next, Next::Elsewhere(failure.into()));
         }
         let overloaded = Failure::Overloaded { limit: "limits.requests_max".into(), retry_after_ms: 7 };
-        let next = judge(true, "a:1", TIME, Outcome::Answered(Err(overloaded.clone())));
+        let next = next_step(true, "a:1", TIME, Outcome::Answered(Err(overloaded.clone())));
         assert_eq!(next, Next::After(Duration::from_millis(7), overloaded.into()));
     }
 
     #[test]
-    fn wrong_use_is_final() {
+    fn an_invalid_request_is_not_retried() {
         for failure in [Failure::Invalid("w > n".into()), Failure::BadContext("cut".into())] {
-            let next = judge(false, "a:1", TIME, Outcome::Answered(Err(failure.clone())));
+            let next = next_step(false, "a:1", TIME, Outcome::Answered(Err(failure.clone())));
             assert_eq!(next, Next::Finish(Err(failure.into())));
         }
     }

@@ -1,29 +1,29 @@
-//! Lists of servers as people write them.
+//! Parses server lists, as in `--servers` and `KV_SERVERS`.
 
 use crate::core::id::NodeId;
 use crate::wire::servers::{BadAddress, entries, split_address};
 
-/// One server of a list: `host:port`, or with the node's number before it, `1|host:port`.
+/// One entry of a server list: `host:port`, or `1|host:port` with a node id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server {
-    /// The node's number, where the list gives it.
+    /// The node id, if the entry has one.
     pub node: Option<NodeId>,
-    /// `host:port`.
+    /// The node's address, as `host:port`.
     pub address: String,
 }
 
-/// A list of servers that cannot be read.
+/// The error from parsing a server list.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadServers {
-    /// Something else than a node's number before the bar.
-    #[error("'{0}' in the list of servers has no number from 1 before its bar; write 1|host:port,2|host:port")]
+    /// The text before `|` in this entry is not a positive integer.
+    #[error("'{0}' in the list of servers has an invalid node id; expected 1|host:port,2|host:port")]
     Number(String),
-    /// An address that is malformed.
+    /// An address is not `host:port`.
     #[error("in the list of servers {0}")]
     Address(#[from] BadAddress),
 }
 
-/// Reads `1|host:port,2|host:port` or `host:port,host:port`. There may be blanks, a comma too many, and `http://`.
+/// Parses `1|host:port,2|host:port` or `host:port,host:port`. Ignores spaces, extra commas and an `http://` prefix.
 pub fn parse(list: &str) -> Result<Vec<Server>, BadServers> {
     if entries(list).next().is_none() {
         split_address(list)?;
@@ -39,7 +39,7 @@ fn parse_one(entry: &str) -> Result<Server, BadServers> {
             (Some(NodeId(number.ok_or_else(|| BadServers::Number(entry.into()))?)), address.trim())
         }
     };
-    // As the addresses of other stores are written.
+    // Other stores, such as etcd, write their endpoints as URLs.
     let address = address.strip_prefix("http://").map_or(address, |address| address.trim_end_matches('/'));
     split_address(address)?;
     Ok(Server { node, address: address.into() })
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_type_is_read() {
+    fn spaces_commas_and_urls_are_accepted() {
         let addresses = |list| parse(list).map(|servers| servers.into_iter().map(|server| server.address).collect());
         for list in ["a:1,b:2", " a:1 , b:2 ,\n", "http://a:1,http://b:2/", "1|a:1,,2|http://b:2"] {
             assert_eq!(addresses(list), Ok(vec!["a:1".to_string(), "b:2".into()]), "{list}");
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_entry() {
         let problem = |list| parse(list).unwrap_err().to_string();
         assert_eq!(
             problem("localhost:8000,localhost"),

@@ -1,9 +1,10 @@
-//! Which node to ask.
+//! Routing: the client's copy of the ring and its links to the members.
 //!
-//! The client holds a copy of the ring and a link to every member. A key has a favourite among its owners, the same for all
-//! clients, so that writers of one key meet at one coordinator; which one it is depends on the key, so that the load is spread.
-//! Whoever is down or slow is asked last. The copy is renewed in the background when an answer comes from a newer ring or a node
-//! fails, and before the next attempt when a key has moved or a node is asked for that it does not name.
+//! All clients prefer the same primary for a key, so that its writers share a coordinator. The choice depends on the
+//! key's hash, which spreads the load. Nodes that are down or slow come last.
+//!
+//! The ring is refreshed in the background when a response carries a newer epoch or a node fails. It is refreshed
+//! before the next attempt when a key has moved or a request names an unknown node.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,45 +19,45 @@ use tokio::time::{Instant, sleep};
 use super::ClientError;
 use super::budget::Budget;
 use super::builder::Settings;
-use super::link::{Ask, Dialling, Link, LinkError, Rank, Told};
+use super::link::{LinkRequest, ConnectOptions, Link, LinkError, Rank, LinkResponse};
 use crate::core::bucket::Bucket;
 use crate::core::id::{Epoch, NodeId, Partition, StoreId};
 use crate::core::key::Key;
 use crate::wire::report::{Inspect, Inspection, RingReport};
 
-/// A node that has not shown its ring after so long is not waited for alone.
+/// Delay before the next node is also asked for the ring.
 const STAGGER: Duration = Duration::from_millis(150);
-/// How often the ring is asked for because a node failed, at most.
-const LEARN_PAUSE: Duration = Duration::from_secs(1);
+/// Minimum time between refreshes that node failures trigger.
+const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
-/// The links, and the ring that says what they are good for.
 pub(crate) struct Topology {
     settings: Settings,
     cluster: Arc<OnceLock<String>>,
     budget: Budget,
     state: Mutex<State>,
-    /// One asks for the ring at a time; whoever waits for the lock finds it renewed.
-    learning: tokio::sync::Mutex<()>,
-    learning_in_background: AtomicBool,
+    /// Serializes refreshes.
+    refresh_lock: tokio::sync::Mutex<()>,
+    is_refreshing: AtomicBool,
 }
 
 struct State {
     view: Arc<View>,
-    learnt_at: Instant,
+    refreshed_at: Instant,
     rng: SmallRng,
 }
 
-/// A ring and the links to its members; replaced as a whole.
+/// An immutable ring with links to its members.
 pub(crate) struct View {
     pub report: Arc<RingReport>,
     buckets: BTreeMap<String, Bucket>,
     members: BTreeMap<StoreId, Arc<Link>>,
-    /// To the addresses the application gave: asked last, for members may be known here by names that cannot be reached.
+    /// The addresses that the application gave. A last resort, because the members' advertised addresses may be
+    /// unreachable from here.
     seeds: Vec<Arc<Link>>,
 }
 
 impl Topology {
-    /// Learns the ring from any of the servers.
+    /// Fetches the ring from any of the configured servers.
     pub async fn discover(settings: Settings) -> Result<Topology, ClientError> {
         let cluster = Arc::new(OnceLock::new());
         if let Some(name) = &settings.cluster {
@@ -68,53 +69,46 @@ impl Topology {
         let report = ask_for_ring(seeds.clone(), None, Instant::now() + settings.timeout).await?;
         cluster.get_or_init(|| report.cluster.clone());
         let view = View::new(report, seeds, &BTreeMap::new(), |a| open(a, &settings, &cluster, rng.random()));
-        let state = Mutex::new(State { view: Arc::new(view), learnt_at: Instant::now(), rng });
-        let learning = tokio::sync::Mutex::new(());
-        let (budget, learning_in_background) = (Budget::default(), AtomicBool::new(false));
-        Ok(Topology { settings, cluster, budget, state, learning, learning_in_background })
+        let state = Mutex::new(State { view: Arc::new(view), refreshed_at: Instant::now(), rng });
+        let refresh_lock = tokio::sync::Mutex::new(());
+        let (budget, is_refreshing) = (Budget::default(), AtomicBool::new(false));
+        Ok(Topology { settings, cluster, budget, state, refresh_lock, is_refreshing })
     }
 
-    /// How this client was built.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// What may be sent beside what callers ask for.
     pub fn budget(&self) -> &Budget {
         &self.budget
     }
 
-    /// The ring as it is known now.
     pub fn view(&self) -> Arc<View> {
         self.lock().view.clone()
     }
 
-    /// The link to a node. If it is unknown here it may have come since: the ring is asked for first.
-    ///
-    /// # Errors
-    /// [`ClientError::UnknownNode`], also if nobody shows a ring.
+    /// The link to a node. Refreshes the ring first if the node is unknown, because it may have just joined.
     pub async fn node(&self, node: NodeId, deadline: Instant) -> Result<Arc<Link>, ClientError> {
         if self.view().node(node).is_none()
-            && let Err(error) = self.learn(None, None, deadline).await
+            && let Err(error) = self.refresh(None, None, deadline).await
         {
-            log::debug!("the ring was not learnt: {error}");
+            log::debug!("cannot refresh the ring: {error}");
         }
         self.view().node(node).cloned().ok_or(ClientError::UnknownNode(node))
     }
 
-    /// A pause of about this length.
     pub fn jittered(&self, pause: Duration) -> Duration {
         pause.mul_f64(self.lock().rng.random_range(0.5..1.5))
     }
 
-    /// Replaces the ring by one that is at least as new as `wanted`, asking `first` before the others.
-    pub async fn learn(
+    /// Fetches a ring with at least the epoch `wanted`, trying `first` before the other nodes.
+    pub async fn refresh(
         &self,
         wanted: Option<Epoch>,
         first: Option<Arc<Link>>,
         deadline: Instant,
     ) -> Result<(), ClientError> {
-        let _alone = self.learning.lock().await;
+        let _guard = self.refresh_lock.lock().await;
         let view = self.view();
         if wanted.is_some_and(|epoch| view.report.ring.epoch >= epoch) {
             return Ok(());
@@ -123,7 +117,7 @@ impl Topology {
         candidates.sort_by_key(|link| link.rank());
         let report = ask_for_ring(first.into_iter().chain(candidates).collect(), wanted, deadline).await?;
         let mut state = self.lock();
-        state.learnt_at = Instant::now();
+        state.refreshed_at = Instant::now();
         if report.ring.epoch > view.report.ring.epoch {
             log::info!("the ring is at epoch {}", report.ring.epoch);
             let rng = &mut state.rng;
@@ -135,32 +129,32 @@ impl Topology {
         Ok(())
     }
 
-    /// An answer came from a ring of this epoch: learns it in the background if it is newer.
+    /// Refreshes in the background if a response carried a newer epoch.
     pub fn saw_epoch(self: &Arc<Self>, epoch: Epoch) {
         if epoch > self.view().report.ring.epoch {
-            self.learn_in_background(Some(epoch));
+            self.refresh_in_background(Some(epoch));
         }
     }
 
-    /// A node failed: asks the others in the background whether the ring has changed.
+    /// Refreshes in the background, because a failed node may have left the ring.
     pub fn saw_failure(self: &Arc<Self>) {
-        let recent = self.lock().learnt_at.elapsed() < LEARN_PAUSE;
+        let recent = self.lock().refreshed_at.elapsed() < REFRESH_PAUSE;
         if !recent {
-            self.learn_in_background(None);
+            self.refresh_in_background(None);
         }
     }
 
-    fn learn_in_background(self: &Arc<Self>, wanted: Option<Epoch>) {
-        if self.learning_in_background.swap(true, Ordering::AcqRel) {
+    fn refresh_in_background(self: &Arc<Self>, wanted: Option<Epoch>) {
+        if self.is_refreshing.swap(true, Ordering::AcqRel) {
             return;
         }
         let topology = self.clone();
         tokio::spawn(async move {
             let deadline = Instant::now() + topology.settings.timeout;
-            if let Err(error) = topology.learn(wanted, None, deadline).await {
-                log::debug!("the ring was not learnt: {error}");
+            if let Err(error) = topology.refresh(wanted, None, deadline).await {
+                log::debug!("cannot refresh the ring: {error}");
             }
-            topology.learning_in_background.store(false, Ordering::Release);
+            topology.is_refreshing.store(false, Ordering::Release);
         });
     }
 
@@ -185,20 +179,19 @@ impl View {
         View { report: Arc::new(report), buckets, members, seeds }
     }
 
-    /// The best node to ask for a key that is not among those `tried`.
+    /// The best untried node for a key.
     pub fn pick(&self, key: &Key, n: Option<u8>, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
         let partition = self.report.ring.partition_of(key);
         self.pick_owner(partition, self.replicas(key, n), key.token().0 as usize, tried)
     }
 
-    /// The best node to ask for something of a partition that is not among those `tried`; `favourite`, any number, chooses among
-    /// equals.
-    pub fn pick_owner(&self, partition: Partition, n: u8, favourite: usize, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
+    /// The best untried node for a partition. `preferred` is any number; it breaks ties between primaries.
+    pub fn pick_owner(&self, partition: Partition, n: u8, preferred: usize, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
         let untried = |link: &&Arc<Link>| !tried.iter().any(|t| t.address() == link.address());
         let ring = &self.report.ring;
         let owners = ring.owners(partition).take(n as usize);
-        let favourite = favourite % owners.len().max(1);
-        let owners = owners.clone().skip(favourite).chain(owners.take(favourite)).map(|m| m.store);
+        let preferred = preferred % owners.len().max(1);
+        let owners = owners.clone().skip(preferred).chain(owners.take(preferred)).map(|m| m.store);
         let links = owners.filter_map(|store| self.members.get(&store)).filter(untried);
         let best = links.min_by_key(|link| link.rank());
         if let Some(owner) = best
@@ -216,18 +209,16 @@ impl View {
             .cloned()
     }
 
-    /// The best node to ask for anything that is not among those `tried`.
     pub fn pick_any(&self, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
         let all = self.members.values().chain(&self.seeds);
         all.filter(|link| !tried.iter().any(|t| t.address() == link.address())).min_by_key(|link| link.rank()).cloned()
     }
 
-    /// The link to a node.
     pub fn node(&self, node: NodeId) -> Option<&Arc<Link>> {
         self.report.ring.node(node).and_then(|member| self.members.get(&member.store))
     }
 
-    /// How many owners a request concerns.
+    /// The request's effective N.
     fn replicas(&self, key: &Key, n: Option<u8>) -> u8 {
         let bucket = std::str::from_utf8(&key.bucket).ok().and_then(|name| self.buckets.get(name));
         let most = bucket.and_then(|b| b.n).unwrap_or(self.report.ring.replication);
@@ -236,7 +227,7 @@ impl View {
 }
 
 fn open(address: &str, settings: &Settings, cluster: &Arc<OnceLock<String>>, seed: u64) -> Arc<Link> {
-    let dialling = Dialling {
+    let options = ConnectOptions {
         name: settings.name.clone(),
         cluster: cluster.clone(),
         connect_timeout: settings.connect_timeout,
@@ -245,10 +236,10 @@ fn open(address: &str, settings: &Settings, cluster: &Arc<OnceLock<String>>, see
         login: settings.login.clone(),
         seed,
     };
-    Link::open(address.into(), dialling)
+    Link::open(address.into(), options)
 }
 
-/// Asks one after the other, without waiting long for a silent one; the first ring that is new enough counts.
+/// Asks the links with staggered starts, and returns the first ring that is new enough.
 async fn ask_for_ring(
     links: Vec<Arc<Link>>,
     wanted: Option<Epoch>,
@@ -260,8 +251,8 @@ async fn ask_for_ring(
     loop {
         match rest.next() {
             Some(link) => drop(asked.spawn(async move {
-                let told = link.ask(Ask::Inspect(Inspect::Ring), deadline, None).await;
-                (link.address().to_string(), told)
+                let response = link.ask(LinkRequest::Inspect(Inspect::Ring), deadline, None).await;
+                (link.address().to_string(), response)
             })),
             None if asked.is_empty() => return Err(ClientError::Connect { tried }),
             None => {}
@@ -271,17 +262,17 @@ async fn ask_for_ring(
             Some(answer) = asked.join_next() => answer,
             () = sleep(STAGGER), if rest.len() > 0 => continue,
         };
-        let Ok((address, told)) = answer else { continue };
-        let reason = match told {
-            Ok(Told::Shown(Ok(shown))) => match *shown {
+        let Ok((address, response)) = answer else { continue };
+        let reason = match response {
+            Ok(LinkResponse::Report(Ok(shown))) => match *shown {
                 Inspection::Ring(report) if wanted.is_none_or(|epoch| report.ring.epoch >= epoch) => return Ok(report),
                 Inspection::Ring(report) => format!("its ring is at epoch {}", report.ring.epoch),
-                _ => "it showed something else than the ring".into(),
+                _ => "unexpected response to a ring request".into(),
             },
-            Ok(Told::Shown(Err(failure))) => failure.to_string(),
-            Ok(_) => "it answered an inspection as something else".into(),
+            Ok(LinkResponse::Report(Err(failure))) => failure.to_string(),
+            Ok(_) => "unexpected response to a ring request".into(),
             Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => reason,
-            Err(LinkError::Late { .. }) => "it did not answer in time".into(),
+            Err(LinkError::Late { .. }) => "no response in time".into(),
         };
         tried.push((address, reason));
     }

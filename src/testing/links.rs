@@ -1,4 +1,4 @@
-//! Waiting until nodes have found, or given up, each other.
+//! Waits for the links between nodes to settle.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,19 +10,16 @@ use crate::client::{Builder, Client};
 use crate::core::id::NodeId;
 use crate::wire::report::{Inspect, Inspection};
 
-/// How often the nodes are asked.
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Waits until each of these nodes, given with the address where it listens, has a link to each other of them, and none
-/// to any node beside them.
+/// Waits until the `running` nodes, given with their addresses, are connected to each other and to no other node.
 ///
 /// # Errors
-/// [`ClusterError::NotLinked`] if that does not come about in time.
+/// [`ClusterError::NotLinked`] if that takes longer than `within`.
 pub async fn wait_until_linked(running: &BTreeMap<NodeId, String>, within: Duration) -> Result<(), ClusterError> {
     until(&Client::builder(), running, false, within).await
 }
 
-/// Waits for links, and for leases if that is wanted, asking as a client of this kind.
 pub(super) async fn until(
     client: &Builder,
     running: &BTreeMap<NodeId, String>,
@@ -35,11 +32,11 @@ pub(super) async fn until(
         if Instant::now() >= deadline {
             return Err(ClusterError::NotLinked { within, trouble });
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until a whole cluster of these nodes serves everything: each has a link to each other, and a lease.
+/// Like [`wait_until_linked`], but also waits until every node holds a lease and so serves strict requests.
 ///
 /// # Errors
 /// As [`wait_until_linked`].
@@ -47,14 +44,14 @@ pub async fn wait_until_ready(running: &BTreeMap<NodeId, String>, within: Durati
     until(&Client::builder(), running, true, within).await
 }
 
-/// Asks each node how it is; the error says what is not as it shall be.
+/// Returns the first condition that is not met.
 async fn check(client: &Builder, running: &BTreeMap<NodeId, String>, with_lease: bool) -> Result<(), String> {
-    // One that lives through restarts would wait before it dials again.
+    // A new client each time, because an existing one would be in reconnect backoff after a restart.
     let client = client.clone().servers(running.values()).connect().await.map_err(|error| error.to_string())?;
     for node in running.keys() {
         let shown = client.inspect(*node, Inspect::Status).await;
         let Inspection::Status(status) = shown.map_err(|error| format!("node {node}: {error}"))? else {
-            return Err(format!("node {node} shows another report"));
+            return Err(format!("node {node} returned an unexpected report"));
         };
         let wrong = status.peers.iter().find(|peer| peer.up != running.contains_key(&peer.node));
         if let Some(peer) = wrong {

@@ -1,9 +1,8 @@
-//! A cluster inside a test.
+//! An in-process cluster for tests.
 //!
-//! [`Cluster::start`] runs whole nodes in the test's own process: the same actors, sockets and files as `kv-server`, on
-//! free ports of the loopback interface, with their data in a temporary directory. Each has a thread and an event loop
-//! of its own, so they live and stop independently of the test's runtime. When the cluster is dropped they stop and
-//! their data is deleted.
+//! [`Cluster::start`] runs complete nodes, with the same actors, sockets and files as `kv-server`, on free loopback
+//! ports and in a temporary directory. Each node has its own thread and event loop, independent of the test's runtime.
+//! Dropping the cluster stops the nodes and deletes their data.
 //!
 //! ```
 //! use kv::core::id::NodeId;
@@ -26,8 +25,7 @@
 //! # }
 //! ```
 //!
-//! A thread cannot be killed, so a node here always stops in order. What a crash or a power loss does is seen with real
-//! processes alone.
+//! A thread cannot be killed, so these nodes always shut down cleanly. Testing a crash needs real processes.
 
 mod links;
 mod node;
@@ -49,47 +47,46 @@ use crate::core::ring::REPLICATION_DEFAULT;
 pub use links::{wait_until_linked, wait_until_ready};
 pub use ports::free_addresses;
 
-/// How long nodes may take to find each other.
 const LINKED_WITHIN: Duration = Duration::from_secs(30);
-/// A test that stops a node and starts it again should not wait for the usual pause between attempts to reconnect.
+/// Short, so that restarted nodes reconnect quickly.
 const RECONNECT_MAX_MS: u64 = 100;
 
 type Change = Box<dyn Fn(&mut Config)>;
 
-/// Why a cluster does not do what a test asks of it.
+/// Why a test cluster could not be started or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// No temporary directory, free port or thread.
-    #[error("no room for the nodes: {0}")]
+    /// A temporary directory, a free port or a thread could not be obtained.
+    #[error("cannot set up the test cluster: {0}")]
     Surroundings(#[from] io::Error),
-    /// A node did not start, or did not stop cleanly.
+    /// A node failed to start or to stop cleanly.
     #[error("node {node}: {source}")]
     Node {
-        /// Which.
+        /// The node that failed.
         node: NodeId,
-        /// Why.
+        /// The error that ended the node.
         source: RunError,
     },
     /// A node's thread panicked.
     #[error("node {0} panicked")]
     Panicked(NodeId),
-    /// No node shows how it is.
+    /// A client could not connect to the cluster.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The nodes do not find each other.
+    /// The nodes did not connect to each other in time.
     #[error("after {} s: {trouble}", within.as_secs())]
     NotLinked {
-        /// How long was waited.
+        /// The timeout that expired.
         within: Duration,
-        /// What is still missing.
+        /// The last condition that was not met.
         trouble: String,
     },
-    /// No such node, or it is in the wrong state: running when it is to be started, stopped when it is to be stopped.
-    #[error("node {0} is no node of this cluster that could do that now")]
+    /// The node does not exist, or is already running (for a restart) or already stopped (for a stop).
+    #[error("node {0} does not exist or is already in the requested state")]
     WrongState(NodeId),
 }
 
-/// Says what a [`Cluster`] is to be like.
+/// Configures and starts a [`Cluster`].
 ///
 /// ```
 /// use kv::config::SyncPolicy;
@@ -106,7 +103,7 @@ pub enum ClusterError {
 /// # Ok(())
 /// # }
 /// ```
-#[must_use = "a builder starts nothing until start"]
+#[must_use = "a builder does nothing until `start` is called"]
 pub struct Builder {
     nodes: u32,
     sync: SyncPolicy,
@@ -114,29 +111,28 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// How many nodes, with the ids from 1; 3 by default. Replication is 3, or the number of nodes if they are fewer.
+    /// Sets the number of nodes, whose ids start at 1. Default: 3. Replication is 3, or the node count if lower.
     pub fn nodes(mut self, nodes: u32) -> Builder {
         self.nodes = nodes;
         self
     }
 
-    /// When a write counts as durable; as in production always once it is on disk, unless said. A test that is about
-    /// something else is faster with [`SyncPolicy::Never`].
+    /// Sets the fsync policy. Default: [`SyncPolicy::Always`]. [`SyncPolicy::Never`] makes tests faster.
     pub fn sync(mut self, sync: SyncPolicy) -> Builder {
         self.sync = sync;
         self
     }
 
-    /// Changes the configuration of each node before it starts: limits, times, buckets.
+    /// Adds a function that edits each node's configuration before the node starts.
     pub fn configure(mut self, change: impl Fn(&mut Config) + 'static) -> Builder {
         self.configure.push(Box::new(change));
         self
     }
 
-    /// Starts the nodes and waits until each has a link to every other one.
+    /// Starts the nodes and waits until they are connected to each other and hold leases.
     ///
     /// # Errors
-    /// [`ClusterError`] if one cannot start, or if they do not find each other in 30 s.
+    /// If a node fails to start, or the cluster is not ready within 30 s.
     pub async fn start(self) -> Result<Cluster, ClusterError> {
         let directory = TempDir::with_prefix("kv-testing-")?;
         let addresses = free_addresses(self.nodes as usize)?;
@@ -160,28 +156,28 @@ impl Builder {
             (id, config)
         });
         let mut cluster = Cluster { running: BTreeMap::new(), configs: configs.collect(), _directory: directory };
-        // They make the cluster together.
+        // Spawn all nodes before waiting for any: creating the cluster needs a majority.
         for (id, config) in &cluster.configs {
             cluster.running.insert(*id, Running::spawn(config.clone())?);
         }
         for running in cluster.running.values_mut() {
             running.started().await?;
         }
-        links::until(&cluster.asking(), &cluster.listening(), true, LINKED_WITHIN).await?;
+        links::until(&cluster.client_builder(), &cluster.listening(), true, LINKED_WITHIN).await?;
         Ok(cluster)
     }
 }
 
-/// Nodes inside this process. Dropped, it stops them, which blocks until they have.
+/// A cluster of nodes in this process. Dropping it blocks until they have stopped.
 pub struct Cluster {
-    /// Before the directory, so that the nodes end before their data is deleted.
+    /// Declared before the directory, so that the nodes stop before their data is deleted.
     running: BTreeMap<NodeId, Running>,
     configs: BTreeMap<NodeId, Config>,
     _directory: TempDir,
 }
 
 impl Cluster {
-    /// Starts so many nodes with the defaults of [`Builder`].
+    /// Starts `nodes` nodes with the defaults of [`Builder`].
     ///
     /// # Errors
     /// As [`Builder::start`].
@@ -189,45 +185,45 @@ impl Cluster {
         Cluster::builder().nodes(nodes).start().await
     }
 
-    /// Begins a cluster with other settings than the default.
+    /// Returns a [`Builder`] for a cluster with other settings.
     pub fn builder() -> Builder {
         Builder { nodes: 3, sync: SyncPolicy::default(), configure: vec![] }
     }
 
-    /// A client of this cluster, with the defaults of [`Client::connect`]. If the nodes have certificates, it shows the first one's, and may do everything.
+    /// Connects a client with default settings. With TLS it uses the first node's certificate, which has full access.
     ///
     /// # Errors
-    /// [`ClusterError::Client`] if no node runs.
+    /// [`ClusterError::Client`] if no node is running.
     pub async fn client(&self) -> Result<Client, ClusterError> {
-        Ok(self.asking().servers(self.servers()).connect().await?)
+        Ok(self.client_builder().servers(self.servers()).connect().await?)
     }
 
-    fn asking(&self) -> client::Builder {
+    fn client_builder(&self) -> client::Builder {
         let tls = self.configs.values().find_map(|config| config.node.tls.as_ref());
         tls.map_or_else(Client::builder, |tls| Client::builder().tls(tls.path()))
     }
 
-    /// Where the nodes listen, running or not, as `host:port` in the order of their ids.
+    /// The `host:port` of every node, running or not, ordered by id.
     pub fn servers(&self) -> Vec<String> {
         self.configs.values().map(|config| config.node.listen.clone()).collect()
     }
 
-    /// Stops a node in order, and waits until the others have noticed and, if a majority of the voters is left, have
-    /// leases. Its data stays.
+    /// Stops a node cleanly and keeps its data. Waits until the other nodes have noticed and, if a majority of the
+    /// voters remains, hold leases.
     ///
     /// # Errors
-    /// [`ClusterError::WrongState`] if it does not run, [`ClusterError::Node`] if it failed in stopping.
+    /// [`ClusterError::WrongState`] if the node is not running, and [`ClusterError::Node`] if its shutdown fails.
     pub async fn stop(&mut self, node: NodeId) -> Result<(), ClusterError> {
         let running = self.running.remove(&node).ok_or(ClusterError::WrongState(node))?;
         running.stop().await?;
         self.wait_until_settled().await
     }
 
-    /// Starts a stopped node again on its data and its address, and waits until it and the others have links and, if a
-    /// majority of the voters runs, leases: from then on strict requests find all of them.
+    /// Restarts a stopped node with its data and address. Waits until all running nodes are connected and, if a
+    /// majority of the voters is running, hold leases, so that strict requests can use all of them.
     ///
     /// # Errors
-    /// [`ClusterError::WrongState`] if it runs, otherwise as [`Builder::start`].
+    /// [`ClusterError::WrongState`] if the node is running, otherwise as [`Builder::start`].
     pub async fn restart(&mut self, node: NodeId) -> Result<(), ClusterError> {
         self.run(node).await?;
         self.wait_until_settled().await
@@ -254,13 +250,13 @@ impl Cluster {
         if servers.is_empty() {
             return Ok(());
         }
-        links::until(&self.asking(), &servers, voting > voters.len() / 2, LINKED_WITHIN).await
+        links::until(&self.client_builder(), &servers, voting > voters.len() / 2, LINKED_WITHIN).await
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // All at once, then one wait for all.
+        // Signal all nodes first, so that they stop in parallel.
         self.running.values_mut().for_each(Running::begin_to_stop);
         self.running.clear();
     }

@@ -1,4 +1,4 @@
-//! A node on a thread of its own.
+//! Runs one node on its own thread.
 
 use std::thread::{self, JoinHandle};
 
@@ -10,42 +10,42 @@ use crate::api::server::Server;
 use crate::config::Config;
 use crate::core::id::NodeId;
 
-/// A node that runs. Dropped, it stops in order, which blocks until it has.
+/// Dropping it blocks until the node has stopped.
 pub(super) struct Running {
     node: NodeId,
     started: oneshot::Receiver<()>,
     stop: watch::Sender<bool>,
     ended: oneshot::Receiver<Result<(), RunError>>,
-    /// `None` once it was joined.
+    /// `None` once joined.
     thread: Option<JoinHandle<()>>,
 }
 
 impl Running {
-    /// Starts a node, which may wait for others before it serves.
+    /// Returns before the node is ready, which may depend on other nodes.
     pub(super) fn spawn(config: Config) -> Result<Running, ClusterError> {
         let node = config.node.id;
-        let (tell_started, started) = oneshot::channel();
+        let (started_sender, started) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
-        let (tell_ended, ended) = oneshot::channel();
+        let (ended_sender, ended) = oneshot::channel();
         let thread = thread::Builder::new().name(format!("kv-node-{node}")).spawn(move || {
-            let mut tell_started = Some(tell_started);
-            let started = |_: &Server| _ = tell_started.take().map(|tell| tell.send(()));
+            let mut started_sender = Some(started_sender);
+            let started = |_: &Server| _ = started_sender.take().map(|sender| sender.send(()));
             let until = || {
                 let mut stopped = stopped.clone();
                 async move {
-                    // That nobody is left to ask for it means the same.
+                    // A dropped sender also stops the node.
                     let _ = stopped.wait_for(|stop| *stop).await;
                     Ok(())
                 }
             };
             let result = run_until(config, started, until);
-            // A cluster that is being dropped does not listen.
-            let _ = tell_ended.send(result);
+            // The receiver is gone if the cluster is being dropped.
+            let _ = ended_sender.send(result);
         })?;
         Ok(Running { node, started, stop, ended, thread: Some(thread) })
     }
 
-    /// Waits until it serves, or tells why it ended.
+    /// Waits until the node is ready, or returns why it ended.
     pub(super) async fn started(&mut self) -> Result<(), ClusterError> {
         if (&mut self.started).await.is_ok() {
             return Ok(());
@@ -58,11 +58,10 @@ impl Running {
     }
 
     pub(super) fn begin_to_stop(&mut self) {
-        // It may have ended by itself.
+        // The node may have ended already.
         let _ = self.stop.send(true);
     }
 
-    /// Stops the node and tells how it ended.
     pub(super) async fn stop(mut self) -> Result<(), ClusterError> {
         self.begin_to_stop();
         let node = self.node;
@@ -77,7 +76,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.begin_to_stop();
         if let Some(thread) = self.thread.take() {
-            // Its panic has been printed where it happened.
+            // The panic hook has already printed any panic.
             let _ = thread.join();
         }
     }

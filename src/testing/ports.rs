@@ -1,4 +1,4 @@
-//! Ports that nobody uses.
+//! Finds free loopback ports.
 
 use std::io;
 use std::net::TcpListener;
@@ -7,12 +7,11 @@ use std::ops::Range;
 use rand::rngs::OsRng;
 use rand::{Rng, TryRngCore};
 
-/// Below the ports that systems give to outgoing connections, so that a port stays free while its node is down.
+/// Below the ephemeral range, so that a port stays free while its node is down.
 const RANGE: Range<u16> = 10_000..32_000;
-/// How many are tried before it is not chance any more.
 const ATTEMPTS: usize = 1000;
 
-/// So many different addresses of the loopback interface, `host:port`, on which nobody listens.
+/// Returns `count` distinct loopback addresses (`host:port`) that are currently unused.
 ///
 /// # Errors
 /// If no free port is found.
@@ -24,11 +23,11 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
             break;
         }
         let port = rng.random_range(RANGE);
-        // Held until all are found, so that all differ.
+        // Keeping the ports bound until the end makes them distinct.
         held.extend(TcpListener::bind(("127.0.0.1", port)));
     }
     if held.len() < count {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("no {count} free ports in {RANGE:?}")));
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("cannot find {count} free ports in {RANGE:?}")));
     }
     held.iter().map(|listener| listener.local_addr().map(|address| address.to_string())).collect()
 }

@@ -1,4 +1,4 @@
-//! The task behind a link: dial, greet, carry calls, and begin again.
+//! The task behind a link: connects, performs the handshake, carries requests and reconnects.
 
 use std::io;
 use std::pin::Pin;
@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::flight::Flight;
+use super::in_flight::InFlight;
 use super::health::Health;
-use super::{Ask, Queued, Told};
+use super::{LinkRequest, Queued, LinkResponse};
 use crate::client::error::TLS_FAILURE;
 use crate::core::id::NodeId;
 use crate::wire::access::Login;
@@ -27,43 +27,39 @@ use crate::wire::net::Stream;
 use crate::wire::stranger;
 use crate::wire::tls::Transport;
 
-/// A batch is closed when it has so many bytes: a large value does not wait for more, and a small one not behind many.
+/// A batch is sent at this size, which bounds how long a small request waits behind large ones.
 const BATCH_BYTES: usize = 256 << 10;
-/// A write buffer that grew beyond this is given back.
+/// A write buffer that has grown beyond this is freed.
 const BUFFER_KEPT: usize = 1 << 20;
-/// First pause between dials in the background; it doubles up to the longest.
+/// The reconnect backoff doubles from here.
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
-/// Longest pause between dials in the background.
 const BACKOFF_LONGEST: Duration = Duration::from_secs(2);
-/// How often silence is looked at, as a part of the silence that ends a connection.
-const WATCHES: u32 = 5;
-/// An idle connection is pinged when nothing was heard for so long; a node closes one that is idle for longer.
+/// Liveness checks per `dead_after`.
+const CHECKS_PER_TIMEOUT: u32 = 5;
+/// Idle connections are pinged, so that the node does not close them.
 const IDLE_PING: Duration = Duration::from_secs(5);
-/// Why a node of the first release is not asked.
-const NO_USERS: &str = "it is of a release that knows no users";
+const NO_USERS: &str = "the node runs a release without authentication; upgrade it";
 
-/// How a link dials and when it gives up.
+/// Settings of a link's connections.
 #[derive(Clone)]
-pub(crate) struct Dialling {
-    /// The program's name, for the node's log.
+pub(crate) struct ConnectOptions {
+    /// The client's name in the node's log.
     pub name: String,
-    /// The cluster it must be; set when it is learnt if the application left it open.
+    /// The expected cluster. If the application named none, the first ring sets it.
     pub cluster: Arc<OnceLock<String>>,
-    /// For dialling and greeting together.
+    /// Covers the TCP connect and the handshake.
     pub connect_timeout: Duration,
-    /// Silence in spite of pings that ends a connection.
     pub dead_after: Duration,
-    /// Of the pauses between dials.
+    /// Seeds the backoff jitter.
     pub seed: u64,
-    /// Encrypted or not.
     pub transport: Transport,
-    /// As which user, if not by a certificate.
+    /// `None` authenticates by certificate, or not at all.
     pub login: Option<Login>,
 }
 
-/// Lives until the last handle on the queue is gone.
-pub(super) async fn run(address: String, dialling: Dialling, mut queue: mpsc::Receiver<Queued>, health: Arc<Health>) {
-    let mut rng = SmallRng::seed_from_u64(dialling.seed);
+/// Runs until the queue's last sender is dropped.
+pub(super) async fn run(address: String, options: ConnectOptions, mut queue: mpsc::Receiver<Queued>, health: Arc<Health>) {
+    let mut rng = SmallRng::seed_from_u64(options.seed);
     let mut pause: Option<Duration> = None;
     loop {
         let first = tokio::select! {
@@ -74,11 +70,11 @@ pub(super) async fn run(address: String, dialling: Dialling, mut queue: mpsc::Re
             },
             () = sleep(jittered(pause.unwrap_or_default(), &mut rng)), if pause.is_some() => None,
         };
-        match dial(&address, &dialling).await {
+        match dial(&address, &options).await {
             Ok(connection) => {
                 health.up(connection.node);
                 pause = Some(BACKOFF_FIRST);
-                let Some(reason) = connection.carry(first, &mut queue, &health, dialling.dead_after).await else {
+                let Some(reason) = connection.carry(first, &mut queue, &health, options.dead_after).await else {
                     return;
                 };
                 health.down();
@@ -96,44 +92,44 @@ pub(super) async fn run(address: String, dialling: Dialling, mut queue: mpsc::Re
     }
 }
 
-/// What was not sent goes elsewhere now, not after the next dial.
+/// Fails unsent requests immediately, so that they move to another node without waiting for a reconnect.
 fn refuse_queued(queue: &mut mpsc::Receiver<Queued>, reason: &str) {
     while let Ok(call) = queue.try_recv() {
         call.refuse(reason);
     }
 }
 
-/// Between half of it and all of it, so that many clients do not dial a returning node in one moment.
+/// Spreads out the reconnects of many clients to a restarted node.
 fn jittered(pause: Duration, rng: &mut SmallRng) -> Duration {
     pause.mul_f64(rng.random_range(0.5..1.0))
 }
 
 struct Connection {
-    reader: FrameReader<Listening>,
+    reader: FrameReader<ActivityReader>,
     writer: WriteHalf<Stream>,
-    flight: Arc<Flight>,
+    flight: Arc<InFlight>,
     frame_bytes_max: u32,
     version: u16,
     node: NodeId,
 }
 
-async fn dial(address: &str, dialling: &Dialling) -> Result<Connection, String> {
-    match timeout(dialling.connect_timeout, greet(address, dialling)).await {
+async fn dial(address: &str, options: &ConnectOptions) -> Result<Connection, String> {
+    match timeout(options.connect_timeout, handshake(address, options)).await {
         Ok(Ok(connection)) => Ok(connection),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no greeting within {} ms", dialling.connect_timeout.as_millis())),
+        Err(_) => Err(format!("no handshake within {} ms", options.connect_timeout.as_millis())),
     }
 }
 
-async fn greet(address: &str, dialling: &Dialling) -> io::Result<Connection> {
-    let (cluster, name, transport) = (dialling.cluster.get().cloned(), dialling.name.clone(), &dialling.transport);
+async fn handshake(address: &str, options: &ConnectOptions) -> io::Result<Connection> {
+    let (cluster, name, transport) = (options.cluster.get().cloned(), options.name.clone(), &options.transport);
     let classify = |error| if transport.has_tls() && is_from_tls(&error) { tls_failure(error) } else { error };
     let stream = transport.connect(address, cluster.as_deref()).await.map_err(classify)?;
-    let role = match dialling.login.clone() {
+    let role = match options.login.clone() {
         None => Role::Client { name },
         Some(login) if stream.is_private() => Role::User { name, login },
         Some(_) => {
-            return Err(tls_failure("a secret is sent to other machines only by TLS; provide the CA certificate"));
+            return Err(tls_failure("sending a secret to another machine requires TLS; set the CA certificate"));
         }
     };
     let ((read, mut writer), hello) = (tokio::io::split(stream), Hello::new(cluster, role));
@@ -141,14 +137,14 @@ async fn greet(address: &str, dialling: &Dialling) -> io::Result<Connection> {
     frame::encode(&hello, GREETING.frame_bytes_max, &mut out);
     writer.write_all(&out).await.map_err(classify)?;
     writer.flush().await.map_err(classify)?;
-    let flight = Arc::new(Flight::new());
-    let mut reader = FrameReader::new(Listening { read, flight: flight.clone() }, GREETING);
+    let flight = Arc::new(InFlight::new());
+    let mut reader = FrameReader::new(ActivityReader { read, flight: flight.clone() }, GREETING);
     // With TLS 1.3, the node's rejection of the client certificate arrives with the first read.
     match reader.read_one().await.map_err(|error| stranger::explain(classify(error), reader.unread()))? {
-        None => Err(io::Error::other("it closed the connection without a greeting")),
-        Some(Welcome::Refused(Refusal::NotKv)) if dialling.login.is_some() => Err(io::Error::other(NO_USERS)),
+        None => Err(io::Error::other("the node closed the connection during the handshake")),
+        Some(Welcome::Refused(Refusal::NotKv)) if options.login.is_some() => Err(io::Error::other(NO_USERS)),
         Some(Welcome::Refused(refusal)) => Err(io::Error::other(refusal)),
-        Some(Welcome::Keeper { .. }) => Err(io::Error::other("it answers as to another node")),
+        Some(Welcome::Keeper { .. }) => Err(io::Error::other("the node replied with a node-to-node handshake")),
         Some(Welcome::Accepted { frame_bytes_max, in_flight_max, version, node, .. }) => {
             let limits = FrameLimits::default();
             reader.set_limits(FrameLimits { frame_bytes_max: frame_bytes_max.max(limits.frame_bytes_max), ..limits });
@@ -170,7 +166,7 @@ fn tls_failure(reason: impl std::fmt::Display) -> io::Error {
 }
 
 impl Connection {
-    /// Carries calls until the connection breaks, and tells why it did; `None` when nobody has a handle any more.
+    /// Runs until the connection breaks and returns why, or `None` if the link was dropped.
     async fn carry(
         self,
         first: Option<Queued>,
@@ -190,8 +186,7 @@ impl Connection {
     }
 }
 
-/// Completes calls until the connection ends.
-async fn read(mut reader: FrameReader<Listening>, flight: &Flight, health: &Health) -> String {
+async fn read(mut reader: FrameReader<ActivityReader>, flight: &InFlight, health: &Health) -> String {
     let mut frames: Vec<Bytes> = Vec::new();
     loop {
         match reader.read(&mut frames).await {
@@ -206,11 +201,11 @@ async fn read(mut reader: FrameReader<Listening>, flight: &Flight, health: &Heal
             };
             for message in messages {
                 match message {
-                    ToClient::Answer { id, epoch, result } => flight.complete(id, Told::Answer { epoch, result }),
-                    ToClient::Shown { id, result } => flight.complete(id, Told::Shown(result)),
-                    ToClient::Tree { id, result } => flight.complete(id, Told::Tree(result)),
-                    ToClient::Listed { id, epoch, result } => flight.complete(id, Told::Listed { epoch, result }),
-                    ToClient::Access { id, result } => flight.complete(id, Told::Access(result)),
+                    ToClient::Answer { id, epoch, result } => flight.complete(id, LinkResponse::Answer { epoch, result }),
+                    ToClient::Shown { id, result } => flight.complete(id, LinkResponse::Report(result)),
+                    ToClient::Tree { id, result } => flight.complete(id, LinkResponse::Tree(result)),
+                    ToClient::Listed { id, epoch, result } => flight.complete(id, LinkResponse::Listed { epoch, result }),
+                    ToClient::Access { id, result } => flight.complete(id, LinkResponse::Access(result)),
                     ToClient::Pong(_) => flight.pong(),
                     ToClient::Goodbye(reason) => {
                         health.down();
@@ -222,33 +217,33 @@ async fn read(mut reader: FrameReader<Listening>, flight: &Flight, health: &Heal
     }
 }
 
-/// Ends when something is awaited and nothing was heard for `dead_after`.
-async fn watch(flight: &Flight, dead_after: Duration) -> String {
+/// Returns when a response is due and nothing has arrived for `dead_after`.
+async fn watch(flight: &InFlight, dead_after: Duration) -> String {
     loop {
-        sleep(dead_after / WATCHES).await;
+        sleep(dead_after / CHECKS_PER_TIMEOUT).await;
         if flight.silence() >= dead_after {
-            return format!("nothing was heard for {} ms", dead_after.as_millis());
+            return format!("no response for {} ms", dead_after.as_millis());
         }
         flight.want_ping(IDLE_PING);
     }
 }
 
-/// Writes what is queued, as much at once as there is. `None`: nobody has a handle, and so nobody waits, any more.
+/// Writes queued requests in batches. Returns `None` if the link was dropped.
 async fn write(
     mut writer: WriteHalf<Stream>,
     frame_bytes_max: u32,
     version: u16,
     first: Option<Queued>,
     queue: &mut mpsc::Receiver<Queued>,
-    flight: &Flight,
+    flight: &InFlight,
 ) -> Option<String> {
     let mut next = first;
     let mut out = BytesMut::new();
     loop {
         if let Some(reason) = flight.goodbye() {
-            // The node now knows that it has read everything; should it be gone, so does the reader.
+            // The EOF tells the node that it has read every request. If the node is gone, the reader notices.
             let _ = writer.shutdown().await;
-            // The reader ends this connection; until then callers are sent elsewhere.
+            // The reader ends this connection. Until then, new requests go to other nodes.
             next.take().into_iter().for_each(|call| call.refuse(&reason));
             while let Some(call) = queue.recv().await {
                 call.refuse(&reason);
@@ -259,8 +254,8 @@ async fn write(
         let mut bytes = 0;
         while bytes < BATCH_BYTES && flight.has_room() {
             let Some(call) = next.take().or_else(|| queue.try_recv().ok()) else { break };
-            // It would close the connection, with all that is in flight.
-            if version < VERSION_OF_USERS && matches!(call.ask, Ask::Access(_)) {
+            // An older node would close the connection and fail everything in flight.
+            if version < VERSION_OF_USERS && matches!(call.ask, LinkRequest::Access(_)) {
                 call.refuse(NO_USERS);
                 continue;
             }
@@ -290,13 +285,13 @@ async fn write(
     }
 }
 
-/// A socket's reading half that notes that something was heard.
-struct Listening {
+/// Records the arrival of any bytes as a sign of life.
+struct ActivityReader {
     read: ReadHalf<Stream>,
-    flight: Arc<Flight>,
+    flight: Arc<InFlight>,
 }
 
-impl AsyncRead for Listening {
+impl AsyncRead for ActivityReader {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let polled = Pin::new(&mut self.read).poll_read(cx, into);
@@ -313,7 +308,7 @@ mod tests {
     use crate::client::ClientError;
 
     #[test]
-    fn tls_errors_are_told_apart_from_socket_and_frame_errors() {
+    fn socket_and_frame_errors_are_not_tls_failures() {
         let rejected = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
         assert!(is_from_tls(&io::Error::new(io::ErrorKind::InvalidData, rejected)));
         assert!(!is_from_tls(&io::ErrorKind::ConnectionRefused.into()));

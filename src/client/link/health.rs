@@ -1,4 +1,4 @@
-//! What is known of a node's readiness to answer.
+//! A node's health as this client has observed it.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,15 +7,15 @@ use tokio::time::Instant;
 
 use crate::core::id::NodeId;
 
-/// How long a node that let a call time out is asked after the others.
+/// How long a node ranks as slow after a timeout.
 const SLOW_FOR: Duration = Duration::from_secs(2);
 
-/// How promising it is to ask a node; the least is asked first.
+/// Requests prefer the node with the lowest rank.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Rank {
     /// Connected, or never tried.
     Ready,
-    /// It let a call time out lately.
+    /// A request timed out recently.
     Slow,
     /// The last dial failed or the connection broke.
     Down,
@@ -28,7 +28,7 @@ pub(super) struct Health(Mutex<State>);
 #[derive(Default)]
 struct State {
     connection: Connection,
-    /// Who answered the last dial.
+    /// The node id from the last handshake.
     node: Option<NodeId>,
     slow_until: Option<Instant>,
 }

@@ -25,7 +25,7 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
         let Snapshot { values, context } = request.read(&key).await?;
         let values = values.into_iter().map(|value| Reply::Bulk(value.bytes).detach()).collect();
         Ok(Reply::Array(vec![
-            context.map_or(Reply::Null, |context| Reply::text(to_hex(&context))),
+            context.map_or(Reply::Null, |context| Reply::text(hex::encode(context))),
             Reply::Array(values),
         ]))
     }))
@@ -119,7 +119,7 @@ impl CausalRequest {
         let Answer::Written { context, siblings, .. } = self.client.send(Route::Causal, operation).await? else {
             return Err(unexpected_answer().into());
         };
-        Ok(Reply::Array(vec![Reply::text(to_hex(&context)), Reply::Integer(siblings.into())]))
+        Ok(Reply::Array(vec![Reply::text(hex::encode(context)), Reply::Integer(siblings.into())]))
     }
 }
 
@@ -128,22 +128,8 @@ fn size(arguments: &mut Arguments) -> CommandResult<QuorumSize> {
     text.parse::<QuorumSize>().map_err(|error| CommandError::other(error.to_string()))
 }
 
-fn to_hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
-}
-
 fn from_hex(text: &[u8]) -> Result<Bytes, CommandError> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
-    let byte = |pair: &[u8]| match pair {
-        [high, low] => Some(digit(high)? << 4 | digit(low)?),
-        _ => None,
-    };
-    let bytes: Option<Vec<u8>> = text.chunks(2).map(byte).collect();
-    let bytes = bytes.filter(|bytes| !bytes.is_empty());
+    let bytes = hex::decode(text).ok().filter(|bytes| !bytes.is_empty());
     bytes.map(Bytes::from).ok_or(CommandError::other("invalid context: pass all the digits that KV.GET returned"))
 }
 
@@ -153,7 +139,6 @@ mod tests {
 
     #[test]
     fn contexts_are_text() {
-        assert_eq!(to_hex(&[0x01, 0xff]), "01ff");
         assert_eq!(from_hex(b"01Ff").unwrap()[..], [0x01, 0xff]);
         for wrong in ["", "0", "0g", "012"] {
             assert!(from_hex(wrong.as_bytes()).is_err(), "{wrong}");

@@ -1,7 +1,7 @@
-//! Calls in flight on one connection, and how long it has been silent.
+//! Tracks the requests in flight on one connection, and its liveness.
 //!
-//! A connection is dead when something is awaited on it and nothing at all has been heard for a while. A node that works on
-//! long calls still answers pings, so silence means that the node is stopped or the network swallows what is sent.
+//! A busy node still answers pings, so total silence while a response is due means that the node is stopped or the
+//! network drops packets.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,14 +10,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{LinkError, Queued, Told};
+use super::{LinkError, Queued, LinkResponse};
 use crate::wire::message::ToNode;
 
-/// Calls that were written and wait for their answers. Shared by a connection's reader, writer and watch; never locked
-/// across an await.
-pub(super) struct Flight {
+/// Shared by a connection's reader, writer and liveness check. The lock is never held across an await.
+pub(super) struct InFlight {
     state: Mutex<State>,
-    /// Told when the writer has something to look at: room, a ping to send, a goodbye.
+    /// Wakes the writer: there is room, a ping is due, or the node said goodbye.
     pub changed: Notify,
 }
 
@@ -30,7 +29,7 @@ struct State {
     goodbye: Option<String>,
 }
 
-type Reply = tokio::sync::oneshot::Sender<Result<Told, LinkError>>;
+type Reply = tokio::sync::oneshot::Sender<Result<LinkResponse, LinkError>>;
 
 #[derive(PartialEq)]
 enum Ping {
@@ -39,9 +38,9 @@ enum Ping {
     Sent,
 }
 
-impl Flight {
-    /// Nothing in flight, and no room until [`Flight::open`].
-    pub fn new() -> Flight {
+impl InFlight {
+    /// No request is admitted until [`InFlight::open`].
+    pub fn new() -> InFlight {
         let state = State {
             calls: BTreeMap::new(),
             room_for: 0,
@@ -50,29 +49,27 @@ impl Flight {
             ping: Ping::None,
             goodbye: None,
         };
-        Flight { state: Mutex::new(state), changed: Notify::new() }
+        InFlight { state: Mutex::new(state), changed: Notify::new() }
     }
 
-    /// The node takes so many calls at once.
+    /// Sets the node's limit on concurrent requests.
     pub fn open(&self, in_flight_max: u32) {
         self.lock().room_for = in_flight_max.max(1) as usize;
     }
 
-    /// Whether another call may be written now.
     pub fn has_room(&self) -> bool {
         let state = self.lock();
         state.calls.len() < state.room_for && state.goodbye.is_none()
     }
 
-    /// Takes a call from the queue into flight and returns what to write; `None` if its caller does not wait any more or its
-    /// time is over. From here on it counts as sent.
+    /// Marks a request as sent and returns its message; `None` if it has expired or was cancelled.
     pub fn admit(&self, queued: Queued) -> Option<ToNode> {
         let left = queued.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() || queued.reply.is_closed() || !queued.claim.take() {
             return None;
         }
         let mut state = self.lock();
-        let id = state.number();
+        let id = state.next_id();
         if state.calls.is_empty() && state.ping != Ping::Sent {
             state.silent_since = Instant::now();
         }
@@ -80,47 +77,43 @@ impl Flight {
         Some(queued.ask.message(id, left))
     }
 
-    /// The answer to a call came.
-    pub fn complete(&self, id: u64, told: Told) {
+    pub fn complete(&self, id: u64, response: LinkResponse) {
         let mut state = self.lock();
         let was_full = state.calls.len() >= state.room_for;
         if let Some(reply) = state.calls.remove(&id) {
-            // A caller that gave up has dropped its end, and that is all right.
-            let _ = reply.send(Ok(told));
+            // The caller may have given up.
+            let _ = reply.send(Ok(response));
         }
         if was_full {
             self.changed.notify_one();
         }
     }
 
-    /// The node closes after the answers in flight: nothing more is to be sent.
+    /// The node will close the connection after the pending responses, so nothing more may be sent.
     pub fn say_goodbye(&self, reason: String) {
         self.lock().goodbye = Some(reason);
         self.changed.notify_one();
     }
 
-    /// Why nothing more may be sent, if so.
     pub fn goodbye(&self) -> Option<String> {
         self.lock().goodbye.clone()
     }
 
-    /// Bytes arrived.
     pub fn heard(&self) {
         self.lock().silent_since = Instant::now();
     }
 
-    /// The ping was answered.
     pub fn pong(&self) {
         self.lock().ping = Ping::None;
     }
 
-    /// For how long something has been awaited in silence; zero if nothing is awaited.
+    /// Time since the last bytes arrived; zero if no response is due.
     pub fn silence(&self) -> Duration {
         let state = self.lock();
         if state.calls.is_empty() && state.ping != Ping::Sent { Duration::ZERO } else { state.silent_since.elapsed() }
     }
 
-    /// Asks the writer for a ping if calls are in flight, or nothing was heard for `idle`.
+    /// Schedules a ping if requests are in flight or the connection has been silent for `idle`.
     pub fn want_ping(&self, idle: Duration) {
         let mut state = self.lock();
         if state.ping == Ping::None && (!state.calls.is_empty() || state.silent_since.elapsed() >= idle) {
@@ -129,7 +122,6 @@ impl Flight {
         }
     }
 
-    /// The ping to write now, if one is wanted.
     pub fn take_ping(&self) -> Option<ToNode> {
         let mut state = self.lock();
         if state.ping != Ping::Wanted {
@@ -139,10 +131,10 @@ impl Flight {
             state.silent_since = Instant::now();
         }
         state.ping = Ping::Sent;
-        Some(ToNode::Ping(state.number()))
+        Some(ToNode::Ping(state.next_id()))
     }
 
-    /// The connection is over: what was sent has no answer and will get none.
+    /// Fails every request in flight as [`LinkError::Lost`].
     pub fn lose_all(&self, reason: &str) {
         for (_, reply) in std::mem::take(&mut self.lock().calls) {
             let _ = reply.send(Err(LinkError::Lost(reason.into())));
@@ -155,7 +147,7 @@ impl Flight {
 }
 
 impl State {
-    fn number(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }
