@@ -1,7 +1,7 @@
-//! The door: accepts, greets, and passes each connection to whoever will serve it.
+//! The native port: performs the handshake and hands each connection to an arbiter.
 //!
-//! It opens before the node serves anything, because nodes must hear each other to agree on who they are: until then links
-//! of the coordination service pass, and all others are told what the node waits for.
+//! The port opens before the node is ready, because nodes need their Raft links to form a cluster. Until then, all
+//! other connections are refused with the reason.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,8 +12,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::door::{Door, SEE_LOG};
-use super::{native, stranger};
+use super::frontend::{Frontend, SEE_LOG};
+use super::{native, wrong_port};
 use crate::core::access::Denied;
 use crate::core::id::StoreId;
 use crate::node::access::Caller;
@@ -27,33 +27,33 @@ use crate::wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Wel
 use crate::wire::net::{self, Detached, Listener, Stream};
 use crate::wire::stranger::Protocol;
 
-/// What the door is called in logs and reports.
+/// The listener's name in logs and reports.
 const NAME: &str = "native";
 
-/// Accepts connections until `stop` says so. Applications' connections hold on to `stop` until all that they asked is
-/// answered.
-pub fn open(door: &Door, listener: Listener, stop: watch::Receiver<bool>) {
-    let (permits, mut next) = (Admission::new(door.config.limits.connections_max), 0usize);
-    door.open(NAME, listener, stop.clone(), move |door, stream, from| {
-        let greeting = Greeting { door, from, permits: permits.clone(), arbiter: next, stop: stop.clone() };
+/// Accepts connections until `stop` changes. Each client connection holds a clone of `stop` until it has answered its
+/// requests.
+pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>) {
+    let (permits, mut next) = (Admission::new(frontend.config.limits.connections_max), 0usize);
+    frontend.open(NAME, listener, stop.clone(), move |frontend, stream, from| {
+        let handshake = Handshake { frontend, from, permits: permits.clone(), arbiter: next, stop: stop.clone() };
         next = next.wrapping_add(1);
-        greeting.greet(stream)
+        handshake.run(stream)
     });
 }
 
-struct Greeting {
-    door: Door,
+struct Handshake {
+    frontend: Frontend,
     from: SocketAddr,
     permits: Arc<Admission>,
     arbiter: usize,
     stop: watch::Receiver<bool>,
 }
 
-/// A caller that is let in.
-struct Guest {
+/// A connection that passed the handshake.
+struct Admitted {
     kind: Kind,
     caller: Caller,
-    /// Taken for as long as the connection is open. Nodes come in without one, too.
+    /// Counts towards `limits.connections_max`. Nodes are admitted even without one.
     permit: Option<Permit>,
 }
 
@@ -63,114 +63,115 @@ enum Kind {
     Keeper(Keeper),
 }
 
-/// Why one is not.
-enum NotLetIn {
-    /// The audit log has it.
+enum Rejection {
+    /// Already recorded in the audit log.
     Denied(Denied),
     Refused(Refusal),
 }
 
-impl From<Denied> for NotLetIn {
-    fn from(denied: Denied) -> NotLetIn {
-        NotLetIn::Denied(denied)
+impl From<Denied> for Rejection {
+    fn from(denied: Denied) -> Rejection {
+        Rejection::Denied(denied)
     }
 }
 
-impl From<Refusal> for NotLetIn {
-    fn from(refusal: Refusal) -> NotLetIn {
-        NotLetIn::Refused(refusal)
+impl From<Refusal> for Rejection {
+    fn from(refusal: Refusal) -> Rejection {
+        Rejection::Refused(refusal)
     }
 }
 
-impl Greeting {
-    async fn greet(self, stream: Stream) {
-        let patience = self.door.patience();
+impl Handshake {
+    async fn run(self, stream: Stream) {
+        let patience = self.frontend.patience();
         let mut stop = self.stop.clone();
-        let greeted = tokio::select! {
+        let outcome = tokio::select! {
             biased;
-            // Whoever was not welcomed has asked for nothing yet.
+            // No request has been read yet.
             _ = stop.changed() => return,
-            greeted = timeout(patience, self.exchange(stream)) => greeted.unwrap_or_else(|_| {
-                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no greeting in {} ms", patience.as_millis())))
+            outcome = timeout(patience, self.exchange(stream)) => outcome.unwrap_or_else(|_| {
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no handshake in {} ms", patience.as_millis())))
             }),
         };
-        let (door, from) = (self.door.clone(), self.from);
-        let pass_on = |(guest, stream)| self.pass_on(guest, stream);
-        let Err(error) = greeted.and_then(|greeted| greeted.map(pass_on).transpose()) else { return };
+        let (frontend, from) = (self.frontend.clone(), self.from);
+        let hand_off = |(admitted, stream)| self.hand_off(admitted, stream);
+        let Err(error) = outcome.and_then(|outcome| outcome.map(hand_off).transpose()) else { return };
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            // While the node starts, the others knock again and again.
+            // Other nodes retry constantly while this one starts.
             Some(Refusal::Starting { .. }) => {
-                door.stats.count(Counter::ConnectionErrors);
+                frontend.stats.count(Counter::ConnectionErrors);
                 log::debug!("connection from {from} closed: {error}");
             }
-            _ => door.lost(NAME, from, &error),
+            _ => frontend.lost(NAME, from, &error),
         }
     }
 
-    /// Hello and Welcome. `None`: there is nothing more to tell of the caller, who went away without a word, as a port check does, or was denied.
-    async fn exchange(&self, stream: Stream) -> io::Result<Option<(Guest, Stream)>> {
-        let stream = self.door.transport.accept(stream).await?;
+    /// Reads the `Hello` and writes the `Welcome`. `None` if there is nothing to log: access was denied, or the client
+    /// closed without sending anything, as a port check does.
+    async fn exchange(&self, stream: Stream) -> io::Result<Option<(Admitted, Stream)>> {
+        let stream = self.frontend.transport.accept(stream).await?;
         let mut reader = FrameReader::new(stream, GREETING);
-        let (answer, greeted) = match reader.read_one::<Hello>().await {
+        let (answer, outcome) = match reader.read_one::<Hello>().await {
             Ok(None) => return Ok(None),
-            Ok(Some(hello)) => match self.judge(&hello, reader.get_mut()) {
-                Ok((welcome, guest)) => (welcome, Ok(Some(guest))),
-                Err(NotLetIn::Denied(denied)) => (Welcome::Refused(unproven(&denied, &hello)), Ok(None)),
-                Err(NotLetIn::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
+            Ok(Some(hello)) => match self.admit(&hello, reader.get_mut()) {
+                Ok((welcome, admitted)) => (welcome, Ok(Some(admitted))),
+                Err(Rejection::Denied(denied)) => (Welcome::Refused(denial_refusal(&denied, &hello)), Ok(None)),
+                Err(Rejection::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
             },
             Err(error) => match Protocol::of(reader.unread()) {
-                Some(other) if other != Protocol::Native => return Err(self.direct(other, reader.get_mut()).await),
-                // What is wrong with a greeting would be told in its own words, and a secret may be among them.
-                _ if self.door.transport.has_tls() => {
+                Some(other) if other != Protocol::Native => return Err(self.redirect(other, reader.get_mut()).await),
+                // The decoding error could quote a secret.
+                _ if self.frontend.transport.has_tls() => {
                     (Welcome::Refused(Refusal::NotKv), Err(io::Error::other(Refusal::NotKv)))
                 }
                 _ => (Welcome::Refused(Refusal::NotKv), Err(error)),
             },
         };
-        let mut greeting = BytesMut::new();
-        frame::encode(&answer, GREETING.frame_bytes_max, &mut greeting);
-        reader.get_mut().write_all(&greeting).await?;
+        let mut encoded = BytesMut::new();
+        frame::encode(&answer, GREETING.frame_bytes_max, &mut encoded);
+        reader.get_mut().write_all(&encoded).await?;
         reader.get_mut().flush().await?;
-        match greeted {
-            Ok(Some(guest)) => Ok(Some((guest, reader.into_inner()?))),
+        match outcome {
+            Ok(Some(admitted)) => Ok(Some((admitted, reader.into_inner()?))),
             refused => {
-                // The refusal is to arrive before the connection ends.
+                // Deliver the refusal before closing.
                 let _ = reader.get_mut().shutdown().await;
                 refused.map(|_| None)
             }
         }
     }
 
-    /// Tells somebody who speaks another protocol where that is spoken.
-    async fn direct(&self, protocol: Protocol, stream: &mut Stream) -> io::Error {
-        let answer = stranger::answer(&self.door.config, Protocol::Native, protocol);
+    /// Points a client of another protocol to the right port.
+    async fn redirect(&self, protocol: Protocol, stream: &mut Stream) -> io::Error {
+        let answer = wrong_port::answer(&self.frontend.config, Protocol::Native, protocol);
         if stream.write_all(&answer).await.is_ok() {
             net::hang_up(stream).await;
         }
-        io::Error::new(io::ErrorKind::InvalidData, format!("it speaks {protocol}, and was told where that is spoken"))
+        io::Error::new(io::ErrorKind::InvalidData, format!("wrong port: the client speaks {protocol}"))
     }
 
-    fn judge(&self, hello: &Hello, stream: &Stream) -> Result<(Welcome, Guest), NotLetIn> {
-        let (reception, stranger) = (&self.door.reception, Caller::new(&self.door.guard, NAME, self.from, stream));
+    fn admit(&self, hello: &Hello, stream: &Stream) -> Result<(Welcome, Admitted), Rejection> {
+        let (reception, anonymous) =
+            (&self.frontend.reception, Caller::new(&self.frontend.guard, NAME, self.from, stream));
         let name = reception.name();
         let name = name.as_deref().map(String::as_str);
-        stranger.is_heard()?;
+        anonymous.is_heard()?;
         let version = hello.agree(name)?;
         let (welcome, kind, caller) = match &hello.role {
-            Role::Client { name } => return self.application(version, &stranger, name, None),
-            Role::User { name, login } => return self.application(version, &stranger, name, Some(login)),
+            Role::Client { name } => return self.admit_client(version, &anonymous, name, None),
+            Role::User { name, login } => return self.admit_client(version, &anonymous, name, Some(login)),
             Role::Keeper(other) => {
                 let caller =
-                    stranger.as_node(name, &other.node.map_or("a new node".into(), |node| format!("node {node}")))?;
-                reception.judge_caller(other, self.door.env.wall_ms())?;
+                    anonymous.as_node(name, &other.node.map_or("a new node".into(), |node| format!("node {node}")))?;
+                reception.judge_caller(other, self.frontend.env.wall_ms())?;
                 let welcome =
                     Welcome::Keeper { version, cluster: name.unwrap_or_default().into(), keeper: reception.me() };
                 (welcome, Kind::Keeper(other.clone()), caller)
             }
             Role::Peer { node, cluster, start, callee, arbiter } => {
-                let caller = stranger.as_node(name, &format!("node {node}"))?;
+                let caller = anonymous.as_node(name, &format!("node {node}"))?;
                 reception.judge_peer(*cluster, *start)?;
-                let node = self.door.node.borrow().clone().ok_or_else(|| reception.starting())?;
+                let node = self.frontend.node.borrow().clone().ok_or_else(|| reception.starting())?;
                 if *callee != node.start.store {
                     return Err(Refusal::Store { node: node.config.node.id, store: node.start.store }.into());
                 }
@@ -186,42 +187,46 @@ impl Greeting {
                 )
             }
         };
-        Ok((welcome, Guest { kind, caller, permit: self.permits.admit() }))
+        Ok((welcome, Admitted { kind, caller, permit: self.permits.admit() }))
     }
 
-    fn application(
+    fn admit_client(
         &self,
         version: u16,
-        stranger: &Caller,
+        anonymous: &Caller,
         program: &str,
         login: Option<&Login>,
-    ) -> Result<(Welcome, Guest), NotLetIn> {
-        let Door { node, config, reception, .. } = &self.door;
+    ) -> Result<(Welcome, Admitted), Rejection> {
+        let Frontend { node, config, reception, .. } = &self.frontend;
         let Some(node) = node.borrow().clone() else {
-            // Users are not known yet.
-            let is_admin = stranger.holder().zip(reception.name()).is_some_and(|(holder, name)| holder.is_admin(&name));
-            let is_told = is_admin || !config.is_locked();
-            return Err(
-                if is_told { reception.starting() } else { Refusal::Starting { reason: SEE_LOG.into() } }.into()
-            );
+            // Users are not loaded yet, so only a certificate can identify an administrator.
+            let is_admin =
+                anonymous.holder().zip(reception.name()).is_some_and(|(holder, name)| holder.is_admin(&name));
+            let may_see_reason = is_admin || !config.is_locked();
+            return Err(if may_see_reason {
+                reception.starting()
+            } else {
+                Refusal::Starting { reason: SEE_LOG.into() }
+            }
+            .into());
         };
-        let caller = node.log_in(stranger, program, login)?;
+        let caller = node.log_in(anonymous, program, login)?;
         let permit =
             self.permits.admit().ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;
-        Ok((accepted(version, &node), Guest { kind: Kind::Client(node), caller, permit: Some(permit) }))
+        Ok((accepted(version, &node), Admitted { kind: Kind::Client(node), caller, permit: Some(permit) }))
     }
 
-    fn pass_on(self, guest: Guest, stream: Stream) -> io::Result<()> {
-        let Greeting { door, from, arbiter, stop, .. } = self;
+    fn hand_off(self, admitted: Admitted, stream: Stream) -> io::Result<()> {
+        let Handshake { frontend, from, arbiter, stop, .. } = self;
         let stream = net::detach(stream)?;
-        let arbiter = match &guest.kind {
+        let arbiter = match &admitted.kind {
             Kind::Peer { arbiter, .. } => *arbiter,
             _ => arbiter,
-        } % door.env.arbiters();
-        let env = door.env.clone();
+        } % frontend.env.arbiters();
+        let env = frontend.env.clone();
         env.spawn(arbiter, move || async move {
-            if let Err(error) = serve(&door, guest, arbiter, stream, stop).await {
-                door.stats.count(Counter::ConnectionErrors);
+            if let Err(error) = serve(&frontend, admitted, arbiter, stream, stop).await {
+                frontend.stats.count(Counter::ConnectionErrors);
                 log::info!("connection from {from} closed: {error}");
             }
         });
@@ -229,15 +234,15 @@ impl Greeting {
     }
 }
 
-/// Serves a connection to its end. An application holds on to `stop`: the node waits for it.
+/// Only client connections keep `stop`, because shutdown waits only for them.
 async fn serve(
-    door: &Door,
-    guest: Guest,
+    frontend: &Frontend,
+    admitted: Admitted,
     arbiter: usize,
     stream: Detached,
     stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let Guest { kind, caller, permit: _permit } = guest;
+    let Admitted { kind, caller, permit: _permit } = admitted;
     match kind {
         Kind::Client(node) => native::serve(node, caller, arbiter, stream.attach()?, stop).await,
         Kind::Peer { node, store, version, _present, .. } => {
@@ -246,19 +251,15 @@ async fn serve(
         }
         Kind::Keeper(keeper) => {
             drop(stop);
-            door.reception.serve(keeper, stream, door.env.wall_ms()).await
+            frontend.reception.serve(keeper, stream, frontend.env.wall_ms()).await
         }
     }
 }
 
-fn unproven(denied: &Denied, hello: &Hello) -> Refusal {
-    let how = if *denied == Denied::Plain {
-        ": name a certificate, for kv-cli in KV_TLS, for a node in its file (tls)"
-    } else {
-        ""
-    };
+fn denial_refusal(denied: &Denied, hello: &Hello) -> Refusal {
+    let how = if *denied == Denied::Plain { ": set KV_TLS for kv-cli, or tls in a node's configuration" } else { "" };
     let reason = denied.told() + how;
-    // The first release knows no other refusal that carries a sentence.
+    // In the first release, `Starting` is the only refusal with free text.
     if hello.newest < VERSION_OF_USERS { Refusal::Starting { reason } } else { Refusal::Unproven { reason } }
 }
 

@@ -1,19 +1,25 @@
-//! What the outside speaks.
+//! The node's network APIs, and the process that runs them.
 //!
-//! [`acceptor`] opens the node's native port and greets whoever calls: an application is served by [`native`], another node by
-//! [`crate::node::inbound`]. [`http`], which Riak's clients speak, and [`resp`], Redis's, have ports of their own. Every interface makes the
-//! same [`crate::core::request::Request`] and hands it to the Coordinator of its
-//! connection's arbiter. Who comes to the wrong port is told the right one. What the doors have in common, encryption above all, is in [`door`].
-//! [`server`] puts a node and its doors together; [`process`] makes a program of it, and [`recovery`]
-//! is for when too few of its kind are left.
+//! [`acceptor`] serves the native port, and hands clients to [`native`] and peers to [`crate::node::inbound`]. [`http`]
+//! (Riak-compatible) and [`resp`] (Redis-compatible) have their own ports. Every API builds the same
+//! [`crate::core::request::Request`] and sends it to a Coordinator. [`frontend`] holds what the listeners share.
+//!
+//! [`server`] combines a node with its listeners, [`process`] runs a server as a program, and [`recovery`] rebuilds the
+//! coordination service after the loss of a majority.
 
 pub mod acceptor;
-pub mod door;
+pub mod frontend;
 pub mod http;
 pub mod native;
+mod pending;
 pub mod process;
 pub mod recovery;
 pub mod resp;
 pub mod server;
 pub mod signals;
-mod stranger;
+mod wrong_port;
+
+#[doc(hidden)]
+pub mod door {
+    pub use super::frontend::Frontend as Door;
+}

@@ -1,11 +1,10 @@
-//! An application's connection, in native frames.
+//! Serves a client connection in the native protocol.
 //!
-//! One task reads and hands on, in one batch, all the calls that one read brought; another writes the answers, whatever
-//! has gathered, in one frame. The connection is not read while it has as many calls in flight as it may, or while its
-//! answers pile up unread.
+//! The reader passes all requests from one socket read to the Coordinator as a batch, and the writer sends all pending
+//! responses as one frame. Reading pauses while too many requests are in flight or too many responses are unsent.
 //!
-//! When the node stops it says goodbye and goes on reading for a moment: what the application sent before it heard that
-//! is served like everything else, so that no outcome is unknown only because a node was stopped. Who has ceased to be a user is seen off likewise.
+//! On shutdown, or when the client's user is revoked, the node sends `Goodbye` and keeps reading briefly. Requests that
+//! crossed the `Goodbye` are still answered, so a clean shutdown never leaves an outcome unknown.
 
 use std::io;
 use std::rc::Rc;
@@ -31,11 +30,11 @@ use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::Stream;
 use crate::wire::report::{BackupAnswer, Inspection};
 
-/// How long an application is listened to after the goodbye, if it does not end its side of the connection by itself.
-const LAST_CALLS: Duration = Duration::from_millis(500);
+/// How long the node reads after `Goodbye` if the client does not close its side.
+const GOODBYE_GRACE: Duration = Duration::from_millis(500);
 
-/// Serves an application until it goes, breaks the protocol, or the node stops. Holds on to `stop` until the last
-/// answer is written.
+/// Runs until the client disconnects or violates the protocol, or the node stops. Holds `stop` until the last response
+/// is written.
 pub async fn serve(
     node: NodeHandle,
     caller: Caller,
@@ -59,7 +58,7 @@ pub async fn serve(
         biased;
         result = session.receive(reader, stop.clone()) => {
             match result {
-                // What was asked is still answered.
+                // Flush the remaining responses.
                 Ok(()) => {
                     answers.outbox.close();
                     answers.outbox.write_to(&mut write, limits.frame_bytes_max, idle).await
@@ -73,7 +72,7 @@ pub async fn serve(
     served
 }
 
-/// Where the answers of one connection go.
+/// The response queue of one connection.
 struct SessionAnswers {
     outbox: Outbox<ToClient>,
     in_flight: AtomicU32,
@@ -82,13 +81,13 @@ struct SessionAnswers {
 
 impl SessionAnswers {
     fn push(&self, message: ToClient) {
-        // A connection that is gone wants no answer.
+        // Fails only if the connection has closed.
         let _ = self.outbox.push(message);
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.answered.notify_one();
     }
 
-    /// Waits until less than `limit` calls are in flight.
+    /// Waits until fewer than `limit` calls are in flight.
     async fn below(&self, limit: u32) {
         while self.in_flight.load(Ordering::Relaxed) >= limit {
             self.answered.notified().await;
@@ -133,22 +132,22 @@ impl Session {
     ) -> io::Result<()> {
         let limits = &self.node.config.node.limits;
         let mut frames = vec![];
-        let mut last_calls_until = None;
+        let mut closing_at = None;
         loop {
             self.answers.below(limits.connection_calls_max).await;
             self.answers.outbox.below(limits.link_queue_bytes_max as usize).await;
-            let until = last_calls_until.unwrap_or_else(|| now() + self.idle);
+            let until = closing_at.unwrap_or_else(|| now() + self.idle);
             let more = tokio::select! {
                 biased;
-                _ = stop.changed(), if last_calls_until.is_none() => {
-                    last_calls_until = Some(self.say_goodbye("the node is stopping"));
+                _ = stop.changed(), if closing_at.is_none() => {
+                    closing_at = Some(self.say_goodbye("the node is stopping"));
                     continue;
                 }
                 read = timeout_at(until, reader.read(&mut frames)) => read,
             };
             let more = match more {
                 Ok(read) => read?,
-                Err(_) if last_calls_until.is_some() => false,
+                Err(_) if closing_at.is_some() => false,
                 Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)")),
             };
             if !more {
@@ -162,15 +161,15 @@ impl Session {
                     if matches!(&message, ToNode::Call { request, .. } if may_return_value(request)) {
                         self.make_room_for_read(&mut calls).await;
                     }
-                    self.sort(message, &mut calls);
+                    self.dispatch(message, &mut calls);
                 }
             }
             if !calls.is_empty() {
                 self.node.hand_over(self.arbiter, calls);
-            } else if last_calls_until.is_none()
+            } else if closing_at.is_none()
                 && let Err(denied) = self.caller.may(Need::Login)
             {
-                last_calls_until = Some(self.say_goodbye(&denied.told()));
+                closing_at = Some(self.say_goodbye(&denied.told()));
             }
         }
     }
@@ -187,14 +186,14 @@ impl Session {
         }
     }
 
-    /// Answers until when the application is still listened to.
+    /// Returns the deadline for further requests.
     fn say_goodbye(&self, why: &str) -> Moment {
         let _ = self.answers.outbox.push(ToClient::Goodbye(why.into()));
         self.gateway.hurry();
-        now() + LAST_CALLS
+        now() + GOODBYE_GRACE
     }
 
-    fn sort(self: &Rc<Self>, message: ToNode, calls: &mut Vec<Call>) {
+    fn dispatch(self: &Rc<Self>, message: ToNode, calls: &mut Vec<Call>) {
         let millis = |ms: u32| Duration::from_millis(ms.into());
         match message {
             ToNode::Call { id, request, .. } => {

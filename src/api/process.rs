@@ -1,8 +1,8 @@
-//! A node as a program: a home on disk, real arbiters, signals.
+//! Runs a node as a process, with its data directory, threads and signals.
 //!
-//! A node may learn that it cannot go on as it is: its store was rolled back, the coordination service was recovered by force while it was
-//! away, or its disk was full and has room again. Then it stops in order, its home is made ready, and it begins again in the same process.
-//! One that left the cluster has done its work: the program ends without an error, so that whoever watches over it need not start it again.
+//! Some conditions need a restart: the data directory was rolled back, the coordination service was force-recovered, or
+//! a full disk has space again. The node then stops cleanly, prepares its directory and starts again in the same
+//! process. A node that has left the cluster exits successfully, so that its supervisor does not restart it.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,37 +25,35 @@ use crate::storage::home::disk::DiskHome;
 use crate::storage::home::memory::MemoryDirectory;
 use crate::storage::{self, StorageError};
 
-/// Why the program ended.
+/// Why the process ended with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The server did not start.
     #[error(transparent)]
     Serve(#[from] ServeError),
-    /// Signals cannot be heard.
-    #[error("cannot listen to signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(#[from] io::Error),
-    /// A disk was mounted on the folder of a node that serves.
-    #[error("another folder is at {} than the one that this node serves: a disk was mounted there; the node ends as by a crash", .0.display())]
+    /// A file system was mounted over the data directory of a running node.
+    #[error("a disk was mounted over the data directory {}; exiting without a clean shutdown", .0.display())]
     Covered(PathBuf),
-    /// The node cannot go on, and cannot help itself.
+    /// The node needs an operator's intervention.
     #[error(transparent)]
     Ended(#[from] Ending),
 }
 
 /// Runs a node until a signal stops it, or until it has left the cluster.
 pub fn run(config: Config) -> Result<(), RunError> {
-    // The usual 1024 descriptors are fewer than strangers may hold for a moment, and the store must not be left without any.
+    // Pending handshakes alone can exceed the usual 1024 descriptors, which would leave none for storage.
     let allowed = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed }) {
-        log::debug!("the limit on open files stays as it is: {error}");
+        log::debug!("cannot raise the limit on open files: {error}");
     }
     run_until(config, |_| (), signals::told_to_stop)
 }
 
-/// Runs a node until `stop`, telling `started` when it serves. Blocks. Both may be called again, if the node begins again.
+/// Blocks while the node runs. Calls `started` when it is ready, and stops when the future from `stop` resolves. Both
+/// are called again after each in-process restart.
 pub fn run_until<F: Future<Output = io::Result<()>>>(
     config: Config,
     mut started: impl FnMut(&Server),
@@ -66,7 +64,7 @@ pub fn run_until<F: Future<Output = io::Result<()>>>(
             Ok(home) => home,
             Err(error @ StorageError::DiskFull { .. }) => {
                 log::error!("{error}");
-                match System::new().block_on(room_again(&config, stop())).map_err(RunError::Signals)? {
+                match System::new().block_on(wait_for_disk_space(&config, stop())).map_err(RunError::Signals)? {
                     true => continue,
                     false => return Ok(()),
                 }
@@ -75,17 +73,17 @@ pub fn run_until<F: Future<Output = io::Result<()>>>(
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
         let result = System::new().block_on(serve(&config, &home, &mut started, stop()));
-        // With the system all actors are gone, and with them all handles on the home and its engine but this one.
+        // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
-            log::warn!("the data directory is still in use; it is left as by a crash");
+            log::warn!("the data directory is still in use; the next start will recover it as after a crash");
             return result.map(|_| ());
         };
         match result {
             Ok(Some(ending)) => {
                 ending.tell();
-                match (ending.make_ready(&mut *home, draw())?, ending) {
-                    // An engine that failed cannot be closed in order, and a path that leads to another disk closes that one.
+                match (ending.make_ready(&mut *home, random_store_id())?, ending) {
+                    // A failed engine cannot close cleanly, and after a mount the path leads to a different disk.
                     (true, Ending::RoomAgain | Ending::Covered) => drop(home),
                     (true, _) => home.close()?,
                     (false, Ending::Left { .. }) => return Ok(home.close()?),
@@ -99,7 +97,7 @@ pub fn run_until<F: Future<Output = io::Result<()>>>(
     }
 }
 
-/// Serves until `stop`; answers why, if the node ended by itself.
+/// Serves until `stop`. Returns the reason if the node ended by itself.
 async fn serve(
     config: &Config,
     home: &SharedHome,
@@ -116,11 +114,11 @@ async fn serve(
     let result = tokio::select! {
         biased;
         stopped = &mut stop => stopped.map(|()| None).map_err(RunError::Signals),
-        () = covered(home) => Ok(Some(Ending::Covered)),
+        () = mounted_over(home) => Ok(Some(Ending::Covered)),
         server = Server::start(config.clone(), home.clone(), None, env.clone()) => match server {
             Ok(server) => {
                 if let Some(address) = server.address() {
-                    log::info!("serving on {address} with {arbiters} arbiter(s)");
+                    log::info!("serving on {address} with {arbiters} event-loop thread(s)");
                 }
                 if let Some(address) = server.http_address() {
                     log::info!("serving HTTP on {address}");
@@ -132,8 +130,8 @@ async fn serve(
                 let result = tokio::select! {
                     biased;
                     stopped = &mut stop => stopped.map(|()| None).map_err(RunError::Signals),
-                    // Nothing is stopped in order: what that would write would reach the other store.
-                    () = covered(home) => Err(RunError::Covered(config.node.data_dir.clone())),
+                    // Skip the clean shutdown, which would write to the newly mounted disk.
+                    () = mounted_over(home) => Err(RunError::Covered(config.node.data_dir.clone())),
                     ending = server.ended() => Ok(Some(ending)),
                 };
                 if !matches!(result, Err(RunError::Covered(_))) {
@@ -145,7 +143,7 @@ async fn serve(
                 Ok(ending) => Ok(Some(ending)),
                 Err(error) if error.is_of_the_store() && !has_room(&config.node.data_dir) => {
                     log::error!("{error}");
-                    let again = room_again(config, stop.as_mut()).await.map_err(RunError::Signals);
+                    let again = wait_for_disk_space(config, stop.as_mut()).await.map_err(RunError::Signals);
                     again.map(|again| again.then_some(Ending::RoomAgain))
                 }
                 Err(error) => Err(RunError::Serve(error)),
@@ -156,14 +154,14 @@ async fn serve(
     result
 }
 
-/// Waits until the disk has room for a start. `false` if the node was told to stop before.
-async fn room_again(config: &Config, stop: impl Future<Output = io::Result<()>>) -> io::Result<bool> {
-    const LOOK: Duration = Duration::from_secs(1);
-    log::warn!("there is no room for a start on the disk of {}: it is waited for", config.node.data_dir.display());
+/// Waits until the disk has enough space to start. Returns false if `stop` resolves first.
+async fn wait_for_disk_space(config: &Config, stop: impl Future<Output = io::Result<()>>) -> io::Result<bool> {
+    const POLL_INTERVAL: Duration = Duration::from_secs(1);
+    log::warn!("not enough disk space to start in {}; waiting for free space", config.node.data_dir.display());
     let room = async {
-        // What failed is not tried more often than that, whatever it was.
+        // Sleeping first limits the restart rate, whatever caused the failure.
         while {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             !has_room(&config.node.data_dir)
         } {}
     };
@@ -174,32 +172,30 @@ async fn room_again(config: &Config, stop: impl Future<Output = io::Result<()>>)
     }
 }
 
-/// Resolves when another directory is found where this one was. Whoever works with the home is not disturbed.
-async fn covered(home: &SharedHome) {
-    const LOOK: Duration = Duration::from_secs(1);
+/// Resolves when a different directory appears at the data directory's path. Never blocks on the lock.
+async fn mounted_over(home: &SharedHome) {
+    const POLL_INTERVAL: Duration = Duration::from_secs(1);
     while home.try_lock().map_or(true, |home| home.is_in_place()) {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn open(config: &Config) -> Result<Box<dyn Home>, StorageError> {
     if config.node.storage.engine == EngineKind::Memory {
-        return Ok(Box::new(MemoryDirectory::default().open(draw())));
+        return Ok(Box::new(MemoryDirectory::default().open(random_store_id())));
     }
     Ok(Box::new(open_disk(config)?))
 }
 
-/// Opens the data directory of a node that keeps one.
 pub(super) fn open_disk(config: &Config) -> Result<DiskHome, StorageError> {
     let settings = &config.node.storage;
     let cluster = (!config.node.joins()).then(|| config.cluster.name.clone());
     let node = (config.node.id != NodeId(0)).then_some(config.node.id);
     let fjall =
         storage::fjall::Settings { cache_bytes: settings.blocks_bytes(), reserve_bytes: settings.disk_free_bytes_min };
-    DiskHome::open(&config.node.data_dir, cluster, node, fjall, draw())
+    DiskHome::open(&config.node.data_dir, cluster, node, fjall, random_store_id())
 }
 
-/// A store id that nobody has.
-fn draw() -> StoreId {
+fn random_store_id() -> StoreId {
     StoreId(rand::rngs::OsRng.unwrap_err().random())
 }

@@ -1,12 +1,12 @@
-//! Forced recovery of the coordination service, on a node that does not run.
+//! Forced recovery of the embedded coordination service, on a stopped node.
 //!
-//! While a majority of the voters lives, or can be started, there is nothing to recover. When it is lost for good, an operator
-//! chooses a survivor. Its copy becomes that of the only voter of a new *generation*, and all that its voters acknowledged and
-//! it never got is given up (`nookeeper::store::recover`). Everybody tells the generations apart: in greetings, so that nobody
-//! of an older one is heard; in ring epochs, so that no older ring passes for newer ([`registry::recovered`]).
+//! When a majority of the voters is permanently lost, the operator picks a survivor. It becomes the only voter of a new
+//! *generation*, and committed entries that it never received are lost (`nookeeper::store::recover`). Handshakes carry
+//! the generation, so older voters are rejected. Ring epochs carry it too, so an older ring never looks newer
+//! ([`registry::recovered`]).
 //!
-//! The others need no hand. They are refused as what they were, drop their copies of the service and take part anew, with their
-//! data (`api::process`); the roster then makes voters of those that voted.
+//! The other nodes need no manual step. When rejected, they discard their Raft state and rejoin with their data
+//! (`api::process`), and the former voters among them are promoted again.
 //!
 //! [`registry::recovered`]: crate::coordination::registry::recovered
 
@@ -20,47 +20,41 @@ use crate::storage::StorageError;
 use crate::storage::home::disk::DiskHome;
 use crate::storage::home::{Home, Joined};
 
-/// Why nothing is recovered. What the node holds is as before.
+/// Why recovery failed. The node's data is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// The service is not in the nodes.
-    #[error("the coordination service of this cluster is a ZooKeeper: recover that")]
+    #[error("this cluster uses an external ZooKeeper; recover ZooKeeper instead")]
     External,
-    /// The node keeps nothing, or nothing yet.
-    #[error("{} holds no copy of the coordination service: choose a node that took part in it", .0.display())]
+    /// The node has no Raft state on disk.
+    #[error("{} holds no copy of the coordination service: run this on a node that has been a cluster member", .0.display())]
     Nothing(PathBuf),
-    /// The data directory cannot be used, or a node runs on it.
+    /// The data directory is unusable, or a running node has locked it.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The copy cannot be read or written.
+    /// The Raft state cannot be read or written.
     #[error(transparent)]
     Copy(#[from] PathError<RecoverError>),
 }
 
-/// A stopped node that could be recovered. Nobody can start it meanwhile.
+/// A stopped node that is ready for recovery. Holds the lock on its data directory.
 pub struct Recovery {
     home: DiskHome,
-    /// Where it belongs.
     pub joined: Joined,
-    /// Under which name it would vote.
+    /// Its Raft id after the recovery.
     pub own: RaftId,
-    /// Where others would reach it.
     pub endpoint: Endpoint,
-    /// What its copy holds.
+    /// A summary of its Raft state.
     pub survey: Survey,
 }
 
 impl Recovery {
-    /// Looks at the node of a configuration.
-    ///
-    /// # Errors
-    /// [`RecoveryError`].
+    /// Opens and inspects the node without changing its Raft state.
     pub fn prepare(config: &Config) -> Result<Recovery, RecoveryError> {
         if config.cluster.coordination.kind != CoordinationKind::Embedded {
             return Err(RecoveryError::External);
         }
         let nothing = || RecoveryError::Nothing(config.node.data_dir.clone());
-        // Opening it would make it.
+        // Opening a missing directory would create it.
         if config.node.storage.engine == EngineKind::Memory || !config.node.data_dir.is_dir() {
             return Err(nothing());
         }
@@ -68,17 +62,14 @@ impl Recovery {
         let identity = home.identity();
         let joined = identity.joined.clone().filter(|_| identity.coordination_made).ok_or_else(nothing)?;
         let survey = survey_path(&home.coordination_file())?;
-        // A recovery that was interrupted has changed the copy and not yet the identity.
+        // An interrupted recovery may have updated the Raft state but not the identity.
         let generation = identity.generation.max(survey.generation) + 1;
         let own = RaftId { generation, store: identity.store };
         let endpoint = Endpoint { node: joined.node.0, address: config.node.advertise.clone() };
         Ok(Recovery { home, joined, own, endpoint, survey })
     }
 
-    /// Makes the node the only voter of the next generation.
-    ///
-    /// # Errors
-    /// [`RecoveryError`]. If it was interrupted it can be done again.
+    /// Makes the node the only voter of the next generation. Safe to repeat after an interruption.
     pub fn carry_out(mut self) -> Result<Recovered, RecoveryError> {
         let recovered = recover_path(&self.home.coordination_file(), self.own, self.endpoint.clone())?;
         self.home.set_generation(self.own.generation)?;
@@ -86,12 +77,9 @@ impl Recovery {
         Ok(recovered)
     }
 
-    /// Leaves the node as it is.
-    ///
-    /// # Errors
-    /// [`RecoveryError::Storage`] if the directory cannot be written; then its next start is like one after a crash.
+    /// Closes the data directory. If that fails, the next start recovers as after a crash.
     pub fn release(self) -> Result<(), RecoveryError> {
-        // The engine was not looked at, so it is only as clean as it was.
+        // The engine was never opened, so an unclean directory must stay marked as unclean.
         if self.home.was_clean() {
             Box::new(self.home).close()?;
         }

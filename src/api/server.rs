@@ -1,4 +1,4 @@
-//! A node with its doors open.
+//! Starts and stops a node together with its listeners.
 
 use std::future::Future;
 use std::io;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::acceptor;
-use super::door::Door;
+use super::frontend::Frontend;
 use super::http::server::Http;
 use super::resp;
 use crate::config::{Config, ListenError, Port};
@@ -23,22 +23,17 @@ use crate::wire::net::Listener;
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// One of its addresses cannot be listened on.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The node does not become a member of a cluster.
+    /// The node could not create or join a cluster.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    /// The node did not start.
     #[error(transparent)]
     Node(#[from] StartError),
 }
 
 impl ServeError {
-    /// Why the node cannot go on as it is, if that is why it did not start; otherwise the error.
-    ///
-    /// # Errors
-    /// It.
+    /// Extracts the [`Ending`] that interrupted startup, or returns any other error unchanged.
     pub fn ending(self) -> Result<Ending, ServeError> {
         match self {
             ServeError::Bootstrap(BootstrapError::Ended(ending)) | ServeError::Node(StartError::Ended(ending)) => {
@@ -48,28 +43,27 @@ impl ServeError {
         }
     }
 
-    /// Whether it may be for want of room on the store's disk.
+    /// Whether a full disk could be the cause.
     pub fn is_of_the_store(&self) -> bool {
         !matches!(self, ServeError::Listen(_))
     }
 }
 
-/// A node that serves.
+/// A running node and its listeners.
 pub struct Server {
-    /// The node.
     pub node: Node,
     address: io::Result<SocketAddr>,
     http: Option<Http>,
-    /// Tells the doors of the node while it serves.
-    serves: watch::Sender<Option<NodeHandle>>,
+    /// Publishes the node to the listeners while it is ready.
+    published: watch::Sender<Option<NodeHandle>>,
     stop: watch::Sender<bool>,
 }
 
 impl Server {
-    /// Takes the ports and opens the doors, makes the node a member of its cluster, and starts it. That may take as long as it
-    /// takes to find the others, and who calls meanwhile is told so: whoever gives up before drops this future.
+    /// Opens the ports, creates or joins the cluster and starts the node. This waits indefinitely for other nodes, and
+    /// meanwhile clients are told that the node is starting. Drop the future to give up.
     ///
-    /// The coordination service is that of the configuration, unless another one is `given`.
+    /// `given` replaces the configured coordination service.
     pub async fn start(
         config: Config,
         home: SharedHome,
@@ -79,57 +73,55 @@ impl Server {
         let listen = &config.node.listen;
         let listener = Listener::bind(listen).await.map_err(|error| ListenError::new(Port::Native, listen, error))?;
         let address = listener.local_addr();
-        let for_redis = resp::listener::listen(config.node.resp.listen.as_ref()).await?;
+        let redis_listener = resp::listener::listen(config.node.resp.listen.as_ref()).await?;
         let (own, stats) = (Arc::new(config.node.clone()), Arc::new(Stats::default()));
-        let (serves, node) = watch::channel(None);
+        let (published, node) = watch::channel(None);
         let bootstrap = Bootstrap::new(config.clone(), home.clone(), env.clone())?;
         let reception = bootstrap.reception();
         let (stop, stopped) = watch::channel(false);
-        let door = Door::new(reception.clone(), node, own, stats.clone(), env.clone());
-        let http = Http::start(&config, &door)?;
-        if let Some(listener) = for_redis {
-            resp::listener::open(&door, listener, stopped.clone());
+        let frontend = Frontend::new(reception.clone(), node, own, stats.clone(), env.clone());
+        let http = Http::start(&config, &frontend)?;
+        if let Some(listener) = redis_listener {
+            resp::listener::open(&frontend, listener, stopped.clone());
         }
-        acceptor::open(&door, listener, stopped.clone());
-        door.spawn(|door| door.tend(stopped));
+        acceptor::open(&frontend, listener, stopped.clone());
+        frontend.spawn(|frontend| frontend.tend(stopped));
         let member = bootstrap.run(given).await?;
-        let node = Node::start(member, home, reception, door.guard, resp::interpret, stats, env).await?;
-        serves.send_replace(Some(node.handle.clone()));
-        Ok(Server { node, address, http, serves, stop })
+        let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;
+        published.send_replace(Some(node.handle.clone()));
+        Ok(Server { node, address, http, published, stop })
     }
 
-    /// Where it listens.
+    /// The bound address of the native port.
     pub fn address(&self) -> Option<SocketAddr> {
         self.address.as_ref().ok().copied()
     }
 
-    /// Where it listens for HTTP, if it does.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http.as_ref().map(Http::address)
     }
 
-    /// Resolves when the node cannot go on as it is.
+    /// Resolves when the node must restart or exit.
     pub fn ended(&self) -> impl Future<Output = Ending> + use<> {
         self.node.ended()
     }
 
-    /// Closes the door, answers what applications have asked, or gives up after `drain_timeout_ms`, then stops the
-    /// node.
+    /// Closes the listeners, drains requests for up to `drain_timeout_ms` and stops the node.
     pub async fn stop(self) {
-        let patience = Duration::from_millis(self.node.handle.config.node.timing.drain_timeout_ms);
-        // Nobody listens if the acceptor has ended, which is as good.
+        let drain_timeout = Duration::from_millis(self.node.handle.config.node.timing.drain_timeout_ms);
+        // Fails only if the listeners have ended already.
         let _ = self.stop.send(true);
         let http = async {
             if let Some(http) = self.http {
                 http.stop().await;
             }
         };
-        let (closed, ()) = tokio::join!(tokio::time::timeout(patience, self.stop.closed()), http);
+        let (closed, ()) = tokio::join!(tokio::time::timeout(drain_timeout, self.stop.closed()), http);
         if closed.is_err() {
-            log::warn!("applications still wait for answers after {} ms; they are given up", patience.as_millis());
+            log::warn!("dropping requests that are still in flight after {} ms", drain_timeout.as_millis());
         }
-        // Workers of HTTP end a moment later, and must hold nothing of the node then.
-        self.serves.send_replace(None);
+        // HTTP workers end slightly later and must not keep the node alive.
+        self.published.send_replace(None);
         self.node.stop().await;
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ClientError;
-use super::link::{LinkRequest, Link, LinkError, Rank, LinkResponse};
+use super::link::{Link, LinkError, LinkRequest, LinkResponse, Rank};
 use super::retry::{Next, Outcome, next_step};
 use super::topology::{Topology, View};
 use crate::core::id::Partition;
@@ -102,7 +102,11 @@ pub(crate) async fn inspect(link: &Link, what: Inspect, timeout: Duration) -> Re
     into_report(link.ask(LinkRequest::Inspect(what), Instant::now() + timeout, None).await, link.address(), timeout)
 }
 
-fn into_report(response: Result<LinkResponse, LinkError>, address: &str, after: Duration) -> Result<Inspection, ClientError> {
+fn into_report(
+    response: Result<LinkResponse, LinkError>,
+    address: &str,
+    after: Duration,
+) -> Result<Inspection, ClientError> {
     let address = address.to_string();
     match response {
         Ok(LinkResponse::Report(result)) => Ok(*result?),

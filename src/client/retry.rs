@@ -19,7 +19,9 @@ pub(crate) enum Outcome<T> {
     /// The request was written, and then the connection broke.
     Lost(String),
     /// The deadline passed.
-    Late { sent: bool },
+    Late {
+        sent: bool,
+    },
 }
 
 /// The step after an attempt. Where a variant holds an error, the request fails with it if it cannot continue.

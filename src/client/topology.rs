@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::ClientError;
 use super::budget::Budget;
 use super::builder::Settings;
-use super::link::{LinkRequest, ConnectOptions, Link, LinkError, Rank, LinkResponse};
+use super::link::{ConnectOptions, Link, LinkError, LinkRequest, LinkResponse, Rank};
 use crate::core::bucket::Bucket;
 use crate::core::id::{Epoch, NodeId, Partition, StoreId};
 use crate::core::key::Key;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::link::{LinkRequest, Link, LinkError, LinkResponse};
+use super::link::{Link, LinkError, LinkRequest, LinkResponse};
 use super::{Client, ClientError};
 use crate::core::access::UserChange;
 use crate::core::id::NodeId;
@@ -137,10 +137,12 @@ impl Client {
         let address = || link.address().to_string();
         let unknown = |reason| Err(AttemptError::Final(ClientError::OutcomeUnknown { address: address(), reason }));
         match link.ask(request, deadline, None).await {
-            Ok(LinkResponse::Tree(Err(failure)) | LinkResponse::Access(Err(failure))) => match failure.is_of_this_node() {
-                true => Err(AttemptError::Elsewhere(failure)),
-                false => Err(AttemptError::Final(failure.into())),
-            },
+            Ok(LinkResponse::Tree(Err(failure)) | LinkResponse::Access(Err(failure))) => {
+                match failure.is_of_this_node() {
+                    true => Err(AttemptError::Elsewhere(failure)),
+                    false => Err(AttemptError::Final(failure.into())),
+                }
+            }
             Ok(response) => extract(response).ok_or_else(|| {
                 let reason = "unexpected response to a coordination request".into();
                 AttemptError::Final(ClientError::Protocol { address: address(), reason })

@@ -1,13 +1,9 @@
-//! Requests that depend on what the key holds (RFC 9110, section 13).
-//!
-//! They are judged by a read. A write that follows is done only if nobody has written since, so of many that were judged by the same state
-//! one succeeds; the others are judged anew.
+//! Conditional requests (RFC 9110, section 13).
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actix_web::http::header::{self, HeaderMap, HeaderName, HttpDate};
 
-/// Conditions of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Conditions {
     matches: Option<Tags>,
@@ -18,33 +14,30 @@ pub struct Conditions {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Tags {
-    /// `*`: whatever is there.
+    /// `*`, which matches any value.
     Any,
     Some(Vec<String>),
 }
 
-/// What is there, if anything is.
+/// What preconditions are compared with.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Present {
-    /// Its entity tag, without quotes.
+pub struct Validators {
+    /// Without quotes.
     pub etag: String,
-    /// When it was written last, in milliseconds since 1970.
+    /// Unix time of the last write.
     pub modified_ms: u64,
 }
 
-/// What the conditions come to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Go on.
     Met,
-    /// The reader has it already.
     NotModified,
-    /// The condition in this header does not hold.
+    /// Names the header whose precondition failed.
     Failed(&'static str),
 }
 
 impl Conditions {
-    /// Those in the headers of a request. A date that is none is ignored.
+    /// Malformed dates are ignored.
     pub fn of(headers: &HeaderMap) -> Conditions {
         let date = |name: HeaderName| {
             let date: HttpDate = headers.get(name)?.to_str().ok()?.parse().ok()?;
@@ -58,18 +51,17 @@ impl Conditions {
         }
     }
 
-    /// Whether there is any.
     pub fn any(&self) -> bool {
         *self != Conditions::default()
     }
 
-    /// Judges what is there, for a read or for a write.
-    pub fn judge(&self, present: Option<&Present>, is_read: bool) -> Verdict {
-        // Dates have seconds.
-        let modified = present.map(|present| UNIX_EPOCH + Duration::from_secs(present.modified_ms / 1000));
+    /// `current` is `None` if the key has no value.
+    pub fn evaluate(&self, current: Option<&Validators>, is_read: bool) -> Verdict {
+        // HTTP dates have a resolution of one second.
+        let modified = current.map(|current| UNIX_EPOCH + Duration::from_secs(current.modified_ms / 1000));
         let unchanged = |header| if is_read { Verdict::NotModified } else { Verdict::Failed(header) };
         if let Some(tags) = &self.matches {
-            if !tags.hold(present) {
+            if !tags.matches(current) {
                 return Verdict::Failed("If-Match");
             }
         } else if let (Some(since), Some(modified)) = (self.unmodified_since, modified)
@@ -78,7 +70,7 @@ impl Conditions {
             return Verdict::Failed("If-Unmodified-Since");
         }
         if let Some(tags) = &self.none_matches {
-            if tags.hold(present) {
+            if tags.matches(current) {
                 return unchanged("If-None-Match");
             }
         } else if let (Some(since), Some(modified)) = (self.modified_since, modified)
@@ -104,10 +96,10 @@ impl Tags {
         (!tags.is_empty()).then_some(Tags::Some(tags))
     }
 
-    fn hold(&self, present: Option<&Present>) -> bool {
-        present.is_some_and(|present| match self {
+    fn matches(&self, current: Option<&Validators>) -> bool {
+        current.is_some_and(|current| match self {
             Tags::Any => true,
-            Tags::Some(tags) => tags.contains(&present.etag),
+            Tags::Some(tags) => tags.contains(&current.etag),
         })
     }
 }
@@ -126,15 +118,15 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(HeaderName::from_static(name), HeaderValue::from_str(value).unwrap());
         let conditions = Conditions::of(&headers);
-        let present = Present { etag: "a".into(), modified_ms: AT_MS + 999 };
-        [(Some(&present), true), (Some(&present), false), (None, false)]
-            .map(|(present, is_read)| conditions.judge(present, is_read))
+        let current = Validators { etag: "a".into(), modified_ms: AT_MS + 999 };
+        [(Some(&current), true), (Some(&current), false), (None, false)]
+            .map(|(current, is_read)| conditions.evaluate(current, is_read))
     }
 
-    /// Of a read, of a write, and of a write where nothing is.
+    /// The verdicts are for a read, a write, and a write to a missing key.
     #[test]
     fn each_header_by_itself() {
-        for (name, value, wanted) in [
+        for (name, value, expected) in [
             ("if-match", "\"b\", \"a\"", [Met, Met, Failed("If-Match")]),
             ("if-match", "*", [Met, Met, Failed("If-Match")]),
             ("if-match", "b", [Failed("If-Match"), Failed("If-Match"), Failed("If-Match")]),
@@ -147,7 +139,7 @@ mod tests {
             ("if-unmodified-since", BEFORE, [Failed("If-Unmodified-Since"), Failed("If-Unmodified-Since"), Met]),
             ("if-unmodified-since", "yesterday", [Met, Met, Met]),
         ] {
-            assert_eq!(verdicts(name, value), wanted, "{name}: {value}");
+            assert_eq!(verdicts(name, value), expected, "{name}: {value}");
         }
     }
 }

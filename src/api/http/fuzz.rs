@@ -1,4 +1,5 @@
-//! The head of a request, for [`crate::fuzzing`]: eight bytes of a [`Timestamp`], the path and query on a line, then headers.
+//! The request-head target of [`crate::fuzzing`]. Input: an 8-byte [`Timestamp`], a line with path and query, and
+//! headers.
 
 use actix_web::ResponseError;
 use actix_web::http::StatusCode;
@@ -6,27 +7,26 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 
 use super::conditions::{Conditions, Verdict};
-use super::found::{Found, VCLOCK, Wanted, encode};
 use super::metadata::Metadata;
 use super::object::context;
 use super::parameters::Parameters;
+use super::read_result::{ReadResult, ResponseFormat, VCLOCK, encode};
 use super::target::{Form, Target, key_path};
 use crate::core::bucket::Bucket;
 use crate::core::key::Key;
 use crate::core::request::Value;
 use crate::core::version::{Actor, Context, Dot, Payload, Sibling, Timestamp};
 
-/// Replicas of a bucket.
 const N: u8 = 3;
 
-/// Reads the head as a request for a key does, and answers it from a key that holds what it would write.
+/// Parses the head as an object request, and builds responses from the value that it would store.
 pub fn check(input: &[u8]) {
     let Some((time, head)) = input.split_first_chunk::<8>() else { return };
     let (line, headers) = read(head);
     let (path, query) = line.split_once('?').unwrap_or((&line, ""));
     let target = Target::parse(path);
     let parameters = Parameters::parse(query).unwrap_or_default();
-    parameters_mean_something(&parameters);
+    check_quorums(&parameters);
     if let (Ok(Some(context)), Some(header)) = (context(&headers, &VCLOCK), headers.get(&VCLOCK)) {
         assert_eq!(encode(&context).as_bytes(), header.as_bytes().trim_ascii());
     }
@@ -38,13 +38,13 @@ pub fn check(input: &[u8]) {
         assert_eq!(Target::parse(&key_path(form, &key)), Some((form, Target::Object(key.clone()))));
     }
     let metadata = Metadata::of(&headers).ok().map(|metadata| {
-        comes_back(&metadata, form, &key);
+        check_round_trip(&metadata, form, &key);
         metadata.encode()
     });
     answer(Timestamp::from_be_bytes(*time), metadata, key, form, &parameters, &headers);
 }
 
-/// The first line, and the headers that follow it, as far as they are any.
+/// Returns the first line and the valid headers after it.
 fn read(head: &[u8]) -> (String, HeaderMap) {
     let mut lines = head.split(|byte| *byte == b'\n');
     let line = String::from_utf8_lossy(lines.next().unwrap_or_default()).into_owned();
@@ -58,8 +58,8 @@ fn read(head: &[u8]) -> (String, HeaderMap) {
     (line, headers)
 }
 
-/// What is asked of replicas can be had, or is refused.
-fn parameters_mean_something(parameters: &Parameters) {
+/// Accepted quorums are within N.
+fn check_quorums(parameters: &Parameters) {
     if let Ok(options) = parameters.read(N) {
         assert!([options.r, options.pr].iter().flatten().all(|size| size.of(N) <= N));
         assert!(options.r.is_none_or(|r| r.of(N) > 0));
@@ -70,15 +70,15 @@ fn parameters_mean_something(parameters: &Parameters) {
     }
 }
 
-/// What is kept with a value comes back as headers, and these say the same again.
-fn comes_back(metadata: &Metadata, form: Form, key: &Key) {
+/// Metadata survives both storage and conversion to headers.
+fn check_round_trip(metadata: &Metadata, form: Form, key: &Key) {
     assert_eq!(&Metadata::decode(Some(&metadata.encode())), metadata);
     let mut headers = HeaderMap::new();
     metadata.headers(form, &key.bucket).into_iter().for_each(|(name, value)| headers.append(name, value));
     assert_eq!(Metadata::of(&headers).as_ref(), Ok(metadata));
 }
 
-/// Answers with one value, and with two.
+/// Responds with zero, one and two values.
 fn answer(
     time: Timestamp,
     metadata: Option<Bytes>,
@@ -95,21 +95,21 @@ fn answer(
     let other = Value { metadata: None, ..value.clone() };
     let conditions = Conditions::of(headers);
     for values in [vec![], vec![value.clone()], vec![value, other]] {
-        let found = Found { key: key.clone(), values, context: Some(seen.encode(&key)) };
-        let present = found.present();
+        let found = ReadResult { key: key.clone(), values, context: Some(seen.encode(&key)) };
+        let present = found.validators();
         for is_read in [false, true] {
-            let verdict = conditions.judge(present.as_ref(), is_read);
+            let verdict = conditions.evaluate(present.as_ref(), is_read);
             assert!(conditions.any() || verdict == Verdict::Met);
             assert!(is_read || verdict != Verdict::NotModified);
         }
-        let wanted = Wanted { form, vtag: parameters.vtag.as_deref(), headers };
-        let response = found.respond(StatusCode::OK, &wanted).unwrap_or_else(|refusal| refusal.error_response());
+        let format = ResponseFormat { form, vtag: parameters.vtag.as_deref(), headers };
+        let response = found.respond(StatusCode::OK, &format).unwrap_or_else(|error| error.error_response());
         assert!(response.status().as_u16() < 500);
         found.not_modified();
     }
 }
 
-/// A read, a write, and a delete with all that may be said.
+/// A read, a write and a delete that together use every parameter and header.
 pub fn seeds() -> Vec<Vec<u8>> {
     let heads = [
         "/buckets/b/keys/k%2F1?r=quorum&pr=1&notfound_ok=true&basic_quorum=false&vtag=00&timeout=500\n\

@@ -1,9 +1,8 @@
-//! Listings: names as JSON, sent while they are found.
+//! Streams key and bucket listings as JSON, buffering at most two pages.
 //!
-//! Nothing is gathered: a page is asked for when the one before it is on its way, so that a listing costs a page or two of memory however
-//! long it is. `?keys=stream` sends an object for each page, and one with `error` in the place of the rest if a part of the keys cannot be listed,
-//! be it the first: Riak's clients look for it there, and some wait for ever after another status.
-//! `?keys=true` sends one object for all; if it cannot be completed the connection breaks in its middle, and no reader takes it for whole.
+//! `?keys=stream` sends one object per page. A temporary failure becomes a final object with an `error` field, even on
+//! the first page, because some Riak clients hang on any other status. `?keys=true` sends a single object, and on
+//! failure the connection is aborted so that the listing cannot be mistaken for complete.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,36 +13,32 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 
-use super::names::Names;
-use super::refusal::Refusal;
+use super::error::HttpError;
+use super::name_source::NameSource;
 use super::target::escape;
 
-/// A body that is made while it is sent: one piece waits at most.
-struct Pieces(mpsc::Receiver<Result<Bytes, Refusal>>);
+struct ChunkedBody(mpsc::Receiver<Result<Bytes, HttpError>>);
 
-impl MessageBody for Pieces {
-    type Error = Refusal;
+impl MessageBody for ChunkedBody {
+    type Error = HttpError;
 
     fn size(&self) -> BodySize {
         BodySize::Stream
     }
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Refusal>>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, HttpError>>> {
         self.0.poll_recv(cx)
     }
 }
 
-/// How a listing is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Style {
-    /// One object.
     Whole,
-    /// One object for each page.
     Stream,
 }
 
 impl Style {
-    /// What `?keys=` or `?buckets=` says; `None` if no names are wanted.
+    /// Parses `?keys=` or `?buckets=`; `None` if no listing was requested.
     pub fn of(parameter: Option<&str>) -> Option<Style> {
         match parameter {
             Some("true") => Some(Style::Whole),
@@ -53,11 +48,10 @@ impl Style {
     }
 }
 
-/// Writes names as they come.
 struct Writer {
     style: Style,
-    /// What the object has beside the names: members, each with a comma behind it.
-    besides: String,
+    /// Further members of the object, each followed by a comma.
+    extra: String,
     /// `keys` or `buckets`.
     field: &'static str,
     begun: bool,
@@ -67,9 +61,9 @@ impl Writer {
     fn begin(&mut self) -> String {
         self.begun = true;
         match self.style {
-            Style::Whole => format!("{{{}\"{}\":[", self.besides, self.field),
-            Style::Stream if self.besides.is_empty() => String::new(),
-            Style::Stream => format!("{{{}}}", self.besides.trim_end_matches(',')),
+            Style::Whole => format!("{{{}\"{}\":[", self.extra, self.field),
+            Style::Stream if self.extra.is_empty() => String::new(),
+            Style::Stream => format!("{{{}}}", self.extra.trim_end_matches(',')),
         }
     }
 
@@ -99,56 +93,54 @@ impl Writer {
     }
 }
 
-/// Answers with names as they are found; `field` is what they are called, and `besides` what else the answer has. Fails if the first of
-/// them cannot be looked for, unless a stream can say so; what fails later is said in the answer.
+/// Streams the names as the array `field`, next to the members in `extra`. An error on the first page becomes the HTTP
+/// status, unless it is temporary and the style is `Stream`.
 pub async fn send(
     style: Style,
-    besides: Map<String, Value>,
+    extra: Map<String, Value>,
     field: &'static str,
-    mut names: impl Names + 'static,
-) -> Result<HttpResponse, Refusal> {
-    let mut more = names.more().await;
-    if style == Style::Whole || more.as_ref().is_err_and(|refusal| !refusal.is_temporary()) {
-        more = Ok(more?);
+    mut names: impl NameSource + 'static,
+) -> Result<HttpResponse, HttpError> {
+    let mut page = names.next_page().await;
+    if style == Style::Whole || page.as_ref().is_err_and(|error| !error.is_temporary()) {
+        page = Ok(page?);
     }
-    let (pieces, body) = mpsc::channel(1);
+    let (chunks, body) = mpsc::channel(1);
     actix_rt::spawn(async move {
-        let besides = besides.iter().map(|(name, value)| format!("{}:{value},", json(name))).collect();
-        let mut writer = Writer { style, besides, field, begun: false };
+        let extra = extra.iter().map(|(name, value)| format!("{}:{value},", json(name))).collect();
+        let mut writer = Writer { style, extra, field, begun: false };
         loop {
-            let (piece, is_last) = match more {
+            let (chunk, is_last) = match page {
                 Ok(Some(found)) => (writer.names(&found), false),
                 Ok(None) => (writer.end(), true),
-                Err(refusal) => return give_up(&pieces, style, refusal).await,
+                Err(error) => return abort(&chunks, style, error).await,
             };
-            // A reader that is gone wants no more.
-            if !piece.is_empty() && pieces.send(Ok(piece.into())).await.is_err() || is_last {
+            // Sending fails if the client has disconnected.
+            if !chunk.is_empty() && chunks.send(Ok(chunk.into())).await.is_err() || is_last {
                 return;
             }
-            more = names.more().await;
+            page = names.next_page().await;
         }
     });
-    Ok(HttpResponse::Ok().content_type("application/json").body(Pieces(body)))
+    Ok(HttpResponse::Ok().content_type("application/json").body(ChunkedBody(body)))
 }
 
-/// Ends a listing that cannot be completed, so that nobody takes it for whole.
-async fn give_up(pieces: &mpsc::Sender<Result<Bytes, Refusal>>, style: Style, refusal: Refusal) {
-    log::info!("a listing ends before its end: {refusal}");
+async fn abort(chunks: &mpsc::Sender<Result<Bytes, HttpError>>, style: Style, error: HttpError) {
+    log::info!("listing aborted: {error}");
     let last = match style {
-        // The first word is Riak's.
-        Style::Stream => Ok(format!("{{\"error\":{}}}", json(&format!("timeout: {}", refusal.reason()))).into()),
-        Style::Whole => Err(refusal),
+        // Riak clients match on `timeout`.
+        Style::Stream => Ok(format!("{{\"error\":{}}}", json(&format!("timeout: {}", error.reason()))).into()),
+        Style::Whole => Err(error),
     };
-    // A reader that is gone will not take it for whole either.
-    let _ = pieces.send(last).await;
+    let _ = chunks.send(last).await;
 }
 
-/// A name as text. What is no text is written as in a path.
+/// Names that are not UTF-8 are percent-encoded.
 fn text(name: &[u8]) -> String {
     std::str::from_utf8(name).map_or_else(|_| escape(name), String::from)
 }
 
-/// Without a brace: Riak's client for Python takes the first for the end of an object.
+/// Escapes `}`, because Riak's Python client treats the first one as the end of an object.
 fn json(text: &str) -> String {
     Value::from(text).to_string().replace('}', "\\u007d")
 }
@@ -157,8 +149,8 @@ fn json(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn written(style: Style, besides: &str, pages: &[&[&'static [u8]]]) -> String {
-        let mut writer = Writer { style, besides: besides.into(), field: "keys", begun: false };
+    fn written(style: Style, extra: &str, pages: &[&[&'static [u8]]]) -> String {
+        let mut writer = Writer { style, extra: extra.into(), field: "keys", begun: false };
         let pages = pages.iter().map(|page| page.iter().copied().map(Bytes::from_static).collect::<Vec<_>>());
         let written: String = pages.map(|page| writer.names(&page)).collect();
         written + &writer.end()
@@ -173,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn old_paths_have_more_than_names() {
+    fn legacy_paths_include_properties() {
         let props = r#""props":{},"#;
         assert_eq!(written(Style::Whole, props, &[&[b"a"]]), r#"{"props":{},"keys":["a"]}"#);
         assert_eq!(written(Style::Stream, props, &[&[b"a"]]), r#"{"props":{}}{"keys":["a"]}{"keys":[]}"#);

@@ -1,37 +1,35 @@
-//! The headers that are kept with a value and come back with it: content type and encoding, links, indexes, and those of users.
+//! Headers that are stored with a value: content type and encoding, links, indexes and user metadata.
 //!
-//! The store keeps them as opaque bytes beside the value. Other interfaces neither see nor write any.
+//! The store treats them as opaque bytes. Only this API interprets them.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, LINK};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::refusal::Refusal;
+use super::error::HttpError;
 use super::target::{Form, Target, bucket_path, escape, key_path, unescape};
 use crate::core::key::Key;
 
-/// First byte of the encoded form; the next format gets another.
+/// The version byte that starts the stored form.
 const FORMAT: u8 = 1;
-/// What a value that came another way is.
+/// The content type of values written through other APIs.
 const UNKNOWN_TYPE: &[u8] = b"application/octet-stream";
 const USER_PREFIX: &str = "x-riak-meta-";
-/// How the names of indexes begin.
 pub const INDEX_PREFIX: &str = "x-riak-index-";
 
-/// What is kept with a value.
+/// Stored as a MessagePack array, so the field order is part of the format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Metadata {
     content_type: Bytes,
     encoding: Option<Bytes>,
     links: Vec<Link>,
-    /// Names and values, by name.
+    /// Sorted by name.
     user: Vec<(String, Bytes)>,
-    /// Fields, each with all of its values on one line.
+    /// Each field with its comma-separated values.
     indexes: Vec<(String, String)>,
 }
 
-/// A key that a value names, and why.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Link {
     key: Key,
@@ -40,22 +38,21 @@ struct Link {
 }
 
 impl Metadata {
-    /// Takes it out of a request.
-    pub fn of(headers: &HeaderMap) -> Result<Metadata, Refusal> {
+    pub fn of(headers: &HeaderMap) -> Result<Metadata, HttpError> {
         let value = |name| headers.get(name).map(|value| Bytes::copy_from_slice(value.as_bytes()));
-        let content_type = value(CONTENT_TYPE).ok_or_else(|| Refusal::bad("Missing Content-Type request header"))?;
+        let content_type =
+            value(CONTENT_TYPE).ok_or_else(|| HttpError::bad_request("Missing Content-Type request header"))?;
         check_type(&content_type)?;
-        let of_users = |(name, value): (&HeaderName, &HeaderValue)| {
+        let user_header = |(name, value): (&HeaderName, &HeaderValue)| {
             let name = name.as_str().strip_prefix(USER_PREFIX)?;
             Some((name.to_string(), Bytes::copy_from_slice(value.as_bytes())))
         };
-        let mut user: Vec<_> = headers.iter().filter_map(of_users).collect();
+        let mut user: Vec<_> = headers.iter().filter_map(user_header).collect();
         user.sort();
         let (encoding, links, indexes) = (value(CONTENT_ENCODING), links(headers)?, indexes(headers)?);
         Ok(Metadata { content_type, encoding, links, user, indexes })
     }
 
-    /// The form that is kept.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(FORMAT);
@@ -63,9 +60,9 @@ impl Metadata {
         out.freeze()
     }
 
-    /// Reads that form. What was kept by nobody, or by a stranger, is a value without a type.
-    pub fn decode(kept: Option<&Bytes>) -> Metadata {
-        let known = kept.and_then(|kept| kept.strip_prefix(&[FORMAT]));
+    /// Missing or unrecognized metadata decodes as an untyped value.
+    pub fn decode(stored: Option<&Bytes>) -> Metadata {
+        let known = stored.and_then(|stored| stored.strip_prefix(&[FORMAT]));
         known.and_then(|encoded| rmp_serde::from_slice(encoded).ok()).unwrap_or_else(|| Metadata {
             content_type: Bytes::from_static(UNKNOWN_TYPE),
             encoding: None,
@@ -75,7 +72,7 @@ impl Metadata {
         })
     }
 
-    /// The headers of an answer with the value, which lives in `bucket`.
+    /// The response headers for a value in `bucket`.
     pub fn headers(&self, form: Form, bucket: &[u8]) -> Vec<(HeaderName, HeaderValue)> {
         let up = format!("<{}>; rel=\"up\"", bucket_path(form, bucket));
         let link = |link: &Link| format!("<{}>; riaktag=\"{}\"", key_path(form, &link.key), escape(&link.tag));
@@ -86,7 +83,7 @@ impl Metadata {
         let user = self.user.iter().map(|(name, value)| (prefixed(USER_PREFIX, name), value.clone()));
         let indexes = self.indexes.iter().map(|(name, value)| (prefixed(INDEX_PREFIX, name), value.clone().into()));
         headers.extend(user.chain(indexes).filter_map(|(name, value)| Some((name?, value))));
-        // They were headers when they came. Only a forger can have kept something else.
+        // These were valid headers when stored, unless another API wrote forged metadata.
         headers
             .into_iter()
             .filter_map(|(name, value)| Some((name, HeaderValue::from_maybe_shared(value).ok()?)))
@@ -94,23 +91,23 @@ impl Metadata {
     }
 }
 
-/// Refuses what is no media type, as in `text/plain; charset=utf-8`.
-fn check_type(content_type: &[u8]) -> Result<(), Refusal> {
+/// Requires the form `type/subtype`, with optional parameters.
+fn check_type(content_type: &[u8]) -> Result<(), HttpError> {
     let text = String::from_utf8_lossy(content_type);
     let media = text.split(';').next().unwrap_or_default().trim();
     match media.split('/').collect::<Vec<_>>()[..] {
         [kind, subtype] if !kind.is_empty() && !subtype.is_empty() => Ok(()),
         _ => {
             let reason = format!("\"{media}\" is not a valid media type for the Content-type header.");
-            Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason))
+            Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason))
         }
     }
 }
 
-/// Links to keys. Others, such as the one to the bucket that every answer has, say nothing of the value.
-fn links(headers: &HeaderMap) -> Result<Vec<Link>, Refusal> {
+/// Parses links to keys. Skips `rel=` links, such as the bucket link that clients copy from responses.
+fn links(headers: &HeaderMap) -> Result<Vec<Link>, HttpError> {
     let form = "Invalid Link header. Links must be of the form\n</buckets/BUCKET/keys/KEY>; riaktag=\"TAG\"";
-    let invalid = || Refusal::bad(form);
+    let invalid = || HttpError::bad_request(form);
     let mut links = vec![];
     for value in headers.get_all(LINK) {
         let value = value.to_str().map_err(|_| invalid())?;
@@ -130,24 +127,25 @@ fn links(headers: &HeaderMap) -> Result<Vec<Link>, Refusal> {
     Ok(links)
 }
 
-/// Fields of indexes: `_bin` takes any text, `_int` integers; several values are separated by commas.
-fn indexes(headers: &HeaderMap) -> Result<Vec<(String, String)>, Refusal> {
+/// Parses index headers: `_bin` fields take text and `_int` fields take integers, separated by commas.
+fn indexes(headers: &HeaderMap) -> Result<Vec<(String, String)>, HttpError> {
     let mut indexes = vec![];
     for name in headers.keys() {
         let Some(field) = name.as_str().strip_prefix(INDEX_PREFIX) else { continue };
         let lines = headers.get_all(name).map(HeaderValue::to_str).collect::<Result<Vec<_>, _>>();
-        let values =
-            lines.map_err(|_| Refusal::bad(format!("Could not parse field '{field}': it is no text.")))?.join(", ");
+        let values = lines
+            .map_err(|_| HttpError::bad_request(format!("Could not parse field '{field}': not ASCII text.")))?
+            .join(", ");
         let is_integer = |value: &str| {
             let digits = value.strip_prefix('-').unwrap_or(value);
             !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
         };
         if field.ends_with("_int") {
             if let Some(wrong) = values.split(',').map(str::trim).find(|value| !is_integer(value)) {
-                return Err(Refusal::bad(format!("Could not parse field '{field}', value '{wrong}'.")));
+                return Err(HttpError::bad_request(format!("Could not parse field '{field}', value '{wrong}'.")));
             }
         } else if !field.ends_with("_bin") {
-            return Err(Refusal::bad(format!("Unknown field type for field: '{field}'.")));
+            return Err(HttpError::bad_request(format!("Unknown field type for field: '{field}'.")));
         }
         indexes.push((field.into(), values));
     }
@@ -167,12 +165,12 @@ mod tests {
         headers
     }
 
-    fn refusal(lines: &[(&str, &str)]) -> String {
+    fn rejection(lines: &[(&str, &str)]) -> String {
         Metadata::of(&headers(lines)).unwrap_err().to_string()
     }
 
     #[test]
-    fn what_came_comes_back() {
+    fn headers_round_trip() {
         let sent = headers(&[
             ("Content-Type", "text/plain; charset=utf-8"),
             ("Content-Encoding", "gzip"),
@@ -181,11 +179,11 @@ mod tests {
             ("X-Riak-Index-age_int", "9"),
             ("Link", "</buckets/b>; rel=\"up\", </riak/b/k%2F1>; riaktag=\"a+friend\""),
             ("Link", "</types/t/buckets/b/keys/k>;riaktag=\"x\""),
-            ("Authorization", "not kept"),
+            ("Authorization", "ignored"),
         ]);
-        let kept = Metadata::of(&sent).unwrap();
-        assert_eq!(Metadata::decode(Some(&kept.encode())), kept);
-        let back = kept.headers(Form::New, b"b");
+        let stored = Metadata::of(&sent).unwrap();
+        assert_eq!(Metadata::decode(Some(&stored.encode())), stored);
+        let back = stored.headers(Form::New, b"b");
         let back: Vec<_> = back.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
         let links = "</buckets/b>; rel=\"up\", </buckets/b/keys/k%2F1>; riaktag=\"a%20friend\", \
                      </types/t/buckets/b/keys/k>; riaktag=\"x\"";
@@ -200,16 +198,16 @@ mod tests {
     }
 
     #[test]
-    fn values_of_others_have_no_type() {
-        for kept in [None, Some(Bytes::from_static(b"\x01garbage")), Some(Bytes::from_static(b"\x07"))] {
-            let headers = Metadata::decode(kept.as_ref()).headers(Form::Old, b"b");
+    fn unknown_metadata_is_untyped() {
+        for stored in [None, Some(Bytes::from_static(b"\x01garbage")), Some(Bytes::from_static(b"\x07"))] {
+            let headers = Metadata::decode(stored.as_ref()).headers(Form::Old, b"b");
             assert_eq!(headers[0].1, "application/octet-stream");
             assert_eq!((headers.len(), headers[1].1.to_str().unwrap()), (2, "</riak/b>; rel=\"up\""));
         }
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_riaks_words() {
+    fn errors_match_riak() {
         let text = ("Content-Type", "text/plain");
         for (lines, words) in [
             (&[][..], "400 Bad Request: Missing Content-Type request header"),
@@ -228,7 +226,7 @@ mod tests {
                 "400 Bad Request: Invalid Link header. Links must be of the form\n</buckets/BUCKET/keys/KEY>; riaktag=\"TAG\"",
             ),
         ] {
-            assert_eq!(refusal(lines), words);
+            assert_eq!(rejection(lines), words);
         }
     }
 }

@@ -1,34 +1,37 @@
-//! HTTP, as Riak KV speaks it: its clients work unchanged.
+//! The HTTP API, compatible with Riak KV's clients.
 //!
-//! [`server`] opens the port that `[http]` names and serves it with threads of its own. What a request names is looked up in
-//! `routes`; another resource is another line there. A worker's `desk` hands on what belongs to keys, the calls that came together in
-//! one batch, and waits for the answers without holding up others. `proof` tells who asks, and `origin` keeps the pages of strangers out.
-//! What is no success is worded in `refusal`, and headers are named as `spelling` says.
+//! [`server`] runs the worker threads. A request passes through the `cors` and `header_case` middleware, is
+//! authenticated by `auth` and dispatched by `routes`. Handlers reach the node through their worker's `backend` and
+//! fail with an `error::HttpError`.
 //!
-//! A path is read as a `target`, a query as `parameters`, and headers as `conditions` and as `metadata` that is kept with the value.
-//! `object` reads and writes keys, and `found` is the answer with what they hold; `listing` sends `names` while they are found, and
-//! `properties` are those of buckets. `metrics` and `health` are for those who watch over nodes; `resources`, `stats` and `openapi` tell of the rest.
+//! | Concern | Modules |
+//! |---|---|
+//! | Parsing requests | `target` (path), `parameters` (query), `accept`, `conditions` and `metadata` (headers) |
+//! | Keys | `object`, `read_result` |
+//! | Buckets | `properties`, `listing`, `name_source` |
+//! | Monitoring and discovery | `metrics`, `health`, `stats`, `resources`, `openapi` |
 
+mod accept;
+mod auth;
+mod backend;
 mod conditions;
-mod desk;
-mod found;
+mod cors;
+mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
+mod header_case;
 mod health;
 mod listing;
 mod metadata;
 pub(super) mod metrics;
-mod names;
+mod name_source;
 mod object;
 mod openapi;
-mod origin;
 mod parameters;
-mod proof;
 mod properties;
-mod refusal;
+mod read_result;
 mod resources;
 mod routes;
 pub mod server;
-mod spelling;
 mod stats;
 mod target;

@@ -1,4 +1,4 @@
-//! Objects: reading, writing and deleting what a key holds.
+//! Handlers that read, write and delete a key.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, LOCATION};
@@ -8,12 +8,12 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use rand::{Rng, TryRngCore};
 
+use super::backend::Backend;
 use super::conditions::{Conditions, Verdict};
-use super::desk::Desk;
-use super::found::{Found, VCLOCK, Wanted, encode};
+use super::error::HttpError;
 use super::metadata::Metadata;
 use super::parameters::Parameters;
-use super::refusal::Refusal;
+use super::read_result::{ReadResult, ResponseFormat, VCLOCK, encode};
 use super::target::{Form, key_path};
 use crate::core::access::{Need, Right};
 use crate::core::bucket::{Bucket, OnSiblings, QuorumSize};
@@ -22,80 +22,76 @@ use crate::core::request::{Answer, Change, Condition, Edit, Lifetime, Operation,
 use crate::core::version::Context;
 use crate::node::access::Caller;
 
-/// A write only if nothing was written since this context.
+/// Makes a write conditional on the key being unchanged since this context.
 const IF_NOT_MODIFIED: HeaderName = HeaderName::from_static("x-riak-if-not-modified");
 
-/// How often a write is judged whose key others write meanwhile.
-const JUDGED_MAX: usize = 20;
+/// Attempts before a contended conditional write gives up.
+const ATTEMPTS_MAX: usize = 20;
 
-/// A request for a key.
 pub struct ObjectRequest<'r> {
-    desk: &'r Desk,
+    backend: &'r Backend,
     caller: &'r Caller,
     headers: &'r HeaderMap,
     form: Form,
     parameters: Parameters,
     bucket: Bucket,
-    /// Replicas of the bucket.
+    /// The bucket's effective N.
     n: u8,
 }
 
 const PLAIN: &str = "text/plain";
 
-/// Done, and nothing to say. Riak names a type even then, and its clients look at it.
-pub fn done() -> HttpResponseBuilder {
-    let mut done = HttpResponse::NoContent();
-    done.content_type(PLAIN);
-    done
+/// A 204 response. Riak sets a content type even without a body, and its clients read it.
+pub fn no_content() -> HttpResponseBuilder {
+    let mut response = HttpResponse::NoContent();
+    response.content_type(PLAIN);
+    response
 }
 
 impl<'r> ObjectRequest<'r> {
-    /// Reads what all requests for a key of `bucket` have.
     pub fn new(
-        desk: &'r Desk,
+        backend: &'r Backend,
         caller: &'r Caller,
         headers: &'r HeaderMap,
         form: Form,
         parameters: Parameters,
         bucket: &[u8],
-    ) -> Result<Self, Refusal> {
-        let (bucket, n) = desk.with(|node| {
+    ) -> Result<Self, HttpError> {
+        let (bucket, n) = backend.with_node(|node| {
             let view = node.ring.load();
             let (bucket, replication) = (view.buckets.get(bucket).clone(), view.ring.replication);
             let n = bucket.n.unwrap_or(replication).min(replication);
             (bucket, n)
         })?;
-        Ok(ObjectRequest { desk, caller, headers, form, parameters, bucket, n })
+        Ok(ObjectRequest { backend, caller, headers, form, parameters, bucket, n })
     }
 
-    /// What the key holds.
-    pub async fn get(self, key: Key) -> Result<HttpResponse, Refusal> {
+    pub async fn get(self, key: Key) -> Result<HttpResponse, HttpError> {
         let found = self.fetch(key, self.parameters.read(self.n)?).await?;
-        match Conditions::of(self.headers).judge(found.present().as_ref(), true) {
-            Verdict::Met => found.respond(StatusCode::OK, &self.wanted()),
+        match Conditions::of(self.headers).evaluate(found.validators().as_ref(), true) {
+            Verdict::Met => found.respond(StatusCode::OK, &self.format()),
             Verdict::NotModified => Ok(found.not_modified()),
-            Verdict::Failed(header) => Err(failed(header)),
+            Verdict::Failed(header) => Err(precondition_failed(header)),
         }
     }
 
-    /// Writes a new value, and answers with what the key holds then if that is asked for.
-    pub async fn put(self, key: Key, body: web::Payload) -> Result<HttpResponse, Refusal> {
+    pub async fn put(self, key: Key, body: web::Payload) -> Result<HttpResponse, HttpError> {
         let context = self.store(&key, body).await?;
         if self.parameters.returnbody {
-            return self.returned(key, context, StatusCode::OK).await;
+            return self.respond_with_body(key, context, StatusCode::OK).await;
         }
-        Ok(written(&mut done(), context.as_ref()))
+        Ok(written(&mut no_content(), context.as_ref()))
     }
 
-    /// Writes a value under a new key of `bucket`, and says which.
-    pub async fn create(self, bucket: Bytes, body: web::Payload) -> Result<HttpResponse, Refusal> {
+    /// Stores the value under a random key, which `Location` returns.
+    pub async fn create(self, bucket: Bytes, body: web::Payload) -> Result<HttpResponse, HttpError> {
         self.caller.may(Need::Bucket(Right::Write, &bucket))?;
         let name: u128 = rand::rngs::OsRng.unwrap_err().random();
         let key = Key::new(bucket, format!("{name:032x}"));
         let location = key_path(self.form, &key);
         let context = self.store(&key, body).await?;
         let mut response = match self.parameters.returnbody {
-            true => self.returned(key, context, StatusCode::CREATED).await?,
+            true => self.respond_with_body(key, context, StatusCode::CREATED).await?,
             false => written(HttpResponse::Created().content_type(PLAIN), context.as_ref()),
         };
         let location = location.try_into().expect("escaped paths are text");
@@ -103,32 +99,32 @@ impl<'r> ObjectRequest<'r> {
         Ok(response)
     }
 
-    /// Deletes what the caller has read; without a context, what the key holds now.
-    pub async fn delete(mut self, key: Key) -> Result<HttpResponse, Refusal> {
+    /// Deletes the values that the request's context covers, or else those that a read finds now.
+    pub async fn delete(mut self, key: Key) -> Result<HttpResponse, HttpError> {
         self.caller.may(Need::key(Right::Write, &key))?;
         self.parameters = self.parameters.delete();
         let options = self.parameters.write(&self.bucket, self.n)?;
         if self.is_conditional() {
-            self.change(&key, Change::Delete, options).await?;
-            return Ok(done().finish());
+            self.change_if(&key, Change::Delete, options).await?;
+            return Ok(no_content().finish());
         }
         let mut seen = None;
-        // Who may not read is not told whether there was something.
+        // A client without read permission must not learn whether the key existed.
         if self.caller.could(Need::key(Right::Read, &key)) {
             let found = self.fetch(key.clone(), self.parameters.read(self.n)?).await?;
             if found.values.is_empty() {
-                return Err(found.nothing());
+                return Err(found.not_found());
             }
             seen = found.context;
         }
         let context = context(self.headers, &VCLOCK)?.or(seen);
-        self.desk.ask(self.caller, Operation::Delete { key, context }, options).await?;
-        Ok(done().finish())
+        self.backend.execute(self.caller, Operation::Delete { key, context }, options).await?;
+        Ok(no_content().finish())
     }
 
-    /// Writes the body under `key`; the context of the write, if it covers nothing that the writer has not seen.
-    async fn store(&self, key: &Key, body: web::Payload) -> Result<Option<Bytes>, Refusal> {
-        // Before a body is taken in, and so that nothing is written and then refused.
+    /// Writes the body. Returns the new context, unless it would cover values that the client has not seen.
+    async fn store(&self, key: &Key, body: web::Payload) -> Result<Option<Bytes>, HttpError> {
+        // Check both permissions first, so that a denied request neither reads a body nor writes.
         self.caller.may(Need::key(Right::Write, key))?;
         if self.parameters.returnbody {
             self.caller.may(Need::key(Right::Read, key))?;
@@ -136,102 +132,109 @@ impl<'r> ObjectRequest<'r> {
         let options = self.parameters.write(&self.bucket, self.n)?;
         let metadata = Some(Metadata::of(self.headers)?.encode());
         let context = context(self.headers, &VCLOCK)?;
-        let value = self.desk.read(self.headers, body).await?;
+        let value = self.backend.read_body(self.headers, body).await?;
         if self.is_conditional() {
             let change = Change::Put { value, metadata, lifetime: Lifetime::Unlimited };
-            return self.change(key, change, options).await;
+            return self.change_if(key, change, options).await;
         }
         let put = Operation::Put { key: key.clone(), value, metadata, context, ttl_ms: None, blind: None };
-        match self.desk.ask(self.caller, put, options).await? {
+        match self.backend.execute(self.caller, put, options).await? {
             Answer::Written { context, .. } => Ok(Some(context)),
-            Answer::Read { .. } | Answer::Edited(_) => Err(strange()),
+            Answer::Read { .. } | Answer::Edited(_) => Err(unexpected_answer()),
         }
     }
 
-    /// Whether it depends on what the key holds.
     fn is_conditional(&self) -> bool {
         Conditions::of(self.headers).any() || self.headers.contains_key(&IF_NOT_MODIFIED)
     }
 
-    /// Changes what the key holds if the conditions hold for it, and only if nobody has written since that was judged.
-    async fn change(&self, key: &Key, change: Change, options: Options) -> Result<Option<Bytes>, Refusal> {
-        // As sure as a plain write, and held by a majority at least.
+    /// Reads the key, evaluates the preconditions and applies `change` with a compare-and-set. Retries on contention.
+    async fn change_if(&self, key: &Key, change: Change, options: Options) -> Result<Option<Bytes>, HttpError> {
+        // Use the quorums of an ordinary write. An edit needs a majority in any case.
         let (w, pw) = (options.w.or(Some(self.bucket.w)), options.pw.or(Some(self.bucket.pw)));
         let options = Options { w, pw, ..options };
         let majority = Some(QuorumSize::Quorum);
         let read = Options { r: majority, strict: true, timeout_ms: options.timeout_ms, ..Options::default() };
-        for _ in 0..JUDGED_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let found = self.fetch(key.clone(), read.clone()).await?;
             self.check(&found)?;
             if change == Change::Delete && found.values.is_empty() {
-                return Err(found.nothing());
+                return Err(found.not_found());
             }
             let condition = Condition::Unchanged { since: found.context };
             let edit = Edit { condition, change: change.clone(), fetch: false, on_siblings: OnSiblings::Newest };
-            match self.desk.ask(self.caller, Operation::Edit { key: key.clone(), edit }, options.clone()).await? {
+            match self.backend.execute(self.caller, Operation::Edit { key: key.clone(), edit }, options.clone()).await?
+            {
                 Answer::Edited(edited) if edited.done => return Ok(edited.context),
                 Answer::Edited(_) => {}
-                Answer::Read { .. } | Answer::Written { .. } => return Err(strange()),
+                Answer::Read { .. } | Answer::Written { .. } => return Err(unexpected_answer()),
             }
         }
-        Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "others write the key all the time; nothing was done"))
+        Err(HttpError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too many concurrent writes to this key; nothing was written, retry later",
+        ))
     }
 
-    /// What the key holds after a write.
-    async fn returned(&self, key: Key, context: Option<Bytes>, status: StatusCode) -> Result<HttpResponse, Refusal> {
+    /// The response for `returnbody=true`.
+    async fn respond_with_body(
+        &self,
+        key: Key,
+        context: Option<Bytes>,
+        status: StatusCode,
+    ) -> Result<HttpResponse, HttpError> {
         let found = self.fetch(key, self.parameters.read(self.n)?).await?;
         if found.values.is_empty() {
-            // Somebody has deleted it since, or the replicas asked have yet to hear of it.
-            return Ok(written(&mut done(), context.as_ref()));
+            // The key was deleted meanwhile, or the replicas that answered do not have the write yet.
+            return Ok(written(&mut no_content(), context.as_ref()));
         }
-        found.respond(status, &self.wanted())
+        found.respond(status, &self.format())
     }
 
-    async fn fetch(&self, key: Key, options: Options) -> Result<Found, Refusal> {
-        match self.desk.ask(self.caller, Operation::Get { key: key.clone() }, options).await? {
-            Answer::Read { values, context, .. } => Ok(Found { key, values, context }),
-            Answer::Written { .. } | Answer::Edited(_) => Err(strange()),
+    async fn fetch(&self, key: Key, options: Options) -> Result<ReadResult, HttpError> {
+        match self.backend.execute(self.caller, Operation::Get { key: key.clone() }, options).await? {
+            Answer::Read { values, context, .. } => Ok(ReadResult { key, values, context }),
+            Answer::Written { .. } | Answer::Edited(_) => Err(unexpected_answer()),
         }
     }
 
-    /// Whether what was found may be changed.
-    fn check(&self, found: &Found) -> Result<(), Refusal> {
-        if let Verdict::Failed(header) = Conditions::of(self.headers).judge(found.present().as_ref(), false) {
-            return Err(failed(header));
+    /// Evaluates the preconditions of a write.
+    fn check(&self, found: &ReadResult) -> Result<(), HttpError> {
+        if let Verdict::Failed(header) = Conditions::of(self.headers).evaluate(found.validators().as_ref(), false) {
+            return Err(precondition_failed(header));
         }
         let is_unknown = found.context.is_none() && self.headers.contains_key(&IF_NOT_MODIFIED);
-        if is_unknown || self.is_behind(&IF_NOT_MODIFIED, found)? {
+        if is_unknown || self.changed_since(&IF_NOT_MODIFIED, found)? {
             return Err(modified(&IF_NOT_MODIFIED));
         }
-        // The change replaces all that is there, which must not be more than the caller has seen.
-        if !found.values.is_empty() && self.is_behind(&VCLOCK, found)? {
+        // The change replaces all siblings, so the client must have seen all of them.
+        if !found.values.is_empty() && self.changed_since(&VCLOCK, found)? {
             return Err(modified(&VCLOCK));
         }
         Ok(())
     }
 
-    /// Whether something was written since the context in this header, if there is one.
-    fn is_behind(&self, name: &HeaderName, found: &Found) -> Result<bool, Refusal> {
+    /// Whether the key has changed since the context in header `name`. False if the header is absent.
+    fn changed_since(&self, name: &HeaderName, found: &ReadResult) -> Result<bool, HttpError> {
         let Some(seen) = context(self.headers, name)? else { return Ok(false) };
-        let bad = |_| Refusal::bad(format!("{name}: it is no X-Riak-Vclock of this key"));
+        let bad = |_| HttpError::bad_request(format!("{name}: not a valid X-Riak-Vclock for this key"));
         let seen = Context::decode(&seen, &found.key).map_err(bad)?;
         let present = found.context.as_ref().map(|context| Context::decode(context, &found.key)).transpose();
         Ok(present.map_err(bad)?.is_some_and(|present| !seen.dominates(&present)))
     }
 
-    fn wanted(&self) -> Wanted<'_> {
-        Wanted { form: self.form, vtag: self.parameters.vtag.as_deref(), headers: self.headers }
+    fn format(&self) -> ResponseFormat<'_> {
+        ResponseFormat { form: self.form, vtag: self.parameters.vtag.as_deref(), headers: self.headers }
     }
 }
 
-/// The context in a header, if it is there.
-pub fn context(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Bytes>, Refusal> {
+/// Decodes the base64 context in a header.
+pub fn context(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Bytes>, HttpError> {
     let Some(value) = headers.get(name) else { return Ok(None) };
     let decoded = BASE64_STANDARD.decode(value.as_bytes().trim_ascii());
-    decoded.map(|context| Some(context.into())).map_err(|error| Refusal::bad(format!("{name}: {error}")))
+    decoded.map(|context| Some(context.into())).map_err(|error| HttpError::bad_request(format!("{name}: {error}")))
 }
 
-/// The answer to a write, with its context if there is one to go on with.
 fn written(response: &mut HttpResponseBuilder, context: Option<&Bytes>) -> HttpResponse {
     if let Some(context) = context {
         response.insert_header((VCLOCK, encode(context)));
@@ -239,15 +242,14 @@ fn written(response: &mut HttpResponseBuilder, context: Option<&Bytes>) -> HttpR
     response.finish()
 }
 
-fn failed(header: &str) -> Refusal {
-    Refusal::new(StatusCode::PRECONDITION_FAILED, format!("{header} does not hold"))
+fn precondition_failed(header: &str) -> HttpError {
+    HttpError::new(StatusCode::PRECONDITION_FAILED, format!("precondition failed: {header}"))
 }
 
-fn modified(header: &HeaderName) -> Refusal {
-    Refusal::new(StatusCode::CONFLICT, format!("modified: the key was written since ({header})"))
+fn modified(header: &HeaderName) -> HttpError {
+    HttpError::new(StatusCode::CONFLICT, format!("modified: the key has changed since {header}; read it again"))
 }
 
-/// The node answered another question.
-fn strange() -> Refusal {
-    Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "a read was answered as a write, or a write as a read")
+fn unexpected_answer() -> HttpError {
+    HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, "the coordinator returned an unexpected response")
 }

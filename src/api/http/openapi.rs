@@ -1,11 +1,11 @@
-//! The interface, described for programs (OpenAPI 3.0).
+//! The OpenAPI 3.0 description of the HTTP API.
 
 use serde_json::{Map, Value, json};
 
-/// What stands before `/buckets`, and its parameters.
+/// The path prefixes before `/buckets`, with their parameters.
 const TYPES: [(&str, &[&str]); 2] = [("", &[]), ("/types/{type}", &["type"])];
 
-/// Quorums and times of a read, of a write and of a delete.
+/// The parameters of each operation.
 const READ: [&str; 9] =
     ["r", "pr", "n_val", "sloppy_quorum", "timeout", "notfound_ok", "basic_quorum", "vtag", "if-none-match"];
 const WRITE: [&str; 11] = [
@@ -23,20 +23,24 @@ const WRITE: [&str; 11] = [
 ];
 const DELETE: [&str; 9] = ["rw", "r", "w", "pr", "pw", "n_val", "sloppy_quorum", "timeout", "x-riak-vclock"];
 
-/// What every request for a bucket or a key may be answered: it makes no sense, comes from no user, one without the grant or a page of a stranger, has a name that is too long, or
-/// finds too few nodes.
+/// Errors common to all operations: invalid, unauthenticated, forbidden, too large, and unavailable.
 const ALWAYS: [u16; 5] = [400, 401, 403, 413, 503];
 
-/// The document.
 pub fn document() -> Value {
     let mut paths = Map::new();
     paths.insert("/".into(), json!({ "get": operation("List the resources", &[], &[200]) }));
-    paths.insert("/ping".into(), json!({ "get": operation("Whether the node is there", &[], &[200]) }));
-    paths.insert("/stats".into(), json!({ "get": operation("What the node has counted", &[], &[200]) }));
-    paths.insert("/metrics".into(), json!({ "get": operation("All figures, for Prometheus", &[], &[200]) }));
-    paths.insert("/health/live".into(), json!({ "get": operation("Whether all event loops run", &[], &[200]) }));
-    paths.insert("/health/ready".into(), json!({ "get": operation("Whether to send it requests", &[], &[200]) }));
-    paths.insert("/openapi.json".into(), json!({ "get": operation("This document", &[], &[200]) }));
+    paths.insert("/ping".into(), json!({ "get": operation("Check that the HTTP server responds", &[], &[200]) }));
+    paths.insert("/stats".into(), json!({ "get": operation("Get the node's statistics", &[], &[200]) }));
+    paths.insert("/metrics".into(), json!({ "get": operation("Get metrics in the Prometheus format", &[], &[200]) }));
+    paths.insert(
+        "/health/live".into(),
+        json!({ "get": operation("Liveness probe: no event loop is stuck", &[], &[200]) }),
+    );
+    paths.insert(
+        "/health/ready".into(),
+        json!({ "get": operation("Readiness probe: the node can serve requests", &[], &[200]) }),
+    );
+    paths.insert("/openapi.json".into(), json!({ "get": operation("Get this OpenAPI document", &[], &[200]) }));
     for (types, of_path) in TYPES {
         let path = |rest: &str| format!("{types}/buckets{rest}");
         let in_bucket = [of_path, &["bucket"]].concat();
@@ -49,9 +53,9 @@ pub fn document() -> Value {
         paths.insert(path("/{bucket}/keys"), with(&in_bucket, keys()));
         paths.insert(path("/{bucket}/keys/{key}"), with(&in_key, object()));
     }
-    let of_type = operation("What buckets of a type have by default", &[], &[200]);
+    let of_type = operation("Get a bucket type's default properties", &[], &[200]);
     paths.insert("/types/{type}/props".into(), with(&["type"], json!({ "get": of_type })));
-    // The same in the old form.
+    // The legacy paths.
     paths.insert("/riak".into(), json!({ "get": operation("List the buckets", &["buckets", "timeout"], &[200]) }));
     let mut bucket = keys();
     bucket["put"] = properties()["put"].clone();
@@ -66,7 +70,7 @@ pub fn document() -> Value {
         },
         "paths": paths,
         "components": { "parameters": parameters(), "securitySchemes": { "user": { "type": "http", "scheme": "basic" } } },
-        // An open node asks for none.
+        // Authentication is optional on a node without TLS.
         "security": [{}, { "user": [] }],
     })
 }
@@ -76,27 +80,27 @@ fn object() -> Value {
     let mut put = operation("Write a value", &WRITE, &[200, 204, 300, 408, 409, 412, 415]);
     put["requestBody"] = body("*/*");
     json!({
-        "get": operation("What a key holds", &READ, &read),
-        "head": operation("The headers of what a key holds", &READ, &read),
+        "get": operation("Read a value or its siblings", &READ, &read),
+        "head": operation("Read a value's headers", &READ, &read),
         "put": put,
         "post": put,
-        "delete": operation("Delete what a key holds", &DELETE, &[204, 404, 409, 412]),
+        "delete": operation("Delete a key", &DELETE, &[204, 404, 409, 412]),
     })
 }
 
 fn keys() -> Value {
-    let mut post = operation("Write a value under a new key", &WRITE, &[201, 300, 408, 409, 412, 415]);
+    let mut post = operation("Write a value under a generated key", &WRITE, &[201, 300, 408, 409, 412, 415]);
     post["requestBody"] = body("*/*");
     json!({ "get": operation("List the keys", &["keys", "timeout"], &[200]), "post": post })
 }
 
 fn properties() -> Value {
-    let mut put = operation("Change properties", &[], &[204, 408, 409, 415]);
+    let mut put = operation("Set bucket properties", &[], &[204, 408, 409, 415]);
     put["requestBody"] = body("application/json");
     json!({
-        "get": operation("The properties of a bucket", &[], &[200]),
+        "get": operation("Get bucket properties", &[], &[200]),
         "put": put,
-        "delete": operation("Give a bucket the properties of the default one", &[], &[204, 409]),
+        "delete": operation("Reset bucket properties to those of the default bucket", &[], &[204, 409]),
     })
 }
 
@@ -120,7 +124,7 @@ fn operation(summary: &str, parameters: &[&str], statuses: &[u16]) -> Value {
     json!({ "summary": summary, "parameters": refer(parameters), "responses": responses.collect::<Map<_, _>>() })
 }
 
-/// A path with its parameters.
+/// Adds path parameters to a path item.
 fn with(parameters: &[&str], mut item: Value) -> Value {
     item["parameters"] = refer(parameters);
     item
@@ -138,25 +142,29 @@ fn parameters() -> Map<String, Value> {
     let listing = || json!({ "enum": ["true", "stream"] });
     let query = [
         ("r", "Replicas that must answer a read", size()),
-        ("w", "Replicas that must hold a write", size()),
-        ("pr", "How many of r must be owners", size()),
-        ("pw", "How many of w must be owners", size()),
-        ("dw", "Raises w: what is written is durable", size()),
-        ("rw", "r and w of a delete", size()),
-        ("node_confirms", "Raises w: each replica is on a node of its own", size()),
-        ("n_val", "Ask only the first so many owners", json!({ "type": "integer", "minimum": 1 })),
-        ("timeout", "Milliseconds", json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX })),
-        ("sloppy_quorum", "Whether fallbacks stand in for owners that are down", flag()),
-        ("notfound_ok", "Whether a replica that does not know the key has answered", flag()),
-        ("basic_quorum", "Where it has not: whether a majority of such answers ends the read", flag()),
-        ("returnbody", "Answer with what the key holds then", flag()),
-        ("vtag", "Which sibling", text()),
-        ("keys", "One object, or one for each page", listing()),
-        ("buckets", "One object, or one for each page", listing()),
+        ("w", "Replicas that must persist a write", size()),
+        ("pr", "How many of r must be primary replicas", size()),
+        ("pw", "How many of w must be primary replicas", size()),
+        ("dw", "Lower bound on w; every write counted in w is already durable", size()),
+        ("rw", "Default for both r and w of a delete", size()),
+        ("node_confirms", "Lower bound on w; every replica is already on a different node", size()),
+        ("n_val", "Use only this many of the key's primary replicas", json!({ "type": "integer", "minimum": 1 })),
+        (
+            "timeout",
+            "Request timeout in milliseconds; 0 uses the node's default",
+            json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
+        ),
+        ("sloppy_quorum", "Whether fallback nodes may replace primaries that are down", flag()),
+        ("notfound_ok", "Whether a replica's not-found answer counts towards r", flag()),
+        ("basic_quorum", "With notfound_ok=false: whether a majority of not-found answers ends the read", flag()),
+        ("returnbody", "Return the key's value or siblings after the write", flag()),
+        ("vtag", "Tag of the sibling to return", text()),
+        ("keys", "true returns one JSON object; stream returns one per page", listing()),
+        ("buckets", "true returns one JSON object; stream returns one per page", listing()),
     ];
-    let path = [("type", "The type of a bucket"), ("bucket", "The bucket"), ("key", "The key")];
+    let path = [("type", "Bucket type"), ("bucket", "Bucket name"), ("key", "Key")];
     let header = [
-        ("x-riak-vclock", "What was read: the write covers exactly that"),
+        ("x-riak-vclock", "Causal context from a read; the write replaces exactly the values that were read"),
         ("if-none-match", "Entity tags, or *"),
         ("if-match", "Entity tags, or *"),
     ];
@@ -176,9 +184,8 @@ mod tests {
     use super::super::target::Target;
     use super::*;
 
-    /// What is described is served, and the other way round.
     #[test]
-    fn it_is_true_to_what_is_served() {
+    fn documented_methods_match_the_routes() {
         let document = document();
         let mut seen = 0;
         for (path, item) in document["paths"].as_object().unwrap() {
@@ -194,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reference_leads_somewhere() {
+    fn every_reference_resolves() {
         let document = document();
         let text = document.to_string();
         for reference in text.split("\"#").skip(1).filter_map(|rest| rest.split('"').next()) {

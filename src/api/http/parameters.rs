@@ -1,14 +1,14 @@
-//! What stands behind the question mark.
+//! Query parameters.
 
 use std::time::Duration;
 
 use actix_web::web::Query;
 
-use super::refusal::Refusal;
+use super::error::HttpError;
 use crate::core::bucket::{Bucket, QuorumSize};
 use crate::core::request::Options;
 
-/// Parameters of a request for a key or a bucket. Others are ignored, as Riak does.
+/// Unknown parameters are ignored, as in Riak.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Parameters {
     r: Option<QuorumSize>,
@@ -23,34 +23,30 @@ pub struct Parameters {
     sloppy: Option<bool>,
     notfound_ok: Option<bool>,
     basic_quorum: Option<bool>,
-    /// Whether a write is to be answered with what the key holds then.
     pub returnbody: bool,
-    /// Which of several siblings is wanted.
+    /// Selects one sibling.
     pub vtag: Option<String>,
-    /// Whether and how the keys of a bucket are to be listed.
+    /// `true` or `stream` requests a listing.
     pub keys: Option<String>,
-    /// The same for buckets.
+    /// Like `keys`.
     pub buckets: Option<String>,
-    /// Whether an answer in the old form is to have the bucket's properties; unless it is `false`.
+    /// `false` omits the properties from `/riak/BUCKET`.
     pub props: Option<String>,
 }
 
 impl Parameters {
-    /// Reads a query.
-    ///
-    /// # Errors
-    /// All that is wrong, a line each.
-    pub fn parse(query: &str) -> Result<Parameters, Refusal> {
+    /// Reports all invalid parameters, one per line.
+    pub fn parse(query: &str) -> Result<Parameters, HttpError> {
         let mut parameters = Parameters::default();
-        let mut wrong = vec![];
-        let pairs =
-            Query::<Vec<(String, String)>>::from_query(query).map_err(|error| Refusal::bad(error.to_string()))?;
+        let mut errors = vec![];
+        let pairs = Query::<Vec<(String, String)>>::from_query(query)
+            .map_err(|error| HttpError::bad_request(error.to_string()))?;
         for (name, value) in pairs.into_inner() {
-            if let Err(complaint) = parameters.set(&name, value) {
-                wrong.push(complaint);
+            if let Err(error) = parameters.set(&name, value) {
+                errors.push(error);
             }
         }
-        if wrong.is_empty() { Ok(parameters) } else { Err(Refusal::bad(wrong.join("\n"))) }
+        if errors.is_empty() { Ok(parameters) } else { Err(HttpError::bad_request(errors.join("\n"))) }
     }
 
     fn set(&mut self, name: &str, value: String) -> Result<(), String> {
@@ -65,7 +61,7 @@ impl Parameters {
             "n_val" => self.n_val = size(name, &value)?,
             "timeout" => {
                 let timeout: u32 = value.parse().map_err(|_| format!("Bad timeout value {value:?}"))?;
-                // Riak's way to say that there is none.
+                // Riak uses 0 for no timeout.
                 self.timeout_ms = Some(timeout).filter(|ms| *ms > 0);
             }
             "sloppy_quorum" => self.sloppy = flag(name, &value)?,
@@ -81,50 +77,49 @@ impl Parameters {
         Ok(())
     }
 
-    /// How long the caller waits, if it says so.
     pub fn timeout(&self) -> Option<Duration> {
         self.timeout_ms.map(|ms| Duration::from_millis(ms.into()))
     }
 
-    /// How sure a read is to be, of a bucket that keeps `n` replicas.
-    pub fn read(&self, n: u8) -> Result<Options, Refusal> {
+    /// The read options for a bucket with `n` replicas.
+    pub fn read(&self, n: u8) -> Result<Options, HttpError> {
         self.check(n, [self.r, self.pr])?;
         let (r, pr) = (self.r.map(at_least_one), self.pr);
-        Ok(Options { r, pr, notfound_ok: self.notfound_ok, basic_quorum: self.basic_quorum, ..self.both(n) })
+        Ok(Options { r, pr, notfound_ok: self.notfound_ok, basic_quorum: self.basic_quorum, ..self.common(n) })
     }
 
-    /// How sure a write is to be. What is written is durable here, so W is the largest of all that ask for something like it.
-    pub fn write(&self, bucket: &Bucket, n: u8) -> Result<Options, Refusal> {
+    /// The write options. Acknowledged writes are durable, so W is the largest of `w`, `dw` and `node_confirms`.
+    pub fn write(&self, bucket: &Bucket, n: u8) -> Result<Options, HttpError> {
         self.check(n, [self.w, self.pw, self.dw, self.node_confirms])?;
-        let besides = [self.dw, self.node_confirms].into_iter().flatten().map(|size| size.of(n)).max();
-        let w = match besides {
+        let minimum = [self.dw, self.node_confirms].into_iter().flatten().map(|size| size.of(n)).max();
+        let w = match minimum {
             Some(least) => Some(QuorumSize::Count(self.w.unwrap_or(bucket.w).of(n).max(least))),
             None => self.w,
         };
-        Ok(Options { w: w.map(at_least_one), pw: self.pw, ..self.both(n) })
+        Ok(Options { w: w.map(at_least_one), pw: self.pw, ..self.common(n) })
     }
 
-    /// The same for a delete, which reads and writes: `rw` stands for both.
+    /// Applies `rw` as the default of both `r` and `w`.
     pub fn delete(mut self) -> Parameters {
         (self.r, self.w) = (self.r.or(self.rw), self.w.or(self.rw));
         self
     }
 
-    fn both(&self, n: u8) -> Options {
+    fn common(&self, n: u8) -> Options {
         let n = self.n_val.map(|asked| asked.of(n));
         Options { n, sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() }
     }
 
-    fn check<const N: usize>(&self, n: u8, sizes: [Option<QuorumSize>; N]) -> Result<(), Refusal> {
+    fn check<const N: usize>(&self, n: u8, sizes: [Option<QuorumSize>; N]) -> Result<(), HttpError> {
         let n = self.n_val.map_or(n, |asked| asked.of(n).min(n));
         if sizes.into_iter().flatten().any(|size| size.of(n) > n) {
-            return Err(Refusal::bad(format!("Specified w/dw/pw values invalid for bucket n value of {n}")));
+            return Err(HttpError::bad_request(format!("Specified w/dw/pw values invalid for bucket n value of {n}")));
         }
         Ok(())
     }
 }
 
-/// Riak takes 0 for *do not wait*; here an answer says something.
+/// In Riak, 0 means not waiting for any replica. KV always waits for one.
 fn at_least_one(size: QuorumSize) -> QuorumSize {
     if size == QuorumSize::Count(0) { QuorumSize::One } else { size }
 }
@@ -133,7 +128,7 @@ fn size(name: &str, value: &str) -> Result<Option<QuorumSize>, String> {
     if value == "default" {
         return Ok(None);
     }
-    // More than can be is still a number, and refused as such.
+    // A number over 255 must fail as too large for N, not as malformed.
     let many = value.parse::<u64>().is_ok().then_some(QuorumSize::Count(u8::MAX));
     value.parse().ok().or(many).map(Some).ok_or_else(|| {
         format!("{name} query parameter must be an integer or one of the following words: 'one', 'quorum' or 'all'")
@@ -160,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn w_is_the_largest_of_what_is_asked() {
+    fn dw_and_node_confirms_raise_w() {
         assert_eq!(write("").w, None);
         assert_eq!(write("w=1").w, Some(Count(1)));
         assert_eq!(write("w=1&dw=quorum").w, Some(Count(2)));
@@ -170,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn rw_is_both_of_a_delete() {
+    fn rw_sets_r_and_w_of_a_delete() {
         let delete = Parameters::parse("rw=all&w=1").unwrap().delete();
         let (read, write) = (delete.read(3).unwrap(), delete.write(&Bucket::default(), 3).unwrap());
         assert_eq!((read.r, write.w), (Some(All), Some(Count(1))));
     }
 
     #[test]
-    fn all_that_is_wrong_is_said_in_riaks_words() {
+    fn errors_match_riak() {
         let refused = Parameters::parse("r=x&timeout=soon&notfound_ok=1&vtag=a&strange=b").unwrap_err().to_string();
         assert_eq!(
             refused,
@@ -190,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_query_is_too_strange(query: String) {
+        fn no_query_panics(query: String) {
             if let Ok(parameters) = Parameters::parse(&query) {
                 let _ = parameters.read(3);
             }

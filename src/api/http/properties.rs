@@ -1,11 +1,10 @@
-//! Properties of buckets, by Riak's names.
+//! Bucket properties under Riak's names.
 //!
-//! What means something here is a property of the bucket like any other, kept in the coordination service; `kv-cli bucket` shows the same.
-//! What means nothing here (hooks, limits of vector clocks) is kept beside it as it was given, and given back.
+//! Properties that KV implements map to the bucket's own, as shown by `kv-cli bucket`. The others, such as hooks and
+//! vector clock limits, are stored in the coordination service and returned unchanged, but have no effect.
 //!
-//! `allow_mult` says whether a key may ever have siblings. False is `conflict = "lww"`: of concurrent writes, those with an old context included,
-//! the newest is all that is read. True is `conflict = "siblings"`, and who sets it gets `blind_write = "sibling"` as well: in Riak a write without a
-//! context is a sibling of what is there.
+//! `allow_mult = false` sets `conflict = "lww"`. `allow_mult = true` sets `conflict = "siblings"` and also `blind_write
+//! = "sibling"`, because in Riak a write without a context creates a sibling.
 
 use std::time::Duration;
 
@@ -13,8 +12,8 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
-use super::desk::Desk;
-use super::refusal::Refusal;
+use super::backend::Backend;
+use super::error::HttpError;
 use super::target::{escape, type_and_name};
 use crate::coordination::registry::properties;
 use crate::core::access::Need;
@@ -25,82 +24,81 @@ use crate::node::access::Caller;
 use crate::node::gateway::GatewayConnection;
 use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
-/// Below it stands, for each bucket, what means nothing here.
-const KEPT: &str = "/riak";
-/// Both say how concurrent writes end, and are kept as they were given as well: either alone is enough for a single value.
+/// Parent of the znodes that hold each bucket's Riak-only properties.
+const RIAK_ROOT: &str = "/riak";
+/// Either of these two can select last-write-wins, so both are also stored as given.
 const ALLOW_MULT: &str = "allow_mult";
 const LAST_WRITE_WINS: &str = "last_write_wins";
-/// How long the coordination service may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How often a change of what is kept is tried while others change it too.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Attempts of a contended update of the Riak-only properties.
 const ATTEMPTS: u32 = 5;
-/// How long a change waits until this node goes by it, and how often it looks.
-const FOLLOWED_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How long a change waits for this node to apply it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The properties of a bucket, as an object.
-pub async fn get(desk: &Desk, caller: &Caller, bucket: &[u8]) -> Result<Value, Refusal> {
+pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> Result<Value, HttpError> {
     caller.may(Need::Properties(bucket))?;
-    let gateway = gateway(desk)?;
-    let known = gateway.perform(TreeRequest::Buckets, PATIENCE).await;
+    let gateway = gateway(backend)?;
+    let known = gateway.perform(TreeRequest::Buckets, TIMEOUT).await;
     let (properties, n) = match known {
         Ok(TreeAnswer::Buckets(report)) => {
             let all = Buckets::new(report.buckets.iter().map(|(name, bucket)| (name, bucket)));
             let properties = all.get(bucket).clone();
             (properties.clone(), properties.n.unwrap_or(report.replication))
         }
-        // Without the service this node still knows what it goes by.
-        _ => desk.with(|node| {
+        // Without the coordination service, use this node's copy.
+        _ => backend.with_node(|node| {
             let view = node.ring.load();
             let properties = view.buckets.get(bucket).clone();
             (properties.clone(), properties.n.unwrap_or(view.ring.replication))
         })?,
     };
-    let kept = kept(&gateway, bucket).await.map_or_else(|_| Map::new(), |(kept, _)| kept);
-    let used = used(bucket, &properties, n, &kept);
-    Ok(Value::Object(unused().into_iter().chain(kept).chain(used).collect()))
+    let riak_only = load_riak_only(&gateway, bucket).await.map_or_else(|_| Map::new(), |(riak_only, _)| riak_only);
+    let implemented = implemented(bucket, &properties, n, &riak_only);
+    Ok(Value::Object(ignored_defaults().into_iter().chain(riak_only).chain(implemented).collect()))
 }
 
-/// Changes those that a body names; without one, all.
-pub async fn change(desk: &Desk, caller: &Caller, bucket: &[u8], body: Option<&[u8]>) -> Result<(), Refusal> {
+/// Sets the properties in `body`, or resets all of them if there is none.
+pub async fn change(backend: &Backend, caller: &Caller, bucket: &[u8], body: Option<&[u8]>) -> Result<(), HttpError> {
     caller.may(Need::to_configure(bucket))?;
     let (verb, changed) = match body {
-        Some(body) => ("set", set(desk, bucket, body).await),
-        None => ("reset", reset(desk, bucket).await),
+        Some(body) => ("set", set(backend, bucket, body).await),
+        None => ("reset", reset(backend, bucket).await),
     };
     caller.changed(&format!("bucket {verb} {}", bucket.escape_ascii()), &changed);
     changed
 }
 
-/// Changes those that the body names: `{"props":{...}}`.
-async fn set(desk: &Desk, bucket: &[u8], body: &[u8]) -> Result<(), Refusal> {
-    let form = || Refusal::bad("bucket PUT must be a JSON object of the form:\n{\"props\":{...bucket properties...}}");
+async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> Result<(), HttpError> {
+    let form = || {
+        HttpError::bad_request("bucket PUT must be a JSON object of the form:\n{\"props\":{...bucket properties...}}")
+    };
     let body: Value = serde_json::from_slice(body).map_err(|_| form())?;
     let given = body.get("props").and_then(Value::as_object).ok_or_else(form)?;
-    let (bucket_name, gateway) = (text(bucket)?, gateway(desk)?);
-    let (present, n) = desk.with(|node| {
+    let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
+    let (present, n) = backend.with_node(|node| {
         let view = node.ring.load();
         let bucket = view.buckets.get(bucket).clone();
         (bucket.clone(), bucket.n.unwrap_or(view.ring.replication))
     })?;
     let is_single = match given.contains_key(LAST_WRITE_WINS) {
-        true => flag_of(&kept(&gateway, bucket).await?.0, ALLOW_MULT) == Some(false),
+        true => flag_of(&load_riak_only(&gateway, bucket).await?.0, ALLOW_MULT) == Some(false),
         false => false,
     };
     let (changes, rest) = changes(given, &present, n, is_single)?;
     if !changes.is_empty() {
-        apply(desk, &gateway, bucket_name, changes).await?;
+        apply(backend, &gateway, bucket_name, changes).await?;
     }
     if !rest.is_empty() {
-        keep(&gateway, bucket, rest).await?;
+        store_riak_only(&gateway, bucket, rest).await?;
     }
     Ok(())
 }
 
-/// Gives a bucket the properties of `default` again.
-async fn reset(desk: &Desk, bucket: &[u8]) -> Result<(), Refusal> {
-    let (bucket_name, gateway) = (text(bucket)?, gateway(desk)?);
-    let (default, has_fewer) = desk.with(|node| {
+/// Restores the properties of the `default` bucket.
+async fn reset(backend: &Backend, bucket: &[u8]) -> Result<(), HttpError> {
+    let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
+    let (default, has_fewer) = backend.with_node(|node| {
         let view = node.ring.load();
         let n = |bucket: &Bucket| bucket.n.unwrap_or(view.ring.replication);
         let default = match bucket == DEFAULT_BUCKET.as_bytes() {
@@ -111,53 +109,53 @@ async fn reset(desk: &Desk, bucket: &[u8]) -> Result<(), Refusal> {
         (default, has_fewer)
     })?;
     let all = properties(&default).map(|(name, value)| (name.to_string(), value));
-    // The further owners hold nothing of the bucket: n can only be lowered.
+    // `n` can only be lowered, because additional primaries would have none of the bucket's data.
     let changes = all.into_iter().filter(|(name, _)| name != "n" || !has_fewer).collect();
-    apply(desk, &gateway, bucket_name, changes).await?;
-    match gateway.perform(TreeRequest::Delete { path: path(bucket), expected: None }, PATIENCE).await {
+    apply(backend, &gateway, bucket_name, changes).await?;
+    match gateway.perform(TreeRequest::Delete { path: path(bucket), expected: None }, TIMEOUT).await {
         Ok(_) | Err(TreeFailure::NoNode { .. }) => Ok(()),
         Err(failure) => Err(failure.into()),
     }
 }
 
-fn gateway(desk: &Desk) -> Result<GatewayConnection, Refusal> {
-    desk.with(|node| GatewayConnection::new(node.gateway.clone()))
+fn gateway(backend: &Backend) -> Result<GatewayConnection, HttpError> {
+    backend.with_node(|node| GatewayConnection::new(node.gateway.clone()))
 }
 
-fn text(bucket: &[u8]) -> Result<String, Refusal> {
+fn text(bucket: &[u8]) -> Result<String, HttpError> {
     let text = std::str::from_utf8(bucket);
-    text.map(String::from).map_err(|_| Refusal::bad("a bucket with properties of its own must have a name in UTF-8"))
+    text.map(String::from).map_err(|_| HttpError::bad_request("setting properties requires a UTF-8 bucket name"))
 }
 
 async fn apply(
-    desk: &Desk,
+    backend: &Backend,
     gateway: &GatewayConnection,
     bucket: String,
     properties: Vec<(String, String)>,
-) -> Result<(), Refusal> {
-    let set = gateway.perform(TreeRequest::SetBucket { bucket, properties }, PATIENCE).await?;
+) -> Result<(), HttpError> {
+    let set = gateway.perform(TreeRequest::SetBucket { bucket, properties }, TIMEOUT).await?;
     if let TreeAnswer::BucketSet { epoch, .. } = set {
-        follow(desk, epoch).await?;
+        wait_for_epoch(backend, epoch).await?;
     }
     Ok(())
 }
 
-/// Waits a moment until this node goes by the ring of that epoch: who changes a bucket expects the next request to follow.
-async fn follow(desk: &Desk, epoch: Epoch) -> Result<(), Refusal> {
+/// Waits briefly until this node uses the ring of `epoch`, so that the client's next request sees the change.
+async fn wait_for_epoch(backend: &Backend, epoch: Epoch) -> Result<(), HttpError> {
     let waiting = async {
-        while desk.with(|node| node.ring.load().ring.epoch < epoch)? {
-            sleep(LOOK_EVERY).await;
+        while backend.with_node(|node| node.ring.load().ring.epoch < epoch)? {
+            sleep(POLL_INTERVAL).await;
         }
-        Ok::<(), Refusal>(())
+        Ok::<(), HttpError>(())
     };
-    tokio::time::timeout(FOLLOWED_WITHIN, waiting).await.unwrap_or(Ok(()))
+    tokio::time::timeout(APPLY_TIMEOUT, waiting).await.unwrap_or(Ok(()))
 }
 
-/// What means something here, beside what is `kept`.
-fn used(name: &[u8], bucket: &Bucket, n: u8, kept: &Map<String, Value>) -> Map<String, Value> {
+/// The properties that KV implements.
+fn implemented(name: &[u8], bucket: &Bucket, n: u8, riak_only: &Map<String, Value>) -> Map<String, Value> {
     let (_, name) = type_and_name(name);
     let siblings = bucket.conflict == Conflict::Siblings;
-    let used = json!({
+    let implemented = json!({
         "name": String::from_utf8_lossy(name),
         "n_val": n,
         "r": bucket.r,
@@ -167,15 +165,15 @@ fn used(name: &[u8], bucket: &Bucket, n: u8, kept: &Map<String, Value>) -> Map<S
         "notfound_ok": bucket.notfound_ok,
         "basic_quorum": bucket.basic_quorum,
         ALLOW_MULT: siblings,
-        LAST_WRITE_WINS: !siblings && flag_of(kept, LAST_WRITE_WINS) != Some(false),
+        LAST_WRITE_WINS: !siblings && flag_of(riak_only, LAST_WRITE_WINS) != Some(false),
     });
-    let Value::Object(used) = used else { return Map::new() };
-    used
+    let Value::Object(implemented) = implemented else { return Map::new() };
+    implemented
 }
 
-/// What means nothing here, as a bucket of Riak has it that nobody has changed.
-fn unused() -> Map<String, Value> {
-    let unused = json!({
+/// Riak's defaults for the properties that KV ignores.
+fn ignored_defaults() -> Map<String, Value> {
+    let ignored_defaults = json!({
         "dw": "quorum",
         "rw": "quorum",
         "node_confirms": 0,
@@ -190,21 +188,21 @@ fn unused() -> Map<String, Value> {
         "chash_keyfun": { "mod": "riak_core_util", "fun": "chash_std_keyfun" },
         "linkfun": { "mod": "riak_kv_wm_link_walker", "fun": "mapreduce_linkfun" },
     });
-    let Value::Object(unused) = unused else { return Map::new() };
-    unused
+    let Value::Object(ignored_defaults) = ignored_defaults else { return Map::new() };
+    ignored_defaults
 }
 
-/// Properties by the bucket's names, and what is only kept, by Riak's.
+/// Changes to native properties, and Riak-only properties to store.
 type Changes = (Vec<(String, String)>, Map<String, Value>);
 
-/// From Riak's names to the bucket's. `present` are the bucket's properties, with `n` replicas, and `is_single` whether it was said before that it
-/// has no siblings.
-fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool) -> Result<Changes, Refusal> {
-    let (mut changes, mut kept) = (vec![], Map::new());
+/// Translates Riak's properties for a bucket with `n` replicas. `is_single` means that `allow_mult = false` is stored.
+fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool) -> Result<Changes, HttpError> {
+    let (mut changes, mut riak_only) = (vec![], Map::new());
     let mut set = |name: &str, value: String| changes.push((name.to_string(), value));
     let mut w = None;
     for (name, value) in given {
-        let wrong = |right: &str| Refusal::bad(format!("{value} is no {name} of a bucket: give {right}"));
+        let wrong =
+            |expected: &str| HttpError::bad_request(format!("invalid value {value} for {name}: expected {expected}"));
         let flag = || value.as_bool().ok_or_else(|| wrong("true or false"));
         let size = || {
             let word = value.as_str().map_or_else(|| value.to_string(), String::from);
@@ -216,16 +214,16 @@ fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool)
             "r" | "pr" | "pw" => set(name, size()?.to_string()),
             "w" => w = Some(size()?),
             "notfound_ok" | "basic_quorum" => set(name, flag()?.to_string()),
-            ALLOW_MULT | LAST_WRITE_WINS => _ = kept.insert(name.clone(), flag()?.into()),
+            ALLOW_MULT | LAST_WRITE_WINS => _ = riak_only.insert(name.clone(), flag()?.into()),
             _ => {
                 if name == "dw" || name == "node_confirms" {
                     size()?;
                 }
-                kept.insert(name.clone(), value.clone());
+                riak_only.insert(name.clone(), value.clone());
             }
         }
     }
-    let (allow_mult, last_wins) = (flag_of(&kept, ALLOW_MULT), flag_of(&kept, LAST_WRITE_WINS));
+    let (allow_mult, last_wins) = (flag_of(&riak_only, ALLOW_MULT), flag_of(&riak_only, LAST_WRITE_WINS));
     match (allow_mult.or(is_single.then_some(false)), last_wins) {
         (None, None) => {}
         (Some(false), _) | (_, Some(true)) => set("conflict", "lww".into()),
@@ -234,7 +232,7 @@ fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool)
     if let Some(allow_mult) = allow_mult {
         set("blind_write", if allow_mult { "sibling" } else { "supersede" }.into());
     }
-    // What is written is durable here: w is the largest of all that ask for something like it.
+    // Every acknowledged write is durable and on its own node, so W is the largest of w, dw and node_confirms.
     let n = given.get("n_val").and_then(Value::as_u64).and_then(|n| u8::try_from(n).ok()).unwrap_or(n);
     let asked = |name: &str| {
         let value = given.get(name)?;
@@ -246,21 +244,24 @@ fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool)
         None if present.w.of(n) >= least => {}
         _ => changes.push(("w".into(), least.to_string())),
     }
-    Ok((changes, kept))
+    Ok((changes, riak_only))
 }
 
-fn flag_of(kept: &Map<String, Value>, name: &str) -> Option<bool> {
-    kept.get(name).and_then(Value::as_bool)
+fn flag_of(riak_only: &Map<String, Value>, name: &str) -> Option<bool> {
+    riak_only.get(name).and_then(Value::as_bool)
 }
 
 fn path(bucket: &[u8]) -> String {
-    // No name may be '.' or '..'.
-    format!("{KEPT}/props-{}", escape(bucket))
+    // The prefix avoids the invalid znode names `.` and `..`.
+    format!("{RIAK_ROOT}/props-{}", escape(bucket))
 }
 
-/// What is kept of a bucket, and the version of its node if there is one.
-async fn kept(gateway: &GatewayConnection, bucket: &[u8]) -> Result<(Map<String, Value>, Option<u64>), TreeFailure> {
-    match gateway.perform(TreeRequest::Get { path: path(bucket), sync: false }, PATIENCE).await {
+/// A bucket's Riak-only properties, and the version of their znode if it exists.
+async fn load_riak_only(
+    gateway: &GatewayConnection,
+    bucket: &[u8],
+) -> Result<(Map<String, Value>, Option<u64>), TreeFailure> {
+    match gateway.perform(TreeRequest::Get { path: path(bucket), sync: false }, TIMEOUT).await {
         Ok(TreeAnswer::Node(node)) => {
             Ok((serde_json::from_slice(&node.data).unwrap_or_default(), Some(node.stat.version)))
         }
@@ -269,26 +270,30 @@ async fn kept(gateway: &GatewayConnection, bucket: &[u8]) -> Result<(Map<String,
     }
 }
 
-/// Adds to what is kept of a bucket.
-async fn keep(gateway: &GatewayConnection, bucket: &[u8], given: Map<String, Value>) -> Result<(), Refusal> {
+/// Merges `given` into the stored Riak-only properties.
+async fn store_riak_only(
+    gateway: &GatewayConnection,
+    bucket: &[u8],
+    given: Map<String, Value>,
+) -> Result<(), HttpError> {
     let create = |path: String, data| TreeRequest::Create { path, data, sequential: false, held: false };
     let mut attempts = 0;
     loop {
-        let (mut kept, version) = kept(gateway, bucket).await?;
-        kept.extend(given.clone());
-        let data = Bytes::from(Value::Object(kept).to_string());
+        let (mut riak_only, version) = load_riak_only(gateway, bucket).await?;
+        riak_only.extend(given.clone());
+        let data = Bytes::from(Value::Object(riak_only).to_string());
         let write = match version {
             Some(version) => TreeRequest::Set { path: path(bucket), data, expected: Some(version) },
             None => create(path(bucket), data),
         };
-        let written = gateway.perform(write, PATIENCE).await;
+        let written = gateway.perform(write, TIMEOUT).await;
         attempts += 1;
         match written {
             Ok(_) => return Ok(()),
             Err(failure) if attempts == ATTEMPTS => return Err(failure.into()),
             Err(TreeFailure::NoNode { .. }) => {
-                // The first of all. Somebody else may make the folder at the same time.
-                let _ = gateway.perform(create(KEPT.into(), Bytes::new()), PATIENCE).await;
+                // The parent is missing. Another request may be creating it too.
+                let _ = gateway.perform(create(RIAK_ROOT.into(), Bytes::new()), TIMEOUT).await;
             }
             Err(TreeFailure::BadVersion { .. } | TreeFailure::NodeExists { .. }) => {}
             Err(failure) => return Err(failure.into()),
@@ -309,15 +314,15 @@ mod tests {
     }
 
     #[test]
-    fn riaks_names_for_what_there_is() {
-        let (changes, kept) = changed(json!({ "name": "b", "n_val": 2, "r": "one", "w": 2, "young_vclock": 7 }));
+    fn riak_names_are_translated() {
+        let (changes, riak_only) = changed(json!({ "name": "b", "n_val": 2, "r": "one", "w": 2, "young_vclock": 7 }));
         let wanted = [("n", "2"), ("r", "one"), ("w", "2")];
-        assert_eq!((changes, kept), (pairs(&wanted), json!({ "young_vclock": 7 }).as_object().unwrap().clone()));
+        assert_eq!((changes, riak_only), (pairs(&wanted), json!({ "young_vclock": 7 }).as_object().unwrap().clone()));
     }
 
-    /// What is given; whether it was said before that the bucket has no siblings; how concurrent writes end, and those without a context.
+    /// Each case: the request, whether `allow_mult = false` is stored, and the native properties that result.
     #[test]
-    fn no_siblings_are_promised_and_kept() {
+    fn allow_mult_and_last_write_wins_select_the_conflict_mode() {
         let (lww, siblings) = (("conflict", "lww"), ("conflict", "siblings"));
         let (supersede, sibling) = (("blind_write", "supersede"), ("blind_write", "sibling"));
         for (given, is_single, wanted) in [
@@ -334,43 +339,43 @@ mod tests {
         }
     }
 
-    /// Also of a bucket that was made otherwise.
+    /// Includes buckets that were configured through other APIs.
     #[test]
-    fn none_are_promised_where_there_may_be_some() {
+    fn allow_mult_reflects_the_conflict_mode() {
         let plain = json!({ "last_write_wins": false }).as_object().unwrap().clone();
-        for (conflict, kept, shown_as) in [
+        for (conflict, riak_only, shown_as) in [
             (Conflict::Siblings, Map::new(), json!([true, false])),
             (Conflict::Lww, Map::new(), json!([false, true])),
             (Conflict::Lww, plain, json!([false, false])),
         ] {
-            let shown = used(b"b", &Bucket { conflict, ..Bucket::default() }, 3, &kept);
+            let shown = implemented(b"b", &Bucket { conflict, ..Bucket::default() }, 3, &riak_only);
             assert_eq!(json!([shown[ALLOW_MULT], shown[LAST_WRITE_WINS]]), shown_as);
         }
     }
 
     #[test]
-    fn w_is_the_largest_of_what_is_asked() {
+    fn dw_and_node_confirms_raise_w() {
         assert_eq!(changed(json!({ "w": 1, "dw": 2 })).0, pairs(&[("w", "2")]));
         assert_eq!(changed(json!({ "dw": "one" })).0, pairs(&[]), "the bucket's w is more");
         assert_eq!(changed(json!({ "node_confirms": 3 })).0, pairs(&[("w", "3")]));
     }
 
     #[test]
-    fn what_was_set_is_shown() {
+    fn native_properties_are_reported() {
         let bucket = Bucket { conflict: Conflict::Lww, r: QuorumSize::One, ..Bucket::default() };
-        let shown = used(b"types/t/b", &bucket, 3, &Map::new());
+        let shown = implemented(b"types/t/b", &bucket, 3, &Map::new());
         assert_eq!((&shown["name"], &shown["r"], &shown["w"]), (&json!("b"), &json!("one"), &json!("quorum")));
         assert_eq!((&shown["allow_mult"], &shown["last_write_wins"]), (&json!(false), &json!(true)));
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_values_are_rejected() {
         let refused =
             |given: Value| changes(given.as_object().unwrap(), &Bucket::default(), 3, false).unwrap_err().to_string();
         assert_eq!(
             refused(json!({ "allow_mult": "yes" })),
-            "400 Bad Request: \"yes\" is no allow_mult of a bucket: give true or false"
+            "400 Bad Request: invalid value \"yes\" for allow_mult: expected true or false"
         );
-        assert!(refused(json!({ "dw": "most" })).contains("is no dw of a bucket: give a number"));
+        assert!(refused(json!({ "dw": "most" })).contains("for dw: expected a number"));
     }
 }

@@ -1,14 +1,14 @@
-//! The list of resources, by which Riak's clients find their way, and people who open the port in a browser.
+//! `GET /`: the resource index, which Riak clients use for discovery.
 
 use actix_web::http::header::{ACCEPT, LINK};
 use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::{Map, Value};
 
-use super::desk::Desk;
-use super::proof;
-use super::refusal::Refusal;
+use super::auth;
+use super::backend::Backend;
+use super::error::HttpError;
 
-/// What Riak calls the resources that are here, and where each begins.
+/// Riak's name and the path prefix of each resource.
 const RESOURCES: [(&str, &str); 7] = [
     ("riak_kv_wm_bucket_type", "/types"),
     ("riak_kv_wm_buckets", "/buckets"),
@@ -19,9 +19,9 @@ const RESOURCES: [(&str, &str); 7] = [
     ("riak_kv_wm_stats", "/stats"),
 ];
 
-/// Answers in JSON, or for a browser in HTML.
-pub async fn resources(desk: web::Data<Desk>, request: HttpRequest) -> Result<HttpResponse, Refusal> {
-    proof::user_if_locked(&request, &desk)?;
+/// Returns JSON, or HTML for a browser.
+pub async fn resources(backend: web::Data<Backend>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    auth::authenticate_if_required(&request, &backend)?;
     let links: Vec<String> = RESOURCES.iter().map(|(name, path)| format!("<{path}>; rel=\"{name}\"")).collect();
     let mut response = HttpResponse::Ok();
     response.insert_header((LINK, links.join(", ")));

@@ -1,4 +1,4 @@
-//! The port and its threads.
+//! The HTTP listener and its worker threads.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -16,69 +16,67 @@ use actix_web::{App, web};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-use super::desk::Desk;
-use super::origin::{self, Origins};
-use super::proof::{self, Proof};
+use super::auth::{self, ConnectionAuth};
+use super::backend::Backend;
+use super::cors::{self, Origins};
+use super::header_case;
 use super::routes::routes;
-use super::spelling;
-use crate::api::door::{BEGINNINGS_MAX, Door};
+use crate::api::frontend::Frontend;
+use crate::api::pending::HANDSHAKES_MAX;
 use crate::config::{Config, ListenError, Port};
 use crate::node::access::Caller;
 use crate::node::admission::Admission;
 use crate::wire::net::{self, Stream};
 
-/// What the door is called in logs and reports.
+/// The listener's name in logs and reports.
 const NAME: &str = "http";
-/// How long a client is given to close its side.
-const DISCONNECT: Duration = Duration::from_secs(1);
+/// How long a client has to close its side.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An HTTP server that runs.
+/// A running HTTP server.
 pub struct Http {
     handle: ServerHandle,
     address: SocketAddr,
 }
 
 impl Http {
-    /// Opens the port, if the configuration names one. Until the node serves, what it waits for is all that is said.
-    ///
-    /// # Errors
-    /// [`ListenError`] if the address cannot be listened on.
-    pub fn start(config: &Config, door: &Door) -> Result<Option<Http>, ListenError> {
+    /// Opens the port, if one is configured. Until the node is ready, requests that need it get 503.
+    pub fn start(config: &Config, frontend: &Frontend) -> Result<Option<Http>, ListenError> {
         let (settings, limits) = (&config.node.http, &config.node.limits);
         let Some(listen) = &settings.listen else { return Ok(None) };
-        let refused = |error| ListenError::new(Port::Http, listen, error);
-        let listener = TcpListener::bind(listen).and_then(net::roomy).map_err(refused)?;
-        let address = listener.local_addr().map_err(refused)?;
+        let listen_error = |error| ListenError::new(Port::Http, listen, error);
+        let listener = TcpListener::bind(listen).and_then(net::roomy).map_err(listen_error)?;
+        let address = listener.local_addr().map_err(listen_error)?;
         let workers = match settings.workers {
-            0 => door.env.arbiters(),
+            0 => frontend.env.arbiters(),
             workers => workers.into(),
         };
         let (origins, next) = (settings.cors_origins.clone(), Arc::new(AtomicUsize::new(0)));
-        // Where there are handshakes, those who have yet to log in must not take the places of users.
-        let seats = door.transport.has_tls().then(|| Admission::new(limits.connections_max));
-        let connections = limits.connections_max as usize + seats.as_ref().map_or(0, |_| 2 * BEGINNINGS_MAX);
-        let app = move |door: &Door| {
+        // With TLS, unauthenticated connections must not use up `connections_max`.
+        let permits = frontend.transport.has_tls().then(|| Admission::new(limits.connections_max));
+        let connections = limits.connections_max as usize + permits.as_ref().map_or(0, |_| 2 * HANDSHAKES_MAX);
+        let app = move |frontend: &Frontend| {
             let worker = next.fetch_add(1, Ordering::Relaxed);
-            actix_rt::spawn(door.env.watchdog().heartbeat(format!("HTTP worker {worker}")));
-            let desk = Desk::new(door.clone(), seats.clone(), worker);
+            actix_rt::spawn(frontend.env.watchdog().heartbeat(format!("HTTP worker {worker}")));
+            let backend = Backend::new(frontend.clone(), permits.clone(), worker);
             App::new()
-                .app_data(web::Data::new(desk))
+                .app_data(web::Data::new(backend))
                 .app_data(web::Data::new(Origins(origins.clone())))
-                .wrap(from_fn(origin::guard))
-                .wrap(Condition::new(door.config.is_locked(), from_fn(proof::see_off)))
-                .wrap(from_fn(spelling::capitalize))
+                .wrap(from_fn(cors::guard))
+                .wrap(Condition::new(frontend.config.is_locked(), from_fn(auth::close_unauthenticated)))
+                .wrap(from_fn(header_case::capitalize))
                 .configure(routes)
         };
-        let (idle, patience) = (Duration::from_millis(limits.idle_timeout_ms), door.patience());
+        let (idle, patience) = (Duration::from_millis(limits.idle_timeout_ms), frontend.patience());
         let server = Server::build()
             .workers(workers)
             .max_concurrent_connections(connections.div_ceil(workers))
             .shutdown_timeout(config.node.timing.drain_timeout_ms.div_ceil(1000))
             .disable_signals();
-        let (stops, door) = (server.graceful_shutdown_signal(), door.clone());
-        // As `HttpServer` does it, but for connections that may be encrypted.
+        let (stops, frontend) = (server.graceful_shutdown_signal(), frontend.clone());
+        // Like `HttpServer`, but for streams that may or may not use TLS.
         let worker = move || {
-            let (stops, door, guard) = (stops.clone(), door.clone(), door.guard.clone());
+            let (stops, frontend, guard) = (stops.clone(), frontend.clone(), frontend.guard.clone());
             let http = HttpService::build()
                 .graceful_shutdown_signal(move || {
                     let stops = stops.clone();
@@ -86,60 +84,59 @@ impl Http {
                 })
                 .keep_alive(idle)
                 .client_request_timeout(patience)
-                .client_disconnect_timeout(DISCONNECT)
+                .client_disconnect_timeout(DISCONNECT_TIMEOUT)
                 .local_addr(address)
-                .on_connect_ext(move |stream: &Stream, known| {
+                .on_connect_ext(move |stream: &Stream, extensions| {
                     if let Some(from) = stream.peer() {
-                        known.insert(Proof::new(Caller::new(&guard, NAME, from, stream)));
+                        extensions.insert(ConnectionAuth::new(Caller::new(&guard, NAME, from, stream)));
                     }
                 })
-                .finish(map_config(app(&door), |()| AppConfig::default()));
+                .finish(map_config(app(&frontend), |()| AppConfig::default()));
             fn_service(move |stream: TcpStream| {
-                let door = door.clone();
+                let frontend = frontend.clone();
                 async move {
                     let from = stream.peer_addr()?;
                     stream.set_nodelay(true)?;
-                    Ok::<_, DispatchError>((secure(&door, stream.into(), from).await?, Protocol::Http1, Some(from)))
+                    Ok::<_, DispatchError>((secure(&frontend, stream.into(), from).await?, Protocol::Http1, Some(from)))
                 }
             })
             .and_then(http)
         };
-        let server = server.listen("http", listener, worker).map_err(refused)?.run();
+        let server = server.listen("http", listener, worker).map_err(listen_error)?.run();
         let handle = server.handle();
         actix_rt::spawn(async move {
             if let Err(error) = server.await {
-                log::error!("HTTP is not served any more: {error}");
+                log::error!("the HTTP server failed: {error}");
             }
         });
         Ok(Some(Http { handle, address }))
     }
 
-    /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Closes the port and answers what was asked, or gives up after `drain_timeout_ms`.
+    /// Closes the port and drains requests for up to `drain_timeout_ms`.
     pub async fn stop(self) {
         self.handle.stop(true).await;
     }
 }
 
-/// Has a connection begun where those of all doors do: a worker has requests to serve.
-async fn secure(door: &Door, stream: Stream, from: SocketAddr) -> io::Result<Stream> {
-    if !door.transport.has_tls() {
+/// Runs the TLS handshake on the shared handshake thread, so that it does not delay the worker's requests.
+async fn secure(frontend: &Frontend, stream: Stream, from: SocketAddr) -> io::Result<Stream> {
+    if !frontend.transport.has_tls() {
         return Ok(stream);
     }
-    let (stream, (tell, told)) = (net::detach(stream)?, oneshot::channel());
-    door.spawn(move |door| async move {
-        door.take_turn().await;
-        let beginning = async {
-            match async { net::detach(door.secure(stream.attach()?).await?) }.await {
-                Ok(stream) => _ = tell.send(stream),
-                Err(error) => door.lost(NAME, from, &error),
+    let (stream, (sender, receiver)) = (net::detach(stream)?, oneshot::channel());
+    frontend.spawn(move |frontend| async move {
+        frontend.take_turn().await;
+        let handshake = async {
+            match async { net::detach(frontend.secure(stream.attach()?).await?) }.await {
+                Ok(stream) => _ = sender.send(stream),
+                Err(error) => frontend.lost(NAME, from, &error),
             }
         };
-        door.clone().begin(NAME, from, Box::pin(beginning)).await;
+        frontend.clone().begin(NAME, from, Box::pin(handshake)).await;
     });
-    told.await.map_err(io::Error::other)?.attach()
+    receiver.await.map_err(io::Error::other)?.attach()
 }

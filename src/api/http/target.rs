@@ -1,50 +1,48 @@
-//! What a path names, and how what is named is written in one.
+//! Parses and builds the paths of buckets and keys.
 //!
-//! Names may be any bytes, so paths are taken apart before their escapes are read. As in forms, `+` is a space: Riak reads paths so, and
-//! its clients write them so. A slash within a key may stand as it is, since nothing follows a key; within other names it is `%2F`.
+//! Names are arbitrary bytes, so a path is split before it is percent-decoded. As in Riak, `+` is a space. A key may
+//! contain literal slashes because it comes last; other names need `%2F`.
 //!
-//! A bucket of a type other than `default` is a bucket of its own: `TYPE` and `BUCKET` are `types/TYPE/BUCKET` to all other
-//! interfaces.
-
-use std::fmt::Write;
+//! Bucket `BUCKET` of a type other than `default` is the bucket `types/TYPE/BUCKET` in the other APIs.
 
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::core::key::{DEFAULT_BUCKET, Key};
 
-/// The type that a path without one means. It has the same name as the bucket of bare keys.
+/// The bucket type of a path that names none.
 const DEFAULT_TYPE: &[u8] = DEFAULT_BUCKET.as_bytes();
-/// How the name of a bucket with a type begins.
+/// The prefix of a typed bucket's name.
 const TYPES: &[u8] = b"types/";
+/// Everything except the unreserved characters of RFC 3986. Stored names depend on this set.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// How a path was written; links in its answer are written likewise.
+/// The URL style of a request. Links in the response use the same style.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
-    /// `/riak/BUCKET/KEY`, from before version 1.0.
+    /// `/riak/BUCKET/KEY`, from before Riak 1.0.
     Old,
     /// `/buckets/BUCKET/keys/KEY`, with or without `/types/TYPE` before it.
     New,
 }
 
-/// What a path names.
+/// The resource that a path names.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
     /// The buckets of a type.
     Buckets(Bytes),
-    /// What buckets of a type have by default.
+    /// The default properties of a bucket type.
     Type,
     /// The keys of a bucket.
     Keys(Bytes),
     /// The properties of a bucket.
     Properties(Bytes),
-    /// Both, in the old form.
+    /// Keys and properties together, in [`Form::Old`].
     Bucket(Bytes),
-    /// What a key holds.
     Object(Key),
 }
 
 impl Target {
-    /// Reads a path; `None` if nothing is there.
     pub fn parse(path: &str) -> Option<(Form, Target)> {
         let path = path.strip_prefix('/')?;
         let bucket = |name| named(DEFAULT_TYPE, name);
@@ -58,7 +56,6 @@ impl Target {
         })
     }
 
-    /// A key stands last, so it may have slashes of its own, also at its end.
     fn of_type(kind: &[u8], path: &str) -> Option<Target> {
         Some(match path.splitn(4, '/').collect::<Vec<_>>()[..] {
             ["buckets"] | ["buckets", ""] => Target::Buckets(Bytes::copy_from_slice(kind)),
@@ -70,12 +67,12 @@ impl Target {
     }
 }
 
-/// The bucket of a type that is named so in a path.
+/// The bucket for a percent-encoded path segment.
 fn named(kind: &[u8], name: &str) -> Option<Bytes> {
     if name.is_empty() { None } else { Some(bucket(kind, &unescape(name)?)) }
 }
 
-/// What all other interfaces call the bucket `name` of a type.
+/// The name that the other APIs use for bucket `name` of type `kind`.
 pub fn bucket(kind: &[u8], name: &[u8]) -> Bytes {
     if kind == DEFAULT_TYPE && !name.starts_with(TYPES) {
         return Bytes::copy_from_slice(name);
@@ -83,7 +80,7 @@ pub fn bucket(kind: &[u8], name: &[u8]) -> Bytes {
     [TYPES, escape(kind).as_bytes(), b"/", name].concat().into()
 }
 
-/// The type and the name of a bucket that all other interfaces call `bucket`.
+/// The inverse of [`bucket`].
 pub fn type_and_name(bucket: &[u8]) -> (Vec<u8>, &[u8]) {
     let typed = bucket.strip_prefix(TYPES).and_then(|rest| {
         let slash = rest.iter().position(|byte| *byte == b'/')?;
@@ -92,7 +89,6 @@ pub fn type_and_name(bucket: &[u8]) -> (Vec<u8>, &[u8]) {
     typed.unwrap_or((DEFAULT_TYPE.into(), bucket))
 }
 
-/// The path of a bucket.
 pub fn bucket_path(form: Form, bucket: &[u8]) -> String {
     let (kind, name) = type_and_name(bucket);
     let name = escape(name);
@@ -103,41 +99,30 @@ pub fn bucket_path(form: Form, bucket: &[u8]) -> String {
     }
 }
 
-/// The path of a key.
 pub fn key_path(form: Form, key: &Key) -> String {
     let keys = if form == Form::Old { "" } else { "/keys" };
     format!("{}{keys}/{}", bucket_path(form, &key.bucket), escape(&key.name))
 }
 
-/// Bytes as a part of a path: letters, digits, `-`, `_`, `.` and `~` as they are.
 pub fn escape(bytes: &[u8]) -> String {
-    let mut escaped = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            escaped.push(byte.into());
-        } else {
-            write!(escaped, "%{byte:02X}").expect("strings take all");
-        }
-    }
-    escaped
+    percent_encode(bytes, ESCAPED).collect()
 }
 
-/// The inverse, in any spelling; `None` if an escape is none.
+/// `None` if a `%` is not followed by two hexadecimal digits, which `percent_decode_str` would pass through.
 pub fn unescape(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = text.bytes();
-    let mut plain = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        plain.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let digit = |byte: u8| char::from(byte).to_digit(16);
-                let (high, low) = (digit(bytes.next()?)?, digit(bytes.next()?)?);
-                (high << 4 | low) as u8
-            }
-            other => other,
-        });
+    let is_escape =
+        |rest: &str| rest.as_bytes().first_chunk::<2>().is_some_and(|d| d.iter().all(u8::is_ascii_hexdigit));
+    if !text.split('%').skip(1).all(is_escape) {
+        return None;
     }
-    Some(plain)
+    let mut decoded = Vec::with_capacity(text.len());
+    for (i, part) in text.split('+').enumerate() {
+        if i > 0 {
+            decoded.push(b' ');
+        }
+        decoded.extend(percent_decode_str(part));
+    }
+    Some(decoded)
 }
 
 #[cfg(test)]
@@ -192,9 +177,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn escapes_are_strict_and_plus_is_a_space() {
+        assert_eq!(escape(b"aZ9-_.~ +/%\xff"), "aZ9-_.~%20%2B%2F%25%FF");
+        assert_eq!(unescape("+a%2b%2B++ä%25ff+").unwrap(), " a++  ä%ff ".as_bytes());
+        for malformed in ["%", "%2", "%zz", "%%20", "%+1", "%2ä"] {
+            assert_eq!(unescape(malformed), None, "{malformed}");
+        }
+    }
+
     proptest! {
         #[test]
-        fn what_is_written_is_read(kind in "[a-z/%]{1,9}|default", name: Vec<u8>, key: Vec<u8>, old: bool) {
+        fn paths_round_trip(kind in "[a-z/%]{1,9}|default", name: Vec<u8>, key: Vec<u8>, old: bool) {
             let old = old && kind == "default" && !name.starts_with(TYPES);
             prop_assume!(!name.is_empty() && !key.is_empty());
             let bucket = bucket(kind.as_bytes(), &name);
@@ -204,7 +198,7 @@ mod tests {
         }
 
         #[test]
-        fn no_path_is_too_strange(path: String) {
+        fn no_path_panics(path: String) {
             Target::parse(&path);
         }
     }

@@ -14,7 +14,7 @@ use super::connection::{Connection, Input, until_logged_in, until_served};
 use super::execution::Dispatcher;
 use super::session::Session;
 use super::store::{Channel, Shared};
-use crate::api::door::Door;
+use crate::api::frontend::Frontend;
 use crate::config::{ListenError, Port};
 use crate::node::access::Caller;
 use crate::node::admission::Admission;
@@ -38,20 +38,20 @@ pub async fn listen(address: Option<&String>) -> Result<Option<Listener>, Listen
 
 /// Accepts connections and spreads them over the arbiters, until `stop` changes. Each connection holds a clone of
 /// `stop` until it has answered its commands.
-pub fn open(door: &Door, listener: Listener, stop: watch::Receiver<bool>) {
-    let permits = Admission::new(door.config.limits.connections_max);
-    let (shared, mut id) = (Arc::new(Shared::new(&door.config.limits, door.env.arbiters())), 0);
-    door.open(NAME, listener, stop.clone(), move |door, stream, from| {
+pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>) {
+    let permits = Admission::new(frontend.config.limits.connections_max);
+    let (shared, mut id) = (Arc::new(Shared::new(&frontend.config.limits, frontend.env.arbiters())), 0);
+    frontend.open(NAME, listener, stop.clone(), move |frontend, stream, from| {
         id += 1;
         let incoming = Incoming {
-            door: door.clone(),
+            frontend: frontend.clone(),
             shared: shared.clone(),
             permits: permits.clone(),
             id,
             from,
             stop: stop.clone(),
         };
-        async move { incoming.receive(stream).await.unwrap_or_else(|error| door.lost(NAME, from, &error)) }
+        async move { incoming.receive(stream).await.unwrap_or_else(|error| frontend.lost(NAME, from, &error)) }
     });
 }
 
@@ -70,7 +70,7 @@ async fn refuse(mut stream: Stream, why: &str) -> io::Result<()> {
 
 /// An accepted connection before its handshake.
 struct Incoming {
-    door: Door,
+    frontend: Frontend,
     shared: Arc<Shared>,
     permits: Arc<Admission>,
     id: u64,
@@ -91,7 +91,7 @@ impl Incoming {
         let Some(permit) = self.permits.admit() else {
             return refuse(stream, "-ERR max number of clients reached\r\n").await;
         };
-        let Incoming { door: Door { env, stats, .. }, from, .. } = self;
+        let Incoming { frontend: Frontend { env, stats, .. }, from, .. } = self;
         let (stream, arbiter) = (net::detach(stream)?, dispatcher.session.client.channel.arbiter);
         env.spawn(arbiter, move || async move {
             // A stopping node waits until every receiver of `stop` is gone.
@@ -107,21 +107,21 @@ impl Incoming {
 
     /// `None` if the connection ends before the node is ready, or before it authenticates to a locked node.
     async fn handshake(&self, stream: Stream) -> io::Result<Option<(Stream, Dispatcher, Input)>> {
-        let Incoming { door, from, .. } = self;
+        let Incoming { frontend, from, .. } = self;
         if let Stream::Plain(Socket::Real(stream)) = &stream {
             enable_keepalive(stream).unwrap_or_else(|error| log::debug!("no keepalive for {from}: {error}"));
         }
-        let mut stream = door.secure(stream).await?;
-        let caller = Caller::new(&door.guard, NAME, *from, &stream);
+        let mut stream = frontend.secure(stream).await?;
+        let caller = Caller::new(&frontend.guard, NAME, *from, &stream);
         if caller.is_heard().is_err() {
             refuse(stream, "-ERR This port takes only TLS: rediss:// in an address, or redis-cli --tls.\r\n").await?;
             return Ok(None);
         }
-        let Some((node, mut input)) = until_served(door, &mut stream).await? else { return Ok(None) };
-        let channel = Channel::new(node, self.shared.clone(), self.id as usize % door.env.arbiters());
+        let Some((node, mut input)) = until_served(frontend, &mut stream).await? else { return Ok(None) };
+        let channel = Channel::new(node, self.shared.clone(), self.id as usize % frontend.env.arbiters());
         let mut dispatcher = Dispatcher::new(Session::new(self.id, Arc::new(channel), caller));
         let is_admitted =
-            !door.config.is_locked() || until_logged_in(door, &mut stream, &mut dispatcher, &mut input).await?;
+            !frontend.config.is_locked() || until_logged_in(frontend, &mut stream, &mut dispatcher, &mut input).await?;
         Ok(is_admitted.then_some((stream, dispatcher, input)))
     }
 }

@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::in_flight::InFlight;
 use super::health::Health;
-use super::{LinkRequest, Queued, LinkResponse};
+use super::in_flight::InFlight;
+use super::{LinkRequest, LinkResponse, Queued};
 use crate::client::error::TLS_FAILURE;
 use crate::core::id::NodeId;
 use crate::wire::access::Login;
@@ -58,7 +58,12 @@ pub(crate) struct ConnectOptions {
 }
 
 /// Runs until the queue's last sender is dropped.
-pub(super) async fn run(address: String, options: ConnectOptions, mut queue: mpsc::Receiver<Queued>, health: Arc<Health>) {
+pub(super) async fn run(
+    address: String,
+    options: ConnectOptions,
+    mut queue: mpsc::Receiver<Queued>,
+    health: Arc<Health>,
+) {
     let mut rng = SmallRng::seed_from_u64(options.seed);
     let mut pause: Option<Duration> = None;
     loop {
@@ -201,10 +206,14 @@ async fn read(mut reader: FrameReader<ActivityReader>, flight: &InFlight, health
             };
             for message in messages {
                 match message {
-                    ToClient::Answer { id, epoch, result } => flight.complete(id, LinkResponse::Answer { epoch, result }),
+                    ToClient::Answer { id, epoch, result } => {
+                        flight.complete(id, LinkResponse::Answer { epoch, result })
+                    }
                     ToClient::Shown { id, result } => flight.complete(id, LinkResponse::Report(result)),
                     ToClient::Tree { id, result } => flight.complete(id, LinkResponse::Tree(result)),
-                    ToClient::Listed { id, epoch, result } => flight.complete(id, LinkResponse::Listed { epoch, result }),
+                    ToClient::Listed { id, epoch, result } => {
+                        flight.complete(id, LinkResponse::Listed { epoch, result })
+                    }
                     ToClient::Access { id, result } => flight.complete(id, LinkResponse::Access(result)),
                     ToClient::Pong(_) => flight.pong(),
                     ToClient::Goodbye(reason) => {

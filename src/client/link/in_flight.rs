@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{LinkError, Queued, LinkResponse};
+use super::{LinkError, LinkResponse, Queued};
 use crate::wire::message::ToNode;
 
 /// Shared by a connection's reader, writer and liveness check. The lock is never held across an await.

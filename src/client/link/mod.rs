@@ -8,8 +8,8 @@
 //! timed out takes it to withdraw the request.
 
 mod connection;
-mod in_flight;
 mod health;
+mod in_flight;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +38,10 @@ const ANSWER_GRACE: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug)]
 pub(crate) enum LinkRequest {
     /// `epoch` is that of the ring that was used to choose the node.
-    Call { epoch: Epoch, request: Request },
+    Call {
+        epoch: Epoch,
+        request: Request,
+    },
     Inspect(Inspect),
     Tree(TreeRequest),
     List(ListRequest),
@@ -120,7 +123,12 @@ impl Link {
 
     /// Sends a request and waits for its response. If the link is not connected within `connect_wait`, the request is
     /// withdrawn so that it can go to another node, while the connection attempt continues.
-    pub async fn ask(&self, ask: LinkRequest, deadline: Instant, connect_wait: Option<Duration>) -> Result<LinkResponse, LinkError> {
+    pub async fn ask(
+        &self,
+        ask: LinkRequest,
+        deadline: Instant,
+        connect_wait: Option<Duration>,
+    ) -> Result<LinkResponse, LinkError> {
         let (reply, mut answer) = oneshot::channel();
         let claim = Claim::default();
         let queued = Queued { ask, deadline, claim: claim.clone(), reply };

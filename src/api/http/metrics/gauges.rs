@@ -1,79 +1,74 @@
-//! What stands high or low, beside what [`crate::node::stats`] keeps.
+//! Gauges that are computed at scrape time, in addition to those in [`crate::node::stats`].
 
-use super::figures::Figures;
+use super::snapshot::Snapshot;
 use crate::wire::report::ServiceReport;
 
-/// A figure that rises and falls.
-pub struct Plain {
-    /// Its name.
+pub struct DerivedGauge {
     pub name: &'static str,
-    /// What it is, in a sentence.
     pub help: &'static str,
-    /// How high it stands; `None` if that is not known.
-    pub value: fn(&Figures) -> Option<f64>,
+    /// `None` omits the gauge.
+    pub value: fn(&Snapshot) -> Option<f64>,
 }
 
-const fn plain(name: &'static str, help: &'static str, value: fn(&Figures) -> Option<f64>) -> Plain {
-    Plain { name, help, value }
+const fn gauge(name: &'static str, help: &'static str, value: fn(&Snapshot) -> Option<f64>) -> DerivedGauge {
+    DerivedGauge { name, help, value }
 }
 
 fn number(of: impl Into<u64>) -> Option<f64> {
     Some(of.into() as f64)
 }
 
-/// In the order in which they are served.
-pub const GAUGES: [Plain; 20] = [
-    plain("kv_uptime_seconds", "Since the node's start.", |f| number(f.status.uptime_s)),
-    plain("kv_requests_in_flight", "Requests that wait for their answer.", |f| number(f.in_flight)),
-    plain("kv_ring_epoch", "The counter of the ring's epoch.", |f| number(f.status.epoch.counter)),
-    plain("kv_ring_generation", "How often the coordination service was recovered by force.", |f| {
-        number(f.status.epoch.generation)
+/// In output order.
+pub const GAUGES: [DerivedGauge; 20] = [
+    gauge("kv_uptime_seconds", "Time since the node started.", |s| number(s.status.uptime_s)),
+    gauge("kv_requests_in_flight", "Requests in flight.", |s| number(s.in_flight)),
+    gauge("kv_ring_epoch", "Ring version within the current generation.", |s| number(s.status.epoch.counter)),
+    gauge("kv_ring_generation", "Forced recoveries of the coordination service.", |s| {
+        number(s.status.epoch.generation)
     }),
-    plain("kv_ring_members", "Nodes in the ring.", |f| number(f.cluster.members.len() as u64)),
-    plain("kv_partitions_owned", "Partitions that this node owns.", |f| {
-        let own = f.cluster.members.iter().find(|member| member.store == f.status.store)?;
+    gauge("kv_ring_members", "Nodes in the ring.", |s| number(s.cluster.members.len() as u64)),
+    gauge("kv_partitions_owned", "Partitions for which this node is a primary.", |s| {
+        let own = s.cluster.members.iter().find(|member| member.store == s.status.store)?;
         number(own.partitions)
     }),
-    plain("kv_partitions_under_replicated", "Partitions with an owner that cannot be reached.", |f| {
-        number(f.cluster.under_replicated.partitions)
+    gauge("kv_partitions_under_replicated", "Partitions with an unreachable primary.", |s| {
+        number(s.cluster.under_replicated.partitions)
     }),
-    plain("kv_partitions_without_owner", "Partitions of which no owner can be reached.", |f| {
-        number(f.cluster.under_replicated.without_owner)
+    gauge("kv_partitions_without_owner", "Partitions with no reachable primary.", |s| {
+        number(s.cluster.under_replicated.without_owner)
     }),
-    plain("kv_change_running", "Whether the ring is changing.", |f| number(f.cluster.change.is_some())),
-    plain("kv_lease_remaining_seconds", "For how long strict requests are served without another sign of life.", |f| {
-        Some(f.cluster.lease.left_ms as f64 / 1e3)
+    gauge("kv_change_running", "Whether a rebalance is running.", |s| number(s.cluster.change.is_some())),
+    gauge("kv_lease_remaining_seconds", "Time left on the lease that strict requests need.", |s| {
+        Some(s.cluster.lease.left_ms as f64 / 1e3)
     }),
-    plain("kv_coordination_leader_known", "Whether the coordination service has a leader.", |f| {
-        let ServiceReport::Nookeeper(service) = f.cluster.service.as_ref()? else { return None };
+    gauge("kv_coordination_leader_known", "Whether the coordination service has a leader.", |s| {
+        let ServiceReport::Nookeeper(service) = s.cluster.service.as_ref()? else { return None };
         number(service.leader.is_some())
     }),
-    plain("kv_coordination_revision", "The newest revision of the coordination service's tree.", |f| {
-        let ServiceReport::Nookeeper(service) = f.cluster.service.as_ref()? else { return None };
+    gauge("kv_coordination_revision", "Latest revision of the coordination service.", |s| {
+        let ServiceReport::Nookeeper(service) = s.cluster.service.as_ref()? else { return None };
         number(service.revision)
     }),
-    plain("kv_coordination_sessions", "Sessions that the coordination service keeps open.", |f| {
-        let ServiceReport::Nookeeper(service) = f.cluster.service.as_ref()? else { return None };
+    gauge("kv_coordination_sessions", "Open sessions of the coordination service.", |s| {
+        let ServiceReport::Nookeeper(service) = s.cluster.service.as_ref()? else { return None };
         number(service.sessions_open)
     }),
-    plain("kv_storage_writable", "Whether the disk takes writes.", |f| number(f.status.read_only.is_none())),
-    plain("kv_storage_bytes", "Bytes of the data directory, as the engine estimates them.", |f| {
-        number(f.status.disk_bytes)
-    }),
-    plain("kv_storage_free_bytes", "Bytes free on the disk.", |f| number(f.status.disk_free_bytes?)),
-    plain("kv_hint_bytes_max", "What hints may weigh together.", |f| number(f.hints.bytes_max)),
-    plain(
+    gauge("kv_storage_writable", "Whether storage accepts writes.", |s| number(s.status.read_only.is_none())),
+    gauge("kv_storage_bytes", "Estimated size of the data directory.", |s| number(s.status.disk_bytes)),
+    gauge("kv_storage_free_bytes", "Free space on the data directory's disk.", |s| number(s.status.disk_free_bytes?)),
+    gauge("kv_hint_bytes_max", "Configured limit on the total size of hints.", |s| number(s.hints.bytes_max)),
+    gauge(
         "kv_certificate_remaining_seconds",
-        "Until the node's certificate ends, or its authority; only with tls.",
-        |f| Some(f.certificate_left_s? as f64),
+        "Time until the node's certificate or its CA expires; only with TLS.",
+        |s| Some(s.certificate_left_s? as f64),
     ),
-    plain("process_resident_memory_bytes", "Memory that the process occupies.", |_| resident_bytes()),
-    plain("process_open_fds", "File descriptors that are open.", |_| {
+    gauge("process_resident_memory_bytes", "Resident memory of the process.", |_| resident_bytes()),
+    gauge("process_open_fds", "Open file descriptors.", |_| {
         number(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)
     }),
 ];
 
-/// Memory that the process occupies, as Linux tells it; elsewhere it is not known.
+/// The process's resident memory; `None` without `/proc`.
 pub fn resident_bytes() -> Option<f64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let kilobytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;

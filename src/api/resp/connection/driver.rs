@@ -27,7 +27,7 @@ use crate::api::resp::commands::{Scope, Task};
 use crate::api::resp::execution::{Dispatch, Dispatcher, Pacer, Plan, Split, Step};
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::store::Channel;
-use crate::api::stranger;
+use crate::api::wrong_port;
 use crate::node::stats::Counter;
 use crate::wire::net::Stream;
 use crate::wire::stranger::Protocol;
@@ -91,7 +91,7 @@ impl Connection {
         if let Some(other) =
             Protocol::of(&self.background.socket.input.buffer).filter(|found| *found != Protocol::Redis)
         {
-            let advice = stranger::answer(&self.dispatcher.session.node().config.node, Protocol::Redis, other);
+            let advice = wrong_port::answer(&self.dispatcher.session.node().config.node, Protocol::Redis, other);
             self.background.pipeline.replies.output.push_raw(&advice);
             self.close_for(format_args!("it speaks {other}"));
         }

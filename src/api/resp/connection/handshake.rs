@@ -9,10 +9,10 @@ use tokio::task::yield_now;
 use tokio::time::{timeout, timeout_at};
 
 use super::socket::Input;
-use crate::api::door::{Door, SEE_LOG};
+use crate::api::frontend::{Frontend, SEE_LOG};
 use crate::api::resp::execution::{Dispatch, Dispatcher, Plan, is_http};
 use crate::api::resp::protocol::{self, Reply};
-use crate::api::stranger;
+use crate::api::wrong_port;
 use crate::config::NodeLimits;
 use crate::node::NodeHandle;
 use crate::node::env::now;
@@ -27,9 +27,9 @@ const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If the connection breaks or is idle for too long.
-pub async fn until_served(door: &Door, stream: &mut Stream) -> io::Result<Option<(NodeHandle, Input)>> {
-    let (mut node, mut input, limits) = (door.node.clone(), Input::default(), &door.config.limits);
-    let is_trusted = door.config.resp.password.is_none() && !door.config.is_locked();
+pub async fn until_served(frontend: &Frontend, stream: &mut Stream) -> io::Result<Option<(NodeHandle, Input)>> {
+    let (mut node, mut input, limits) = (frontend.node.clone(), Input::default(), &frontend.config.limits);
+    let is_trusted = frontend.config.resp.password.is_none() && !frontend.config.is_locked();
     let idle = Duration::from_millis(limits.idle_timeout_ms);
     let mut is_new = true;
     loop {
@@ -37,11 +37,11 @@ pub async fn until_served(door: &Door, stream: &mut Stream) -> io::Result<Option
             return Ok(Some((node.clone(), input)));
         }
         if is_new && let Some(other) = Protocol::of(&input.buffer).filter(|other| *other != Protocol::Redis) {
-            stream.write_all(&stranger::answer(&door.config, Protocol::Redis, other)).await?;
+            stream.write_all(&wrong_port::answer(&frontend.config, Protocol::Redis, other)).await?;
             return Ok(None);
         }
         is_new &= input.buffer.is_empty();
-        let reason = is_trusted.then(|| door.reception.waits_for());
+        let reason = is_trusted.then(|| frontend.reception.waits_for());
         let (replies, is_last) = reply_loading(&mut input, is_trusted, limits, reason.as_deref().unwrap_or(SEE_LOG));
         stream.write_all(&replies).await?;
         stream.flush().await?;
@@ -64,16 +64,16 @@ pub async fn until_served(door: &Door, stream: &mut Stream) -> io::Result<Option
 /// # Errors
 /// If the connection breaks or authentication takes too long.
 pub async fn until_logged_in(
-    door: &Door,
+    frontend: &Frontend,
     stream: &mut Stream,
     dispatcher: &mut Dispatcher,
     input: &mut Input,
 ) -> io::Result<bool> {
-    let (started, mut allowed, mut replies) = (now(), door.patience(), BytesMut::new());
+    let (started, mut allowed, mut replies) = (now(), frontend.patience(), BytesMut::new());
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "it has not logged in in time");
     loop {
         while !dispatcher.session.is_trusted() && !dispatcher.is_closing {
-            let reply = match input.next(false, &door.config.limits) {
+            let reply = match input.next(false, &frontend.config.limits) {
                 Ok(None) => break,
                 Ok(Some(words)) => match dispatcher.dispatch(words) {
                     Dispatch::Planned(Plan::Reply(reply)) => reply,

@@ -1,7 +1,7 @@
-//! Names of headers, in the case in which Riak sends them.
+//! Capitalizes response header names as Riak does, for example `X-Riak-Meta-Color`.
 //!
-//! To HTTP case means nothing, but Riak's clients for PHP and Erlang look for `X-Riak-Vclock` by its letters, and a client that does not find
-//! it writes over what it has not read. Riak capitalises each part of a name, those of users included: `X-Riak-Meta-Color`.
+//! HTTP ignores case, but Riak's PHP and Erlang clients look up `X-Riak-Vclock` case-sensitively. A client that misses
+//! it writes without a context and overwrites values that it has not read.
 
 use actix_web::Error;
 use actix_web::body::MessageBody;
@@ -11,7 +11,7 @@ use actix_web::middleware::Next;
 
 use super::metadata::INDEX_PREFIX;
 
-/// Capitalises the names of all headers of an answer.
+/// Middleware for response headers.
 pub async fn capitalize(
     request: ServiceRequest,
     next: Next<impl MessageBody>,
@@ -21,7 +21,7 @@ pub async fn capitalize(
     Ok(response)
 }
 
-/// The same for a name that stands in a body. Indexes are in lower case there.
+/// Capitalizes a header name in a multipart body, where index headers stay in lower case.
 pub fn capitalized(name: &HeaderName) -> String {
     let mut is_first = !name.as_str().starts_with(INDEX_PREFIX);
     let capitalize = |letter: char| {

@@ -1,7 +1,7 @@
-//! Pages of other origins: browsers send requests for them, with whatever the user's machine can reach.
+//! CORS, and protection against cross-site requests.
 //!
-//! A browser names the page's origin with every request that may change something, so a request that names none is no page's
-//! doing, or a harmless one. Which other pages may ask is the operator's to say (`http.cors_origins`).
+//! Browsers send `Origin` with every request that can change data, so requests without it pass. Other origins than the
+//! node's own must be listed in `http.cors_origins`.
 
 use actix_web::body::MessageBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -10,14 +10,13 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpResponse, ResponseError, web};
 
-use super::refusal::Refusal;
+use super::error::HttpError;
 
-/// Methods that a page may use.
 const METHODS: &str = "GET, HEAD, POST, PUT, DELETE";
-/// Seconds for which a browser need not ask again.
+/// How long a browser may cache a preflight response.
 const MAX_AGE_S: &str = "600";
 
-/// The origins whose pages may ask.
+/// The allowed origins.
 pub struct Origins(pub Vec<String>);
 
 impl Origins {
@@ -26,13 +25,13 @@ impl Origins {
     }
 }
 
-/// Whether a page that this node itself has served asks.
-fn is_own(origin: &str, headers: &HeaderMap) -> bool {
+/// Whether the request is same-origin.
+fn is_same_origin(origin: &str, headers: &HeaderMap) -> bool {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     origin.split_once("://").is_some_and(|(_, authority)| host == Some(authority))
 }
 
-/// Refuses pages of strangers, and tells browsers of those that are welcome.
+/// Middleware that rejects other origins and adds CORS headers for allowed ones.
 pub async fn guard(
     origins: web::Data<Origins>,
     request: ServiceRequest,
@@ -43,15 +42,15 @@ pub async fn guard(
     };
     let name = origin.to_str().unwrap_or_default();
     if !origins.allow(name) {
-        if is_own(name, request.headers()) {
+        if is_same_origin(name, request.headers()) {
             return Ok(next.call(request).await?.map_into_left_body());
         }
-        let reason = format!("pages of {name} may not ask; [http] cors_origins says which may");
-        let refusal = Refusal::new(StatusCode::FORBIDDEN, reason).error_response();
-        return Ok(request.into_response(refusal).map_into_right_body());
+        let reason = format!("origin {name} is not allowed; add it to [http] cors_origins");
+        let error = HttpError::new(StatusCode::FORBIDDEN, reason).error_response();
+        return Ok(request.into_response(error).map_into_right_body());
     }
-    let asks_first = request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    let mut response = if request.method() == Method::OPTIONS && asks_first {
+    let is_preflight = request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    let mut response = if request.method() == Method::OPTIONS && is_preflight {
         let wanted = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
         let mut allowed = HttpResponse::NoContent();
         allowed.insert_header((header::ACCESS_CONTROL_ALLOW_METHODS, METHODS));
@@ -77,15 +76,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_may_ask() {
+    fn origins_must_match_exactly() {
         assert!(!Origins(vec![]).allow("https://a.example"));
         assert!(Origins(vec!["https://a.example".into()]).allow("https://A.example"));
         assert!(!Origins(vec!["https://a.example".into()]).allow("https://a.example.evil"));
         assert!(Origins(vec!["*".into()]).allow("null"));
         let mut headers = HeaderMap::new();
-        assert!(!is_own("http://localhost:8098", &headers));
+        assert!(!is_same_origin("http://localhost:8098", &headers));
         headers.insert(header::HOST, HeaderValue::from_static("localhost:8098"));
-        assert!(is_own("http://localhost:8098", &headers) && !is_own("http://localhost:8099", &headers));
-        assert!(!is_own("null", &headers));
+        assert!(
+            is_same_origin("http://localhost:8098", &headers) && !is_same_origin("http://localhost:8099", &headers)
+        );
+        assert!(!is_same_origin("null", &headers));
     }
 }

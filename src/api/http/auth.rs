@@ -1,7 +1,7 @@
-//! Who asks: the user of `Authorization: Basic`, else that of the connection's certificate.
+//! Authentication, by `Authorization: Basic` or else by the client certificate.
 //!
-//! A handler gets its [`Caller`] as an argument, and without one nothing can be asked of the node. The header comes with every request; a
-//! connection logs in anew only when it is another one.
+//! Handlers extract a [`Caller`], which every request to the node needs. The result is cached per connection until the
+//! header changes.
 
 use std::cell::RefCell;
 use std::future::{Ready, ready};
@@ -15,70 +15,75 @@ use actix_web::{Error, FromRequest, HttpRequest, web};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-use super::desk::Desk;
-use super::refusal::Refusal;
+use super::backend::Backend;
+use super::error::HttpError;
 use crate::core::access::Need;
 use crate::node::access::Caller;
 use crate::node::admission::Permit;
 use crate::wire::access::Login;
 
-/// What a connection has shown of its caller.
-pub struct Proof {
-    /// Who it is, and by which header.
-    known: RefCell<(Caller, Option<HeaderValue>)>,
-    /// Taken when it logs in, for as long as it is open.
-    permit: RefCell<Option<Permit>>,
+/// The authentication state of one connection.
+pub struct ConnectionAuth(RefCell<State>);
+
+struct State {
+    caller: Caller,
+    /// The `Authorization` header that authenticated `caller`.
+    header: Option<HeaderValue>,
+    /// Held from the first successful login until the connection closes.
+    permit: Option<Permit>,
 }
 
-impl Proof {
-    /// Of one that has asked nothing yet.
-    pub fn new(stranger: Caller) -> Proof {
-        Proof { known: RefCell::new((stranger, None)), permit: RefCell::default() }
+impl ConnectionAuth {
+    pub fn new(anonymous: Caller) -> ConnectionAuth {
+        ConnectionAuth(RefCell::new(State { caller: anonymous, header: None, permit: None }))
     }
 }
 
 impl FromRequest for Caller {
-    type Error = Refusal;
-    type Future = Ready<Result<Caller, Refusal>>;
+    type Error = HttpError;
+    type Future = Ready<Result<Caller, HttpError>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         ready(caller(request))
     }
 }
 
-fn caller(request: &HttpRequest) -> Result<Caller, Refusal> {
-    let (Some(proof), Some(desk)) = (request.conn_data::<Proof>(), request.app_data::<web::Data<Desk>>()) else {
-        return Err(Refusal::stopping());
+fn caller(request: &HttpRequest) -> Result<Caller, HttpError> {
+    let (Some(auth), Some(backend)) = (request.conn_data::<ConnectionAuth>(), request.app_data::<web::Data<Backend>>())
+    else {
+        return Err(HttpError::stopping());
     };
-    let ((caller, known_by), header) = (&mut *proof.known.borrow_mut(), request.headers().get(AUTHORIZATION));
-    if caller.is_stranger() || known_by.as_ref() != header {
+    let State { caller, header: cached_header, permit } = &mut *auth.0.borrow_mut();
+    let header = request.headers().get(AUTHORIZATION);
+    if caller.is_stranger() || cached_header.as_ref() != header {
         caller.is_heard()?;
         let program = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-        let logged_in = desk.with(|node| {
-            // A proxy before an open node may pass on credentials of its own.
+        let logged_in = backend.with_node(|node| {
+            // A proxy in front of a node without TLS may forward its own credentials.
             let login = header.and_then(basic).filter(|login| caller.is_encrypted() || node.guard.knows(&login.user));
             node.log_in(caller, program, login.as_ref())
         })??;
-        desk.seat(&mut proof.permit.borrow_mut())?;
-        (*caller, *known_by) = (logged_in, header.cloned());
+        backend.admit_connection(permit)?;
+        (*caller, *cached_header) = (logged_in, header.cloned());
     }
     caller.may(Need::Login)?;
     Ok(caller.clone())
 }
 
-/// For what an open node tells before it serves, and knows its users.
-pub fn user_if_locked(request: &HttpRequest, desk: &Desk) -> Result<(), Refusal> {
-    if desk.is_locked() { caller(request).map(drop) } else { Ok(()) }
+/// Authenticates only if that is required, so that an open node can serve static pages before it is ready.
+pub fn authenticate_if_required(request: &HttpRequest, backend: &Backend) -> Result<(), HttpError> {
+    if backend.is_locked() { caller(request).map(drop) } else { Ok(()) }
 }
 
-/// Ends a stranger's connection with its first answer, whatever that is: on a locked node only users keep one.
-pub async fn see_off(
+/// Middleware that closes unauthenticated connections after their first response.
+pub async fn close_unauthenticated(
     request: ServiceRequest,
     next: Next<impl MessageBody>,
 ) -> Result<ServiceResponse<impl MessageBody>, Error> {
     let mut response = next.call(request).await?;
-    let is_stranger = response.request().conn_data::<Proof>().is_none_or(|proof| proof.known.borrow().0.is_stranger());
-    if is_stranger || response.status() == StatusCode::UNAUTHORIZED {
+    let is_anonymous =
+        response.request().conn_data::<ConnectionAuth>().is_none_or(|auth| auth.0.borrow().caller.is_stranger());
+    if is_anonymous || response.status() == StatusCode::UNAUTHORIZED {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
     Ok(response)

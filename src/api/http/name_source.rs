@@ -1,12 +1,12 @@
-//! Names that are found page by page: the keys of a bucket, or the buckets themselves.
+//! Paged sources of key and bucket names for listings.
 
 use std::collections::BTreeSet;
 
 use actix_web::web;
 use bytes::Bytes;
 
-use super::desk::Desk;
-use super::refusal::Refusal;
+use super::backend::Backend;
+use super::error::HttpError;
 use super::target::type_and_name;
 use crate::core::access::Need;
 use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
@@ -15,20 +15,19 @@ use crate::node::access::Caller;
 use crate::node::env::Moment;
 use crate::wire::list::ListRequest;
 
-/// Keys that are looked at before the rest of their bucket is passed over.
+/// Keys fetched per page before the listing skips the rest of their bucket.
 const SAMPLE: u32 = 4;
-/// Buckets that one listing can tell apart: it has to remember them.
+/// Bounds the memory of a bucket listing, which remembers names to avoid duplicates.
 const BUCKETS_MAX: usize = 1_000_000;
 
-/// Names, some at a time.
-pub trait Names {
-    /// Some more, perhaps none; `None` at the end.
-    async fn more(&mut self) -> Result<Option<Vec<Bytes>>, Refusal>;
+pub trait NameSource {
+    /// The next page, which may be empty; `None` at the end.
+    async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, HttpError>;
 }
 
 /// The live keys of a bucket.
 pub struct Keys {
-    desk: web::Data<Desk>,
+    backend: web::Data<Backend>,
     caller: Caller,
     request: ListRequest,
     until: Option<Moment>,
@@ -36,30 +35,29 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Nothing is asked yet.
-    pub fn new(desk: web::Data<Desk>, caller: Caller, bucket: Bytes, until: Option<Moment>) -> Keys {
-        Keys { desk, caller, request: request(bucket, PAGE_KEYS_MAX), until, ended: false }
+    pub fn new(backend: web::Data<Backend>, caller: Caller, bucket: Bytes, until: Option<Moment>) -> Keys {
+        Keys { backend, caller, request: request(bucket, PAGE_KEYS_MAX), until, ended: false }
     }
 }
 
-impl Names for Keys {
-    async fn more(&mut self) -> Result<Option<Vec<Bytes>>, Refusal> {
+impl NameSource for Keys {
+    async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, HttpError> {
         if self.ended {
             return Ok(None);
         }
-        let page = self.desk.list(&self.caller, &self.request, self.until).await?;
+        let page = self.backend.list(&self.caller, &self.request, self.until).await?;
         self.ended = page.next.is_none();
         self.request.cursor = page.next;
         Ok(Some(page.keys.into_iter().map(|key| key.name).collect()))
     }
 }
 
-/// The buckets of a type that have live keys, and in which the caller may read.
+/// The buckets of a type that have live keys and that the caller may list.
 ///
-/// In a partition the keys of a bucket lie together. So of each bucket a few keys are looked at, and then the listing goes on
-/// behind its last one: it costs a page for each bucket of each partition, however many keys there are.
+/// A bucket's keys are contiguous within a partition, so the listing samples a few and then skips to the next bucket.
+/// It costs one page per bucket and partition, regardless of the number of keys.
 pub struct BucketNames {
-    desk: web::Data<Desk>,
+    backend: web::Data<Backend>,
     caller: Caller,
     kind: Bytes,
     request: ListRequest,
@@ -69,10 +67,9 @@ pub struct BucketNames {
 }
 
 impl BucketNames {
-    /// Nothing is asked yet.
-    pub fn new(desk: web::Data<Desk>, caller: Caller, kind: Bytes, until: Option<Moment>) -> BucketNames {
+    pub fn new(backend: web::Data<Backend>, caller: Caller, kind: Bytes, until: Option<Moment>) -> BucketNames {
         BucketNames {
-            desk,
+            backend,
             caller,
             kind,
             request: request(Bytes::new(), SAMPLE),
@@ -83,25 +80,25 @@ impl BucketNames {
     }
 }
 
-impl Names for BucketNames {
-    async fn more(&mut self) -> Result<Option<Vec<Bytes>>, Refusal> {
+impl NameSource for BucketNames {
+    async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, HttpError> {
         if self.ended {
             return Ok(None);
         }
-        let page = self.desk.list(&self.caller, &self.request, self.until).await?;
-        let place =
+        let page = self.backend.list(&self.caller, &self.request, self.until).await?;
+        let decode =
             |next: Bytes| Cursor::decode(&next, page.partitions).map_err(|bad| Failure::Invalid(bad.to_string()));
-        let mut next = page.next.map(place).transpose()?;
-        // Within the partition it can go on behind the last bucket found.
+        let mut next = page.next.map(decode).transpose()?;
+        // Skip the rest of the last bucket in this partition.
         if let (Some(Cursor { after: Some(after), .. }), Some(last)) = (&mut next, page.keys.last()) {
-            let behind = behind(with_length(&last.name));
-            *after = behind.max(after.clone());
+            let prefix_end = prefix_end(bucket_prefix(&last.name));
+            *after = prefix_end.max(after.clone());
         }
         self.ended = next.is_none();
         self.request.cursor = next.map(|next| next.encode());
         let mut found = vec![];
         for key in page.keys {
-            let bucket = with_length(&key.name).slice(2..);
+            let bucket = bucket_prefix(&key.name).slice(2..);
             let (kind, name) = type_and_name(&bucket);
             if kind == self.kind && !self.seen.contains(&bucket) && self.caller.could(Need::Listing(&bucket, &[])) {
                 found.push(bucket.slice_ref(name));
@@ -109,7 +106,7 @@ impl Names for BucketNames {
             }
         }
         if self.seen.len() > BUCKETS_MAX {
-            let reason = format!("there are more than {BUCKETS_MAX} buckets, which are too many to list");
+            let reason = format!("cannot list more than {BUCKETS_MAX} buckets");
             return Err(Failure::Invalid(reason).into());
         }
         Ok(Some(found))
@@ -120,15 +117,15 @@ fn request(bucket: Bytes, keys_max: u32) -> ListRequest {
     ListRequest { bucket, prefix: Bytes::new(), cursor: None, keys_max, values: false }
 }
 
-/// The bucket, with its length before it, of a name that has both before it.
-fn with_length(name: &Bytes) -> Bytes {
+/// The start of a stored key: its bucket's two-byte length and name.
+fn bucket_prefix(name: &Bytes) -> Bytes {
     let length = name.first_chunk::<2>().map_or(0, |length| u16::from_be_bytes(*length).into());
     name.slice(..name.len().min(2 + length))
 }
 
-/// What is greater than everything that begins so, and not greater than anything else: the next number.
-fn behind(beginning: Bytes) -> Bytes {
-    let mut next = beginning.to_vec();
+/// The upper bound of all strings with this prefix: the prefix plus one, as a big-endian number.
+fn prefix_end(prefix: Bytes) -> Bytes {
+    let mut next = prefix.to_vec();
     for byte in next.iter_mut().rev() {
         *byte = byte.wrapping_add(1);
         if *byte > 0 {
@@ -147,18 +144,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behind_a_bucket_come_the_others(
+        fn prefix_end_separates_buckets(
             one in proptest::collection::vec(250u8.., 1..4),
             other in proptest::collection::vec(250u8.., 1..4),
             name in proptest::collection::vec(any::<u8>(), 1..4),
         ) {
             let stored = |bucket: &Vec<u8>| Key::new(bucket.clone(), name.clone()).stored(Partition(0)).slice(2..);
             let (first, second) = (stored(&one), stored(&other));
-            let behind = behind(with_length(&first));
-            prop_assert_eq!(&with_length(&first)[2..], &one[..]);
-            prop_assert!(first < behind);
+            let prefix_end = prefix_end(bucket_prefix(&first));
+            prop_assert_eq!(&bucket_prefix(&first)[2..], &one[..]);
+            prop_assert!(first < prefix_end);
             let follows = (other.len(), &other) > (one.len(), &one);
-            prop_assert_eq!(second > behind, follows);
+            prop_assert_eq!(second > prefix_end, follows);
         }
     }
 }

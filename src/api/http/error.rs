@@ -1,4 +1,4 @@
-//! What is no success: a status, and a sentence in Riak's words where it has some.
+//! Error responses. Where Riak has a message for the same error, the body starts with it, because clients match on it.
 
 use std::fmt;
 
@@ -11,83 +11,80 @@ use crate::core::access::Denied;
 use crate::core::request::{Failure, Kind};
 use crate::wire::tree::TreeFailure;
 
-/// An answer that is no success.
+/// An error status with a plain-text body.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refusal {
+pub struct HttpError {
     status: StatusCode,
     reason: String,
     headers: Vec<(HeaderName, String)>,
 }
 
-impl Refusal {
-    /// With a reason, one or more lines without the last end.
-    pub fn new(status: StatusCode, reason: impl Into<String>) -> Refusal {
-        Refusal { status, reason: reason.into(), headers: vec![] }
+impl HttpError {
+    /// `reason` has no trailing newline.
+    pub fn new(status: StatusCode, reason: impl Into<String>) -> HttpError {
+        HttpError { status, reason: reason.into(), headers: vec![] }
     }
 
-    /// What is asked makes no sense.
-    pub fn bad(reason: impl Into<String>) -> Refusal {
-        Refusal::new(StatusCode::BAD_REQUEST, reason)
+    pub fn bad_request(reason: impl Into<String>) -> HttpError {
+        HttpError::new(StatusCode::BAD_REQUEST, reason)
     }
 
-    /// The key, or the resource, is not there.
-    pub fn not_found() -> Refusal {
-        Refusal::new(StatusCode::NOT_FOUND, "not found")
+    pub fn not_found() -> HttpError {
+        HttpError::new(StatusCode::NOT_FOUND, "not found")
     }
 
-    /// The node does not serve yet, or no more.
-    pub fn not_ready(reason: &str) -> Refusal {
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the node does not serve: {reason}")).retry_after(1000)
+    /// The node is starting or stopping.
+    pub fn not_ready(reason: &str) -> HttpError {
+        HttpError::new(StatusCode::SERVICE_UNAVAILABLE, format!("the node is not ready: {reason}")).retry_after(1000)
     }
 
-    /// The node serves no more.
-    pub fn stopping() -> Refusal {
-        Refusal::not_ready("it is stopping")
+    pub fn stopping() -> HttpError {
+        HttpError::not_ready("it is stopping")
     }
 
-    /// Whether the same may succeed later.
+    /// Whether a retry may succeed.
     pub fn is_temporary(&self) -> bool {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 
-    /// Why.
     pub fn reason(&self) -> &str {
         &self.reason
     }
 
-    /// Says one thing more.
-    pub fn header(mut self, name: HeaderName, value: impl Into<String>) -> Refusal {
+    pub fn header(mut self, name: HeaderName, value: impl Into<String>) -> HttpError {
         self.headers.push((name, value.into()));
         self
     }
 
-    fn retry_after(self, ms: u32) -> Refusal {
+    fn retry_after(self, ms: u32) -> HttpError {
         self.header(RETRY_AFTER, ms.div_ceil(1000).max(1).to_string())
     }
 }
 
-impl From<Denied> for Refusal {
-    fn from(denied: Denied) -> Refusal {
+impl From<Denied> for HttpError {
+    fn from(denied: Denied) -> HttpError {
         match denied {
-            Denied::Plain => Refusal::bad(format!("{denied}: write https://")),
-            Denied::NotGranted { .. } => Refusal::new(StatusCode::FORBIDDEN, denied.told()),
-            _ => Refusal::new(StatusCode::UNAUTHORIZED, denied.told()).header(WWW_AUTHENTICATE, "Basic realm=\"KV\""),
+            Denied::Plain => HttpError::bad_request(format!("{denied}: use https://")),
+            Denied::NotGranted { .. } => HttpError::new(StatusCode::FORBIDDEN, denied.told()),
+            _ => HttpError::new(StatusCode::UNAUTHORIZED, denied.told()).header(WWW_AUTHENTICATE, "Basic realm=\"KV\""),
         }
     }
 }
 
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Refusal {
-        let unavailable = |riaks: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{riaks}\n{failure}"));
+impl From<Failure> for HttpError {
+    fn from(failure: Failure) -> HttpError {
+        let unavailable = |riak_message: String| {
+            HttpError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{riak_message}\n{failure}"))
+        };
         match &failure {
-            _ if failure.is_denied() => Refusal::new(StatusCode::FORBIDDEN, failure.to_string()),
-            Failure::Invalid(_) | Failure::BadContext(_) => Refusal::bad(failure.to_string()),
-            Failure::TooLarge { .. } => Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
+            _ if failure.is_denied() => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
+            Failure::Invalid(_) | Failure::BadContext(_) => HttpError::bad_request(failure.to_string()),
+            Failure::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
             Failure::TooMany { .. } | Failure::Siblings { .. } => {
-                Refusal::new(StatusCode::CONFLICT, failure.to_string())
+                HttpError::new(StatusCode::CONFLICT, failure.to_string())
             }
             Failure::QuorumNotMet { kind, needed, got, primaries_needed, primaries_got, .. } => {
-                // What counts as written here is durable: Riak's DW.
+                // W counts durable writes here, which Riak calls DW.
                 let (all, owners) = match kind {
                     Kind::Read => ("R", "PR"),
                     Kind::Write => ("DW", "PW"),
@@ -105,32 +102,31 @@ impl From<Failure> for Refusal {
             | Failure::Outdated { .. }
             | Failure::Moved { .. }
             | Failure::NotCovered { .. }
-            | Failure::ShuttingDown => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, failure.to_string()),
+            | Failure::ShuttingDown => HttpError::new(StatusCode::SERVICE_UNAVAILABLE, failure.to_string()),
         }
     }
 }
 
-impl From<TreeFailure> for Refusal {
-    /// Of the coordination service.
-    fn from(failure: TreeFailure) -> Refusal {
+impl From<TreeFailure> for HttpError {
+    fn from(failure: TreeFailure) -> HttpError {
         let status = match failure {
             TreeFailure::Invalid { .. } => StatusCode::BAD_REQUEST,
             TreeFailure::BadVersion { .. } | TreeFailure::NodeExists { .. } => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Refusal::new(status, failure.to_string())
+        HttpError::new(status, failure.to_string())
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for HttpError {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         write!(f, "{}: {}", self.status, self.reason)
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for HttpError {}
 
-impl ResponseError for Refusal {
+impl ResponseError for HttpError {
     fn status_code(&self) -> StatusCode {
         self.status
     }
@@ -150,7 +146,7 @@ mod tests {
     use super::*;
     use crate::core::id::NodeId;
 
-    fn not_met(kind: Kind, got: u8, primaries: (u8, u8)) -> Refusal {
+    fn not_met(kind: Kind, got: u8, primaries: (u8, u8)) -> HttpError {
         let (primaries_needed, primaries_got) = primaries;
         let missing = vec![NodeId(3)];
         let (needed, unleased, applied) = (2, vec![], false);
@@ -158,22 +154,22 @@ mod tests {
     }
 
     #[test]
-    fn a_shortfall_begins_with_riaks_sentence() {
-        for (refusal, sentence) in [
+    fn a_failed_quorum_starts_with_riaks_message() {
+        for (error, sentence) in [
             (not_met(Kind::Read, 1, (0, 0)), "R-value unsatisfied: 1/2"),
             (not_met(Kind::Read, 2, (2, 1)), "PR-value unsatisfied: 1/2"),
             (not_met(Kind::Write, 1, (0, 0)), "DW-value unsatisfied: 1/2"),
             (not_met(Kind::Write, 2, (2, 1)), "PW-value unsatisfied: 1/2"),
         ] {
-            assert_eq!(refusal.status, StatusCode::SERVICE_UNAVAILABLE);
-            assert_eq!(refusal.reason.lines().next(), Some(sentence));
-            assert!(refusal.reason.contains("node 3 missing"), "{refusal}");
+            assert_eq!(error.status, StatusCode::SERVICE_UNAVAILABLE);
+            assert_eq!(error.reason.lines().next(), Some(sentence));
+            assert!(error.reason.contains("node 3 missing"), "{error}");
         }
     }
 
     #[test]
-    fn an_overloaded_node_says_when_to_come_back() {
+    fn overload_sets_retry_after() {
         let overloaded = Failure::Overloaded { limit: "limits.calls_in_flight_max".into(), retry_after_ms: 50 };
-        assert_eq!(Refusal::from(overloaded).headers, [(RETRY_AFTER, "1".into())]);
+        assert_eq!(HttpError::from(overloaded).headers, [(RETRY_AFTER, "1".into())]);
     }
 }

@@ -1,0 +1,196 @@
+//! What all listeners share: the accept loop, TLS handshakes and access to the node.
+//!
+//! With TLS, connections are accepted and authenticated on a dedicated thread, so that a flood of handshakes cannot
+//! delay requests. Connections in their handshake are limited in number and time, and do not count towards
+//! `limits.connections_max`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::{Arbiter, ArbiterHandle};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::pending::{HANDSHAKES_MAX, PendingHandshakes};
+use crate::config::NodeConfig;
+use crate::node::NodeHandle;
+use crate::node::access::Guard;
+use crate::node::bootstrap::Reception;
+use crate::node::env::Env;
+use crate::node::stats::{Counter, Stats};
+use crate::wire::net::{Listener, Stream};
+use crate::wire::tls::Transport;
+
+/// The target that operators' log filters use for this module.
+const LOG: &str = "kv::api::door";
+/// Backoff after a failed accept, for example when file descriptors run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// What an unauthenticated client learns about a node that is not ready.
+pub(super) const SEE_LOG: &str = "see the node's log for the reason";
+
+/// The state that the native, HTTP and Redis listeners share.
+#[derive(Clone)]
+pub struct Frontend {
+    /// Admits other nodes.
+    pub reception: Arc<Reception>,
+    /// Authenticates clients.
+    pub guard: Arc<Guard>,
+    /// `None` until the node is ready, and after it has stopped.
+    pub node: watch::Receiver<Option<NodeHandle>>,
+    pub config: Arc<NodeConfig>,
+    pub transport: Transport,
+    pub stats: Arc<Stats>,
+    pub env: Env,
+    /// The handshake thread; `None` uses the current event loop. It stops with the other threads of `env`.
+    thread: Option<ArbiterHandle>,
+    pending: Arc<PendingHandshakes>,
+    /// Held by the connection whose handshake starts next.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Frontend {
+    pub fn new(
+        reception: Arc<Reception>,
+        node: watch::Receiver<Option<NodeHandle>>,
+        config: Arc<NodeConfig>,
+        stats: Arc<Stats>,
+        env: Env,
+    ) -> Frontend {
+        let (transport, guard) = (config.transport(), Guard::new(&config, stats.clone()));
+        let thread = (transport.has_tls() && env.has_threads()).then(|| env.keep(Arbiter::new()));
+        Frontend {
+            reception,
+            guard,
+            node,
+            config,
+            transport,
+            stats,
+            env,
+            thread,
+            pending: Arc::default(),
+            turn: Arc::default(),
+        }
+    }
+
+    /// Runs a task on the handshake thread.
+    pub fn spawn<T: Future<Output = ()> + 'static>(&self, task: impl FnOnce(Frontend) -> T + Send + 'static) {
+        let frontend = self.clone();
+        let spawn = move || drop(actix_rt::spawn(task(frontend)));
+        match &self.thread {
+            Some(thread) => _ = thread.spawn_fn(spawn),
+            None => spawn(),
+        }
+    }
+
+    /// Accepts connections until `stop` changes, and runs `receive` as the handshake of each.
+    pub fn open<T: Future<Output = ()> + 'static>(
+        &self,
+        name: &'static str,
+        listener: Listener,
+        mut stop: watch::Receiver<bool>,
+        mut receive: impl FnMut(Frontend, Stream, SocketAddr) -> T + Send + 'static,
+    ) {
+        let attach = listener.detach();
+        self.spawn(move |frontend| async move {
+            let listener = match attach() {
+                Ok(listener) => listener,
+                Err(error) => return log::error!(target: LOG, "cannot serve the {name} port: {error}"),
+            };
+            loop {
+                let accepted = tokio::select! {
+                    biased;
+                    _ = stop.changed() => return,
+                    accepted = listener.accept() => accepted,
+                };
+                match accepted {
+                    Ok((stream, from)) => {
+                        frontend.stats.count(Counter::Connections);
+                        frontend.take_turn().await;
+                        actix_rt::spawn(frontend.clone().begin(
+                            name,
+                            from,
+                            Box::pin(receive(frontend.clone(), stream, from)),
+                        ));
+                    }
+                    Err(error) => {
+                        log::error!(target: LOG, "cannot accept a connection on the {name} port: {error}");
+                        sleep(ACCEPT_BACKOFF).await;
+                    }
+                }
+            }
+        });
+    }
+
+    /// Waits until the running handshakes are idle. Under a flood, new connections then queue here and in the listen
+    /// backlog instead of evicting half-finished handshakes.
+    pub async fn take_turn(&self) {
+        if self.thread.is_some() {
+            let _turn = self.turn.lock().await;
+            tokio::task::yield_now().await;
+            // An arbiter on the same core then waits for one handshake, not for a whole time slice.
+            std::thread::yield_now();
+        }
+    }
+
+    /// Runs a handshake, unless newer ones evict it.
+    pub async fn begin(self, name: &'static str, from: SocketAddr, handshake: impl Future<Output = ()>) {
+        let (number, evicted) = self.pending.enter();
+        tokio::select! {
+            biased;
+            () = handshake => self.pending.leave(number),
+            _ = evicted => {
+                let reason = format!("handshake evicted by {HANDSHAKES_MAX} newer pending handshakes");
+                self.lost(name, from, &io::Error::other(reason));
+            }
+        }
+    }
+
+    /// Counts and logs a failed handshake.
+    pub fn lost(&self, name: &str, from: SocketAddr, error: &io::Error) {
+        self.stats.count(Counter::ConnectionErrors);
+        match self.transport.has_tls() {
+            true => self.guard.turned_away(name, from, error),
+            false => log::info!(target: LOG, "connection from {from} closed: {error}"),
+        }
+    }
+
+    /// Periodically checks the certificate file and flushes the audit log's summaries, also when no client connects.
+    pub async fn tend(self, mut stop: watch::Receiver<bool>) {
+        let Some(tls) = &self.config.tls else { return };
+        let mut reported = Ok(());
+        loop {
+            let checked = tls.check_node(self.reception.name().as_deref().map(String::as_str));
+            if let Some(bad) = checked.as_ref().err().filter(|_| checked != reported) {
+                log::error!(
+                    target: LOG,
+                    "{}: this node's certificate is not valid for this cluster: {bad}; issue a new one with `kv-cli certs --renew`",
+                    tls.path().display()
+                );
+            }
+            reported = checked;
+            self.guard.sum_up();
+            if timeout(CHECK_INTERVAL, stop.changed()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// The handshake timeout.
+    pub fn patience(&self) -> Duration {
+        Duration::from_millis(self.config.limits.handshake_timeout_ms)
+    }
+
+    /// Performs the TLS handshake, if the client starts one.
+    ///
+    /// # Errors
+    /// If the connection breaks, the handshake times out or the client's certificate is invalid.
+    pub async fn secure(&self, stream: Stream) -> io::Result<Stream> {
+        timeout(self.patience(), self.transport.accept(stream)).await.unwrap_or_else(|_| {
+            let reason = format!("no handshake in {} ms", self.patience().as_millis());
+            Err(io::Error::new(io::ErrorKind::TimedOut, reason))
+        })
+    }
+}

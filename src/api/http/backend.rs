@@ -1,0 +1,155 @@
+//! An HTTP worker's access to the node.
+
+use std::cell::RefCell;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
+use actix_web::web;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+use tokio::time::{sleep, timeout};
+
+use super::error::HttpError;
+use crate::api::frontend::{Frontend, SEE_LOG};
+use crate::core::id::Epoch;
+use crate::core::request::{Answer, Failure, Operation, Options, Request};
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
+use crate::node::admission::{Admission, Permit, overloaded};
+use crate::node::coordinator::messages::{Answers, Call};
+use crate::node::env::{Moment, now};
+use crate::wire::list::{ListPage, ListRequest};
+
+/// One per worker thread. Batches the worker's requests for a Coordinator.
+pub struct Backend {
+    frontend: Frontend,
+    /// Enforces `limits.connections_max` on authenticated connections. `None` if the listener enforces it.
+    permits: Option<Arc<Admission>>,
+    /// Selects the Coordinator.
+    worker: usize,
+    /// Requests collected in the current turn of the event loop.
+    batch: RefCell<Vec<Call>>,
+}
+
+/// Delivers the Coordinator's answer to the handler.
+struct ReplySender(Mutex<Option<oneshot::Sender<Result<Answer, Failure>>>>);
+
+impl Answers for ReplySender {
+    fn answer(&self, _: u64, _: Epoch, result: Result<Answer, Failure>) {
+        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            // The client may have disconnected.
+            let _ = sender.send(result);
+        }
+    }
+}
+
+/// Sends the batch on drop, so that it also goes out if its first request is cancelled.
+struct FlushOnDrop<'d>(&'d Backend);
+
+impl Drop for FlushOnDrop<'_> {
+    fn drop(&mut self) {
+        let calls = self.0.batch.take();
+        // If the node has stopped, dropping the calls fails their handlers.
+        let _ = self.0.with_node(|node| node.hand_over(self.0.worker % node.coordinators.len(), calls));
+    }
+}
+
+impl Backend {
+    pub fn new(frontend: Frontend, permits: Option<Arc<Admission>>, worker: usize) -> Backend {
+        Backend { frontend, permits, worker, batch: RefCell::default() }
+    }
+
+    /// Whether authentication is required.
+    pub fn is_locked(&self) -> bool {
+        self.frontend.config.is_locked()
+    }
+
+    /// Counts a connection towards `limits.connections_max`, unless it already has a permit.
+    pub fn admit_connection(&self, permit: &mut Option<Permit>) -> Result<(), HttpError> {
+        if let (Some(permits), None) = (&self.permits, &permit) {
+            *permit = Some(permits.admit().ok_or_else(|| overloaded("limits.connections_max"))?);
+        }
+        Ok(())
+    }
+
+    /// Calls `f` with the node, or fails with 503 if the node is not ready.
+    pub fn with_node<T>(&self, f: impl FnOnce(&NodeHandle) -> T) -> Result<T, HttpError> {
+        let reason = || if self.is_locked() { SEE_LOG.into() } else { self.frontend.reception.waits_for() };
+        self.frontend.node.borrow().as_ref().map(f).ok_or_else(|| HttpError::not_ready(&reason()))
+    }
+
+    pub async fn execute(&self, caller: &Caller, operation: Operation, options: Options) -> Result<Answer, HttpError> {
+        let is_write = operation.is_write();
+        let (sender, answered) = oneshot::channel();
+        let sender = Arc::new(ReplySender(Mutex::new(Some(sender))));
+        let call = self.with_node(|node| node.admit(caller, 0, Request { operation, options }, sender))??;
+        let is_first = {
+            let mut batch = self.batch.borrow_mut();
+            batch.push(call);
+            batch.len() == 1
+        };
+        if is_first {
+            // Let the other requests that are ready join the batch.
+            let _flush = FlushOnDrop(self);
+            yield_now().await;
+        }
+        let dropped = || match is_write {
+            true => Failure::OutcomeUnknown("the node stopped before it answered".into()),
+            false => Failure::ShuttingDown,
+        };
+        Ok(answered.await.unwrap_or_else(|_| Err(dropped()))?)
+    }
+
+    /// Reads a request body of at most `limits.value_bytes_max`.
+    pub async fn read_body(&self, headers: &HeaderMap, body: web::Payload) -> Result<Bytes, HttpError> {
+        let (limit, time_limit) = self.with_node(|node| {
+            let limits = &node.config.node.limits;
+            (limits.object.value_bytes_max, Duration::from_millis(limits.idle_timeout_ms))
+        })?;
+        let too_large = || {
+            let reason = format!("the body is too large: the limit is {limit} bytes (limits.value_bytes_max)");
+            HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
+        };
+        let announced = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        if announced.is_some_and(|length| length > u64::from(limit)) {
+            return Err(too_large());
+        }
+        match timeout(time_limit, body.to_bytes_limited(limit as usize)).await {
+            Ok(Ok(read)) => {
+                read.map_err(|error| HttpError::bad_request(format!("cannot read the request body: {error}")))
+            }
+            Ok(Err(_)) => Err(too_large()),
+            Err(_) => Err(HttpError::new(
+                StatusCode::REQUEST_TIMEOUT,
+                "timed out reading the request body; nothing was written",
+            )),
+        }
+    }
+
+    /// Fetches one page of a listing, retrying while the node is overloaded. An empty bucket name lists all buckets.
+    pub async fn list(
+        &self,
+        caller: &Caller,
+        request: &ListRequest,
+        until: Option<Moment>,
+    ) -> Result<ListPage, HttpError> {
+        let time_limit = self.with_node(|node| node.config.node.timing.request_timeout())?;
+        let deadline = until.map_or(now() + time_limit, |until| until.min(now() + time_limit));
+        loop {
+            let node = self.with_node(NodeHandle::clone)?;
+            let page = match request.bucket.is_empty() {
+                true => node.survey(caller, request.clone(), deadline).await,
+                false => node.list(caller, request.clone(), false, deadline).await,
+            };
+            match page {
+                Err(Failure::Overloaded { retry_after_ms, .. }) if now() < deadline => {
+                    sleep(Duration::from_millis(retry_after_ms.into())).await;
+                }
+                page => return Ok(page?),
+            }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Gathers the inputs of one scrape.
+
+use std::sync::Arc;
+
+use crate::api::http::backend::Backend;
+use crate::api::http::error::HttpError;
+use crate::core::id::NodeId;
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
+use crate::node::stats::Stats;
+use crate::wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
+
+/// The node's state at the time of one scrape.
+#[derive(Debug)]
+pub struct Snapshot {
+    pub stats: Arc<Stats>,
+    /// How far each node's clock is ahead, in milliseconds.
+    pub clocks: Vec<(NodeId, i64)>,
+    pub in_flight: u32,
+    /// `None` without TLS.
+    pub certificate_left_s: Option<i64>,
+    pub status: StatusReport,
+    pub cluster: ClusterReport,
+    pub hints: HintsReport,
+}
+
+impl Snapshot {
+    /// Fails if the node is not ready or the caller lacks the `watch` permission.
+    pub async fn gather(backend: &Backend, caller: &Caller) -> Result<Snapshot, HttpError> {
+        let node = backend.with_node(NodeHandle::clone)?;
+        let (stats, in_flight) = (node.stats.clone(), node.admission.taken());
+        let clocks = node.env.clocks().ahead_ms(node.config.node.id);
+        let certificate_left_s = node.config.node.tls.as_ref().and_then(|tls| tls.left_s());
+        let show = |what| node.show(caller, what);
+        match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
+            (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
+                Ok(Snapshot { stats, clocks, in_flight, certificate_left_s, status, cluster: *cluster, hints: *hints })
+            }
+            _ => Err(HttpError::stopping()),
+        }
+    }
+}
