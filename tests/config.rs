@@ -53,13 +53,13 @@ fn check_prints_ok_and_a_summary() {
     assert_eq!((code, err.as_str()), (0, ""));
     assert_eq!(
         out,
-        "ok\nNode 2 of cluster 'kv' listens on 127.0.0.1:8001 and keeps its data in config/../data/node2 (fjall, sync always). \
-         Redis clients are served on 127.0.0.1:6381. The cluster has 3 nodes; each of its 256 partitions is on 3 nodes. It is coordinated by nodes 1, 2, 3, any 1 of which \
-         may be lost; this node helps to create the cluster if none exists. A node that is down for 30m is removed \
-         automatically. \
-         By default n=3 r=2 w=2 pr=0 pw=0: a write is acknowledged when 2 of 3 replicas have stored it, and a read \
-         when 2 have answered; there are no spare nodes to act as fallbacks; a read sees every write acknowledged \
-         before it (r + w > n); concurrent writes with a causal context are kept as siblings.\n"
+        "ok\nNode 2 of cluster 'kv' listens on 127.0.0.1:8001 and keeps its data in config/../data/node2 (fjall, \
+         sync always). Redis clients are served on 127.0.0.1:6381. The cluster has 3 nodes; each of its 256 \
+         partitions is on 3 nodes. It is coordinated by nodes 1, 2, 3, any 1 of which may be lost; this node helps to \
+         create the cluster if none exists. A node that is down for 30m is removed automatically. By default n=3 r=2 \
+         w=2 pr=0 pw=0: a write is acknowledged when 2 of 3 replicas have stored it, and a read when 2 have answered; \
+         there are no spare nodes to act as fallbacks; a read sees every write acknowledged before it (r + w > n); \
+         concurrent writes with a causal context are kept as siblings.\n"
     );
 }
 

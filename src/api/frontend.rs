@@ -166,7 +166,7 @@ impl Frontend {
             if let Some(bad) = checked.as_ref().err().filter(|_| checked != reported) {
                 log::error!(
                     target: LOG,
-                    "{}: this node's certificate is not valid for this cluster: {bad}; issue a new one with `kv-cli certs --renew`",
+                    "{}: invalid node certificate: {bad}; issue a new one with `kv-cli certs --renew`",
                     tls.path().display()
                 );
             }

@@ -26,7 +26,7 @@ pub enum RecoveryError {
     #[error("this cluster uses an external ZooKeeper; recover ZooKeeper instead")]
     External,
     /// The node has no Raft state on disk.
-    #[error("{} holds no copy of the coordination service: run this on a node that has been a cluster member", .0.display())]
+    #[error("{} holds no copy of the coordination service: run this on a cluster member", .0.display())]
     Nothing(PathBuf),
     /// The data directory is unusable, or a running node has locked it.
     #[error(transparent)]

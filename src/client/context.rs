@@ -66,8 +66,8 @@ mod tests {
         #[test]
         fn text_round_trips(bytes in proptest::collection::vec(any::<u8>(), 1..50)) {
             let context = Context::from_bytes(bytes);
+            prop_assert_eq!(context.to_string().to_uppercase().parse(), Ok(context.clone()));
             prop_assert_eq!(context.to_string().parse(), Ok(context));
-            prop_assert_eq!(context.to_string().to_uppercase().parse::<Context>(), context.to_string().parse());
         }
     }
 

@@ -92,8 +92,7 @@ pub enum Complaint {
     AdvertiseDiffers { advertise: String, id: NodeId, listed: String },
     #[error(
         "{0} can be reached from other machines; set tls = \"tls.pem\" (create it with kv-cli certs), listen on \
-         127.0.0.1, \
-         or set insecure = true (--insecure) on a network you trust"
+         127.0.0.1, or set insecure = true (--insecure) on a network you trust"
     )]
     BeyondLoopback(String),
     #[error("{file} cannot be used: {bad}")]

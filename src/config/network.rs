@@ -117,8 +117,7 @@ mod tests {
         let number = taken.local_addr().unwrap().port();
         let message = format!(
             "the port is in use, possibly by another instance of this node; `ss -ltnp sport = :{number}` shows the \
-             process. Stop it, or change \
-             http.listen (--http)"
+             process. Stop it, or change http.listen (--http)"
         );
         assert_eq!(error.to_string(), format!("http.listen = \"{listen}\": {message}"));
     }

@@ -81,7 +81,7 @@ impl Config {
         let (voters, nodes) = (self.cluster.voters(), self.cluster.nodes.len());
         if let ([voter], true, CoordinationKind::Embedded) = (&voters[..], nodes > 1, self.cluster.coordination.kind) {
             warnings.push(format!(
-                "SINGLE VOTER: while node {voter} is down strict requests and membership changes fail; losing its \
+                "SINGLE VOTER: while node {voter} is down, strict requests and membership changes fail; losing its \
                  disk requires a forced recovery (coordination.voters)"
             ));
         }

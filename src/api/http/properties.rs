@@ -3,8 +3,8 @@
 //! Properties that KV implements map to the bucket's own, as shown by `kv-cli bucket`. The others, such as hooks and
 //! vector clock limits, are stored in the coordination service and returned unchanged, but have no effect.
 //!
-//! `allow_mult = false` sets `conflict = "lww"`. `allow_mult = true` sets `conflict = "siblings"` and also `blind_write
-//! = "sibling"`, because in Riak a write without a context creates a sibling.
+//! `allow_mult = false` sets `conflict = "lww"`. `allow_mult = true` sets `conflict = "siblings"` and also
+//! `blind_write = "sibling"`, because in Riak a write without a context creates a sibling.
 
 use std::time::Duration;
 

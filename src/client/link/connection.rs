@@ -318,8 +318,7 @@ mod tests {
 
     #[test]
     fn socket_and_frame_errors_are_not_tls_failures() {
-        let rejected = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-        assert!(is_from_tls(&io::Error::new(io::ErrorKind::InvalidData, rejected)));
+        assert!(is_from_tls(&io::Error::new(io::ErrorKind::InvalidData, "unknown issuer")));
         assert!(!is_from_tls(&io::ErrorKind::ConnectionRefused.into()));
         assert!(!is_from_tls(&FrameError::Truncated.into()));
 

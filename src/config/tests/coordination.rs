@@ -111,7 +111,7 @@ fn zookeeper_needs_servers_and_a_path() {
             )
         );
     }
-    // The default follows from the name, and may not be one.
+    // The default root comes from the cluster name, which need not be a valid path.
     let named = CLUSTER.replace("\"t\"", "\"a/\"");
     let refused = load(NODE, &format!("{named}[coordination]\nkind = \"zookeeper\"\nservers = \"a:1\"\n"));
     assert!(one(refused).starts_with("c.toml:11: coordination.root: '/a/' is not a valid path; "));
@@ -174,7 +174,7 @@ fn auto_remove_after_is_a_duration_or_never() {
 #[test]
 fn a_single_voter_among_several_nodes_causes_a_warning() {
     let warnings = with("voters = [2]").unwrap().warnings();
-    assert!(warnings.len() == 1 && warnings[0].starts_with("SINGLE VOTER: while node 2 is down "), "{warnings:?}");
+    assert!(warnings.len() == 1 && warnings[0].starts_with("SINGLE VOTER: while node 2 is down, "), "{warnings:?}");
     assert!(with("kind = \"zookeeper\"\nservers = \"a:1\"").unwrap().warnings().is_empty());
     assert!(Config::dev(Path::new("d"), &Overrides::default()).unwrap().warnings().is_empty());
 }
