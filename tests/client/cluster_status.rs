@@ -67,12 +67,12 @@ async fn a_healthy_cluster_is_told_in_few_words() {
     let status = cli(&cluster, &["cluster", "status"]).await;
     assert_eq!(code(&status), 0, "{status:?}");
     let lines: Vec<_> = stdout(&status).lines().collect();
-    assert_eq!(lines[0], "cluster shop, ring epoch 0.5, 64 partitions, replication 3, as node 1 sees it");
+    assert_eq!(lines[0], "cluster shop, ring epoch 0.5, 64 partitions, replication 3, as seen by node 1");
     assert_eq!(lines[1], "coordination: leader node 2, term 4, voters -, revision 320");
-    assert_eq!(lines[2], "node 1: session 0x1 of 10.0 s, connected; lease held for 8.2 s more");
+    assert_eq!(lines[2], "node 1: session 0x1 (timeout 10.0 s), connected; lease expires in 8.2 s");
     let words: Vec<_> = lines[5].split_whitespace().collect();
-    assert_eq!(words, ["1", "host1:8000", "owner", "-", "1", "64", "up", "0x1", "300.0", "ms", "ago", "ab000001"]);
-    assert_eq!(lines.last(), Some(&"Every partition has all its 3 owners."));
+    assert_eq!(words, ["1", "host1:8000", "primary", "-", "1", "64", "up", "0x1", "300.0", "ms", "ago", "ab000001"]);
+    assert_eq!(lines.last(), Some(&"Every partition has all 3 of its primaries."));
 }
 
 #[tokio::test]
@@ -94,11 +94,11 @@ async fn troubles_are_told_with_what_will_happen_and_what_to_type() {
     let status = cli(&cluster, &["cluster", "status", "--servers", &servers]).await;
     let text = stdout(&status);
     for expected in [
-        "Under-replicated: 64 of 64 partitions lack an owner: 64 for node 3.".to_string(),
+        "Under-replicated: 64 of 64 partitions lack a primary: 64 for node 3.".to_string(),
         "* Node 3 cannot be reached (connection refused)".into(),
-        "The session ends in 4.0 s".into(),
+        "The session expires in 4.0 s".into(),
         format!("      kv-cli --servers {servers} status\n"),
-        "called with start 3, but 7 was seen".into(),
+        "its start counter is 3, but the cluster has seen 7".into(),
         format!("coord delete /kv/alarms/{:032x} --force", 0xff),
     ] {
         assert!(text.contains(&expected), "{expected}\n{text}");
@@ -181,11 +181,11 @@ async fn a_change_and_who_waits_for_it_are_told() {
     let status = cli(&cluster, &["cluster", "status"]).await;
     let text = stdout(&status);
     for expected in [
-        "change 3 (node 4 joins): 12 of 16 partitions done, 4 pending; `kv-cli cluster watch`\n",
+        "rebalance 3 (node 4 joins): 12 of 16 partitions done, 4 pending; `kv-cli cluster watch`\n",
         "2     host2:8000  leaving",
-        "5     host5:8000  guest",
-        "It is not removed by itself: change 3 is under way.",
-        "* Node 5 owns nothing",
+        "5     host5:8000  fallback",
+        &format!("It is not removed automatically: {}.", Hold::ChangeRuns { number: 3 }),
+        "* Node 5 has no partitions",
         "      kv-cli cluster join 5\n",
     ] {
         assert!(text.contains(expected), "{expected}\n{text}");

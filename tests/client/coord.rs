@@ -68,7 +68,7 @@ async fn refusals_have_exit_codes_and_say_what_to_do() {
         (&["delete", "/a"], 2, "/a has children", "ls -R"),
         (&["ls", "/x"], 1, "no such node: /x", "--sync"),
         (&["get", "a"], 2, "'a' does not begin with '/'", ""),
-        (&["set", "/kv/ring", "x"], 2, "belongs to the nodes", "--force"),
+        (&["set", "/kv/ring", "x"], 2, "is cluster metadata", "--force"),
     ];
     for (arguments, expected, told, advice) in refusals {
         let output = cli(&cluster, &[&["coord"], arguments].concat()).await;
@@ -144,9 +144,9 @@ async fn status_shows_leader_voters_and_sessions() {
     assert_eq!(code(&status), 0);
     let text = stdout(&status);
     for expected in [
-        "leader    node 2, in term 4 of generation 0, heard 120.0 ms ago",
+        "leader    node 2, in term 4 of generation 0, last heartbeat 120.0 ms ago",
         "331 of 333 applied",
-        "host3:8000  learns",
+        "host3:8000  learner",
         "voters are changing",
     ] {
         assert!(text.contains(expected), "{text}");

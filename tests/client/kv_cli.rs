@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use kv::client::{BlindWrite, Client, Failure, QuorumSize};
 use kv::core::bucket::Bucket;
+use kv::core::id::NodeId;
 use kv::core::request::{Kind, Operation};
 use serde_json::{Value, json};
 
@@ -128,7 +129,7 @@ async fn a_plain_write_replaces_siblings_and_says_so() {
         cli(&cluster, &["write", "k", value, "--blind"]).await;
     }
     let written = cli(&cluster, &["write", "k", "three"]).await;
-    assert_eq!(stderr(&written), "note: 2 siblings were there and are replaced\n");
+    assert_eq!(stderr(&written), "note: replacing 2 siblings\n");
     assert_eq!(stdout(&cli(&cluster, &["read", "k"]).await), "three\n");
     let puts = cluster.nodes[0].requests().into_iter().filter_map(|request| match request.operation {
         Operation::Put { context, blind, .. } => Some((context.map(|c| c.to_vec()), blind)),
@@ -139,7 +140,7 @@ async fn a_plain_write_replaces_siblings_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_write_whose_read_fails_is_blind_and_says_so() {
+async fn a_write_whose_read_fails_has_no_context_and_says_so() {
     let cluster = FakeCluster::start(1, 1).await;
     cluster.nodes[0].react(|request| match request.operation.is_write() {
         true => Reaction::Usual,
@@ -148,7 +149,7 @@ async fn a_write_whose_read_fails_is_blind_and_says_so() {
     let written = cli(&cluster, &["write", "k", "v"]).await;
     assert_eq!(code(&written), 0);
     assert!(stderr(&written).starts_with("note: the read before the write failed ("), "{written:?}");
-    assert!(stderr(&written).ends_with("; writing blind\n"), "{written:?}");
+    assert!(stderr(&written).ends_with("; writing without a causal context\n"), "{written:?}");
 }
 
 #[tokio::test]
@@ -198,6 +199,82 @@ async fn failures_have_their_exit_codes_and_say_what_to_do() {
     }
     cluster.nodes[0].react(|_| Reaction::Close);
     assert_eq!(code(&cli(&cluster, &["write", "k", "v", "--blind"]).await), 4);
+}
+
+#[tokio::test]
+async fn sibling_and_blind_are_the_same_option() {
+    let cluster = FakeCluster::start(1, 1).await;
+    for (value, option) in [("one", "--sibling"), ("two", "--blind"), ("three", "--sibling")] {
+        assert_eq!(code(&cli(&cluster, &["write", "k", value, option]).await), 0);
+    }
+    assert_eq!(stdout(&cli(&cluster, &["read", "k"]).await), "three\ntwo\none\n");
+    assert_eq!(code(&cli(&cluster, &["write", "k", "v", "--sibling", "--context", "01"]).await), 2);
+    assert!(stdout(&cli(&cluster, &["write", "--help"]).await).contains("      --sibling"));
+}
+
+/// Runs `command` against `nodes` nodes that fail every quorum, and returns the advice that follows the error.
+async fn quorum_advice(nodes: u32, command: &str, missing: &[u32], unleased: &[u32]) -> String {
+    let bucket = Bucket { sloppy: false, w: QuorumSize::All, ..Bucket::default() };
+    let cluster = FakeCluster::start_with(nodes, 3, vec![("exact".into(), bucket)]).await;
+    let failure = Failure::QuorumNotMet {
+        kind: if command.starts_with("read") { Kind::Read } else { Kind::Write },
+        needed: 3,
+        got: 0,
+        primaries_needed: 0,
+        primaries_got: 0,
+        missing: missing.iter().copied().map(NodeId).collect(),
+        unleased: unleased.iter().copied().map(NodeId).collect(),
+        applied: false,
+    };
+    for node in &cluster.nodes {
+        let failure = failure.clone();
+        node.react(move |_| Reaction::Answer(Err(failure.clone())));
+    }
+    let output = cli(&cluster, &Vec::from_iter(command.split(' '))).await;
+    assert_eq!(code(&output), 3, "{output:?}");
+    let lines = stderr(&output).lines().skip_while(|line| !line.starts_with("error: ")).skip(1);
+    Vec::from_iter(lines).join("\n")
+}
+
+#[tokio::test]
+async fn quorum_advice_names_the_nodes_and_a_quorum_that_can_be_met() {
+    assert_eq!(
+        quorum_advice(3, "write k v", &[2, 3], &[]).await,
+        "Down or unavailable: nodes 2, 3. See `kv-cli status`.\n\
+         Retry when the nodes have recovered, or accept a weaker guarantee with --w 1."
+    );
+    let cases: [(&str, &[u32], &[u32], &str); 8] = [
+        ("read k all", &[3], &[], " with --r 2."),
+        ("delete k 3", &[3], &[], " with --w 2."),
+        ("write k v --pw 3", &[3], &[], " with --pw 2."),
+        ("write k v --w 3 --pw 3", &[3], &[], " with --w 2 and --pw 2."),
+        ("write k v --n 2", &[2], &[], " with --w 1."),
+        ("write k v --strict", &[3], &[2], " with --w 1."),
+        ("write k v --strict", &[], &[1, 2, 3], " with no --strict."),
+        ("read k", &[1, 2, 3], &[], "have recovered."),
+    ];
+    for (command, missing, unleased, ending) in cases {
+        let advice = quorum_advice(3, command, missing, unleased).await;
+        assert!(advice.ends_with(ending), "{command}: {advice}");
+        assert_eq!(advice.contains("Without a lease: node"), !unleased.is_empty(), "{command}: {advice}");
+    }
+}
+
+#[tokio::test]
+async fn sloppy_is_suggested_only_if_it_is_off_and_can_help() {
+    for (nodes, command, is_suggested) in [
+        (4, "write k v 3", false),
+        (4, "write k v --bucket exact --sloppy", false),
+        (4, "write k v --bucket exact", true),
+        (4, "write k v 3 --no-sloppy", true),
+        (4, "write k v 3 --no-sloppy --pw 3", false),
+        (4, "write k v 3 --strict", false),
+        (3, "write k v 3 --no-sloppy", false),
+    ] {
+        let advice = quorum_advice(nodes, command, &[3], &[]).await;
+        assert_eq!(advice.contains("with --sloppy"), is_suggested, "{nodes} nodes, {command}: {advice}");
+        assert!(advice.contains("node 3.") && advice.contains("--w 2"), "{command}: {advice}");
+    }
 }
 
 #[tokio::test]
@@ -293,7 +370,7 @@ async fn locate_shows_owners_fallbacks_and_hints() {
     let lines: Vec<_> = stdout(&located).lines().collect();
     assert!(lines[0].starts_with("default/foo: token 824a1000e2665c04, partition "), "{lines:?}");
     let words = |line: &str| line.split_whitespace().map(str::to_string).collect::<Vec<_>>();
-    assert_eq!(words(lines[3])[1..], ["owner", "3", "B", "s1:7", "-"]);
+    assert_eq!(words(lines[3])[1..], ["primary", "3", "B", "s1:7", "-"]);
     assert_eq!(words(lines[5])[1..], ["fallback", "?", "unreachable", "?", "1"]);
     let located = document(&cli(&cluster, &["locate", "foo", "--json"]).await);
     assert_eq!(located["replicas"].as_array().unwrap().len(), 3);

@@ -105,7 +105,7 @@ async fn many_are_deleted_by_prefix_or_by_list() {
     for (answer, told) in [(&b""[..], "add --yes"), (b"n\n", "nothing was deleted")] {
         let refused = cli_with_input(&cluster, &by_prefix, answer).await;
         assert!(code(&refused) == 2 && stderr(&refused).contains(told), "{refused:?}");
-        assert!(stderr(&refused).contains("Delete 41 keys of bucket default that begin with 'user '?"), "{refused:?}");
+        assert!(stderr(&refused).contains("Delete 41 keys with prefix 'user ' from bucket default?"), "{refused:?}");
     }
     assert_eq!(stdout(&cli(&cluster, &["keys", "--count"]).await), "42\n");
     let deleted = cli_with_input(&cluster, &by_prefix, b"y\n").await;
@@ -122,7 +122,7 @@ async fn many_are_deleted_by_prefix_or_by_list() {
     let deleted = cli_with_input(&cluster, &["delete", "-"], listed.leak()).await;
     assert_eq!((code(&deleted), stdout(&deleted)), (0, "deleted 41 keys\n"));
     let deleted = cli_with_input(&cluster, &["delete", "-"], b"\"stay\"\n\"gone\"\n").await;
-    assert_eq!(stdout(&deleted), "deleted 1 keys; 1 were not there\n");
+    assert_eq!(stdout(&deleted), "deleted 1 keys; 1 were not found\n");
 
     // A variable that is not set is no wish to delete everything.
     let everything = cli(&cluster, &["delete", "--prefix", "", "--yes"]).await;

@@ -1,45 +1,44 @@
-//! `kv-cli anti-entropy status`.
+//! `kv-cli anti-entropy status`: progress of background replica synchronization on each node.
 
 use clap::{Args, Subcommand};
 use kv::wire::report::{AntiEntropyReport, Inspect, Inspection};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
-use crate::status::{ask_all, trouble};
+use crate::status::{ask_all, failure_reason};
 use crate::table::{Table, bytes, uptime};
 
 const AFTER_HELP: &str = "\
-PAIRS are the comparisons that a node leads, each with one other owner of a partition, and how many of them were made within the last \
-round. Counts are since the node's start. TREES are the Merkle trees that it keeps, and those that it is making. What needs sync \
-counts in no pr and pw until it was compared with all other owners.
+A pair is one partition and one other primary that the node compares it with. PAIRS shows how many of the node's pairs \
+were compared in the last round, and the total. TREES is the number of Merkle trees it maintains, plus those being \
+built. Counters start at zero when the node starts. A partition that NEEDS REPAIR does not count towards PR or PW \
+until it has been compared with all other primaries.
 
 Examples:
   kv-cli anti-entropy status
   kv-cli anti-entropy status --json";
 
-/// Looks at how owners are kept equal.
 #[derive(Subcommand, Debug)]
 pub enum AntiEntropy {
     Status(Status),
 }
 
-/// Show what every node compares with others, and what it waits for
+/// Show each node's anti-entropy progress and what it is waiting for
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Status {}
 
 impl AntiEntropy {
-    /// Asks all members.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let AntiEntropy::Status(Status {}) = self;
-        let client = at.connect(None).await?;
+        let client = connection.connect(None).await?;
         let mut reports: Vec<AntiEntropyReport> = vec![];
-        for (member, told) in ask_all(&client, Inspect::AntiEntropy).await? {
-            match told {
+        for (member, response) in ask_all(&client, Inspect::AntiEntropy).await? {
+            match response {
                 Ok(Inspection::AntiEntropy(report)) => reports.push(*report),
-                other => note(format_args!("note: node {} is missing: {}", member.node, trouble(&other))),
+                other => note(format_args!("note: node {} did not respond: {}", member.node, failure_reason(&other))),
             }
         }
         if output.is_json() {
@@ -58,7 +57,7 @@ impl AntiEntropy {
 
 fn table(reports: &[AntiEntropyReport]) -> Table {
     let headings =
-        ["NODE", "PAIRS", "LAST", "NEXT", "COMPARED", "IN", "OUT", "MOVED", "TREES", "NEEDS SYNC", "WAITS FOR"];
+        ["NODE", "PAIRS", "LAST", "NEXT", "COMPARED", "IN", "OUT", "MOVED", "TREES", "NEEDS REPAIR", "WAITING FOR"];
     let mut table = Table::new(headings);
     let time = |ms: Option<u64>| ms.map_or("-".into(), |ms| uptime(ms / 1000));
     for report in reports {
@@ -80,22 +79,25 @@ fn table(reports: &[AntiEntropyReport]) -> Table {
     table
 }
 
-/// What is urgent, under way and marked on a node.
+/// Lists a node's urgent pairs, running sessions, partitions that need repair and corrupt records.
 fn details(report: &AntiEntropyReport) -> Vec<String> {
     let node = report.node;
-    let urgent = report.urgent.iter().map(|(cause, pairs)| format!("node {node}: {pairs} pairs at once, {cause}"));
+    let urgent = report.urgent.iter().map(|(cause, pairs)| format!("node {node}: {pairs} urgent pairs ({cause})"));
     let under_way = report.under_way.iter().map(|shown| {
-        let waits = shown.waiting.as_ref().map_or(String::new(), |reason| format!(", waits: {reason}"));
-        format!("node {node}: compares partition {} with node {} ({}){waits}", shown.partition, shown.with, shown.cause)
+        let waits = shown.waiting.as_ref().map_or(String::new(), |reason| format!(", waiting: {reason}"));
+        format!(
+            "node {node}: comparing partition {} with node {} ({}){waits}",
+            shown.partition, shown.with, shown.cause
+        )
     });
     let marked = report.needs_sync.iter().map(|mark| {
         let others: Vec<String> = mark.waits_for.iter().map(|other| format!("node {other}")).collect();
-        let others = if others.is_empty() { "nobody".into() } else { others.join(", ") };
-        format!("node {node}: partition {} needs sync ({}), to be compared with {others}", mark.partition, mark.why)
+        let others = if others.is_empty() { "no other node".into() } else { others.join(", ") };
+        format!("node {node}: partition {} needs repair ({}), to be compared with {others}", mark.partition, mark.why)
     });
     let damage = (report.damaged > report.mended).then(|| {
         let (damaged, mended) = (report.damaged, report.mended);
-        format!("node {node}: {damaged} records were found to be damaged, {mended} of them were replaced by what others hold")
+        format!("node {node}: {damaged} corrupt records found, {mended} repaired from other replicas")
     });
     urgent.chain(under_way).chain(marked).chain(damage).collect()
 }
@@ -107,7 +109,7 @@ mod tests {
     use kv::wire::report::UnsyncedReport;
 
     #[test]
-    fn what_needs_sync_says_why_and_what_for() {
+    fn a_partition_that_needs_repair_shows_the_cause_and_its_peers() {
         let mark =
             UnsyncedReport { partition: Partition(7), why: "damage".into(), waits_for: vec![NodeId(2), NodeId(3)] };
         let report = AntiEntropyReport {
@@ -126,8 +128,8 @@ mod tests {
         assert_eq!(
             details(&report),
             [
-                "node 1: partition 7 needs sync (damage), to be compared with node 2, node 3",
-                "node 1: 1 records were found to be damaged, 0 of them were replaced by what others hold",
+                "node 1: partition 7 needs repair (damage), to be compared with node 2, node 3",
+                "node 1: 1 corrupt records found, 0 repaired from other replicas",
             ]
         );
     }

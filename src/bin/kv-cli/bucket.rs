@@ -1,7 +1,7 @@
-//! `kv-cli bucket`.
+//! `kv-cli bucket`: shows and changes bucket properties.
 
 use clap::{Args, Subcommand};
-use kv::client::{Client, ClientError};
+use kv::client::Client;
 use kv::coordination::registry::properties;
 use kv::core::bucket::Bucket as Properties;
 use kv::core::id::Epoch;
@@ -9,13 +9,12 @@ use kv::core::key::DEFAULT_BUCKET;
 use kv::wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::Output;
 use crate::table::Table;
 
-/// What can be done with buckets.
 #[derive(Subcommand, Debug)]
 pub enum Bucket {
     List(List),
@@ -24,32 +23,33 @@ pub enum Bucket {
 }
 
 impl Bucket {
-    /// Does it.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         match self {
-            Bucket::List(list) => list.run(at, output).await,
-            Bucket::Get(get) => get.run(at, output).await,
-            Bucket::Set(set) => set.run(at, output).await,
+            Bucket::List(list) => list.run(connection, output).await,
+            Bucket::Get(get) => get.run(connection, output).await,
+            Bucket::Set(set) => set.run(connection, output).await,
         }
     }
 }
 
 const LIST_HELP: &str = "\
-A value in parentheses is the built-in default. Buckets that are not listed have the properties of the one named \
-default.
+Values in parentheses are built-in defaults. Buckets that are not listed use the properties of the bucket `default`.
 
 Examples:
   kv-cli bucket list
   kv-cli bucket list --json";
 
-/// Show the buckets that have properties of their own
+/// Properties to hide on a narrow terminal, least important first.
+const OPTIONAL: [&str; 7] = ["resp_siblings", "basic_quorum", "notfound_ok", "blind_write", "pw", "pr", "sloppy"];
+
+/// List the buckets that have their own properties
 #[derive(Args, Debug)]
 #[command(after_help = LIST_HELP)]
 pub struct List {}
 
 impl List {
-    async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let report = read(&client).await?;
         if output.is_json() {
             let buckets: serde_json::Map<_, _> =
@@ -60,8 +60,10 @@ impl List {
         }
         output.line(format_args!("ring epoch {}, replication {}", report.epoch, report.replication));
         output.line("");
-        let names = properties(&Properties::default()).map(|(name, _)| name.to_uppercase().replace('_', " "));
-        let mut table = Table::new(["BUCKET".to_string()].into_iter().chain(names));
+        let mut table = Table::new(["BUCKET"]);
+        for (name, _) in properties(&Properties::default()) {
+            table.add_column(&name.to_uppercase().replace('_', " "), OPTIONAL.iter().position(|other| *other == name));
+        }
         for (name, bucket) in &report.buckets {
             let cells = rows(bucket, report.replication).map(|row| match row.is_set {
                 true => row.value,
@@ -77,25 +79,25 @@ impl List {
 const GET_HELP: &str = "\
 Examples:
   kv-cli bucket get carts
-  kv-cli bucket get default     what holds for bare keys and for buckets without properties";
+  kv-cli bucket get default     applies to every bucket without its own properties";
 
-/// Show the properties of a bucket, and which of them are set
+/// Show a bucket's properties and which differ from the defaults
 #[derive(Args, Debug)]
 #[command(after_help = GET_HELP)]
 pub struct Get {
-    /// The bucket
+    /// Bucket name
     name: Name,
 }
 
 impl Get {
-    async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let report = read(&client).await?;
         let named = |wanted: &str| report.buckets.iter().find(|(name, _)| name == wanted).map(|(_, bucket)| bucket);
         let own = self.name.as_text().and_then(named);
         let bucket = own.or_else(|| named(DEFAULT_BUCKET)).cloned().unwrap_or_default();
         if own.is_none() && !output.is_json() {
-            output.line(format_args!("bucket {} has no properties of its own; those of default hold", self.name));
+            output.line(format_args!("bucket {} has no properties of its own; it uses those of default", self.name));
         }
         print(&self.name, own.is_some(), &bucket, report.replication, report.epoch, output);
         Ok(Exit::Done)
@@ -103,77 +105,72 @@ impl Get {
 }
 
 const SET_HELP: &str = "\
-Properties, with the words that they take:
-  n              replicas of each key: a number, or default (the cluster's replication); it cannot be raised here
-  r, w           how many must answer a read, hold a write: a number, one, quorum or all
-  pr, pw         how many of those must be owners: likewise, 0 for none
-  sloppy         whether fallbacks stand in for owners that are down: true or false
-  notfound_ok    whether a replica that does not know the key has answered a read: true or false
-  basic_quorum   where it has not: whether a majority of such answers ends the read
-  conflict       siblings keeps concurrent values, lww keeps the newest by clock
-  blind_write    what a write without a context does: supersede or sibling
-  resp_siblings  what Redis's commands do about several values: error, or newest to take the newest
+Properties:
+  n              replicas per key: a number or default; at most the cluster's replication factor
+  r, w           read and write quorum: a number, one, quorum or all
+  pr, pw         how many of those replicas must be primaries; same values, or 0
+  sloppy         whether fallbacks replace primaries that are down: true or false
+  notfound_ok    whether a not-found response counts towards r: true or false
+  basic_quorum   if it does not, whether a majority of not-found responses ends the read
+  conflict       siblings (keep concurrent values) or lww (last write wins, by timestamp)
+  blind_write    what a write without a causal context does: supersede (overwrite) or sibling
+  resp_siblings  what Redis commands do with siblings: error, or newest (use the newest value)
 
-All are set or none; what is not named stays. A bucket without properties of its own first takes those of default.
+The update is atomic, and other properties keep their values. A bucket without its own properties starts with those of \
+the bucket `default`.
 
 Examples:
   kv-cli bucket set carts r=one w=all
   kv-cli bucket set accounts pr=quorum pw=quorum sloppy=false
   kv-cli bucket set cache n=1 conflict=lww";
 
-/// Set properties of a bucket
+/// Set a bucket's properties
 #[derive(Args, Debug)]
 #[command(after_help = SET_HELP)]
 pub struct Set {
-    /// The bucket
+    /// Bucket name
     name: Name,
-    /// What to set
+    /// Properties to set
     #[arg(value_name = "PROPERTY=VALUE", required = true, value_parser = assignment)]
     properties: Vec<(String, String)>,
 }
 
 impl Set {
-    async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let Some(bucket) = self.name.as_text().map(String::from) else {
             let reason =
-                "a bucket with properties of its own must have a name in UTF-8; for others those of default hold";
+                "properties can be set only on buckets with UTF-8 names; other buckets use the properties of default";
             return Err(CliError::Usage(reason.into()));
         };
         let set = TreeRequest::SetBucket { bucket, properties: self.properties };
         let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(set).await? else {
-            return Err(strange());
+            return Err(CliError::unexpected_response());
         };
         print(&self.name, true, &bucket, replication, epoch, output);
         Ok(Exit::Done)
     }
 }
 
-/// Takes `property=value` apart. All names and words of properties are small letters.
+/// Parses `property=value`. Property names and values are case-insensitive.
 fn assignment(text: &str) -> Result<(String, String), String> {
     match text.to_ascii_lowercase().split_once('=') {
         Some((property, value)) if !property.is_empty() && !value.is_empty() => Ok((property.into(), value.into())),
-        _ => Err("give property=value, such as r=quorum".into()),
+        _ => Err("expected PROPERTY=VALUE, such as r=quorum".into()),
     }
 }
 
 async fn read(client: &Client) -> Result<BucketsReport, CliError> {
     match client.tree(TreeRequest::Buckets).await? {
         TreeAnswer::Buckets(report) => Ok(report),
-        _ => Err(strange()),
+        _ => Err(CliError::unexpected_response()),
     }
 }
 
-fn strange() -> CliError {
-    let reason = "it answered another question than the one about buckets".into();
-    ClientError::Protocol { address: "the node".into(), reason }.into()
-}
-
-/// A property as it is shown.
 struct Row {
     name: &'static str,
     value: String,
-    /// Whether it differs from what is built in.
+    /// Whether the value differs from the built-in default.
     is_set: bool,
 }
 
@@ -207,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn assignments_have_two_sides() {
+    fn an_assignment_needs_a_property_and_a_value() {
         for typed in ["r=quorum", "R=QUORUM"] {
             assert_eq!(assignment(typed), Ok(("r".into(), "quorum".into())));
         }

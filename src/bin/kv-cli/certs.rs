@@ -1,6 +1,6 @@
-//! `kv-cli certs`: an authority of the cluster's own, and a certificate for each node, whoever looks after them, and programs.
+//! `kv-cli certs`: creates a cluster CA and issues certificates for nodes, the administrator and clients.
 //!
-//! The folder is all that is remembered: what is made anew is made for whom the file was before.
+//! The output directory is the only state: a renewed certificate keeps the identity found in the file it replaces.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -19,123 +19,124 @@ use kv::wire::tls::{self, Authority, Holder, Tls};
 use rustls::pki_types::ServerName;
 use serde_json::json;
 
-use crate::cluster::{Named, Where, quoted};
+use crate::connection::{ClusterFile, ConnectOptions};
 use crate::exit::{CliError, Exit};
 use crate::options;
 use crate::output::Output;
-use crate::status::{ask_all, trouble};
+use crate::status::{ask_all, failure_reason};
+use crate::text::quoted;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// The clocks of machines that are to believe a new certificate may be behind.
-const CLOCKS: Duration = DAY;
-/// An authority's time, in days: it is replaced on every machine.
+/// Certificates are backdated by this much, because the clock of a verifying machine may be behind.
+const CLOCK_SKEW: Duration = DAY;
+/// The CA is long-lived because replacing it touches every machine.
 const AUTHORITY_DAYS: u32 = 3650;
-/// Who calls a node by one of these may call it by any.
+/// A certificate for one of these names is valid for all of them.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-const KEY: &str = "ca.key";
-const BELIEVED: &str = "ca.crt";
-/// There between the two steps to another authority.
-const VOUCHED: &str = "ca-vouched.crt";
+const CA_KEY: &str = "ca.key";
+const CA_CERT: &str = "ca.crt";
+/// The cross-signed CA certificate. Exists only between the two steps of a CA rotation.
+const CROSS_CERT: &str = "ca-vouched.crt";
 const ADMIN: &str = "admin.pem";
 
 const HELP: &str = "\
-Files that are there are kept, so after a node was added to the file the same command makes what is missing.
+Existing files are kept. After adding a node to the cluster file, run the same command to issue its certificate.
 
 Examples:
   kv-cli certs --config cluster.toml
-      For the nodes of that file, and admin.pem for kv-cli, in the folder certs.
+      Write a certificate for each node, and admin.pem for kv-cli, to the directory certs.
   kv-cli certs --config cluster.toml --node db4 --client web
-      Also for a node that joins later, at db4, and for programs of the user web.
+      Also issue certificates for a node that will join at db4 and for the user web.
   kv-cli certs --config cluster.toml --renew
-      All anew, by the same authority. Nodes take a file that is replaced at once, while they run.
+      Reissue all certificates with the same CA. Running nodes reload a replaced file.
   kv-cli certs --config cluster.toml --new-authority
-      The first of two steps to another authority; it says what comes next.";
+      Start a two-step CA rotation and print the next step.";
 
-/// Make the certificates of a cluster: its links are encrypted, and only users come in
+/// Create a CA and certificates for TLS and authentication
 #[derive(Args, Debug)]
 #[command(after_help = HELP)]
 pub struct Certs {
-    /// Where they are written
+    /// Output directory
     #[arg(long, value_name = "FOLDER", default_value = "certs", value_parser = options::path())]
     dir: PathBuf,
-    /// A name or an IP address of a node that is not in the file
+    /// Host name or IP address of a node that is not in the cluster file
     #[arg(long, value_name = "HOST", value_parser = host)]
     node: Vec<String>,
-    /// One more name or IP address for all nodes, such as a load balancer's
+    /// Extra host name or IP address for all node certificates, such as a load balancer's
     #[arg(long, value_name = "HOST", value_parser = host)]
     host: Vec<String>,
-    /// A user who is to come by a certificate, NAME.pem
+    /// Issue a client certificate for this user, as NAME.pem
     #[arg(long, value_name = "NAME")]
     client: Vec<String>,
-    /// How long they are valid
+    /// Validity period in days
     #[arg(long, value_name = "DAYS", default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
-    /// Replace those that are there
-    #[arg(long, group = "anew")]
+    /// Reissue existing certificates
+    #[arg(long, group = "reissue")]
     renew: bool,
-    /// Step 1: all anew by another authority, in files that go with the old ones
-    #[arg(long, group = "anew")]
+    /// Start CA rotation: reissue all certificates with a new CA, in files that interoperate with the old ones
+    #[arg(long, group = "reissue")]
     new_authority: bool,
-    /// Step 2, when all have the files of step 1: all anew, believing the old authority no more
-    #[arg(long, group = "anew")]
+    /// Finish CA rotation: write files that trust only the new CA. Deploy the --new-authority files everywhere first
+    #[arg(long, group = "reissue")]
     retire_authority: bool,
-    /// Take step 2 without asking the nodes whether they have taken step 1
+    /// Finish CA rotation without checking that every node has the --new-authority files
     #[arg(long, requires = "retire_authority")]
     force: bool,
 }
 
 fn host(text: &str) -> Result<String, &'static str> {
     let name = ServerName::try_from(text.trim_matches(['[', ']']));
-    name.map(|name| name.to_str().to_lowercase()).map_err(|_| "give a host's name or an IP address, without a port")
+    name.map(|name| name.to_str().to_lowercase()).map_err(|_| "expected a host name or IP address without a port")
 }
 
 impl Certs {
-    /// Makes them.
-    pub async fn run(self, at: &Where, output: &mut Output) -> Result<Exit, CliError> {
-        let cluster = at.named()?;
-        fs::create_dir_all(&self.dir).map_err(|error| wrong(&self.dir, error))?;
-        let (is_first, there) = (!self.dir.join(BELIEVED).exists(), self.there()?);
+    pub async fn run(self, connection: &ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let cluster = connection.cluster_file()?;
+        fs::create_dir_all(&self.dir).map_err(|error| CliError::file(&self.dir, error))?;
+        let (is_first, existing) = (!self.dir.join(CA_CERT).exists(), self.existing()?);
         let changes_authority = is_first || self.new_authority || self.retire_authority;
-        let mut wanted = self.wanted(&cluster, there.clone())?;
-        wanted.retain(|file, holder| changes_authority || self.renew || there.get(file) != Some(holder));
+        let mut wanted = self.wanted(&cluster, existing.clone())?;
+        wanted.retain(|file, holder| changes_authority || self.renew || existing.get(file) != Some(holder));
         if wanted.is_empty() {
-            self.tell(&[], &wanted, at, output);
+            self.print(&[], &wanted, connection, output);
             return Ok(Exit::Done);
         }
         let authority = self.authority(&cluster).await?;
         let mut files = vec![];
         if changes_authority {
             files.extend(
-                [(VOUCHED, &authority.vouched), (KEY, &authority.key), (BELIEVED, &authority.believed)]
+                [(CROSS_CERT, &authority.vouched), (CA_KEY, &authority.key), (CA_CERT, &authority.believed)]
                     .map(|(file, text)| (file, text.clone())),
             );
             files.retain(|(_, text)| !text.is_empty());
         }
         for (file, holder) in &wanted {
-            files.push((file, authority.issue(holder, valid(self.days)).map_err(refused)?));
+            files.push((file, authority.issue(holder, validity(self.days)).map_err(certificate_error)?));
         }
-        let made = self.write(&files)?;
+        let created = self.write(&files)?;
         if self.retire_authority {
-            fs::remove_file(self.dir.join(VOUCHED)).map_err(|error| wrong(&self.dir.join(VOUCHED), error))?;
+            fs::remove_file(self.dir.join(CROSS_CERT))
+                .map_err(|error| CliError::file(&self.dir.join(CROSS_CERT), error))?;
         }
-        self.tell(&made, &wanted, at, output);
+        self.print(&created, &wanted, connection, output);
         Ok(Exit::Done)
     }
 
-    /// Whose the files of the folder are.
-    fn there(&self) -> Result<BTreeMap<String, Holder>, CliError> {
-        let entries = fs::read_dir(&self.dir).map_err(|error| wrong(&self.dir, error))?;
+    /// Returns the identity in each PEM file of the output directory.
+    fn existing(&self) -> Result<BTreeMap<String, Holder>, CliError> {
+        let entries = fs::read_dir(&self.dir).map_err(|error| CliError::file(&self.dir, error))?;
         let files = entries
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .filter(|file| file.ends_with(".pem"));
         Ok(files.filter_map(|file| Tls::new(self.dir.join(&file)).holder().map(|holder| (file, holder))).collect())
     }
 
-    /// Those, with what the cluster's file and the options add.
+    /// Adds the identities that the cluster file and the options ask for to `files`.
     fn wanted(
         &self,
-        cluster: &Named,
+        cluster: &ClusterFile,
         mut files: BTreeMap<String, Holder>,
     ) -> Result<BTreeMap<String, Holder>, CliError> {
         let mut nodes =
@@ -161,11 +162,11 @@ impl Certs {
         let kind = |holder: &Holder| (holder.is_node(None), holder.is_admin(&cluster.name));
         for (file, holder) in named {
             let known = files.entry(file.clone()).or_insert_with(|| holder.clone());
-            // Whoever is given the file must not get more than was meant.
+            // Reusing a file of another kind could give its recipient more privileges than intended.
             if kind(known) != kind(&holder) {
-                return Err(wrong(
+                return Err(CliError::file(
                     &self.dir.join(file),
-                    "it is somebody else's, or of another cluster; take another name or --dir, or delete it",
+                    "the file belongs to another identity or cluster; use another name or --dir, or delete it",
                 ));
             }
             add(&mut known.aliases, &holder.aliases);
@@ -174,41 +175,44 @@ impl Certs {
         Ok(files)
     }
 
-    /// The one that signs now.
-    async fn authority(&self, cluster: &Named) -> Result<Authority, CliError> {
-        let [key, believed, vouched] = [KEY, BELIEVED, VOUCHED].map(|file| self.dir.join(file));
-        let read = |path: &Path| tls::read(path).map_err(|error| wrong(path, error));
+    /// Loads, creates or rotates the signing CA, as the options require.
+    async fn authority(&self, cluster: &ClusterFile) -> Result<Authority, CliError> {
+        let [key, believed, vouched] = [CA_KEY, CA_CERT, CROSS_CERT].map(|file| self.dir.join(file));
+        let read = |path: &Path| tls::read(path).map_err(|error| CliError::file(path, error));
         if !key.exists() {
-            // A new one would make files that no running node believes.
+            // Running nodes would not trust certificates from a new CA.
             if believed.exists()
                 || self.renew
                 || self.new_authority
                 || self.retire_authority
-                || !self.there()?.is_empty()
+                || !self.existing()?.is_empty()
             {
-                return Err(wrong(
+                return Err(CliError::file(
                     &key,
-                    "it is not there: put it there, name its folder with --dir, or begin anew in an empty one",
+                    "the CA key is missing; restore it, select its directory with --dir, or create a new CA in an \
+                     empty directory",
                 ));
             }
-            return Authority::new(valid(AUTHORITY_DAYS)).map_err(refused);
+            return Authority::new(validity(AUTHORITY_DAYS)).map_err(certificate_error);
         }
-        let is_between = vouched.exists();
-        let vouched = if is_between { read(&vouched)? } else { String::new() };
+        let is_rotating = vouched.exists();
+        let vouched = if is_rotating { read(&vouched)? } else { String::new() };
         let mut authority = Authority { key: read(&key)?, believed: read(&believed)?, vouched };
         if !authority.has_its_key() {
-            return Err(wrong(&key, "it is not the key of the first certificate in ca.crt"));
+            return Err(CliError::file(&key, "the key does not match the first certificate in ca.crt"));
         }
-        match (self.new_authority, self.retire_authority, is_between) {
-            (true, _, true) => {
-                Err(CliError::Usage("step 1 was taken: give out its files, then --retire-authority".into()))
+        match (self.new_authority, self.retire_authority, is_rotating) {
+            (true, _, true) => Err(CliError::Usage(
+                "a CA rotation is already in progress: deploy its files, then run with --retire-authority".into(),
+            )),
+            (true, _, false) => authority.successor(validity(AUTHORITY_DAYS)).map_err(certificate_error),
+            (_, true, false) => {
+                Err(CliError::Usage("no CA rotation is in progress: start one with --new-authority".into()))
             }
-            (true, _, false) => authority.successor(valid(AUTHORITY_DAYS)).map_err(refused),
-            (_, true, false) => Err(CliError::Usage("there is no old authority: step 1 is --new-authority".into())),
             (_, true, true) => {
                 authority.retire();
                 if !self.force {
-                    self.try_out(&authority, cluster).await?;
+                    self.check_rollout(&authority, cluster).await?;
                 }
                 Ok(authority)
             }
@@ -216,85 +220,104 @@ impl Certs {
         }
     }
 
-    /// Makes sure that every member goes with a file that knows this authority alone.
-    async fn try_out(&self, authority: &Authority, cluster: &Named) -> Result<(), CliError> {
-        let text = authority.issue(&Holder::admin(&cluster.name), valid(1)).map_err(refused)?;
+    /// Checks that every member accepts a client that trusts only `authority`.
+    async fn check_rollout(&self, authority: &Authority, cluster: &ClusterFile) -> Result<(), CliError> {
+        let text = authority.issue(&Holder::admin(&cluster.name), validity(1)).map_err(certificate_error)?;
         let file = tempfile::NamedTempFile::new_in(&self.dir).and_then(|file| fs::write(&file, text).map(|()| file));
-        let file = file.map_err(|error| wrong(&self.dir, error))?;
+        let file = file.map_err(|error| CliError::file(&self.dir, error))?;
         let client = Client::builder().servers(cluster.nodes.iter().map(|(_, address)| address)).cluster(&cluster.name);
-        let troubles: Vec<String> = match client.tls(file.path()).connect().await {
+        let problems: Vec<String> = match client.tls(file.path()).connect().await {
             Ok(client) => {
-                let failed = ask_all(&client, Inspect::Status).await?.into_iter().filter(|(_, told)| told.is_err());
-                failed.map(|(member, told)| format!("node {}: {}", member.node, trouble(&told))).collect()
+                let failed =
+                    ask_all(&client, Inspect::Status).await?.into_iter().filter(|(_, response)| response.is_err());
+                failed
+                    .map(|(member, response)| format!("node {}: {}", member.node, failure_reason(&response)))
+                    .collect()
             }
             Err(error) => vec![error.to_string()],
         };
-        match troubles.is_empty() {
+        match problems.is_empty() {
             true => Ok(()),
             false => Err(CliError::Usage(format!(
-                "not all nodes are seen to have their files of step 1; nothing was changed\n  {}\n\
-                 Give them out first. If the nodes cannot be reached from here and you are sure: --force",
-                troubles.join("\n  ")
+                "cannot confirm that every node has the --new-authority files; nothing was changed\n  {}\nDeploy those \
+                 files first. If they are deployed but the nodes are unreachable from here, add --force",
+                problems.join("\n  ")
             ))),
         }
     }
 
-    /// Writes all beside their places first, so that a full disk leaves the folder as it was. Keys are for the owner alone.
+    /// Writes temporary files and then renames them, so that a full disk leaves the existing files intact. Files with
+    /// private keys get mode 0600.
     fn write(&self, files: &[(&str, String)]) -> Result<Vec<PathBuf>, CliError> {
-        let beside = |file| self.dir.join(format!("{file}.new"));
+        let temporary = |file| self.dir.join(format!("{file}.new"));
         for (file, text) in files {
             let written = || -> io::Result<()> {
-                let _ = fs::remove_file(beside(file));
+                let _ = fs::remove_file(temporary(file));
                 let mode = if file.ends_with(".crt") { 0o644 } else { 0o600 };
-                let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(beside(file))?;
+                let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(temporary(file))?;
                 file.write_all(text.as_bytes())?;
                 file.sync_all()
             };
-            written().map_err(|error| wrong(&beside(file), error))?;
+            written().map_err(|error| CliError::file(&temporary(file), error))?;
         }
         let placed = files.iter().map(|(file, _)| {
             let path = self.dir.join(file);
-            fs::rename(beside(file), &path).map_err(|error| wrong(&path, error)).map(|()| path)
+            fs::rename(temporary(file), &path).map_err(|error| CliError::file(&path, error)).map(|()| path)
         });
         placed.collect()
     }
 
-    fn tell(&self, made: &[PathBuf], whose: &BTreeMap<String, Holder>, at: &Where, output: &mut Output) {
+    fn print(
+        &self,
+        created: &[PathBuf],
+        holders: &BTreeMap<String, Holder>,
+        connection: &ConnectOptions,
+        output: &mut Output,
+    ) {
         if output.is_json() {
-            return output.json(&json!({ "made": made, "folder": self.dir }));
+            return output.json(&json!({ "made": created, "folder": self.dir }));
         }
         let path = |name: &str| quoted(self.dir.join(name).display().to_string());
-        if made.is_empty() {
-            return output.line(format_args!("nothing to do: all are in {}; --renew replaces them", path("")));
+        if created.is_empty() {
+            return output
+                .line(format_args!("nothing to do: all certificates exist in {}; --renew reissues them", path("")));
         }
-        made.iter().for_each(|file| output.line(format_args!("made {}", quoted(file.display().to_string()))));
+        created.iter().for_each(|file| output.line(format_args!("created {}", quoted(file.display().to_string()))));
         output.line("");
         let mut next = |what: &str, how: String| output.line(format_args!("{what:<30}{how}"));
         if self.new_authority {
-            next("Step 1 of 2", "these go with the old files: give them out in any order".into());
+            next(
+                "CA rotation, step 1 of 2",
+                "deploy these files in any order; they interoperate with the old ones".into(),
+            );
         } else if self.retire_authority {
-            next("Step 2 of 2", "who has one of these believes the old authority no more".into());
+            next("CA rotation, step 2 of 2", "these files no longer trust the old CA".into());
         }
-        if let Some((file, node)) = whose.iter().find(|(_, holder)| holder.is_node(None)) {
-            next("To each node its own, as in", format!("scp {} {}:/etc/kv/tls.pem", path(file), quoted(&node.name)));
+        if let Some((file, node)) = holders.iter().find(|(_, holder)| holder.is_node(None)) {
+            next("Copy each node's file, e.g.", format!("scp {} {}:/etc/kv/tls.pem", path(file), quoted(&node.name)));
             if !(self.renew || self.new_authority || self.retire_authority) {
-                next("In each node's file", "tls = \"tls.pem\"   instead of insecure = true".into());
+                next("In each node's configuration", "tls = \"tls.pem\"   instead of insecure = true".into());
             }
         }
-        if whose.contains_key(ADMIN) {
+        if holders.contains_key(ADMIN) {
             next("For kv-cli", format!("export KV_TLS={}", path(ADMIN)));
         }
-        if made.contains(&self.dir.join(BELIEVED)) {
-            next("To all other programs", format!("{}, which says whom to believe", path(BELIEVED)));
+        if created.contains(&self.dir.join(CA_CERT)) {
+            next("For other clients", format!("{}, the CA certificate to trust", path(CA_CERT)));
         }
-        self.client.iter().for_each(|user| next("If it is no user yet", format!("kv-cli user add {user} --no-secret")));
-        if self.dir.join(VOUCHED).exists() {
+        self.client
+            .iter()
+            .for_each(|user| next("If the user does not exist", format!("kv-cli user add {user} --no-secret")));
+        if self.dir.join(CROSS_CERT).exists() {
             next(
-                "When all have theirs, step 2",
-                format!("kv-cli certs{} --dir {} --retire-authority", at.as_arguments(None), path("")),
+                "After deploying, run step 2",
+                format!("kv-cli certs{} --dir {} --retire-authority", connection.as_arguments(None), path("")),
             );
         }
-        output.line(format_args!("Keep {} where no node is: who has it makes nodes and administrators.", path(KEY)));
+        output.line(format_args!(
+            "Do not store {} on a node. Anyone who has it can issue node and administrator certificates.",
+            path(CA_KEY)
+        ));
     }
 }
 
@@ -306,14 +329,10 @@ fn add(names: &mut Vec<String>, more: &[String]) {
     }
 }
 
-fn valid(days: u32) -> Range<SystemTime> {
-    SystemTime::now() - CLOCKS..SystemTime::now() + days * DAY
+fn validity(days: u32) -> Range<SystemTime> {
+    SystemTime::now() - CLOCK_SKEW..SystemTime::now() + days * DAY
 }
 
-fn refused(error: rcgen::Error) -> CliError {
-    CliError::Usage(format!("a certificate cannot be made so: {error}"))
-}
-
-fn wrong(path: &Path, reason: impl ToString) -> CliError {
-    CliError::File { path: path.display().to_string(), reason: reason.to_string() }
+fn certificate_error(error: rcgen::Error) -> CliError {
+    CliError::Usage(format!("cannot create the certificate: {error}"))
 }

@@ -1,29 +1,25 @@
-//! Asking before something is done that moves or gives up data.
+//! Confirmation prompts for commands that move or discard data.
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
 use crate::exit::CliError;
 use crate::output::Output;
 
-/// Answers are shorter.
 const ANSWER_BYTES_MAX: u64 = 1024;
 
-/// Whether the operator means it: by `--yes`, or asked after all that was printed so far. Standard input has the answer, also where it is no
-/// terminal: `yes | kv-cli ...`.
-///
-/// # Errors
-/// [`CliError::Usage`] if nobody answers.
+/// Returns `true` if `yes` is set; otherwise flushes `output` and asks. The answer is read from standard input even if
+/// that is not a terminal, so `yes | kv-cli ...` works. With `--json` or at end of input, fails with
+/// [`CliError::Usage`].
 pub fn confirmed(question: &str, yes: bool, output: &mut Output) -> Result<bool, CliError> {
     if yes {
         return Ok(true);
     }
-    let unanswered =
-        || CliError::Usage(format!("'{question}' has to be answered; if nobody is there to do so, add --yes"));
+    let unanswered = || CliError::Usage(format!("'{question}' requires confirmation; add --yes to skip the prompt"));
     if output.is_json() {
         return Err(unanswered());
     }
     output.flush()?;
-    // If standard error is closed the question is not seen, and the answer is no sooner or later.
+    // The answer can still be read if standard error is closed.
     let mut stderr = io::stderr().lock();
     let _ = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
     let (stdin, mut answer) = (io::stdin(), vec![]);
@@ -53,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn in_json_nobody_is_asked() {
+    fn json_mode_never_prompts() {
         let mut output = Output::new(true);
         assert!(confirmed("Commit this?", true, &mut output).unwrap());
         let refused = confirmed("Commit this?", false, &mut output).unwrap_err();

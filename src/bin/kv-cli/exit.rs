@@ -1,34 +1,32 @@
-//! How a command ends.
+//! Exit codes, the error type of all commands, and the advice printed after an error.
 
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 
 use kv::client::servers::BadServers;
 use kv::client::{ClientError, Failure};
 use kv::wire::tree::TreeFailure;
 
-use crate::cluster::quoted;
+use crate::text::quoted;
 
-/// What the exit code tells a script.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Exit {
-    /// It was done.
     Done = 0,
-    /// The key has no value, or there is no such node of the tree.
+    /// The key or znode does not exist.
     NotFound = 1,
-    /// The command cannot be met as it stands.
+    /// The command is invalid as given; retrying will not help.
     Usage = 2,
-    /// Too few nodes could do it in time, or promise it; a write was not applied.
+    /// Too few nodes responded in time or held a lease. A write was not applied.
     QuorumNotMet = 3,
-    /// A write may have been applied.
+    /// A write may or may not have been applied.
     OutcomeUnknown = 4,
-    /// No node could be reached.
     CannotConnect = 5,
-    /// Who asks is no user, or lacks a grant.
+    /// Authentication failed, or the user lacks a permission.
     Denied = 6,
-    /// A change of users is stored, and some nodes do not go by it yet.
+    /// A user change is stored, but some nodes have not applied it yet.
     Unconfirmed = 7,
-    /// Ctrl-C came before the end. As shells have it: 128 and the signal's number.
+    /// 128 + SIGINT, as shells report it.
     Interrupted = 130,
 }
 
@@ -38,47 +36,39 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command was not done.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// The cluster or the way to it.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The cluster, where it takes the command to know what to do next.
+    /// A client error with advice specific to the command.
     #[error("{error}")]
-    Advised {
-        /// What it said.
-        error: ClientError,
-        /// What to do next.
-        advice: String,
-    },
-    /// The list of servers.
+    Advised { error: ClientError, advice: String },
     #[error(transparent)]
     Servers(#[from] BadServers),
-    /// A file that was named.
     #[error("{path}: {reason}")]
-    File {
-        /// As it was named.
-        path: String,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// Arguments that clap cannot judge.
+    File { path: String, reason: String },
+    /// Invalid arguments that clap cannot detect.
     #[error("{0}")]
     Usage(String),
-    /// A node of the tree that was to be held has gone.
-    #[error("{0} is gone: the connection or the session that held it has ended")]
+    /// An ephemeral znode disappeared during `coord create --hold`.
+    #[error("{0} no longer exists: it was deleted, or its connection or session ended")]
     NotHeld(String),
-    /// Standard output.
     #[error("cannot write to standard output: {0}")]
     Output(io::Error),
-    /// The operating system.
     #[error("cannot start: {0}")]
     Runtime(io::Error),
 }
 
 impl CliError {
-    /// The exit code.
+    pub fn file(path: &Path, reason: impl ToString) -> CliError {
+        CliError::File { path: path.display().to_string(), reason: reason.to_string() }
+    }
+
+    pub fn unexpected_response() -> CliError {
+        let reason = "the response does not match the request".into();
+        ClientError::Protocol { address: "the node".into(), reason }.into()
+    }
+
     pub fn exit(&self) -> Exit {
         let error = match self {
             CliError::Client(error) | CliError::Advised { error, .. } => error,
@@ -106,52 +96,44 @@ impl CliError {
         }
     }
 
-    /// What to do next, where the error does not say so itself; `cluster` are the options that name the same cluster again.
+    /// Suggests a next step, unless the error message already has one. `cluster` holds the connection options to repeat
+    /// in suggested commands.
     pub fn advice(&self, cluster: &str) -> Option<String> {
-        if let CliError::Advised { advice, .. } = self {
-            return Some(advice.clone());
-        }
-        match self {
-            CliError::Client(ClientError::Connect { tried })
-                if self.exit() == Exit::Denied || tried.iter().any(|(_, why)| why.contains("certificate")) =>
-            {
-                return Some(
-                    "KV_TLS names a file of `kv-cli certs`: your own, or ca.crt together with KV_USER and KV_SECRET."
-                        .into(),
-                );
-            }
-            _ if self.exit() == Exit::Denied => {
-                return Some("An administrator sees who may do what by `kv-cli user list`, and gives more by `kv-cli user grant`.".into());
-            }
-            _ => {}
-        }
-        if let CliError::Client(ClientError::Tree(failure)) = self {
-            return tree_advice(failure, &format!("kv-cli{cluster} coord"));
-        }
-        let advice = match (self.exit(), self) {
-            (Exit::CannotConnect, _) => {
-                "Is the cluster running there? Name its nodes with --servers host:port,... or KV_SERVERS.".into()
-            }
-            (Exit::OutcomeUnknown, _) => {
-                "It may have been applied, now or later: read the key before writing it again.".into()
-            }
-            (_, CliError::Client(ClientError::Failure(Failure::NotCovered { .. }))) => {
-                format!("Start the missing nodes; `kv-cli{cluster} status` shows who is down. Then try again.")
-            }
-            (_, CliError::Client(ClientError::Failure(Failure::QuorumNotMet { .. }))) => format!(
-                "Start the missing node, or ask for less: a smaller --r or --w, --sloppy. `kv-cli{cluster} status` shows who is \
-                 down."
-            ),
-            (Exit::QuorumNotMet, CliError::Client(ClientError::Failure(Failure::RingMayBeStale { .. }))) => {
-                "The nodes that were asked have lost the coordination service. Without --strict, --pr and --pw they serve \
-                 what they have."
+        let error = match self {
+            CliError::Advised { advice, .. } => return Some(advice.clone()),
+            CliError::Client(error) => error,
+            _ => return None,
+        };
+        let status = format!("`kv-cli{cluster} status`");
+        let advice = match (error, self.exit()) {
+            (ClientError::Connect { .. }, _) if error.is_denied() || error.is_tls_failure() => {
+                "Set KV_TLS to a file from `kv-cli certs`: your own .pem, or ca.crt together with KV_USER and \
+                 KV_SECRET."
                     .into()
             }
-            (Exit::QuorumNotMet, _) => {
-                format!("Try again, or give it longer with --timeout. `kv-cli{cluster} status` shows who is slow or down.")
+            (_, Exit::Denied) => "An administrator can list permissions with `kv-cli user list` and add them with \
+                `kv-cli user grant`."
+                .into(),
+            (ClientError::Tree(failure), _) => return tree_advice(failure, &format!("kv-cli{cluster} coord")),
+            (_, Exit::CannotConnect) => {
+                "Check that the cluster is running, or list its nodes with --servers host:port,... or KV_SERVERS."
+                    .into()
             }
-            (_, CliError::Client(ClientError::Failure(Failure::Invalid(_)))) => {
-                format!("`kv-cli{cluster} ring` shows the buckets and how many replicas they have.")
+            (_, Exit::OutcomeUnknown) => {
+                "The write may have been applied, or may still be: read the key before writing it again.".into()
+            }
+            (ClientError::Failure(Failure::NotCovered { .. } | Failure::QuorumNotMet { .. }), _) => {
+                format!("{status} shows which nodes are down. Start them, then retry.")
+            }
+            (ClientError::Failure(Failure::RingMayBeStale { .. }), _) => format!(
+                "Only requests without --strict and with PR and PW of 0 work while the coordination service is \
+                 unreachable. `kv-cli{cluster} coord status --all` shows its state."
+            ),
+            (_, Exit::QuorumNotMet) => {
+                format!("Retry, or raise --timeout. {status} shows which nodes are slow or down.")
+            }
+            (ClientError::Failure(Failure::Invalid(_)), _) => {
+                format!("`kv-cli{cluster} ring` shows the buckets and their replica counts.")
             }
             _ => return None,
         };
@@ -159,27 +141,32 @@ impl CliError {
     }
 }
 
-/// The same for the tree; `coord` is the command that looks into it.
+/// Advice for coordination service errors. `coord` is the `kv-cli coord` command with its connection options.
 fn tree_advice(failure: &TreeFailure, coord: &str) -> Option<String> {
     let advice = match failure {
         TreeFailure::NotConnected { .. } | TreeFailure::Unavailable { .. } => {
-            format!("`{coord} status --all` shows who leads and who is connected.")
+            format!("`{coord} status --all` shows the leader and which nodes are connected.")
         }
         TreeFailure::OutcomeUnknown { .. } => {
-            format!("It may have happened, now or later: `{coord} get PATH --sync` before trying again.")
+            format!("The change may have been applied, or may still be: run `{coord} get PATH --sync` before retrying.")
         }
         TreeFailure::NoNode { .. } => format!(
-            "`{coord} ls` shows what is there; add --sync if it was made just now. A parent has to be created first."
+            "`{coord} ls` lists existing znodes; add --sync to see recent writes. A parent must be created before its \
+             children."
         ),
         TreeFailure::NodeExists { path } => {
             format!("Change it with `{coord} set {} DATA`, or create it with --sequential.", quoted(path))
         }
         TreeFailure::BadVersion { path, .. } => format!(
-            "Somebody changed it meanwhile: `{coord} get --stat {}` again, then decide with what it says.",
+            "Another client changed it. Run `{coord} get --stat {}` to get the current data and version.",
             quoted(path)
         ),
-        TreeFailure::NotEmpty { path } => format!("`{coord} ls -R {}` shows them; delete them first.", quoted(path)),
-        TreeFailure::TooMany { .. } | TreeFailure::ShuttingDown => "Try again, or another node with --servers.".into(),
+        TreeFailure::NotEmpty { path } => {
+            format!("`{coord} ls -R {}` lists its children; delete them first.", quoted(path))
+        }
+        TreeFailure::TooMany { .. } | TreeFailure::ShuttingDown => {
+            "Retry, or select another node with --servers.".into()
+        }
         TreeFailure::Invalid { .. } | TreeFailure::Refused { .. } | TreeFailure::Change(_) => return None,
     };
     Some(advice)
@@ -220,13 +207,13 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_are_advised_can_be_typed() {
+    fn suggested_commands_are_quoted_for_a_shell() {
         let advice =
             |failure: TreeFailure| CliError::from(ClientError::from(failure)).advice(" --servers a:1").unwrap();
         let path = || "/it's here".to_string();
-        let told = advice(TreeFailure::NotEmpty { path: path() });
-        assert!(told.starts_with(r"`kv-cli --servers a:1 coord ls -R '/it'\''s here'`"), "{told}");
-        let told = advice(TreeFailure::NodeExists { path: path() });
-        assert!(told.contains(r"`kv-cli --servers a:1 coord set '/it'\''s here' DATA`"), "{told}");
+        let shown = advice(TreeFailure::NotEmpty { path: path() });
+        assert!(shown.starts_with(r"`kv-cli --servers a:1 coord ls -R '/it'\''s here'`"), "{shown}");
+        let shown = advice(TreeFailure::NodeExists { path: path() });
+        assert!(shown.contains(r"`kv-cli --servers a:1 coord set '/it'\''s here' DATA`"), "{shown}");
     }
 }

@@ -1,4 +1,4 @@
-//! `kv-cli export`.
+//! `kv-cli export`: writes a bucket's keys and values as JSON Lines.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, Write};
@@ -10,55 +10,54 @@ use clap::Args;
 use kv::client::{Entry, Page};
 use tempfile::NamedTempFile;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::export_format::ExportedKey;
-use crate::export_progress::Progress;
 use crate::export_source::Source;
 use crate::keys::Range;
 use crate::options::path;
 use crate::output::note;
+use crate::progress::Progress;
 
 const AFTER_HELP: &str = "\
-One JSON object a line, in the order of `kv-cli keys`:
+Writes one JSON object per line, in the same order as `kv-cli keys`:
 
   {\"bucket\":\"carts\",\"key\":\"ann\",\"values\":[{\"value\":\"2 pears\",\"written_ms\":1764000000000}]}
 
-Keys and values that are UTF-8 are strings; others become {\"base64\": \"...\"}. Several values are siblings, newest \
-first; one with a lifetime has expires_ms. Causal contexts stay behind, so `kv-cli import` can write the lines to any \
-cluster.
+UTF-8 keys and values are written as strings, and other bytes as {\"base64\": \"...\"}. Siblings are listed newest \
+first. A value with a TTL has expires_ms. Causal contexts are not exported, so `kv-cli import` can load the file into \
+any cluster.
 
-It is no snapshot: each key is as it was when its turn came. If too few owners of a partition answer it ends with exit \
-code 3. FILE appears when all is in it; until then, and after an error or Ctrl-C, it is as it was before.
+An export is not a snapshot: each key is read at a different time. If too few primaries of a partition respond, the \
+exit code is 3. FILE is replaced only when the export is complete; an error or Ctrl-C leaves it unchanged.
 
 Examples:
   kv-cli export -o default.jsonl
   kv-cli export --bucket carts | gzip > carts.jsonl.gz
   kv-cli export --servers old:8000 | kv-cli import - --servers new:8000
-  kv-cli export --backup monday --prefix ann | kv-cli import -    write old values anew";
+  kv-cli export --backup monday --prefix ann | kv-cli import -    rewrite old values";
 
-/// Write the keys and values of a bucket to a file
+/// Export a bucket's keys and values as JSON Lines
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Export {
     #[command(flatten)]
     range: Range,
-    /// The file to write; - or nothing is standard output
+    /// Output file, or - for standard output [default: -]
     #[arg(long, short, value_name = "FILE", default_value = "-", hide_default_value = true, value_parser = path())]
     output: PathBuf,
-    /// From this folder, made by `kv-cli backup`, and not from the cluster
+    /// Read from a `kv-cli backup` directory instead of the cluster
     #[arg(long, value_name = "FOLDER", value_parser = path())]
     backup: Option<PathBuf>,
 }
 
 impl Export {
-    /// Exports, page by page.
-    pub async fn run(self, at: Where) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions) -> Result<Exit, CliError> {
         let mut interrupt = pin!(tokio::signal::ctrl_c());
-        let mut target = Target::open(&self.output).map_err(|error| self.trouble(error))?;
+        let mut target = Target::open(&self.output).map_err(|error| self.write_error(error))?;
         let mut source = match &self.backup {
             Some(folder) => Source::backup(folder, &self.range)?,
-            None => Source::cluster(&at.connect(None).await?, &self.range),
+            None => Source::cluster(&connection.connect(None).await?, &self.range),
         };
         let mut progress = Progress::of_partitions();
         loop {
@@ -66,7 +65,7 @@ impl Export {
                 biased;
                 interrupted = &mut interrupt => {
                     progress.end();
-                    note(format_args!("interrupted; {}", self.left_out(&progress)));
+                    note(format_args!("interrupted; {}", self.describe_incomplete(&progress)));
                     return interrupted.map(|()| Exit::Interrupted).map_err(CliError::Runtime);
                 }
                 page = source.next_page() => page,
@@ -76,25 +75,24 @@ impl Export {
                 Ok(None) => break,
                 Err(error) => {
                     progress.end();
-                    note(format_args!("note: {}", self.left_out(&progress)));
+                    note(format_args!("note: {}", self.describe_incomplete(&progress)));
                     return Err(error);
                 }
             };
             let (done, all) = (page.partitions_done, page.partitions);
             match self.write(page, &mut target) {
                 Ok((keys, bytes)) => progress.advance(done.into(), all.into(), keys, bytes),
-                // Nobody reads any more.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(Exit::Done),
-                Err(error) => return Err(self.trouble(error)),
+                Err(error) => return Err(self.write_error(error)),
             }
         }
         progress.end();
-        target.finish().map_err(|error| self.trouble(error))?;
+        target.finish().map_err(|error| self.write_error(error))?;
         note(format_args!("exported {progress}"));
         Ok(Exit::Done)
     }
 
-    /// Writes a page; how many keys and bytes that was.
+    /// Returns the number of keys and bytes written.
     fn write(&self, page: Page<Entry>, target: &mut Target) -> io::Result<(u64, u64)> {
         let (keys, mut bytes) = (page.items.len() as u64, 0);
         for entry in page.items {
@@ -107,14 +105,14 @@ impl Export {
         Ok((keys, bytes))
     }
 
-    fn left_out(&self, progress: &Progress) -> String {
+    fn describe_incomplete(&self, progress: &Progress) -> String {
         match is_standard(&self.output) {
-            true => format!("what was printed is not all: {progress}"),
+            true => format!("the output is incomplete: {progress}"),
             false => format!("{} was not written", self.output.display()),
         }
     }
 
-    fn trouble(&self, error: io::Error) -> CliError {
+    fn write_error(&self, error: io::Error) -> CliError {
         if is_standard(&self.output) {
             return CliError::Output(error);
         }
@@ -126,12 +124,11 @@ fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Where the lines go.
 enum Target {
-    /// As they come: standard output, a pipe, a device.
+    /// Standard output, a pipe or a device.
     Stream(BufWriter<File>),
-    /// Beside the file, whose place is taken at the end. Dropped before, it is deleted.
-    Aside(BufWriter<NamedTempFile>, PathBuf),
+    /// A temporary file that is renamed to the path on success and deleted otherwise.
+    Temporary(BufWriter<NamedTempFile>, PathBuf),
 }
 
 impl Target {
@@ -143,22 +140,22 @@ impl Target {
             return Ok(Target::Stream(BufWriter::new(File::options().write(true).open(path)?)));
         }
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // As any other file that is made: what the umask leaves of this.
-        let everybody = Permissions::from_mode(0o666);
-        let file = tempfile::Builder::new().prefix(".kv-export-").permissions(everybody).tempfile_in(directory)?;
-        Ok(Target::Aside(BufWriter::new(file), path.into()))
+        // The umask applies to this mode, as for any new file.
+        let mode = Permissions::from_mode(0o666);
+        let file = tempfile::Builder::new().prefix(".kv-export-").permissions(mode).tempfile_in(directory)?;
+        Ok(Target::Temporary(BufWriter::new(file), path.into()))
     }
 
     fn writer(&mut self) -> &mut dyn Write {
         match self {
             Target::Stream(writer) => writer,
-            Target::Aside(writer, _) => writer,
+            Target::Temporary(writer, _) => writer,
         }
     }
 
     fn finish(mut self) -> io::Result<()> {
         self.writer().flush()?;
-        if let Target::Aside(writer, path) = self {
+        if let Target::Temporary(writer, path) = self {
             let file = writer.into_inner()?;
             file.as_file().sync_all()?;
             file.persist(path)?;
@@ -172,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_appears_whole_or_not_at_all() {
+    fn the_output_file_is_replaced_atomically() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("out.jsonl");
         fs::write(&path, "before").unwrap();

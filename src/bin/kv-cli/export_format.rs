@@ -1,41 +1,36 @@
-//! One key on a line of an export.
+//! The JSON format of one exported key.
 //!
-//! Nothing in it belongs to the cluster that it came from: no context, no dots. So it can be written to any cluster, where
-//! it becomes a new write; siblings become siblings again.
+//! It contains no causal context or dots, so it can be imported into any cluster as a new write. Siblings are imported
+//! as siblings.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kv::client::{Entry, Value};
 use serde::{Serialize, Serializer};
 
-/// A key and its values.
 #[derive(Serialize)]
 pub struct ExportedKey {
-    /// Where it lives.
     pub bucket: Blob,
-    /// Its name.
     pub key: Blob,
-    /// Its siblings, newest first; mostly one.
+    /// Siblings, newest first.
     pub values: Vec<ExportedValue>,
 }
 
-/// One of a key's values.
 #[derive(Serialize)]
 pub struct ExportedValue {
-    /// The bytes.
     pub value: Blob,
-    /// What was kept with it, such as headers of HTTP.
+    /// Opaque metadata, such as HTTP headers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Blob>,
-    /// When it was written, in milliseconds since 1970. For people: an import is a new write.
+    /// Unix time in milliseconds. Informational only: an import is a new write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written_ms: Option<u64>,
-    /// When it counts as deleted, in milliseconds since 1970.
+    /// Unix time in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
 }
 
-/// Bytes: a JSON string if they are UTF-8, else `{"base64": "..."}` (RFC 4648, with padding).
+/// Serializes as a JSON string if the bytes are UTF-8, and otherwise as `{"base64": "..."}` (RFC 4648, padded).
 pub struct Blob(pub Vec<u8>);
 
 impl Serialize for Blob {
@@ -48,7 +43,6 @@ impl Serialize for Blob {
 }
 
 impl ExportedKey {
-    /// What a listing found.
     pub fn new(bucket: &[u8], entry: Entry) -> ExportedKey {
         let value = |value: Value| ExportedValue {
             value: Blob(value.bytes.into()),
@@ -64,7 +58,6 @@ impl ExportedKey {
     }
 }
 
-/// A key or a value as JSON.
 pub fn text_or_base64(bytes: &[u8]) -> serde_json::Value {
     serde_json::to_value(Blob(bytes.into())).expect("text serializes into memory")
 }

@@ -1,4 +1,4 @@
-//! Where an export comes from: the cluster as it is, or a backup of it.
+//! The source of an export: a running cluster or a backup.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,21 +8,17 @@ use kv::core::key::Key;
 use kv::core::version::Object;
 use kv::wire::message::Object as Encoded;
 
-use crate::backup::folder::{self, wrong};
+use crate::backup::folder;
 use crate::backup::objects::{Chunk, Reader};
 use crate::exit::CliError;
 use crate::keys::Range;
 
-/// Pages of entries.
 pub enum Source {
-    /// As a listing has them.
     Cluster(Listing<Entry>),
-    /// As they were.
-    Backup(Box<Kept>),
+    Backup(Box<BackupSource>),
 }
 
-/// A bucket in a backup.
-pub struct Kept {
+pub struct BackupSource {
     folder: PathBuf,
     objects: Reader,
     partitions: u32,
@@ -32,38 +28,37 @@ pub struct Kept {
 }
 
 impl Source {
-    /// The cluster's present keys.
     pub fn cluster(client: &Client, range: &Range) -> Source {
         Source::Cluster(client.entries(&range.bucket).prefix(&range.prefix))
     }
 
-    /// The keys that were live in a backup, but for those that have expired since.
+    /// Lists the keys that were live in the backup and have not expired since.
     pub fn backup(folder: &Path, range: &Range) -> Result<Source, CliError> {
         let (manifest, objects) = folder::open(folder)?;
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let (bucket, prefix) = (range.bucket.as_ref().to_vec(), range.prefix.as_ref().to_vec());
         let (folder, partitions) = (folder.into(), manifest.partitions);
-        let kept = Kept { folder, objects, partitions, bucket, prefix, now_ms };
-        Ok(Source::Backup(Box::new(kept)))
+        let source = BackupSource { folder, objects, partitions, bucket, prefix, now_ms };
+        Ok(Source::Backup(Box::new(source)))
     }
 
-    /// The next page; `None` at the end.
     pub async fn next_page(&mut self) -> Result<Option<Page<Entry>>, CliError> {
         match self {
             Source::Cluster(listing) => Ok(listing.next_page().await?),
-            Source::Backup(kept) => kept.next_page(),
+            Source::Backup(source) => source.next_page(),
         }
     }
 }
 
-impl Kept {
+impl BackupSource {
     fn next_page(&mut self) -> Result<Option<Page<Entry>>, CliError> {
-        let objects = match self.objects.next().map_err(|error| wrong(&self.folder, error))? {
+        let objects = match self.objects.next().map_err(|error| CliError::file(&self.folder, error))? {
             None => return Ok(None),
-            Some(Chunk::Sound(objects, _)) => objects,
-            Some(Chunk::Damaged(_)) => {
-                let advice = "it is damaged; `kv-cli restore` takes what can be read, `--check` says how much that is";
-                return Err(wrong(&self.folder, advice));
+            Some(Chunk::Intact(objects, _)) => objects,
+            Some(Chunk::Corrupt(_)) => {
+                let advice = "the backup is corrupt; `kv-cli restore` restores the readable part, and `--check` \
+                    reports its size";
+                return Err(CliError::file(&self.folder, advice));
             }
         };
         let done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
@@ -71,7 +66,7 @@ impl Kept {
         Ok(Some(Page { items, partitions_done: done, partitions: self.partitions }))
     }
 
-    /// What a reader would have found, if the key is wanted and live.
+    /// Returns `None` if the key is outside the range, deleted or expired.
     fn entry(&self, key: Key, object: &Encoded) -> Option<Entry> {
         if key.bucket != self.bucket || !key.name.starts_with(&self.prefix) {
             return None;

@@ -1,39 +1,39 @@
-//! `kv-cli hints`.
+//! `kv-cli hints`: the state of hinted handoff on each node.
 
 use clap::Args;
 use kv::core::id::NodeId;
 use kv::wire::report::{HintReport, HintsReport, Inspect, Inspection};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
-use crate::status::{ask_all, trouble};
+use crate::status::{ask_all, failure_reason};
 use crate::table::{Table, bytes, store, uptime};
 
 const AFTER_HELP: &str = "\
-While a node is down others take its writes and keep them for it. When it is back they deliver them, at [hints] bytes_per_s_max \
-a second, and delete what it has acknowledged, and nothing else. When a budget is used up (target_bytes_max, bytes_max) new \
-copies are refused: they do not count as replicas, and the node is told to exchange those partitions (MISSED) when it is back.
+While a node is down, other nodes store its writes as hints. When it returns they hand off the hints, limited by \
+hints.bytes_per_s_max, and delete only those that it acknowledges. Once hints.target_bytes_max or hints.bytes_max is \
+reached, new hints are rejected and do not count towards W. The node then repairs the affected partitions (MISSED) by \
+anti-entropy when it returns.
 
 Examples:
   kv-cli hints
   kv-cli hints --json";
 
-/// Show what nodes keep for others that are down, and how the delivery goes
+/// Show the hints stored for nodes that are down, and handoff progress
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Hints {}
 
 impl Hints {
-    /// Asks all members.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let mut reports: Vec<(NodeId, HintsReport)> = vec![];
-        for (member, told) in ask_all(&client, Inspect::Hints).await? {
-            match told {
+        for (member, response) in ask_all(&client, Inspect::Hints).await? {
+            match response {
                 Ok(Inspection::Hints(report)) => reports.push((member.node, *report)),
-                other => note(format_args!("note: node {} is missing: {}", member.node, trouble(&other))),
+                other => note(format_args!("note: node {} did not respond: {}", member.node, failure_reason(&other))),
             }
         }
         if output.is_json() {
@@ -42,7 +42,7 @@ impl Hints {
             return Ok(Exit::Done);
         }
         if reports.iter().all(|(_, report)| report.targets.is_empty()) {
-            output.line("no hints: nobody keeps anything for others");
+            output.line("no hints");
         } else {
             output.table(&table(&reports));
         }
@@ -56,14 +56,16 @@ impl Hints {
 }
 
 fn table(reports: &[(NodeId, HintsReport)]) -> Table {
-    let mut table = Table::new(["FOR", "KEPT BY", "KEYS", "BYTES", "OLDEST", "RATE", "MISSED", "WAITS"]);
+    let mut table = Table::new(["FOR", "KEPT BY", "KEYS", "BYTES", "OLDEST"])
+        .optional([("RATE", 1), ("MISSED", 2)])
+        .required(["WAITING FOR"]);
     let mut rows: Vec<(NodeId, NodeId, &HintReport)> = vec![];
     for (node, report) in reports {
         rows.extend(report.targets.iter().map(|target| (target.node, *node, target)));
     }
     rows.sort_by_key(|(target, node, _)| (*target, *node));
     for (target, node, report) in rows {
-        // Who is no member any more has no number.
+        // A former member has no node ID.
         let target =
             if target == NodeId(0) { format!("store {}", store(report.store)) } else { format!("node {target}") };
         table.row([
@@ -80,7 +82,7 @@ fn table(reports: &[(NodeId, HintsReport)]) -> Table {
     table
 }
 
-/// Nodes remember to the minute when a hint was kept, so seconds would be made up.
+/// Nodes record the age of a hint only to the minute.
 fn age(seconds: u64) -> String {
     match seconds / 60 {
         0 => "<1m".into(),
@@ -89,12 +91,12 @@ fn age(seconds: u64) -> String {
     }
 }
 
-/// What a node keeps of what it may, once that is worth a line.
+/// Describes hint storage usage if it exceeds half the limit or hints were rejected.
 fn usage(report: &HintsReport) -> Option<String> {
     let is_much = report.bytes > report.bytes_max / 2 || report.refused > 0;
     is_much.then(|| {
         format!(
-            "keeps {} of {} ({} for one node) and has refused {} copies since its start",
+            "stores {} of hints (limit {}, or {} per target) and has rejected {} hints since it started",
             bytes(report.bytes),
             bytes(report.bytes_max),
             bytes(report.target_bytes_max),
@@ -122,29 +124,31 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_each_target_and_keeper() {
+    fn one_row_per_target_and_holder() {
         let of = |targets: Vec<HintReport>| HintsReport { targets, ..HintsReport::default() };
         let reports =
             [(NodeId(1), of(vec![report(3, Some("node 3 is down")), report(2, None)])), (NodeId(2), of(vec![]))];
         assert_eq!(
             table(&reports).to_string(),
-            "FOR     KEPT BY  KEYS  BYTES    OLDEST  RATE       MISSED  WAITS\n\
+            "FOR     KEPT BY  KEYS  BYTES    OLDEST  RATE       MISSED  WAITING FOR\n\
              node 2  node 1   3     2.0 KiB  1m      1.0 KiB/s  2       -\n\
              node 3  node 1   3     2.0 KiB  1m      -          2       node 3 is down"
         );
     }
 
     #[test]
-    fn an_age_is_no_more_exact_than_it_is_known() {
+    fn ages_are_rounded_to_minutes() {
         assert_eq!([0, 59, 60, 3599, 3600].map(age), ["<1m", "<1m", "1m", "59m", "1h 0m"]);
     }
 
     #[test]
-    fn a_budget_is_told_when_it_matters() {
+    fn usage_is_shown_only_when_high() {
         let mut report = HintsReport { bytes_max: 4096, target_bytes_max: 4096, bytes: 1, ..HintsReport::default() };
         assert_eq!(usage(&report), None);
         (report.bytes, report.refused) = (3072, 5);
-        let told = usage(&report).unwrap();
-        assert_eq!(told, "keeps 3.0 KiB of 4.0 KiB (4.0 KiB for one node) and has refused 5 copies since its start");
+        let shown = usage(&report).unwrap();
+        let expected =
+            "stores 3.0 KiB of hints (limit 4.0 KiB, or 4.0 KiB per target) and has rejected 5 hints since it started";
+        assert_eq!(shown, expected);
     }
 }

@@ -1,57 +1,54 @@
-//! How much is asked of a cluster at the same time.
+//! Adaptive concurrency limit for bulk writes (additive increase, multiplicative decrease).
 //!
-//! A disk syncs a thousand writes as fast as one, so the more are under way the more get done, until all they do is wait for each other. Then,
-//! and when nodes refuse some because they have too much to do, some run out of time and are tried again: there are to be fewer. How fast the
-//! cluster's disks and the way to it are need not be known.
+//! One fsync covers many writes, so throughput grows with concurrency until requests only queue. Beyond that point, or
+//! when nodes shed load, requests time out and are retried, and the limit shrinks. This needs no knowledge of disk or
+//! network speed.
 
 use std::time::{Duration, Instant};
 
-/// As many as nodes take from one connection without a pause.
-pub const MOST: u16 = 1000;
-/// It begins with so many, and there are never fewer: each waits for a sync.
-const FEWEST: f64 = 64.0;
-/// The time that a request has by default: what took longer was tried again, or nearly so.
-const LONG: Duration = Duration::from_secs(5);
-/// Bytes that are under way if there are as many as there may be; in proportion if there are fewer. One may always.
+/// The number of requests that a node accepts on one connection without applying backpressure.
+pub const MAX_IN_FLIGHT: u16 = 1000;
+/// The initial and minimum limit. It is well above 1 because each request waits for an fsync.
+const MIN_IN_FLIGHT: f64 = 64.0;
+/// The default request timeout. A slower request was retried, or nearly so.
+const SLOW: Duration = Duration::from_secs(5);
+/// The byte limit at full concurrency, scaled down with the request limit. One request is always allowed.
 const BYTES_MAX: f64 = (64 << 20) as f64;
 
-/// How much is under way, and how much that may be.
 pub struct InFlight {
-    most: f64,
-    places: f64,
-    /// When there were fewer places for the last time.
+    max: f64,
+    limit: f64,
+    /// When the limit was last halved.
     lowered: Instant,
     count: usize,
     bytes: usize,
 }
 
 impl InFlight {
-    /// Nothing yet, and never more than `most`.
-    pub fn new(most: u16) -> InFlight {
-        let most = f64::from(most);
-        InFlight { most, places: most.min(FEWEST), lowered: Instant::now(), count: 0, bytes: 0 }
+    pub fn new(max: u16) -> InFlight {
+        let max = f64::from(max);
+        InFlight { max, limit: max.min(MIN_IN_FLIGHT), lowered: Instant::now(), count: 0, bytes: 0 }
     }
 
-    /// Whether one more may begin.
     pub fn has_room(&self) -> bool {
-        let bytes_max = BYTES_MAX * (self.places / f64::from(MOST)).min(1.0);
-        self.count == 0 || (self.count as f64) < self.places && (self.bytes as f64) < bytes_max
+        let bytes_max = BYTES_MAX * (self.limit / f64::from(MAX_IN_FLIGHT)).min(1.0);
+        self.count == 0 || (self.count as f64) < self.limit && (self.bytes as f64) < bytes_max
     }
 
-    /// One more, of so many bytes.
     pub fn begin(&mut self, bytes: usize) {
         self.count += 1;
         self.bytes += bytes;
     }
 
-    /// One is done that was sent then. If it was quick there is room for one more; the first of those that took long halves what there is.
+    /// Records a completed request. A fast one raises the limit by one. A slow one halves it, unless it was sent before
+    /// the last decrease.
     pub fn end(&mut self, bytes: usize, sent: Instant, now: Instant) {
         self.count -= 1;
         self.bytes -= bytes;
-        if now - sent < LONG {
-            self.places = (self.places + 1.0).min(self.most);
+        if now - sent < SLOW {
+            self.limit = (self.limit + 1.0).min(self.max);
         } else if sent >= self.lowered {
-            self.places = (self.places / 2.0).max(FEWEST.min(self.most));
+            self.limit = (self.limit / 2.0).max(MIN_IN_FLIGHT.min(self.max));
             self.lowered = now;
         }
     }
@@ -61,18 +58,17 @@ impl InFlight {
 mod tests {
     use super::*;
 
-    /// A cluster that takes so long for each.
     struct Rounds {
         in_flight: InFlight,
         now: Instant,
     }
 
     impl Rounds {
-        fn new(most: u16) -> Rounds {
-            Rounds { in_flight: InFlight::new(most), now: Instant::now() }
+        fn new(max: u16) -> Rounds {
+            Rounds { in_flight: InFlight::new(max), now: Instant::now() }
         }
 
-        /// Begins as many as there is room for and ends them; how many that were.
+        /// Starts as many requests as the limit allows, completes them after `took`, and returns their number.
         fn next(&mut self, bytes: usize, took: Duration) -> usize {
             let (mut count, sent) = (0, self.now);
             while self.in_flight.has_room() {
@@ -86,19 +82,19 @@ mod tests {
     }
 
     #[test]
-    fn there_is_as_much_as_the_cluster_bears() {
-        let mut rounds = Rounds::new(MOST);
+    fn the_limit_follows_latency() {
+        let mut rounds = Rounds::new(MAX_IN_FLIGHT);
         let mut eight = |took| (0..8).map(|_| rounds.next(1, took)).collect::<Vec<_>>();
-        assert_eq!(eight(LONG / 10), [64, 128, 256, 512, 1000, 1000, 1000, 1000]);
-        assert_eq!(eight(LONG), [1000, 500, 250, 125, 64, 64, 64, 64]);
-        assert_eq!(eight(LONG / 10)[..3], [64, 128, 256]);
-        assert_eq!([Rounds::new(1).next(1, LONG), Rounds::new(4096).next(1, LONG)], [1, 64]);
+        assert_eq!(eight(SLOW / 10), [64, 128, 256, 512, 1000, 1000, 1000, 1000]);
+        assert_eq!(eight(SLOW), [1000, 500, 250, 125, 64, 64, 64, 64]);
+        assert_eq!(eight(SLOW / 10)[..3], [64, 128, 256]);
+        assert_eq!([Rounds::new(1).next(1, SLOW), Rounds::new(4096).next(1, SLOW)], [1, 64]);
     }
 
     #[test]
-    fn large_ones_are_fewer() {
-        let mut rounds = Rounds::new(MOST);
-        (0..8).for_each(|_| assert!(rounds.next(1, LONG / 10) > 0));
-        assert_eq!([1 << 20, 1 << 20, 1 << 30].map(|bytes| rounds.next(bytes, LONG)), [64, 32, 1]);
+    fn large_requests_lower_the_limit() {
+        let mut rounds = Rounds::new(MAX_IN_FLIGHT);
+        (0..8).for_each(|_| assert!(rounds.next(1, SLOW / 10) > 0));
+        assert_eq!([1 << 20, 1 << 20, 1 << 30].map(|bytes| rounds.next(bytes, SLOW)), [64, 32, 1]);
     }
 }

@@ -1,23 +1,23 @@
-//! `kv-cli keys`.
+//! `kv-cli keys`: lists or counts the keys of a bucket.
 
 use bytes::Bytes;
 use clap::Args;
 use kv::client::Listing;
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::{Output, note};
 
 const AFTER_HELP: &str = "\
-Each live key comes once, one a line, in the order of the cluster's partitions; sort them if you like. Keys that are \
-written or deleted meanwhile may come or not. It is as sure as a read with the bucket's r: if too few owners of a \
-partition answer it ends with exit code 3 and says so, and the list is not complete.
+Prints each live key once, one per line, in partition order. Keys written or deleted during the listing may or may not \
+appear. Each partition is read with the bucket's R. If too few primaries respond, the list is incomplete and the exit \
+code is 3.
 
-A key that is text goes out as it is, one with control characters as in JSON: \"a\\nb\". What is not UTF-8 goes to a pipe \
-as its bytes are, to a terminal as {\"base64\":\"//4=\"}. With --json each key is a JSON string a line, or such an object. What \
-is printed without --json can be typed.
+Text keys are printed unchanged, and keys with control characters as JSON strings: \"a\\nb\". Non-UTF-8 keys are \
+written to a pipe as raw bytes and to a terminal as {\"base64\":\"//4=\"}. Any of these forms can be passed back to \
+kv-cli as a key. With --json, each line is a JSON string or a base64 object.
 
 Examples:
   kv-cli keys
@@ -31,26 +31,24 @@ Examples:
 pub struct Keys {
     #[command(flatten)]
     range: Range,
-    /// Print how many there are instead
+    /// Print only the number of keys
     #[arg(long)]
     count: bool,
 }
 
-/// Which keys to go through.
 #[derive(Args, Debug)]
 pub struct Range {
-    /// The bucket
+    /// Bucket name
     #[arg(long, default_value = "default")]
     pub bucket: Name,
-    /// Only keys that begin so
+    /// Include only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub prefix: Name,
 }
 
 impl Keys {
-    /// Lists, page by page.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let mut listing = client.keys(&self.range.bucket).prefix(&self.range.prefix);
         let mut count = 0;
         while let Some(keys) = next(&mut listing, count).await? {
@@ -81,7 +79,7 @@ async fn next(listing: &mut Listing<Bytes>, count: u64) -> Result<Option<Vec<Byt
     match listing.next_page().await {
         Ok(page) => Ok(page.map(|page| page.items)),
         Err(error) => {
-            note(format_args!("note: not all keys were listed; it ended after {count}"));
+            note(format_args!("note: the list is incomplete; it stopped after {count} keys"));
             Err(error.into())
         }
     }

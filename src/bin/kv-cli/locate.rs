@@ -1,50 +1,48 @@
-//! `kv-cli locate`.
+//! `kv-cli locate`: a key's preference list and the version stored on each node.
 
 use std::collections::BTreeSet;
 
 use clap::Args;
-use kv::client::ClientError;
 use kv::core::key::Key;
 use kv::wire::report::{HeldReport, Inspect, Inspection, LocateReport, Phase, ReplicaReport, Role};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::Output;
 use crate::table::{Table, bytes, list};
 
 const AFTER_HELP: &str = "\
-Owners come in the order of their places, then the fallbacks in the order in which they stand in. While the ring \
-changes a node can also be arriving (it comes to own the key, takes its writes, and copies what was there), departing \
-(an owner until that is done) or draining (it owns the key no more, and hands over and drops what it holds). Equal \
-VERSIONs are equal objects. HINT FOR are the owners for which a node keeps the key until they are back. Exit code 1 \
-means that no node holds anything.
+Lists the primaries and then the fallbacks, in preference-list order. During a rebalance a node can also be arriving \
+(a future primary, which receives writes and copies existing data), departing (a primary until that copy completes) or \
+draining (a former primary, which hands off and deletes its data).
+
+Replicas with the same VERSION have identical objects. HINT FOR lists the primaries for which the node stores the key \
+as a hint. The exit code is 1 if no node has the key.
 
 Examples:
   kv-cli locate foo
   kv-cli locate cart --bucket carts --json";
 
-/// Show who should hold a key, and who holds which version of it
+/// Show a key's replicas and the version on each
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Locate {
-    /// The key
+    /// Key
     key: Name,
-    /// The key's bucket
+    /// Bucket name
     #[arg(long, default_value = "default")]
     bucket: Name,
 }
 
 impl Locate {
-    /// Asks any node, which asks the others.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let key = Key::new(self.bucket.clone(), self.key.clone());
         let shown = client.inspect_any(Inspect::Locate(key)).await?;
         let Inspection::Located(report) = shown else {
-            let reason = "it showed another report than the one that was asked for".into();
-            return Err(ClientError::Protocol { address: "the node".into(), reason }.into());
+            return Err(CliError::unexpected_response());
         };
         let is_held = report.replicas.iter().any(|replica| matches!(replica.holds, Ok(Some(_))));
         if output.is_json() {
@@ -53,7 +51,7 @@ impl Locate {
             document["since"] = json!(report.since.to_string());
             output.json(&document);
         } else {
-            self.print(&report, &at.as_arguments(None), output);
+            self.print(&report, &connection.as_arguments(None), output);
         }
         Ok(if is_held { Exit::Done } else { Exit::NotFound })
     }
@@ -65,17 +63,20 @@ impl Locate {
         match phase {
             Phase::AtRest => {}
             Phase::Pending => output.line(format_args!(
-                "pending since epoch {since}: read from the old owners, written to old and new ones"
+                "pending since epoch {since}: reads use the old primaries; writes go to both old and new"
             )),
             Phase::Switched => output.line(format_args!(
-                "switched since epoch {since}: read from the new owners, written to old and new ones"
+                "switched since epoch {since}: reads use the new primaries; writes go to both old and new"
             )),
         }
         output.line("");
-        let mut table = Table::new(["NODE", "ROLE", "HOLDS", "VERSION", "HINT FOR"]);
+        let mut table = Table::new(["NODE", "ROLE", "VALUES"]).optional([("VERSION", 1)]).required(["HINT FOR"]);
         for replica in replicas {
             let start = [replica.node.to_string(), role(replica.role).to_string()];
-            table.row(start.into_iter().chain(held(replica)).chain([list(&replica.hints)]));
+            table.row_with_alert(
+                replica.holds.is_err(),
+                start.into_iter().chain(held(replica)).chain([list(&replica.hints)]),
+            );
         }
         output.table(&table);
         let of = |is: fn(Role) -> bool| -> BTreeSet<Option<&str>> {
@@ -84,23 +85,26 @@ impl Locate {
         let (read, arriving) = (of(is_read), of(|role| role == Role::Arriving));
         if read.len() > 1 {
             output.line("");
-            output.line("The owners differ. A read of the key repairs those that it asks.");
+            output.line(
+                "The primaries have different versions. Reading the key repairs the replicas that the read contacts.",
+            );
         } else if !arriving.is_subset(&read) {
             output.line("");
             output.line(format_args!(
-                "An arriving node does not have what the owners have yet. `kv-cli{cluster} cluster watch` shows how far it is."
+                "An arriving node does not have the current version yet. `kv-cli{cluster} cluster watch` shows its \
+                 progress."
             ));
         }
         if of(|role| role == Role::Draining).iter().any(Option::is_some) {
             output.line("");
-            output.line("A draining node still holds a copy. It drops it when all owners have it.");
+            output.line("A draining node still has a copy, which it deletes once all primaries have the key.");
         }
     }
 }
 
 fn role(role: Role) -> &'static str {
     match role {
-        Role::Owner => "owner",
+        Role::Owner => "primary",
         Role::Arriving => "arriving",
         Role::Departing => "departing",
         Role::Draining => "draining",
@@ -108,18 +112,19 @@ fn role(role: Role) -> &'static str {
     }
 }
 
-/// Whether a node should hold the key as others do. A departing one should, also once it is not read from any more.
+/// Whether a node in this role must have the current version. That includes a departing node that no longer serves
+/// reads.
 fn is_read(role: Role) -> bool {
     matches!(role, Role::Owner | Role::Departing)
 }
 
-/// The version that a member holds, if it could be asked; `None` inside if it holds none.
+/// Returns `None` if the node did not respond, and `Some(None)` if it does not have the key.
 fn version(replica: &ReplicaReport) -> Option<Option<&str>> {
     let held = replica.holds.as_ref().ok()?;
     Some(held.as_ref().map(|held| held.context.as_str()))
 }
 
-/// What a member holds, and which version.
+/// The VALUES and VERSION cells.
 fn held(replica: &ReplicaReport) -> [String; 2] {
     match &replica.holds {
         Err(why) => [format!("? {why}"), "?".into()],
@@ -153,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_in_motion_says_who_comes_and_goes() {
+    fn a_moving_partition_shows_arriving_and_departing_nodes() {
         let replicas = vec![
             replica(1, Role::Owner, Some("a:1")),
             replica(2, Role::Departing, Some("a:1")),
@@ -161,16 +166,16 @@ mod tests {
         ];
         let text = shown(Phase::Pending, replicas);
         let roles: Vec<_> = text.lines().skip(4).take(3).filter_map(|line| line.split_whitespace().nth(1)).collect();
-        assert_eq!(roles, ["owner", "departing", "arriving"], "{text}");
+        assert_eq!(roles, ["primary", "departing", "arriving"], "{text}");
         assert!(text.contains("pending since epoch 0.7") && text.contains("An arriving node does not have"), "{text}");
         assert!(!text.contains("differ"), "{text}");
     }
 
     #[test]
-    fn what_drains_is_told() {
+    fn a_draining_copy_is_reported() {
         let drains = |version| vec![replica(1, Role::Owner, Some("a:1")), replica(2, Role::Draining, version)];
-        assert!(shown(Phase::AtRest, drains(Some("a:1"))).ends_with("when all owners have it.\n"));
+        assert!(shown(Phase::AtRest, drains(Some("a:1"))).ends_with("once all primaries have the key.\n"));
         let drained = shown(Phase::AtRest, drains(None));
-        assert!(drained.contains("draining") && !drained.contains("still holds"), "{drained}");
+        assert!(drained.contains("draining") && !drained.contains("still has"), "{drained}");
     }
 }

@@ -1,38 +1,38 @@
-//! `kv-cli`: reads, writes and looks at a cluster from a terminal.
+//! `kv-cli`: the command-line client and administration tool.
 //!
-//! Each command is a file: its arguments, what it does, what it prints. What a command finds goes to standard output in one
-//! piece; notes and errors go to standard error. The exit code says which kind of result it was ([`exit`]).
+//! Each command has a module with its arguments, logic and output. Results go to standard output; notes and errors go
+//! to standard error. [`exit`] defines the exit codes.
 
-mod advice;
 mod anti_entropy;
 mod backup;
 mod bucket;
 mod certs;
 mod cluster;
-mod cluster_changes;
-mod cluster_status;
+mod completions;
 mod confirm;
+mod connection;
 mod coord;
-mod covered;
 mod delete;
-mod documents;
-mod doors;
 mod exit;
 mod export;
 mod export_format;
-mod export_progress;
 mod export_source;
 mod hints;
 mod import;
 mod in_flight;
 mod json;
 mod keys;
+mod listeners;
 mod locate;
 mod name;
 mod options;
 mod output;
+mod progress;
 mod prompt;
+mod quorum;
 mod read;
+mod read_first;
+mod rebalance;
 mod repair;
 mod restore;
 mod ring;
@@ -46,20 +46,20 @@ mod write;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-use cluster::Where;
+use connection::ConnectOptions;
 use exit::{CliError, Exit};
 use output::Output;
 
-/// Reads, writes and looks at a KV cluster.
+/// Command-line client and administration tool for a KV cluster
 #[derive(Parser, Debug)]
 #[command(name = "kv-cli", version, max_term_width = 100, after_help = AFTER_HELP)]
 struct Cli {
     #[command(flatten)]
-    at: Where,
-    /// Print JSON; a value that is not UTF-8 becomes {"hex": "..."}
+    connection: ConnectOptions,
+    /// Print JSON; non-UTF-8 values are printed as {"hex": "..."}
     #[arg(long, global = true)]
     json: bool,
-    /// Show all columns of tables, also where a terminal has no room for them
+    /// Show all table columns, even if the terminal is too narrow
     #[arg(long, global = true)]
     wide: bool,
     #[command(subcommand)]
@@ -73,21 +73,22 @@ Examples:
   kv-cli read foo 2 '1|localhost:8000,2|localhost:8001,3|localhost:8002'
   kv-cli --servers db1:8000,db2:8000 status
 
-Servers are taken from the command's SERVERS, else --servers, --config, the environment's KV_SERVERS, \
-else localhost:8000 to 8002. One that lives is enough.
+The node list comes from the first of these that is set: the SERVERS argument, --servers, --config, the KV_SERVERS \
+environment variable. The default is localhost:8000 to 8002. One reachable node is enough.
 
-Keys and buckets are bytes. One that is no plain text is shown, and may be typed, as in JSON: '\"a\\nb\"', '{\"base64\":\"//4=\"}'.
+Keys and bucket names are byte strings. Those that are not printable text are shown, and can be entered, as JSON: \
+'\"a\\nb\"' or '{\"base64\":\"//4=\"}'.
 
 Exit codes:
-  0  done
+  0  success
   1  not found
-  2  wrong use: arguments, context, versions, limits
-  3  too few nodes could do it in time, or promise it (--strict, --pr, --pw); a write was not applied
-  4  the outcome of a write is unknown: read before writing again
+  2  invalid request: bad arguments or context, version mismatch, limit exceeded
+  3  quorum not met, timeout, or no lease for --strict, --pr or --pw; a write was not applied
+  4  write outcome unknown: read the key before writing it again
   5  cannot connect
-  6  access denied: no user, or one without the grant
-  7  a change of users is stored, but the nodes that are named do not go by it yet
-  130  stopped with Ctrl-C before the end";
+  6  access denied: authentication failed or permission missing
+  7  a user change is stored, but the listed nodes have not applied it yet
+130  interrupted by Ctrl-C";
 
 #[derive(Subcommand, Debug)]
 enum Command {
@@ -110,28 +111,28 @@ enum Command {
     Hints(hints::Hints),
     Tombstones(tombstones::Tombstones),
     Repair(repair::Repair),
-    /// Show how owners are kept equal
+    /// Inspect background replica synchronization
     #[command(subcommand, name = "anti-entropy")]
     AntiEntropy(anti_entropy::AntiEntropy),
-    /// Show how the cluster is, and change who is in it
+    /// Show cluster health and change membership
     #[command(subcommand)]
-    Cluster(cluster_changes::Cluster),
-    /// Show and change the properties of buckets
+    Cluster(cluster::Cluster),
+    /// Show and change bucket properties
     #[command(subcommand)]
     Bucket(bucket::Bucket),
-    /// Look into the coordination service, and change what is there
+    /// Inspect and edit the coordination service's znodes
     #[command(subcommand)]
     Coord(coord::Coord),
-    /// Show and change who may come in, and do what
+    /// Manage users and permissions
     #[command(subcommand, after_help = user::AFTER_HELP)]
     User(user::User),
     Certs(certs::Certs),
-    Completions(documents::Completions),
-    Man(documents::Man),
+    Completions(completions::Completions),
+    Man(completions::Man),
 }
 
 impl Command {
-    /// The SERVERS of a command that takes them by position.
+    /// The positional SERVERS argument, for commands that have one.
     fn servers(&self) -> Option<&str> {
         match self {
             Command::Write(write) => write.servers.as_deref(),
@@ -146,9 +147,9 @@ fn main() -> std::process::ExitCode {
     log();
     let cli = Cli::parse();
     match cli.command {
-        Some(command) => execute(cli.at, Output::new(cli.json).wide(cli.wide), command),
-        None if prompt::is_possible() => prompt::run(&cli.at.as_arguments(None)),
-        // Says which commands there are.
+        Some(command) => execute(cli.connection, Output::new(cli.json).wide(cli.wide), command),
+        None if prompt::is_possible() => prompt::run(&cli.connection.as_arguments(None)),
+        // Let clap print the help text.
         None => {
             Cli::command().subcommand_required(true).arg_required_else_help(true).get_matches();
             Exit::Usage.into()
@@ -156,24 +157,24 @@ fn main() -> std::process::ExitCode {
     }
 }
 
-/// Does what a command says, prints what came of it, and answers how it ended.
-fn execute(at: Where, mut output: Output, command: Command) -> std::process::ExitCode {
-    let cluster = at.as_arguments(command.servers());
-    let outcome = run(at, command, &mut output);
+/// Runs a command and prints its output, or its error and advice.
+fn execute(connection: ConnectOptions, mut output: Output, command: Command) -> std::process::ExitCode {
+    let cluster = connection.as_arguments(command.servers());
+    let outcome = run(connection, command, &mut output);
     let printed = output.print();
     match outcome.and_then(|exit| printed.map(|()| exit)) {
         Ok(exit) => exit.into(),
         Err(error) => {
             output::note(format_args!("error: {error}"));
             if let Some(advice) = error.advice(&cluster) {
-                output::note(format_args!("{advice}"));
+                output::note(advice);
             }
             error.exit().into()
         }
     }
 }
 
-/// Logs what `RUST_LOG` asks for: nothing, if that is empty or not set.
+/// Logging is off unless `RUST_LOG` is set and not empty.
 fn log() {
     let mut log = env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("off"));
     if std::env::var("RUST_LOG").is_ok_and(|filter| filter.trim().is_empty()) {
@@ -182,31 +183,31 @@ fn log() {
     log.init();
 }
 
-fn run(at: Where, command: Command, output: &mut Output) -> Result<Exit, CliError> {
+fn run(connection: ConnectOptions, command: Command, output: &mut Output) -> Result<Exit, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(CliError::Runtime)?;
     runtime.block_on(async {
         match command {
-            Command::Write(write) => write.run(at, output).await,
-            Command::Read(read) => read.run(at, output).await,
-            Command::Delete(delete) => delete.run(at, output).await,
-            Command::Keys(keys) => keys.run(at, output).await,
-            Command::Export(export) => export.run(at).await,
-            Command::Import(import) => import.run(at, output).await,
-            Command::Backup(backup) => backup.run(at, output).await,
-            Command::Restore(restore) => restore.run(at, output).await,
-            Command::Status(status) => status.run(at, output).await,
-            Command::Ring(ring) => ring.run(at, output).await,
-            Command::Stats(stats) => stats.run(at, output).await,
-            Command::Locate(locate) => locate.run(at, output).await,
-            Command::Hints(hints) => hints.run(at, output).await,
-            Command::Tombstones(tombstones) => tombstones.run(at, output).await,
-            Command::Repair(repair) => repair.run(at, output).await,
-            Command::AntiEntropy(anti_entropy) => anti_entropy.run(at, output).await,
-            Command::Cluster(cluster) => cluster.run(at, output).await,
-            Command::Bucket(bucket) => bucket.run(at, output).await,
-            Command::Coord(coord) => coord.run(at, output).await,
-            Command::User(user) => user.run(at, output).await,
-            Command::Certs(certs) => certs.run(&at, output).await,
+            Command::Write(write) => write.run(connection, output).await,
+            Command::Read(read) => read.run(connection, output).await,
+            Command::Delete(delete) => delete.run(connection, output).await,
+            Command::Keys(keys) => keys.run(connection, output).await,
+            Command::Export(export) => export.run(connection).await,
+            Command::Import(import) => import.run(connection, output).await,
+            Command::Backup(backup) => backup.run(connection, output).await,
+            Command::Restore(restore) => restore.run(connection, output).await,
+            Command::Status(status) => status.run(connection, output).await,
+            Command::Ring(ring) => ring.run(connection, output).await,
+            Command::Stats(stats) => stats.run(connection, output).await,
+            Command::Locate(locate) => locate.run(connection, output).await,
+            Command::Hints(hints) => hints.run(connection, output).await,
+            Command::Tombstones(tombstones) => tombstones.run(connection, output).await,
+            Command::Repair(repair) => repair.run(connection, output).await,
+            Command::AntiEntropy(anti_entropy) => anti_entropy.run(connection, output).await,
+            Command::Cluster(cluster) => cluster.run(connection, output).await,
+            Command::Bucket(bucket) => bucket.run(connection, output).await,
+            Command::Coord(coord) => coord.run(connection, output).await,
+            Command::User(user) => user.run(connection, output).await,
+            Command::Certs(certs) => certs.run(&connection, output).await,
             Command::Completions(completions) => completions.run(output),
             Command::Man(man) => man.run(),
         }
@@ -220,5 +221,15 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_and_argument_has_help() {
+        let mut commands = vec![Cli::command()];
+        while let Some(command) = commands.pop() {
+            assert!(command.get_about().is_some(), "{command}");
+            command.get_arguments().for_each(|arg| assert!(arg.get_help().is_some(), "{command} {}", arg.get_id()));
+            commands.extend(command.get_subcommands().cloned());
+        }
     }
 }

@@ -1,9 +1,9 @@
-//! Names of keys and buckets, as people type and read them.
+//! Parsing and display of key and bucket names.
 //!
-//! A name is bytes. Mostly these are text, which is typed and shown as it is. A name that could not be read, or that could be taken for
-//! something else, is spelled as `kv-cli keys --json` has it: `"a\nb"` if it is text, `{"base64":"//4="}` if not. Wherever a name is typed
-//! such a spelling stands for what it spells. So what is printed can be typed, and a name that looks like a spelling is one of those that
-//! are spelled. Text in quotes that would not have to be spelled is a name with quotes.
+//! A name is a byte string. Printable text is entered and shown unchanged. An unprintable or ambiguous name is escaped
+//! as in `kv-cli keys --json`: `"a\nb"` for UTF-8 and `{"base64":"//4="}` otherwise. Arguments accept both forms, so
+//! every printed name can be passed back. A name that itself looks escaped is escaped again. Quoted text that needs no
+//! escaping is taken literally, including the quotes.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -16,11 +16,10 @@ use clap::builder::{OsStringValueParser, TypedValueParser, ValueParserFactory};
 use kv::core::key::DEFAULT_BUCKET;
 use serde::Deserialize;
 
-use crate::cluster::quoted;
 use crate::export_format::text_or_base64;
-use crate::text;
+use crate::text::{self, quoted};
 
-/// The name of a key or a bucket, or how one begins.
+/// A key, a bucket name or a key prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Name(Vec<u8>);
 
@@ -31,64 +30,56 @@ struct Base64 {
 }
 
 impl Name {
-    /// What was typed.
-    ///
-    /// # Errors
-    /// In words, if it is bytes in base64 and these are cut or mistyped.
-    pub fn typed(typed: OsString) -> Result<Name, String> {
-        let typed = typed.into_vec();
-        let spelled = std::str::from_utf8(&typed).ok().and_then(spelled_by);
-        spelled.unwrap_or(Ok(typed)).map(Name)
+    /// Parses a command-line argument. Fails only on invalid base64.
+    pub fn parse(argument: OsString) -> Result<Name, String> {
+        let argument = argument.into_vec();
+        let escaped = std::str::from_utf8(&argument).ok().and_then(unescape);
+        escaped.unwrap_or(Ok(argument)).map(Name)
     }
 
-    /// A name in JSON, as [`Name::as_json`] has it.
-    ///
-    /// # Errors
-    /// In words, if it is something else.
+    /// Parses the output of [`Name::as_json`].
     pub fn from_json(text: &[u8]) -> Result<Name, String> {
         if let Ok(text) = serde_json::from_slice::<String>(text) {
             return Ok(Name(text.into_bytes()));
         }
         match std::str::from_utf8(text).ok().and_then(in_base64) {
             Some(bytes) => bytes.map(Name),
-            None => Err("give a key as `kv-cli keys --json` prints it: \"text\", or {\"base64\":\"//4=\"}".into()),
+            None => {
+                Err("expected a key in the format of `kv-cli keys --json`: \"text\" or {\"base64\":\"//4=\"}".into())
+            }
         }
     }
 
-    /// For programs: a string, or what is no text as `{"base64": "..."}`.
     pub fn as_json(&self) -> serde_json::Value {
         text_or_base64(&self.0)
     }
 
-    /// As text, for what takes only that.
     pub fn as_text(&self) -> Option<&str> {
         std::str::from_utf8(&self.0).ok()
     }
 
-    /// Whether it is that of the bucket which need not be named.
     pub fn is_default_bucket(&self) -> bool {
         self.0 == DEFAULT_BUCKET.as_bytes()
     }
 
-    /// As an argument that a shell, and then this program, takes for this name.
+    /// Formats the name as a shell argument that parses back to the same name.
     pub fn argument(&self) -> String {
         match self.as_text() {
-            Some(text) if text.starts_with('-') => quoted(self.spelling()),
+            Some(text) if text.starts_with('-') => quoted(self.escaped()),
             _ => quoted(self.to_string()),
         }
     }
 
-    fn spelling(&self) -> String {
+    fn escaped(&self) -> String {
         text::json(&self.as_json().to_string()).into_owned()
     }
 }
 
-/// As it is shown to people, on one line.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self.as_text() {
             Some(text) if is_plain(text) => f.write_str(text),
-            _ => f.write_str(&self.spelling()),
+            _ => f.write_str(&self.escaped()),
         }
     }
 }
@@ -115,22 +106,22 @@ impl ValueParserFactory for Name {
     type Parser = clap::builder::ValueParser;
 
     fn value_parser() -> Self::Parser {
-        OsStringValueParser::new().try_map(Name::typed).into()
+        OsStringValueParser::new().try_map(Name::parse).into()
     }
 }
 
-/// Whether text is shown as it is. `-` alone is a list of keys to `kv-cli delete`.
+/// Whether `text` needs no escaping. `-` does, because `kv-cli delete -` reads standard input.
 fn is_plain(text: &str) -> bool {
-    text != "-" && !text.contains(text::is_obeyed) && spelled_by(text).is_none()
+    text != "-" && !text.contains(text::is_control) && unescape(text).is_none()
 }
 
-/// The bytes that text spells, if it is a spelling.
-fn spelled_by(text: &str) -> Option<Result<Vec<u8>, String>> {
+/// Decodes `text` if it is an escaped name.
+fn unescape(text: &str) -> Option<Result<Vec<u8>, String>> {
     if !text.starts_with('"') {
         return in_base64(text);
     }
-    let spelled: String = serde_json::from_str(text).ok()?;
-    (spelled.starts_with('-') || !is_plain(&spelled)).then(|| Ok(spelled.into_bytes()))
+    let escaped: String = serde_json::from_str(text).ok()?;
+    (escaped.starts_with('-') || !is_plain(&escaped)).then(|| Ok(escaped.into_bytes()))
 }
 
 fn in_base64(text: &str) -> Option<Result<Vec<u8>, String>> {
@@ -143,50 +134,50 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn typed(text: &str) -> Name {
-        Name::typed(text.into()).unwrap()
+    fn parse(text: &str) -> Name {
+        Name::parse(text.into()).unwrap()
     }
 
     #[test]
-    fn text_stays_as_it_is() {
+    fn printable_text_is_unchanged() {
         for text in ["foo", "user 1", "ключ/é", r#""foo""#, r#""user\/1""#, r"a\nb", r#"{"a":1}"#, r#""open"#, "-5", ""]
         {
-            assert_eq!((typed(text).as_ref(), typed(text).to_string().as_str()), (text.as_bytes(), text));
+            assert_eq!((parse(text).as_ref(), parse(text).to_string().as_str()), (text.as_bytes(), text));
         }
     }
 
     #[test]
-    fn what_cannot_be_read_is_spelled_as_in_json() {
-        let spelled = |bytes: &[u8]| Name::from(bytes).to_string();
-        assert_eq!(spelled(b"user 1\n\x1b"), r#""user 1\n\u001b""#);
-        assert_eq!(spelled(b"\xff\xfe"), r#"{"base64":"//4="}"#);
-        assert_eq!(spelled(br#"{"base64":"//4="}"#), r#""{\"base64\":\"//4=\"}""#, "a key that looks like a spelling");
-        assert_eq!(typed(r#"{ "base64": "Zm9v" }"#), Name::from("foo"), "somebody else may have spelled it");
-        assert!(Name::typed(r#"{"base64":"//4"}"#.into()).unwrap_err().contains("base64"));
+    fn unprintable_names_are_escaped_as_json() {
+        let escaped = |bytes: &[u8]| Name::from(bytes).to_string();
+        assert_eq!(escaped(b"user 1\n\x1b"), r#""user 1\n\u001b""#);
+        assert_eq!(escaped(b"\xff\xfe"), r#"{"base64":"//4="}"#);
+        assert_eq!(escaped(br#"{"base64":"//4="}"#), r#""{\"base64\":\"//4=\"}""#, "a key that looks escaped");
+        assert_eq!(parse(r#"{ "base64": "Zm9v" }"#), Name::from("foo"), "non-canonical JSON is accepted");
+        assert!(Name::parse(r#"{"base64":"//4"}"#.into()).unwrap_err().contains("base64"));
     }
 
     #[test]
-    fn arguments_are_no_options() {
+    fn arguments_never_look_like_options() {
         assert_eq!(Name::from("--yes").argument(), r#"'"--yes"'"#);
         assert_eq!(Name::from("-").to_string(), r#""-""#);
         assert_eq!(Name::from("it's").argument(), r"'it'\''s'");
-        assert_eq!(typed(r#""--yes""#), Name::from("--yes"));
+        assert_eq!(parse(r#""--yes""#), Name::from("--yes"));
         assert_eq!(Name::from(r#""--yes""#).to_string(), r#""\"--yes\"""#);
     }
 
     proptest! {
         #[test]
-        fn what_is_printed_can_be_typed(name in prop_oneof![
+        fn printed_names_parse_back(name in prop_oneof![
             proptest::collection::vec(any::<u8>(), 0..20),
             r#"["{}a-z:\\n\n\t -]{0,12}"#.prop_map(String::into_bytes),
         ]) {
             let name = Name::from(name);
             let shown = name.to_string();
-            prop_assert!(!shown.contains(text::is_obeyed), "{shown:?}");
-            prop_assert_eq!(&typed(&shown), &name);
-            // And once more: a name that is the spelling of another one.
-            let spelling = Name::from(shown);
-            prop_assert_eq!(typed(&spelling.to_string()), spelling);
+            prop_assert!(!shown.contains(text::is_control), "{shown:?}");
+            prop_assert_eq!(&parse(&shown), &name);
+            // The escaped form, used as a name itself, must also round-trip.
+            let escaped = Name::from(shown);
+            prop_assert_eq!(parse(&escaped.to_string()), escaped);
             prop_assert_eq!(Name::from_json(name.as_json().to_string().as_bytes()).unwrap(), name);
         }
     }

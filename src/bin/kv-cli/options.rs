@@ -1,37 +1,38 @@
-//! Arguments that several commands share.
+//! Options and value parsers shared by several commands.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use humantime::DurationError;
 use kv::client::QuorumSize;
 use kv::config::resolve;
 
 use crate::name::Name;
 
-/// Where a key lives and which of its nodes count.
+/// The bucket and replica selection of a single-key request.
 #[derive(Args, Clone, Debug)]
-pub struct Keyed {
-    /// The key's bucket
+pub struct KeyOptions {
+    /// Bucket name
     #[arg(long, default_value = "default")]
     pub bucket: Name,
-    /// Ask only the first N owners, at most the bucket's n
+    /// Use only the first N primary replicas; at most the bucket's n
     #[arg(long, value_name = "N")]
     pub n: Option<u8>,
-    /// Only owners count: with r + w > n a read sees every write acknowledged before it
+    /// Count only primary replicas; with R + W > N, a read sees every write acknowledged before it
     #[arg(long, conflicts_with = "sloppy")]
     pub strict: bool,
-    /// Let fallbacks stand in for owners that are down
+    /// Use a sloppy quorum: fallbacks replace primaries that are down [default: the bucket's setting]
     #[arg(long)]
     pub sloppy: bool,
-    /// Do not let fallbacks stand in
+    /// Do not use fallbacks
     #[arg(long, conflicts_with = "sloppy")]
     pub no_sloppy: bool,
 }
 
-impl Keyed {
-    /// The option that names the bucket again, for commands that are suggested.
+impl KeyOptions {
+    /// Returns the `--bucket` option to repeat in suggested commands.
     pub fn as_arguments(&self) -> String {
         match self.bucket.is_default_bucket() {
             true => String::new(),
@@ -39,7 +40,7 @@ impl Keyed {
         }
     }
 
-    /// As the request carries it; `None` is the bucket's choice.
+    /// `None` leaves the choice to the bucket.
     pub fn sloppiness(&self) -> Option<bool> {
         match (self.sloppy, self.no_sloppy) {
             (true, _) => Some(true),
@@ -49,7 +50,7 @@ impl Keyed {
     }
 }
 
-/// Gives an operation of the client library the options of [`Keyed`].
+/// Applies [`KeyOptions`] to a client operation.
 macro_rules! keyed {
     ($operation:expr, $keyed:expr) => {{
         let (mut operation, keyed) = ($operation.bucket(&$keyed.bucket), &$keyed);
@@ -67,39 +68,37 @@ macro_rules! keyed {
 }
 pub(crate) use keyed;
 
-/// How many must hold a write.
 #[derive(Args, Clone, Debug)]
 pub struct WriteQuorum {
-    /// Replicas that must hold it durably: a number, one, quorum or all
+    /// Write quorum: replicas that must persist the write (a number, one, quorum or all)
     #[arg(long, value_name = "W", conflicts_with = "w_position")]
     pub w: Option<QuorumSize>,
-    /// How many of W must be owners
+    /// How many of the W replicas must be primaries
     #[arg(long, value_name = "PW")]
     pub pw: Option<QuorumSize>,
 }
 
-/// Reads the path of a file or folder. A shell leaves the `~` of `--config=~/x`, and of a variable in quotes, as it is.
+/// Parses a path and expands a leading `~`, which a shell leaves alone in `--config=~/x` and in quoted variables.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| resolve(Path::new(""), &path))
 }
 
-/// Reads `500ms`, `2s`, `10m`, `3h` or `7d`.
+/// Parses a duration such as `500ms` or `1h 30m`. Units are case-insensitive, so `10M` is ten minutes, not months.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let bad = || "give a number and a unit: 500ms, 2s, 10m, 3h or 7d".to_string();
-    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(bad)?;
-    let number: u64 = text[..unit_at].parse().map_err(|_| bad())?;
-    let unit_ms = match text[unit_at..].to_ascii_lowercase().as_str() {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(bad()),
+    let text = text.to_ascii_lowercase();
+    let duration = match humantime::parse_duration(&text) {
+        Ok(duration) => duration,
+        // humantime converts milliseconds to 64-bit nanoseconds, which overflow at 584 years.
+        Err(DurationError::NumberOverflow) => {
+            Duration::from_millis(text.strip_suffix("ms").and_then(|ms| ms.parse().ok()).ok_or("is too long")?)
+        }
+        Err(_) => return Err("expected a number and a unit, such as 500ms, 2s, 10m, 3h or 7d".into()),
     };
-    match number.checked_mul(unit_ms) {
-        Some(0) => Err("must be more than nothing".into()),
-        Some(ms) => Ok(Duration::from_millis(ms)),
-        None => Err("is too long".into()),
+    match u64::try_from(duration.as_millis()) {
+        Ok(0) if duration.is_zero() => Err("must be greater than zero".into()),
+        Ok(0) => Err("must be at least 1ms".into()),
+        Ok(_) => Ok(duration),
+        Err(_) => Err("is too long".into()),
     }
 }
 
@@ -110,12 +109,26 @@ mod tests {
     #[test]
     fn durations_have_units() {
         let ms = |text| duration(text).map(|d| d.as_millis());
-        assert_eq!(ms("500ms"), Ok(500));
-        assert_eq!(ms("2s"), Ok(2_000));
-        assert_eq!(ms("10m"), Ok(600_000));
-        assert_eq!(ms("1d"), Ok(86_400_000));
-        assert_eq!([ms("2S"), ms("10MS")], [Ok(2_000), Ok(10)]);
-        for wrong in ["", "5", "s", "-1s", "1.5s", "1 s", "0s", "99999999999999999999s", "18446744073709551615d"] {
+        for (unit, unit_ms) in [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)] {
+            for number in [1, 500, u64::MAX / unit_ms] {
+                for text in [format!("{number}{unit}"), format!("00{number}{}", unit.to_uppercase())] {
+                    assert_eq!(duration(&text), Ok(Duration::from_millis(number * unit_ms)), "{text}");
+                }
+            }
+        }
+        assert_eq!([ms("1h 30m"), ms("1.5s")], [Ok(5_400_000), Ok(1_500)]);
+        for wrong in [
+            "",
+            "0",
+            "5",
+            "s",
+            "-1s",
+            "0s",
+            "1us",
+            "99999999999999999999s",
+            "18446744073709551615s",
+            "18446744073709551615d",
+        ] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }

@@ -1,7 +1,7 @@
-//! Standard output and standard error.
+//! Buffered standard output, and notes on standard error.
 //!
-//! What a command prints is collected and written at once. Whoever reads it may have gone (`| head`): that ends the
-//! program quietly, never with a panic. No terminal obeys what is printed for people ([`crate::text`]).
+//! A closed pipe (`| head`) ends the program quietly instead of causing a panic. Human-readable output has its control
+//! characters escaped by [`crate::text`].
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -13,38 +13,33 @@ use crate::name::Name;
 use crate::table::Table;
 use crate::text;
 
-/// What goes to standard output.
 pub struct Output {
     json: bool,
-    /// Whether tables are to have all their columns, also where there is no room.
+    /// Show all table columns regardless of terminal width.
     wide: bool,
-    /// Whether somebody looks at it.
     terminal: bool,
     bytes: Vec<u8>,
 }
 
 impl Output {
-    /// Nothing yet.
     pub fn new(json: bool) -> Output {
         Output { json, wide: false, terminal: io::stdout().is_terminal(), bytes: Vec::new() }
     }
 
-    /// With all columns of tables, or with those that fit.
     pub fn wide(self, wide: bool) -> Output {
         Output { wide, ..self }
     }
 
-    /// Whether JSON was asked for.
     pub fn is_json(&self) -> bool {
         self.json
     }
 
-    /// Bytes as they are.
+    /// Appends bytes without escaping.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// A value: as it is, but at a terminal as text. Whether it went out as it is.
+    /// Appends a value, escaped if the output is a terminal. Returns `false` if escaping changed it.
     pub fn value(&mut self, value: &[u8]) -> bool {
         if !self.terminal {
             self.bytes(value);
@@ -55,7 +50,7 @@ impl Output {
         text.as_bytes() == value
     }
 
-    /// A key on a line of its own, which can be typed. Other encodings than UTF-8 go to programs as they are.
+    /// Appends a key and a newline. Non-UTF-8 keys without control characters are written to pipes as raw bytes.
     pub fn name(&mut self, name: &Name) {
         let bytes: &[u8] = name.as_ref();
         if self.terminal || name.as_text().is_some() || bytes.iter().any(u8::is_ascii_control) {
@@ -65,46 +60,44 @@ impl Output {
         self.bytes(b"\n");
     }
 
-    /// A line of text, which stays one whatever is in it.
+    /// Appends one line, escaping any line breaks in it.
     pub fn line(&mut self, line: impl fmt::Display) {
         self.bytes(text::line(&line.to_string()).as_bytes());
         self.bytes(b"\n");
     }
 
-    /// Several lines, such as a table.
     pub fn lines(&mut self, lines: impl fmt::Display) {
         lines.to_string().split('\n').for_each(|line| self.line(line));
     }
 
-    /// A table. At a terminal it has the columns that there is room for, and lines that say that something is wrong stand out.
+    /// On a terminal, hides optional columns that do not fit and shows alert rows in red.
     pub fn table(&mut self, table: &Table) {
         if !self.terminal {
             return self.lines(table);
         }
-        let (lines, gone) = table.fitted(if self.wide { usize::MAX / 2 } else { columns() });
-        for (line, is_alarming) in lines {
-            let (begin, end) = if is_alarming && has_colour() { ("\x1b[31m", "\x1b[0m") } else { ("", "") };
+        let (lines, hidden) = table.fitted(if self.wide { usize::MAX / 2 } else { columns() });
+        for (line, is_alert) in lines {
+            let (begin, end) = if is_alert && has_colour() { ("\x1b[31m", "\x1b[0m") } else { ("", "") };
             self.bytes(format!("{begin}{line}{end}\n").as_bytes());
         }
-        if !gone.is_empty() {
-            self.line(format_args!("(--wide: {} as well)", gone.join(", ")));
+        if !hidden.is_empty() {
+            self.line(format_args!("(--wide also shows {})", hidden.join(", ")));
         }
     }
 
-    /// A JSON document.
     pub fn json(&mut self, document: &impl Serialize) {
         let text = serde_json::to_string_pretty(document).expect("reports have text keys and serialize into memory");
         self.bytes(text::json(&text).as_bytes());
         self.bytes(b"\n");
     }
 
-    /// A JSON document on a line of its own, for output that goes on and on.
+    /// Appends a single-line JSON document, for streaming output.
     pub fn json_line(&mut self, document: &serde_json::Value) {
         self.bytes(text::json(&document.to_string()).as_bytes());
         self.bytes(b"\n");
     }
 
-    /// Writes what there is, for a command that has not ended yet; says whether anybody still reads.
+    /// Writes the buffer. Returns `false` if the reader has closed the pipe.
     pub fn flush(&mut self) -> Result<bool, CliError> {
         let mut stdout = io::stdout().lock();
         let written = stdout.write_all(&self.bytes).and_then(|()| stdout.flush());
@@ -116,33 +109,30 @@ impl Output {
         }
     }
 
-    /// What was collected, for tests.
     #[cfg(test)]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes).into_owned()
     }
 
-    /// Writes everything.
     pub fn print(mut self) -> Result<(), CliError> {
         self.flush().map(drop)
     }
 }
 
-/// How wide the terminal is.
 fn columns() -> usize {
-    let told = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
+    let configured = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     let asked = || rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| usize::from(size.ws_col));
-    told.or_else(asked).filter(|columns| *columns > 0).unwrap_or(80)
+    configured.or_else(asked).filter(|columns| *columns > 0).unwrap_or(80)
 }
 
-/// Whether the terminal's user wants colours: see no-color.org.
+/// Follows the convention at no-color.org.
 fn has_colour() -> bool {
     let set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     set("NO_COLOR").is_none() && set("TERM").is_none_or(|term| term != "dumb")
 }
 
-/// A line on standard error, or several. If that is closed there is nobody to tell.
-pub fn note(line: fmt::Arguments) {
+/// Prints to standard error, ignoring write errors.
+pub fn note(line: impl fmt::Display) {
     let _ = writeln!(io::stderr(), "{}", text::lines(&line.to_string()));
 }
 
@@ -155,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_stays_one_and_is_not_obeyed() {
+    fn lines_escape_control_characters() {
         let mut output = at(false);
         output.line("zone a\u{1b}[31mb\nc");
         output.lines("one\ntwo\u{1b}");
@@ -163,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_bytes_and_people_text() {
+    fn pipes_get_raw_bytes_and_terminals_get_escaped_text() {
         let value = b"a\n\x1b[31m\xff";
         let (mut pipe, mut terminal) = (at(false), at(true));
         assert!(pipe.value(value) && !terminal.value(value) && at(true).value("grün\n".as_bytes()));

@@ -1,4 +1,4 @@
-//! `kv-cli` alone at a terminal: a prompt that takes the same commands, with history and completion.
+//! The interactive prompt, with history and completion. It starts when `kv-cli` runs on a terminal without a command.
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -18,35 +18,34 @@ use crate::exit::Exit;
 use crate::output::{Output, note};
 use crate::{Cli, execute};
 
-/// Whether somebody is there to be asked.
 pub fn is_possible() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 
-/// Takes commands until there are no more. `cluster` are the options that it was started with.
+/// Runs commands until the user exits. `cluster` holds the connection options to pass to each command.
 pub fn run(cluster: &str) -> ExitCode {
-    let mut editor = match Editor::<Words, DefaultHistory>::new() {
+    let mut editor = match Editor::<CommandCompleter, DefaultHistory>::new() {
         Ok(editor) => editor,
         Err(error) => {
-            note(format_args!("error: no prompt: {error}"));
+            note(format_args!("error: cannot start the prompt: {error}"));
             return Exit::Usage.into();
         }
     };
-    editor.set_helper(Some(Words));
+    editor.set_helper(Some(CommandCompleter));
     let history = history();
     if let Some(file) = &history {
-        // There is none at the first time.
+        // The file does not exist on first use.
         _ = editor.load_history(file);
     }
-    note(format_args!("Commands are those of kv-cli, as in `get foo`; `help` lists them, Ctrl-D ends."));
+    note("Enter kv-cli commands such as `get foo`. Type `help` for a list, or press Ctrl-D to exit.");
     loop {
         match editor.readline("kv> ") {
             Ok(line) if matches!(line.trim(), "exit" | "quit") => break,
             Ok(line) if line.trim().is_empty() => {}
             Ok(line) => {
-                // Only a history that cannot be written refuses a line.
+                // History is best effort.
                 _ = editor.add_history_entry(&line);
-                obey(cluster, &line);
+                run_line(cluster, &line);
             }
             Err(ReadlineError::Interrupted) => {}
             Err(_) => break,
@@ -58,21 +57,21 @@ pub fn run(cluster: &str) -> ExitCode {
     Exit::Done.into()
 }
 
-fn obey(cluster: &str, line: &str) {
+fn run_line(cluster: &str, line: &str) {
     let Some(words) = shlex::split(&format!("kv-cli{cluster} {line}")) else {
-        return note(format_args!("error: a quote is open"));
+        return note("error: unterminated quote");
     };
     match Cli::try_parse_from(words) {
-        Ok(Cli { at, json, wide, command: Some(command) }) => {
-            execute(at, Output::new(json).wide(wide), command);
+        Ok(Cli { connection, json, wide, command: Some(command) }) => {
+            execute(connection, Output::new(json).wide(wide), command);
         }
         Ok(_) => {}
-        // Help is no error, and nobody is left to tell if it cannot be printed.
+        // This also prints `--help`, which clap reports as an error.
         Err(error) => _ = error.print(),
     }
 }
 
-/// Where lines are kept: with other things that programs remember for their user.
+/// Returns the history file's path in the XDG state directory, creating the directory if needed.
 fn history() -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     let folder = state.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("kv");
@@ -80,28 +79,27 @@ fn history() -> Option<PathBuf> {
     Some(folder.join("history"))
 }
 
-/// Knows the commands and their options.
-struct Words;
+struct CommandCompleter;
 
-impl Completer for Words {
+impl Completer for CommandCompleter {
     type Candidate = String;
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        let begun = line[..at].rfind(char::is_whitespace).map_or(0, |space| space + 1);
-        Ok((begun, candidates(&line[..begun], &line[begun..at])))
+        let prefix = line[..at].rfind(char::is_whitespace).map_or(0, |space| space + 1);
+        Ok((prefix, candidates(&line[..prefix], &line[prefix..at])))
     }
 }
 
-impl Hinter for Words {
+impl Hinter for CommandCompleter {
     type Hint = String;
 }
 
-impl Highlighter for Words {}
-impl Validator for Words {}
-impl Helper for Words {}
+impl Highlighter for CommandCompleter {}
+impl Validator for CommandCompleter {}
+impl Helper for CommandCompleter {}
 
-/// The words that can follow `before` and begin with `begun`.
-fn candidates(before: &str, begun: &str) -> Vec<String> {
+/// Returns the subcommands and options that can follow `before` and start with `begun`.
+fn candidates(before: &str, prefix: &str) -> Vec<String> {
     let mut command = Cli::command();
     command.build();
     for word in before.split_whitespace() {
@@ -110,10 +108,10 @@ fn candidates(before: &str, begun: &str) -> Vec<String> {
         }
     }
     let options = command.get_arguments().filter(|option| !option.is_hide_set()).filter_map(|option| option.get_long());
-    let options = options.map(|name| format!("--{name}")).filter(|_| begun.starts_with('-'));
+    let options = options.map(|name| format!("--{name}")).filter(|_| prefix.starts_with('-'));
     let commands =
         command.get_subcommands().filter(|inner| !inner.is_hide_set()).map(|inner| inner.get_name().to_string());
-    let mut found: Vec<String> = commands.chain(options).filter(|word| word.starts_with(begun)).collect();
+    let mut found: Vec<String> = commands.chain(options).filter(|word| word.starts_with(prefix)).collect();
     found.sort();
     found.iter_mut().for_each(|word| word.push(' '));
     found

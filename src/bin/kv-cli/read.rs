@@ -1,4 +1,4 @@
-//! `kv-cli read`.
+//! `kv-cli read`: reads one key.
 
 use std::time::Instant;
 
@@ -6,25 +6,25 @@ use clap::Args;
 use kv::client::{QuorumSize, Read as Found};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::json;
 use crate::name::Name;
-use crate::options::{Keyed, keyed};
+use crate::options::{KeyOptions, keyed};
 use crate::output::{Output, note};
+use crate::quorum::QuorumRequest;
 
 const AFTER_HELP: &str = "\
-The value goes to standard output as it is, then a newline; --raw leaves the newline out. At a terminal control characters \
-and bytes that are no text are shown escaped, unless --raw is given. Siblings, the values \
-of concurrent writes, go one a line, newest first; a note tells how to resolve them. --json prints values, \
-context, replicas (the nodes that answered) and time_ms; values that are not UTF-8 become {\"hex\": \"...\"}. \
-Exit code 1 means not found.
+Prints the value and a newline. On a terminal, control characters and non-UTF-8 bytes are escaped. Siblings (values of \
+concurrent writes) are printed one per line, newest first, with a note on how to resolve them. --json prints values, \
+context, replicas (the nodes that responded) and time_ms; non-UTF-8 values become {\"hex\": \"...\"}. The exit code is \
+1 if the key is not found.
 
 Examples:
-  kv-cli read foo                   as sure as the bucket says
-  kv-cli read foo 2                 2 replicas must answer
+  kv-cli read foo                   use the bucket's read quorum
+  kv-cli read foo 2                 2 replicas must respond
   kv-cli read foo 2 '1|localhost:8000,2|localhost:8001'
-  kv-cli read foo quorum --strict   only owners count
+  kv-cli read foo quorum --strict   count only primary replicas
   kv-cli read logo --raw > logo.png
   kv-cli read foo --json";
 
@@ -32,32 +32,31 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Read {
-    /// The key
+    /// Key
     key: Name,
-    /// Replicas that must answer: a number, one, quorum or all
+    /// Read quorum: replicas that must respond (a number, one, quorum or all)
     #[arg(id = "r_position", value_name = "R")]
     r_position: Option<QuorumSize>,
-    /// Nodes of the cluster: 1|host:port,2|host:port
+    /// Cluster nodes: 1|host:port,2|host:port
     #[arg(id = "servers_position", value_name = "SERVERS")]
     pub servers: Option<String>,
-    /// Replicas that must answer: a number, one, quorum or all
+    /// Read quorum: replicas that must respond (a number, one, quorum or all)
     #[arg(long, value_name = "R", conflicts_with = "r_position")]
     r: Option<QuorumSize>,
-    /// How many of R must be owners
+    /// How many of the R replicas must be primaries
     #[arg(long, value_name = "PR")]
     pr: Option<QuorumSize>,
     #[command(flatten)]
-    keyed: Keyed,
-    /// The bytes as they are, without a newline after them
+    keyed: KeyOptions,
+    /// Print the raw bytes, without escaping or a trailing newline
     #[arg(long, conflicts_with = "json")]
     raw: bool,
 }
 
 impl Read {
-    /// Reads.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let start = Instant::now();
-        let client = at.connect(self.servers.as_deref()).await?;
+        let client = connection.connect(self.servers.as_deref()).await?;
         let mut get = keyed!(client.get(&self.key), self.keyed);
         if let Some(r) = self.r_position.or(self.r) {
             get = get.r(r);
@@ -65,10 +64,17 @@ impl Read {
         if let Some(pr) = self.pr {
             get = get.pr(pr);
         }
-        let found = get.await?;
+        let request = QuorumRequest {
+            key: &self.key,
+            options: &self.keyed,
+            replicas: self.r_position.or(self.r),
+            primaries: self.pr,
+        };
+        let cluster = connection.as_arguments(self.servers.as_deref());
+        let found = get.await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
         self.print(&found, start, output);
         if found.is_conflict() {
-            self.tell_how_to_resolve(&found, &at);
+            self.suggest_resolution(&found, &cluster);
         }
         Ok(if found.values.is_empty() { Exit::NotFound } else { Exit::Done })
     }
@@ -93,22 +99,21 @@ impl Read {
             }
         }
         if !as_it_is {
-            note(format_args!("note: it is not all text and is shown escaped; --raw writes the bytes"));
+            note("note: unprintable bytes are escaped; use --raw for the exact bytes");
         }
         match found.values.is_empty() {
-            true => note(format_args!("not found")),
+            true => note("not found"),
             false if self.raw => {}
             false => output.bytes(b"\n"),
         }
     }
 
-    fn tell_how_to_resolve(&self, found: &Found, at: &Where) {
+    fn suggest_resolution(&self, found: &Found, cluster: &str) {
         note(format_args!(
-            "note: {} siblings, the values of concurrent writes. To replace them by one:",
+            "note: {} siblings from concurrent writes. To replace them with one value:",
             found.values.len()
         ));
         let context = found.context.as_ref().map(|context| format!(" --context {context}")).unwrap_or_default();
-        let cluster = at.as_arguments(self.servers.as_deref());
         let (key, bucket) = (self.key.argument(), self.keyed.as_arguments());
         note(format_args!("  kv-cli write {key} VALUE{bucket}{context}{cluster}"));
     }

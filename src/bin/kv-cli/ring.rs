@@ -1,8 +1,7 @@
-//! `kv-cli ring`.
+//! `kv-cli ring`: members, partition assignment and bucket settings.
 
 mod explain;
-pub mod explained;
-mod motion;
+mod moves;
 
 use std::collections::BTreeMap;
 
@@ -12,19 +11,24 @@ use kv::core::id::{NodeId, Partition};
 use kv::core::ring::Ring as Owners;
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::Output;
+use crate::rebalance::placement::shares;
 use crate::table::Table;
 
 const AFTER_HELP: &str = "\
-PARTITIONS are those that a node owns, FIRST those in which it has the first place. In the list of partitions the owners \
-come in the order of their places; while the ring changes, \
-`1, 2 -> 1, 4 pending` is read from 1 and 2 and written to both sides, `1, 4 <- 1, 2 switched` is read from 1 and 4.
+PARTITIONS counts the partitions for which a node is a primary, and FIRST those where it is first in the preference \
+list. STORE is the ID of its data directory.
 
---explain shows for each node and zone what its weight asks, what is fair (as near to that as zones allow) and what it owns; \
-with --plan as the staged changes would make it, and that no fewer replicas could move.
+--partitions lists each partition's primaries in preference-list order. During a rebalance, writes go to both the old \
+and the new primaries: `1, 2 -> 1, 4 pending` is read from nodes 1 and 2, and `1, 4 <- 1, 2 switched` from nodes 1 and \
+4.
+
+--explain shows, for each node and zone, its share by weight, its fair share (the closest that zone constraints allow) \
+and its assigned share. With --plan it shows the result of the staged changes and the minimum number of replicas that \
+must move.
 
 Examples:
   kv-cli ring
@@ -32,28 +36,27 @@ Examples:
   kv-cli ring --explain
   kv-cli ring --explain --plan";
 
-/// Show who owns what
+/// Show how partitions are assigned to nodes
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Ring {
-    /// List the owners of each partition
+    /// List each partition's primaries
     #[arg(long)]
     partitions: bool,
-    /// Explain why each node owns as much as it does
+    /// Explain each node's share of the partitions
     #[arg(long, conflicts_with = "partitions")]
     explain: bool,
-    /// Explain what the staged changes would make of it
+    /// Explain the ring that the staged changes would produce
     #[arg(long, requires = "explain")]
     plan: bool,
 }
 
 impl Ring {
-    /// Shows the ring that the client has learnt.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         if self.explain {
-            return explain::run(at, self.plan, output).await;
+            return explain::run(connection, self.plan, output).await;
         }
-        let (report, cluster) = (at.connect(None).await?.ring(), at.as_arguments(None));
+        let (report, cluster) = (connection.connect(None).await?.ring(), connection.as_arguments(None));
         let ring = &report.ring;
         if output.is_json() {
             let buckets: BTreeMap<_, _> = report.buckets.iter().map(|(name, bucket)| (name, bucket)).collect();
@@ -63,7 +66,7 @@ impl Ring {
                 "replication": ring.replication,
                 "members": members_json(ring),
                 "owners": all_partitions(ring).map(|p| owners(ring, p)).collect::<Vec<_>>(),
-                "motion": motion::as_json(ring),
+                "motion": moves::as_json(ring),
                 "buckets": buckets,
             }));
             return Ok(Exit::Done);
@@ -77,17 +80,17 @@ impl Ring {
         ));
         output.line("");
         output.table(&members(ring));
-        if let Some(moving) = motion::in_brief(ring) {
+        if let Some(moving) = moves::in_brief(ring) {
             output.line("");
-            output.line(format_args!("{moving}; `kv-cli{cluster} cluster watch` shows how far they are"));
+            output.line(format_args!("{moving}; `kv-cli{cluster} cluster watch` shows progress"));
         }
         if !report.buckets.is_empty() {
             output.line("");
             output.table(&buckets(&report.buckets, ring.replication));
         }
         if self.partitions {
-            let mut table = Table::new(["PARTITION", "OWNERS"]);
-            all_partitions(ring).for_each(|p| table.row([p.to_string(), motion::owners(ring, p)]));
+            let mut table = Table::new(["PARTITION", "PRIMARIES"]);
+            all_partitions(ring).for_each(|p| table.row([p.to_string(), moves::owners(ring, p)]));
             output.line("");
             output.table(&table);
         }
@@ -103,22 +106,12 @@ fn owners(ring: &Owners, partition: Partition) -> Vec<NodeId> {
     ring.owners(partition).map(|member| member.node).collect()
 }
 
-/// How many partitions each node owns, and in how many it has the first place.
-pub fn shares(ring: &Owners) -> BTreeMap<NodeId, (u32, u32)> {
-    let mut shares = BTreeMap::<NodeId, (u32, u32)>::new();
-    for partition in all_partitions(ring) {
-        for (place, owner) in ring.owners(partition).enumerate() {
-            let share = shares.entry(owner.node).or_default();
-            share.0 += 1;
-            share.1 += u32::from(place == 0);
-        }
-    }
-    shares
-}
-
 fn members(ring: &Owners) -> Table {
     let shares = shares(ring);
-    let mut table = Table::new(["NODE", "ADDRESS", "ZONE", "WEIGHT", "PARTITIONS", "FIRST", "STORE"]);
+    let mut table = Table::new(["NODE", "ADDRESS", "ZONE"])
+        .optional([("WEIGHT", 3)])
+        .required(["PARTITIONS"])
+        .optional([("FIRST", 2), ("STORE", 1)]);
     let mut members: Vec<_> = ring.members().iter().collect();
     members.sort_by_key(|member| member.node);
     for member in members {
@@ -149,7 +142,10 @@ fn members_json(ring: &Owners) -> Vec<serde_json::Value> {
 }
 
 fn buckets(buckets: &[(String, Bucket)], replication: u8) -> Table {
-    let mut table = Table::new(["BUCKET", "N", "R", "W", "PR", "PW", "SLOPPY", "CONFLICT", "BLIND WRITE"]);
+    let mut table = Table::new(["BUCKET", "N", "R", "W"])
+        .optional([("PR", 3), ("PW", 2), ("SLOPPY", 4)])
+        .required(["CONFLICT"])
+        .optional([("BLIND WRITE", 1)]);
     for (name, bucket) in buckets {
         let n = bucket.n.unwrap_or(replication).to_string();
         let sizes = [bucket.r, bucket.w, bucket.pr, bucket.pw].map(|size| size.to_string());

@@ -1,36 +1,35 @@
-//! `kv-cli stats`.
+//! `kv-cli stats`: counters and latencies of every node.
 
 use clap::Args;
 use kv::wire::report::{Inspect, Inspection, StatsReport};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
-use crate::status::{ask_all, trouble};
+use crate::status::{ask_all, failure_reason};
 use crate::table::{Table, micros};
 
 const AFTER_HELP: &str = "\
-All numbers count since the node's start. Latencies are p50 / p95 / p99 / longest.
+All figures cover the time since the node started. Latencies are p50 / p95 / p99 / max.
 
 Examples:
   kv-cli stats
   kv-cli stats --json";
 
-/// Show the counters and latencies of every node side by side
+/// Show every node's counters and latencies
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Stats {}
 
 impl Stats {
-    /// Asks all members.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let mut columns: Vec<(String, StatsReport)> = Vec::new();
-        for (member, told) in ask_all(&client, Inspect::Stats).await? {
-            match told {
+        for (member, response) in ask_all(&client, Inspect::Stats).await? {
+            match response {
                 Ok(Inspection::Stats(stats)) => columns.push((format!("node {}", member.node), stats)),
-                other => note(format_args!("note: node {} is missing: {}", member.node, trouble(&other))),
+                other => note(format_args!("note: node {} did not respond: {}", member.node, failure_reason(&other))),
             }
         }
         if output.is_json() {
@@ -52,7 +51,7 @@ impl Stats {
     }
 }
 
-/// A row for each name that any node reports, a column for each node.
+/// Builds a table with a row per metric and a column per node.
 fn side_by_side<T>(
     heading: &str,
     columns: &[(String, StatsReport)],

@@ -1,4 +1,4 @@
-//! `kv-cli status`.
+//! `kv-cli status`: the health of every node. Also has [`ask_all`], which other commands use to query all members.
 
 use std::collections::BTreeMap;
 
@@ -9,60 +9,54 @@ use kv::core::ring::Member;
 use kv::wire::report::{Inspect, Inspection, PeerReport, StatusReport};
 use serde_json::json;
 
-use crate::cluster::Where;
-use crate::doors::Doors;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
+use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
 
 const AFTER_HELP: &str = "\
-STATE is as seen from here; CANNOT REACH are the nodes that this node has no link to. HINTS are writes that \
-it keeps for owners that are down. Nodes with tls and insecure = true name who still comes plain or nameless.
+STATE is as seen from this client. CANNOT REACH lists the peers that the node has no connection to. HINTS counts the \
+writes it stores for primaries that are down. Nodes with both tls and insecure = true also list their unencrypted and \
+anonymous clients.
 
 Examples:
   kv-cli status
   kv-cli status --json --timeout 1s";
 
-/// Show how every node is
+/// Show the status of every node
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Status {}
 
 impl Status {
-    /// Asks all members.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let ring = client.ring();
         let reports = ask_all(&client, Inspect::Status).await?;
-        let up = reports.iter().filter(|(_, told)| told.is_ok()).map(|(member, _)| member.node);
-        let doors = Doors::ask(&client, up).await;
+        let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
+        let doors = Listeners::ask(&client, up).await;
         if output.is_json() {
-            let nodes: Vec<_> = reports.iter().map(|(member, told)| as_json(member, told, &doors)).collect();
+            let nodes: Vec<_> = reports.iter().map(|(member, response)| as_json(member, response, &doors)).collect();
             output.json(&json!({ "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes }));
             return Ok(Exit::Done);
         }
         output.line(format_args!("cluster {}, ring epoch {}", ring.cluster, ring.ring.epoch));
         output.line("");
-        let headings = [
-            "NODE",
-            "ADDRESS",
-            "STATE",
-            "UPTIME",
-            "VERSION",
-            "EPOCH",
-            "ENGINE",
-            "SYNC",
-            "DATA",
-            "FREE",
-            "HINTS",
-            "CANNOT REACH",
-        ];
-        let mut table = Table::new(headings);
-        for (member, told) in &reports {
+        let mut table = Table::new(["NODE", "ADDRESS", "STATE"])
+            .optional([("UPTIME", 5), ("VERSION", 3), ("EPOCH", 4), ("ENGINE", 1), ("SYNC", 2)])
+            .required(["DATA"])
+            .optional([("FREE", 6)])
+            .required(["HINTS", "CANNOT REACH"]);
+        for (member, response) in &reports {
             let start = [member.node.to_string(), member.address.clone()];
-            match told {
-                Ok(Inspection::Status(status)) => table.row(start.into_iter().chain(cells(status))),
-                other => table.row(start.into_iter().chain([format!("down: {}", trouble(other))])),
+            match response {
+                Ok(Inspection::Status(status)) => {
+                    table.row_with_alert(status.read_only.is_some(), start.into_iter().chain(cells(status)))
+                }
+                other => {
+                    table.row_with_alert(true, start.into_iter().chain([format!("down: {}", failure_reason(other))]))
+                }
             }
         }
         output.table(&table);
@@ -70,13 +64,14 @@ impl Status {
             output.line("");
             output.line(format_args!("* Node {node}: {trouble}"));
         }
-        doors.tell_who_comes(output);
-        doors.tell_what_ends(&at, output);
+        doors.print_insecure_clients(output);
+        doors.print_expiring_certificates(&connection, output);
         Ok(Exit::Done)
     }
 }
 
-/// Asks every member at once; answers come in the order of the nodes. Fails if the caller may not ask: that is no trouble of a node.
+/// Queries all members concurrently and returns the results in node order. Access denial fails the whole call, because
+/// it is not a fault of any one node.
 pub async fn ask_all(
     client: &Client,
     what: Inspect,
@@ -93,22 +88,22 @@ pub async fn ask_all(
         .collect();
     let mut answers = Vec::new();
     for (member, answer) in asking {
-        // The task neither panics nor is it aborted.
+        // Joining cannot fail: the task does not panic and is never aborted.
         match answer.await {
             Ok(Err(ClientError::Failure(failure))) if failure.is_denied() => return Err(failure.into()),
-            Ok(told) => answers.push((member, told)),
+            Ok(response) => answers.push((member, response)),
             Err(_) => {}
         }
     }
     Ok(answers)
 }
 
-/// Why there is no report.
-pub fn trouble(told: &Result<Inspection, ClientError>) -> String {
-    match told {
+/// Describes why a node returned no usable report.
+pub fn failure_reason(response: &Result<Inspection, ClientError>) -> String {
+    match response {
         Err(ClientError::Connect { tried }) if !tried.is_empty() => tried[0].1.clone(),
         Err(error) => error.to_string(),
-        Ok(_) => "it showed another report".into(),
+        Ok(_) => "the response does not match the request".into(),
     }
 }
 
@@ -129,9 +124,9 @@ fn cells(status: &StatusReport) -> [String; 10] {
     ]
 }
 
-/// What is wrong with nodes that can be reached, as the others say.
+/// Collects the problems that peers report about reachable nodes.
 fn troubles(reports: &[(Member, Result<Inspection, ClientError>)]) -> BTreeMap<NodeId, &String> {
-    let peers = reports.iter().filter_map(|(_, told)| match told {
+    let peers = reports.iter().filter_map(|(_, response)| match response {
         Ok(Inspection::Status(status)) => Some(&status.peers),
         _ => None,
     });
@@ -142,13 +137,16 @@ fn described(peer: &PeerReport) -> String {
     peer.trouble.as_ref().map_or_else(|| peer.node.to_string(), |why| format!("{} ({why})", peer.node))
 }
 
-fn as_json(member: &Member, told: &Result<Inspection, ClientError>, doors: &Doors) -> serde_json::Value {
-    match told {
+fn as_json(member: &Member, response: &Result<Inspection, ClientError>, doors: &Listeners) -> serde_json::Value {
+    match response {
         Ok(Inspection::Status(status)) => {
             let mut shown = json!(status);
             shown["epoch"] = json!(status.epoch.to_string());
-            json!({ "node": member.node, "address": member.address, "up": true, "status": shown, "doors": doors.0.get(&member.node) })
+            let doors = doors.0.get(&member.node);
+            json!({ "node": member.node, "address": member.address, "up": true, "status": shown, "doors": doors })
         }
-        other => json!({ "node": member.node, "address": member.address, "up": false, "trouble": trouble(other) }),
+        other => {
+            json!({ "node": member.node, "address": member.address, "up": false, "trouble": failure_reason(other) })
+        }
     }
 }

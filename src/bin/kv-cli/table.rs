@@ -1,86 +1,87 @@
-//! Columns of text. A cell stays in its row, whatever is in it.
+//! Text tables, and formatting of sizes and durations.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use kv::core::id::StoreId;
 
 use crate::text;
 
-/// Columns that go where a terminal has no room for all, the least important first.
-const LEAST: [&str; 21] = [
-    "STORE",
-    "RESP SIBLINGS",
-    "BASIC QUORUM",
-    "NOTFOUND OK",
-    "ENGINE",
-    "SYNC",
-    "VERSION",
-    "EPOCH",
-    "HEARD",
-    "SESSION",
-    "FIRST",
-    "BY WEIGHT",
-    "UPTIME",
-    "RATE",
-    "MISSED",
-    "BLIND WRITE",
-    "FREE",
-    "WEIGHT",
-    "PW",
-    "PR",
-    "SLOPPY",
-];
-/// Spaces between two columns.
+/// Spaces between columns.
 const GAP: usize = 2;
-/// What a node's row says of one that does not work as it should.
-const ALARMING: [&str; 3] = ["down", "read-only", "? unreachable"];
 
-/// Rows under headings, each column as wide as its widest cell. A row may end early; its last cell then goes on below the headings that
-/// follow.
+struct Row {
+    cells: Vec<String>,
+    is_alert: bool,
+}
+
+/// Each column is as wide as its widest cell. If a row has fewer cells than there are columns, its last cell spans the
+/// remaining columns.
 pub struct Table {
-    rows: Vec<Vec<String>>,
+    /// The headings, then the data rows.
+    rows: Vec<Row>,
+    /// The priority and index of each optional column.
+    optional: BTreeSet<(usize, usize)>,
 }
 
 impl Table {
-    /// An empty table with these headings.
-    pub fn new<S: Into<String>>(headings: impl IntoIterator<Item = S>) -> Table {
-        Table { rows: vec![headings.into_iter().map(S::into).collect()] }
+    pub fn new<'a>(headings: impl IntoIterator<Item = &'a str>) -> Table {
+        Table { rows: vec![Row { cells: vec![], is_alert: false }], optional: BTreeSet::new() }.required(headings)
     }
 
-    /// Adds a row.
+    /// Appends columns that are always shown.
+    pub fn required<'a>(mut self, headings: impl IntoIterator<Item = &'a str>) -> Table {
+        headings.into_iter().for_each(|heading| self.add_column(heading, None));
+        self
+    }
+
+    /// Appends columns that are hidden if the terminal is too narrow, lowest priority first.
+    pub fn optional<'a>(mut self, columns: impl IntoIterator<Item = (&'a str, usize)>) -> Table {
+        columns.into_iter().for_each(|(heading, priority)| self.add_column(heading, Some(priority)));
+        self
+    }
+
+    pub fn add_column(&mut self, heading: &str, priority: Option<usize>) {
+        self.optional.extend(priority.map(|priority| (priority, self.rows[0].cells.len())));
+        self.rows[0].cells.push(heading.into());
+    }
+
+    /// Adds a row. Control characters and line breaks in the cells are escaped.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().map(|cell| text::line(&cell).into_owned()).collect());
+        self.row_with_alert(false, cells);
     }
-}
 
-impl Table {
-    /// Its lines, each with whether it says that something is wrong, and the columns that were left out because `width` was too little.
+    /// Adds a row that is highlighted on a terminal if `is_alert` is set.
+    pub fn row_with_alert(&mut self, is_alert: bool, cells: impl IntoIterator<Item = String>) {
+        let cells = cells.into_iter().map(|cell| text::line(&cell).into_owned()).collect();
+        self.rows.push(Row { cells, is_alert });
+    }
+
+    /// Returns each line with its alert flag, and the headings of the columns that were hidden to fit `width`.
     pub fn fitted(&self, width: usize) -> (Vec<(String, bool)>, Vec<&str>) {
-        let headings = &self.rows[0];
+        let headings = &self.rows[0].cells;
         let widths: Vec<usize> = (0..headings.len()).map(|column| self.width(column)).collect();
         let mut shown: Vec<usize> = (0..headings.len()).collect();
-        let mut gone = vec![];
-        for least in LEAST {
+        let mut hidden = vec![];
+        for &(_, column) in &self.optional {
             if shown.iter().map(|column| widths[*column] + GAP).sum::<usize>() <= width + GAP {
                 break;
             }
-            if let Some(at) = shown.iter().position(|column| headings[*column] == least) {
-                shown.remove(at);
-                gone.push(least);
-            }
+            shown.retain(|shown| *shown != column);
+            hidden.push(headings[column].as_str());
         }
-        let line = |row: &Vec<String>| {
-            let cells =
-                shown.iter().filter_map(|&column| Some(format!("{:width$}", row.get(column)?, width = widths[column])));
-            let is_alarming = row.iter().any(|cell| ALARMING.iter().any(|word| cell.starts_with(word)));
-            (cells.collect::<Vec<_>>().join("  ").trim_end().to_string(), is_alarming)
+        let line = |row: &Row| {
+            let cells = shown
+                .iter()
+                .filter_map(|&column| Some(format!("{:width$}", row.cells.get(column)?, width = widths[column])));
+            (cells.collect::<Vec<_>>().join("  ").trim_end().to_string(), row.is_alert)
         };
-        (self.rows.iter().map(line).collect(), gone)
+        (self.rows.iter().map(line).collect(), hidden)
     }
 
     fn width(&self, column: usize) -> usize {
-        let is_last = |row: &Vec<String>| row.len() < self.rows[0].len() && column + 1 == row.len();
-        let cells = self.rows.iter().filter(|row| !is_last(row)).filter_map(|row| row.get(column));
+        let spans = |row: &Row| row.cells.len() < self.rows[0].cells.len() && column + 1 == row.cells.len();
+        let cells = self.rows.iter().filter(|row| !spans(row)).filter_map(|row| row.cells.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     }
 }
@@ -92,7 +93,6 @@ impl fmt::Display for Table {
     }
 }
 
-/// A number of bytes, in the unit that leaves it short.
 pub fn bytes(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let power = (0..units.len() - 1).find(|&p| bytes >> (10 * p) < 1024).unwrap_or(units.len() - 1);
@@ -103,7 +103,6 @@ pub fn bytes(bytes: u64) -> String {
     }
 }
 
-/// Microseconds, in the unit that leaves them short.
 pub fn micros(us: u64) -> String {
     match us {
         0..1_000 => format!("{us} µs"),
@@ -112,12 +111,11 @@ pub fn micros(us: u64) -> String {
     }
 }
 
-/// Milliseconds, in the unit that leaves them short.
 pub fn millis(ms: u64) -> String {
     if ms < 60_000 { micros(ms * 1_000) } else { uptime(ms / 1_000) }
 }
 
-/// Seconds as days, hours, minutes and seconds, the two largest that count.
+/// Formats seconds in the two largest units that apply, such as `1h 2m`.
 pub fn uptime(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
@@ -128,12 +126,12 @@ pub fn uptime(seconds: u64) -> String {
     }
 }
 
-/// A store by its first digits, which are enough to name it.
+/// Abbreviates a store ID to its first eight hex digits.
 pub fn store(store: StoreId) -> String {
     store.to_string()[..8].to_string()
 }
 
-/// Node numbers in a row, or a dash.
+/// Joins items with commas. An empty list is `-`.
 pub fn list<T: fmt::Display>(items: &[T]) -> String {
     match items {
         [] => "-".into(),
@@ -154,33 +152,33 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_breaks_no_row() {
+    fn cells_are_escaped() {
         let mut table = Table::new(["ZONE", "NODE"]);
         table.row(["z\u{1b}[31m\ny".into(), "1".into()]);
         assert_eq!(table.to_string(), "ZONE            NODE\nz\\u{1b}[31m\\ny  1");
     }
 
     #[test]
-    fn a_row_that_ends_early_widens_no_column() {
+    fn a_short_row_does_not_widen_its_last_column() {
         let mut table = Table::new(["NODE", "STATE", "DATA"]);
         table.row(["1".into(), "up".into(), "3 B".into()]);
-        table.row(["2".into(), "down: connection refused".into()]);
+        table.row_with_alert(true, ["2".into(), "down: connection refused".into()]);
         assert_eq!(table.to_string(), "NODE  STATE  DATA\n1     up     3 B\n2     down: connection refused");
         let lines = table.fitted(80).0;
-        assert_eq!(lines.iter().map(|(_, is_alarming)| *is_alarming).collect::<Vec<_>>(), [false, false, true]);
+        assert_eq!(lines.iter().map(|(_, is_alert)| *is_alert).collect::<Vec<_>>(), [false, false, true]);
     }
 
     #[test]
-    fn what_matters_least_makes_room() {
-        let mut table = Table::new(["NODE", "VERSION", "STATE", "STORE"]);
+    fn optional_columns_are_hidden_by_priority() {
+        let mut table = Table::new(["NODE"]).optional([("VERSION", 2)]).required(["STATE"]).optional([("STORE", 1)]);
         table.row(["1".into(), "0.1.0".into(), "up".into(), "21de1251".into()]);
         let at = |width| {
-            let (lines, gone) = table.fitted(width);
-            (lines[1].0.clone(), gone.join(", "))
+            let (lines, hidden) = table.fitted(width);
+            (lines[1].0.clone(), hidden.join(", "))
         };
         assert_eq!(at(30), ("1     0.1.0    up     21de1251".into(), "".into()));
         assert_eq!(at(29), ("1     0.1.0    up".into(), "STORE".into()));
-        assert_eq!(at(5), ("1     up".into(), "STORE, VERSION".into()), "what is left is shown whatever the width");
+        assert_eq!(at(5), ("1     up".into(), "STORE, VERSION".into()), "required columns are always shown");
     }
 
     #[test]

@@ -1,37 +1,37 @@
-//! Text that a terminal shows and does not obey.
+//! Escaping for terminals and shells.
 //!
-//! Names, zones, addresses, reasons and data were written by somebody, and may hold anything. All that is printed for people passes here
-//! ([`crate::output`], [`crate::table`]): control characters appear as text, as `\n` or `\u{1b}`, and what is one line stays one.
+//! Names, zones, addresses, error reasons and values are untrusted. All human-readable output passes through this
+//! module, which prints control characters as `\n` or `\u{1b}` so that they cannot manipulate the terminal.
 
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Whether a terminal acts upon a character instead of showing it, or turns the text around it.
-pub fn is_obeyed(character: char) -> bool {
+/// Whether `character` is a control character, a Unicode line separator or a bidirectional override.
+pub fn is_control(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// On one line, whatever is in it.
+/// Escapes all control characters, including line breaks.
 pub fn line(text: &str) -> Cow<'_, str> {
-    escaped(text, is_obeyed, |character, text| text.extend(character.escape_default()))
+    escaped(text, is_control, |character, text| text.extend(character.escape_default()))
 }
 
-/// With its lines and tabs.
+/// Escapes control characters other than newlines and tabs.
 pub fn lines(text: &str) -> Cow<'_, str> {
-    escaped(text, is_obeyed_in_lines, |character, text| text.extend(character.escape_default()))
+    escaped(text, is_control_except_whitespace, |character, text| text.extend(character.escape_default()))
 }
 
-/// A JSON document that means the same.
+/// Escapes control characters in a JSON document without changing its meaning.
 pub fn json(document: &str) -> Cow<'_, str> {
-    // Outside of strings there are only line breaks, and inside those are escaped already.
-    escaped(document, is_obeyed_in_lines, |character, text| {
-        // All that is obeyed lies in the basic plane. Writing to a string does not fail.
+    // Outside strings the only control characters are newlines; inside strings those are already escaped.
+    escaped(document, is_control_except_whitespace, |character, text| {
+        // All escaped characters are in the Basic Multilingual Plane. Writing to a `String` cannot fail.
         let _ = write!(text, "\\u{:04x}", u32::from(character));
     })
 }
 
-/// Data as text, with its lines and tabs; bytes that are no text as `\xff`.
+/// Like [`lines`], but also escapes non-UTF-8 bytes as `\xff`.
 pub fn data(data: &[u8]) -> String {
     let mut text = String::with_capacity(data.len());
     for chunk in data.utf8_chunks() {
@@ -41,8 +41,19 @@ pub fn data(data: &[u8]) -> String {
     text
 }
 
-fn is_obeyed_in_lines(character: char) -> bool {
-    is_obeyed(character) && !matches!(character, '\n' | '\t')
+/// Quotes a shell argument if necessary. Use it for every argument of a suggested command.
+pub fn quoted(argument: impl AsRef<[u8]>) -> String {
+    let argument = argument.as_ref();
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_./:,@%+".contains(byte);
+    match std::str::from_utf8(argument) {
+        Ok(text) if !text.is_empty() && argument.iter().all(is_plain) => text.into(),
+        Ok(text) if !text.contains(is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        _ => format!("$'{}'", argument.escape_ascii()),
+    }
+}
+
+fn is_control_except_whitespace(character: char) -> bool {
+    is_control(character) && !matches!(character, '\n' | '\t')
 }
 
 fn escaped(text: &str, is_escaped: fn(char) -> bool, escape: impl Fn(char, &mut String)) -> Cow<'_, str> {
@@ -66,7 +77,7 @@ mod tests {
     const NASTY: &str = "grün\n\t\u{1b}[2J\r\u{9b}\u{202e}";
 
     #[test]
-    fn nothing_reaches_the_terminal_that_it_would_obey() {
+    fn control_characters_are_escaped() {
         assert_eq!(line(NASTY), r"grün\n\t\u{1b}[2J\r\u{9b}\u{202e}");
         assert_eq!(lines(NASTY), "grün\n\t\\u{1b}[2J\\r\\u{9b}\\u{202e}");
         assert_eq!(data(b"gr\xc3\xbcn\n\t\x1b[2J\xff\x00"), "grün\n\t\\u{1b}[2J\\xff\\u{0}");
@@ -74,10 +85,20 @@ mod tests {
     }
 
     #[test]
-    fn json_means_the_same() {
+    fn escaped_json_has_the_same_value() {
         let document = serde_json::to_string_pretty(&[NASTY]).unwrap();
         let shown = json(&document);
-        assert!(!shown.contains(|c| is_obeyed(c) && c != '\n'), "{shown}");
+        assert!(!shown.contains(|c| is_control(c) && c != '\n'), "{shown}");
         assert_eq!(serde_json::from_str::<[String; 1]>(&shown).unwrap(), [NASTY]);
+    }
+
+    #[test]
+    fn arguments_are_quoted_for_a_shell() {
+        assert_eq!(quoted("localhost:8000"), "localhost:8000");
+        assert_eq!(quoted("1|a:1"), "'1|a:1'");
+        assert_eq!(quoted("it's"), r"'it'\''s'");
+        assert_eq!(quoted(""), "''");
+        assert_eq!(quoted("grün !$HOME `ls`"), "'grün !$HOME `ls`'");
+        assert_eq!(quoted(b"it's\n\xff\\"), r"$'it\'s\n\xff\\'");
     }
 }

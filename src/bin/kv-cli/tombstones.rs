@@ -1,4 +1,4 @@
-//! `kv-cli tombstones`.
+//! `kv-cli tombstones`: tombstone counts, and what prevents tombstones from being reaped.
 
 use std::collections::BTreeMap;
 
@@ -10,56 +10,55 @@ use kv::core::ring::Member;
 use kv::wire::report::{Inspect, Inspection, TombstonesReport};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::{Output, note};
-use crate::status::{ask_all, trouble};
+use crate::status::{ask_all, failure_reason};
 use crate::table::{Table, millis};
 
 const AFTER_HELP: &str = "\
-A deleted key leaves a tombstone on each of its owners, so that no old copy brings it back. It is forgotten \
-(reaped) when all owners have held it for the grace ([reap] grace) and then every node, in the ring or out of it \
-for a while, has answered that it holds no copy. A node that cannot be asked keeps tombstones from being \
-reaped: start it again, or say that its data is destroyed with `kv-cli cluster forget`. EXPIRED values are \
-treated alike, from their expiry on.
+Deleting a key leaves a tombstone on each primary so that a stale replica cannot resurrect it. A tombstone is reaped \
+(purged) once all primaries have had it for the grace period (reap.grace) and every other node, including any that is \
+temporarily out of the ring, has confirmed that it has no copy. An unreachable node blocks reaping: restart it, or \
+declare its data lost with `kv-cli cluster forget`. EXPIRED values are handled the same way, starting from their \
+expiry time.
 
-Each key counts on each node that holds it. DUE: the grace is over on that node.
+A key is counted on every node that stores it. DUE counts the keys whose grace period has ended on that node.
 
 Examples:
   kv-cli tombstones
   kv-cli tombstones --bucket sessions
   kv-cli tombstones --node 2 --json";
 
-/// Show what is deleted and not forgotten yet, and what keeps it
+/// Show tombstone counts and what blocks reaping
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Tombstones {
-    /// Count the keys of this bucket alone
+    /// Count only this bucket's keys
     #[arg(long)]
     bucket: Option<Name>,
-    /// Show this node alone
+    /// Show only this node
     #[arg(long, value_name = "NODE")]
     node: Option<u32>,
 }
 
 impl Tombstones {
-    /// Asks all members, or one.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let what = Inspect::Tombstones(self.bucket.map(Bytes::from));
-        let told = match self.node.map(NodeId) {
+        let response = match self.node.map(NodeId) {
             Some(node) => {
                 let member = client.ring().ring.node(node).cloned();
-                let told = client.inspect(node, what).await;
+                let response = client.inspect(node, what).await;
                 match member {
-                    Some(member) => vec![(member, told)],
-                    None => return told.map(|_| Exit::Done).map_err(CliError::from),
+                    Some(member) => vec![(member, response)],
+                    None => return response.map(|_| Exit::Done).map_err(CliError::from),
                 }
             }
             None => ask_all(&client, what).await?,
         };
-        let reports = reports(&told);
+        let reports = reports(&response);
         if output.is_json() {
             output.json(&json!({ "nodes": reports }));
             return Ok(Exit::Done);
@@ -72,12 +71,12 @@ impl Tombstones {
     }
 }
 
-fn reports(told: &[(Member, Result<Inspection, ClientError>)]) -> Vec<&TombstonesReport> {
+fn reports(response: &[(Member, Result<Inspection, ClientError>)]) -> Vec<&TombstonesReport> {
     let mut reports = vec![];
-    for (member, told) in told {
-        match told {
+    for (member, response) in response {
+        match response {
             Ok(Inspection::Tombstones(report)) => reports.push(&**report),
-            other => note(format_args!("note: node {} is missing: {}", member.node, trouble(other))),
+            other => note(format_args!("note: node {} did not respond: {}", member.node, failure_reason(other))),
         }
     }
     reports
@@ -102,7 +101,7 @@ fn table(reports: &[&TombstonesReport]) -> Table {
     table
 }
 
-/// What keeps what is due, the most frequent first: each reason once, however many nodes name it.
+/// Lists each distinct reason why reaping is blocked, most frequent first.
 fn reasons(reports: &[&TombstonesReport]) -> Vec<String> {
     let (mut blocked, mut differing) = (BTreeMap::<&str, u64>::new(), BTreeMap::<NodeId, u64>::new());
     for report in reports {
@@ -117,11 +116,11 @@ fn reasons(reports: &[&TombstonesReport]) -> Vec<String> {
     blocked.sort_by_key(|(reason, partitions)| (std::cmp::Reverse(*partitions), *reason));
     let blocks = blocked.into_iter().map(|(reason, partitions)| {
         let ending = if partitions == 1 { "" } else { "s" };
-        format!("nothing is reaped in {partitions} partition{ending}: {reason}")
+        format!("reaping is blocked in {partitions} partition{ending}: {reason}")
     });
     let differs = differing.into_iter().map(|(node, keys)| {
         let ending = if keys == 1 { "" } else { "s" };
-        format!("node {node} holds {keys} key{ending} in another version: repair comes first")
+        format!("node {node} has a different version of {keys} key{ending}: waiting for repair")
     });
     blocks.chain(differs).collect()
 }
@@ -132,7 +131,7 @@ mod tests {
     use kv::wire::report::ReapReport;
 
     #[test]
-    fn reasons_are_told_once_and_the_most_frequent_first() {
+    fn reasons_are_merged_and_sorted_by_frequency() {
         let report = |blocked: &[(&str, u64)], differing: &[(u32, u64)]| TombstonesReport {
             reaping: ReapReport {
                 blocked: blocked.iter().map(|(reason, count)| (reason.to_string(), *count)).collect(),
@@ -145,10 +144,10 @@ mod tests {
         assert_eq!(
             reasons(&[&one, &two]),
             [
-                "nothing is reaped in 2 partitions: b",
-                "nothing is reaped in 1 partition: a",
-                "node 2 holds 4 keys in another version: repair comes first",
-                "node 3 holds 1 key in another version: repair comes first",
+                "reaping is blocked in 2 partitions: b",
+                "reaping is blocked in 1 partition: a",
+                "node 2 has a different version of 4 keys: waiting for repair",
+                "node 3 has a different version of 1 key: waiting for repair",
             ]
         );
     }

@@ -1,6 +1,6 @@
-//! `kv-cli user`.
+//! `kv-cli user`: manages users, secrets and permissions.
 //!
-//! Secrets are drawn here, and only their digests are sent.
+//! Secrets are generated locally; only their digests are sent to the cluster.
 
 use clap::{Args, Subcommand};
 use kv::client::ClientError;
@@ -8,75 +8,74 @@ use kv::core::access::{Grant, Right, Scope, UserChange};
 use kv::wire::access::{Secret, UserReport, UsersReport};
 use serde_json::json;
 
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::{Output, note};
 use crate::table::Table;
 
 pub const AFTER_HELP: &str = "\
-Rights, none of which contains another:
+Permissions (none implies another):
   read   get and list keys
-  write  put and delete them; what depends on a value (INCR, conditions) needs read as well
-  watch  status and metrics
-  admin  ring, buckets, users, coordination tree, backup, repair; with --bucket only its properties
+  write  put and delete keys; INCR and conditional writes also need read
+  watch  monitoring: status and metrics
+  admin  ring, buckets, users, znodes, backup, repair; with --bucket, only that bucket's properties
 
-A change waits until all nodes go by it, also on open connections. Nodes that do not within --timeout \
-are named, and the exit code is 7: they follow when they are back.
+Each change waits until every node enforces it, including on open connections. Nodes that do not confirm within \
+--timeout are listed and the exit code is 7; they apply the change when they return.
 
 Examples:
   kv-cli user add web > web.secret
   kv-cli user grant web read,write --bucket carts --prefix user-
-  kv-cli user rotate web      then give programs the new secret, then
+  kv-cli user rotate web      deploy the new secret to all clients, then:
   kv-cli user retire web
   kv-cli user remove web";
 
-/// What to do.
 #[derive(Subcommand, Debug)]
 pub enum User {
-    /// Show all users and their grants
+    /// List users and their permissions
     #[command(visible_alias = "ls")]
     List,
-    /// Add a user, who may do nothing yet; prints its secret, once
+    /// Add a user without permissions and print its secret, which cannot be shown again
     Add {
-        /// Letters, digits and . _ - @
+        /// User name: letters, digits and . _ - @
         name: String,
-        /// Draw none: it comes by a certificate (kv-cli certs --client NAME)
+        /// Do not generate a secret; the user authenticates with a certificate (kv-cli certs --client NAME)
         #[arg(long)]
         no_secret: bool,
     },
-    /// Remove a user: neither its secrets nor its certificates count any more
+    /// Remove a user; its secrets and certificates stop working
     #[command(visible_aliases = ["rm", "del"])]
-    Remove(Named),
-    /// Let a user do more
+    Remove(UserName),
+    /// Grant permissions to a user
     Grant(Rights),
-    /// Take back all grants of these rights within that bucket and prefix
+    /// Revoke all grants of these permissions within the given bucket and prefix
     Revoke(Rights),
-    /// Draw a second secret and print it; both count until `retire`
-    Rotate(Named),
-    /// End the older of two secrets
-    Retire(Named),
-    /// Wait until all nodes go by the users as they are
+    /// Generate and print a second secret; both are valid until `retire`
+    Rotate(UserName),
+    /// Revoke the older of a user's two secrets
+    Retire(UserName),
+    /// Wait until every node has applied the latest user and permission changes
     Wait,
 }
 
 #[derive(Args, Debug)]
-pub struct Named {
-    /// The user
+pub struct UserName {
+    /// User name
     name: String,
 }
 
 #[derive(Args, Debug)]
 pub struct Rights {
-    /// The user
+    /// User name
     name: String,
-    /// Some of read,write,watch,admin, or all
-    #[arg(value_parser = rights, value_delimiter = ',', required = true)]
+    /// Comma-separated list of read, write, watch and admin, or all
+    #[arg(value_name = "PERMISSIONS", value_parser = rights, value_delimiter = ',', required = true)]
     rights: Vec<&'static [Right]>,
-    /// Only in this bucket; Redis's databases are default, db1, db2 and so on
+    /// Limit to this bucket; Redis databases are the buckets default, db1, db2 and so on
     #[arg(long)]
     bucket: Option<Name>,
-    /// Only keys that begin so; no pattern
+    /// Limit to keys with this literal prefix
     #[arg(long)]
     prefix: Option<Name>,
 }
@@ -84,15 +83,15 @@ pub struct Rights {
 fn rights(word: &str) -> Result<&'static [Right], &'static str> {
     let (word, all): (_, &[Right]) = (word.trim().to_lowercase(), &Right::ALL);
     let one = all.chunks(1).find(|right| right[0].to_string() == word);
-    one.or((word == "all").then_some(all)).ok_or("the rights are read, write, watch and admin")
+    one.or((word == "all").then_some(all)).ok_or("expected read, write, watch, admin or all")
 }
 
 impl Rights {
     fn grants(&self) -> Vec<Grant> {
         if [&self.bucket, &self.prefix].into_iter().flatten().any(|name| name.as_ref().ends_with(b"*")) {
-            note(format_args!(
-                "note: * stands for itself here; a prefix needs none, and without --bucket all buckets are meant"
-            ));
+            note(
+                "note: * is not a wildcard here; a prefix does not need one, and omitting --bucket selects all buckets",
+            );
         }
         let scope = Scope { bucket: self.bucket.clone().map(Into::into), prefix: self.prefix.clone().map(Into::into) };
         self.rights.concat().into_iter().map(|right| Grant { scope: scope.clone(), right }).collect()
@@ -100,10 +99,9 @@ impl Rights {
 }
 
 impl User {
-    /// Does it.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
-        let (cli, mut secret) = (format!("kv-cli{} user", at.as_arguments(None)), None);
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
+        let (cli, mut secret) = (format!("kv-cli{} user", connection.as_arguments(None)), None);
         let mut draw = || secret.insert(Secret::draw()).digest();
         let (name, change) = match &self {
             User::List | User::Wait => {
@@ -114,25 +112,25 @@ impl User {
                     (false, false) => output.table(&table(&report.users)),
                     (false, true) => {}
                 }
-                let exit = tell_who_follows(&report, &cli);
+                let exit = report_unconfirmed(&report, &cli);
                 return Ok(if waits { exit } else { Exit::Done });
             }
             User::Add { name, no_secret } => (name, UserChange::Add((!no_secret).then(draw))),
-            User::Remove(Named { name }) => (name, UserChange::Remove),
+            User::Remove(UserName { name }) => (name, UserChange::Remove),
             User::Grant(rights) => (&rights.name, UserChange::Grant(rights.grants())),
             User::Revoke(rights) => (&rights.name, UserChange::Revoke(rights.grants())),
-            User::Rotate(Named { name }) => (name, UserChange::Rotate(draw())),
-            User::Retire(Named { name }) => (name, UserChange::Retire),
+            User::Rotate(UserName { name }) => (name, UserChange::Rotate(draw())),
+            User::Retire(UserName { name }) => (name, UserChange::Retire),
         };
         let mut report = client.change_user(name, change).await.map_err(|error| advised(error, &cli))?;
         report.users.retain(|user| user.name == *name);
         match &secret {
             _ if output.is_json() => output.json(&as_json(&report, secret.as_ref())),
-            // Alone, for a file or a variable.
+            // Standard output has only the secret, so that it can be redirected.
             Some(secret) => {
                 output.line(&secret.0);
                 output.flush()?;
-                note(format_args!("That is the secret of {name}. Nobody can show it again."));
+                note(format_args!("This is the secret for {name}. It cannot be shown again."));
             }
             None if report.users.is_empty() => output.line(format_args!("removed {name}")),
             None => output.table(&table(&report.users)),
@@ -140,14 +138,14 @@ impl User {
         output.flush()?;
         match self {
             User::Add { name, .. } => {
-                note(format_args!("It may do nothing yet: `{cli} grant {name} read,write --bucket BUCKET`"))
+                note(format_args!("The user has no permissions yet: `{cli} grant {name} read,write --bucket BUCKET`"))
             }
-            User::Rotate(Named { name }) if report.users.iter().any(|user| user.secrets > 1) => {
-                note(format_args!("When all programs have it: `{cli} retire {name}`"));
+            User::Rotate(UserName { name }) if report.users.iter().any(|user| user.secrets > 1) => {
+                note(format_args!("Once all clients use the new secret: `{cli} retire {name}`"));
             }
             _ => {}
         }
-        Ok(tell_who_follows(&report, &cli))
+        Ok(report_unconfirmed(&report, &cli))
     }
 }
 
@@ -156,30 +154,35 @@ fn advised(error: ClientError, cli: &str) -> CliError {
         return error.into();
     }
     let advice = format!(
-        "`{cli} list` shows how it is, and `{cli} wait` waits for the nodes. For a secret that you have not seen, draw another."
+        "Check the result with `{cli} list`, and wait for the nodes with `{cli} wait`. If a new secret was not \
+         printed, generate another."
     );
     CliError::Advised { error, advice }
 }
 
-fn tell_who_follows(report: &UsersReport, cli: &str) -> Exit {
+fn report_unconfirmed(report: &UsersReport, cli: &str) -> Exit {
     if !report.is_locked {
-        note(format_args!(
-            "The cluster is not locked: who names no user may do everything, until nodes have tls without insecure = true."
-        ));
+        note(
+            "Authentication is not enforced: anonymous clients have full access until the nodes set tls and remove \
+             insecure = true.",
+        );
     }
     if report.missing.is_empty() {
         return Exit::Done;
     }
-    report.missing.iter().for_each(|(node, why)| note(format_args!("Node {node} is missing: {why}.")));
-    note(format_args!("The users are stored; who is missing may still go by earlier ones. `{cli} wait` waits again."));
+    report.missing.iter().for_each(|(node, why)| note(format_args!("Node {node} has not confirmed: {why}.")));
+    note(format_args!(
+        "The change is stored, but these nodes may still use the old users and permissions. Run `{cli} wait` to keep \
+         waiting."
+    ));
     Exit::Unconfirmed
 }
 
 fn table(users: &[UserReport]) -> Table {
-    let mut table = Table::new(["USER", "SECRETS", "MAY", "BUCKET", "PREFIX"]);
+    let mut table = Table::new(["USER", "SECRETS", "PERMISSIONS", "BUCKET", "PREFIX"]);
     for UserReport { name, secrets, grants } in users {
         if grants.0.is_empty() {
-            table.row([name.clone(), secrets.to_string(), "nothing".into()]);
+            table.row([name.clone(), secrets.to_string(), "none".into()]);
         }
         for alike in grants.0.chunk_by(|one, other| one.scope == other.scope) {
             let rights: Vec<_> = alike.iter().map(|grant| grant.right.to_string()).collect();
@@ -204,5 +207,6 @@ fn as_json(report: &UsersReport, secret: Option<&Secret>) -> serde_json::Value {
         json!({ "name": name, "secrets": secrets, "grants": Vec::from_iter(grants.0.iter().map(grant)) })
     });
     let missing = report.missing.iter().map(|(node, why)| json!({ "node": node, "why": why }));
-    json!({ "version": report.version, "users": Vec::from_iter(users), "missing": Vec::from_iter(missing), "secret": secret })
+    let (users, missing) = (Vec::from_iter(users), Vec::from_iter(missing));
+    json!({ "version": report.version, "users": users, "missing": missing, "secret": secret })
 }

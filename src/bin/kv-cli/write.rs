@@ -1,4 +1,4 @@
-//! `kv-cli write`.
+//! `kv-cli write`: writes one key.
 
 use std::ffi::OsString;
 use std::io::Read as _;
@@ -10,72 +10,72 @@ use clap::Args;
 use kv::client::{BlindWrite, Context, QuorumSize, Written};
 use serde_json::json;
 
-use crate::cluster::Where;
-use crate::covered;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::json;
 use crate::name::Name;
-use crate::options::{Keyed, WriteQuorum, duration, keyed, path};
+use crate::options::{KeyOptions, WriteQuorum, duration, keyed, path};
 use crate::output::Output;
+use crate::quorum::QuorumRequest;
+use crate::read_first;
 use crate::table::list;
 
 const AFTER_HELP: &str = "\
-Without --context the key is read first, with its bucket's r, and what was found is replaced. If that read \
-fails the value is written blind, and a note says so.
+Without --context or --sibling, the key is read first with the bucket's R, and the write replaces the values read. If \
+that read fails, the value is written without a causal context and a note is printed.
 
 Examples:
-  kv-cli write foo bar                      as sure as the bucket says
-  kv-cli write foo bar 3                    held durably by 3 replicas
+  kv-cli write foo bar                      use the bucket's write quorum
+  kv-cli write foo bar 3                    wait until 3 replicas have persisted it
   kv-cli write foo bar 3 '1|localhost:8000,2|localhost:8001'
-  kv-cli write cart 'a b' --context 0a01    replace exactly what a read found
-  kv-cli write session x --ttl 10m          gone after 10 minutes
-  kv-cli write logo --file - < logo.png     any bytes, from standard input
-  kv-cli write foo baz --blind              keep what is there: creates a sibling";
+  kv-cli write cart 'a b' --context 0a01    replace only the values that a read returned
+  kv-cli write session x --ttl 10m          expire after 10 minutes
+  kv-cli write logo --file - < logo.png     read the value from standard input
+  kv-cli write foo baz --sibling            keep the existing values and add a sibling";
 
 /// Write a value
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Write {
-    /// The key
+    /// Key
     key: Name,
-    /// The value, unless --file gives it; after -- it may begin with a dash
+    /// Value, unless --file is given; put -- before a value that starts with a dash
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<OsString>,
-    /// Replicas that must hold it durably: a number, one, quorum or all
+    /// Write quorum: replicas that must persist the write (a number, one, quorum or all)
     #[arg(id = "w_position", value_name = "W")]
     w_position: Option<QuorumSize>,
-    /// Nodes of the cluster: 1|host:port,2|host:port
+    /// Cluster nodes: 1|host:port,2|host:port
     #[arg(id = "servers_position", value_name = "SERVERS")]
     pub servers: Option<String>,
     #[command(flatten)]
     quorum: WriteQuorum,
     #[command(flatten)]
-    keyed: Keyed,
-    /// Take the value from a file, or from standard input with -
+    keyed: KeyOptions,
+    /// Read the value from a file, or from standard input with -
     #[arg(long, value_name = "FILE", value_parser = path())]
     file: Option<PathBuf>,
-    /// What a read printed: replace exactly that
+    /// Causal context from `read --json`; replaces only the values of that read
     #[arg(long, value_name = "HEX")]
     context: Option<Context>,
-    /// Do not read first and replace nothing: the value becomes a sibling of what is there
-    #[arg(long, conflicts_with = "context")]
-    blind: bool,
-    /// Count as deleted after this time, such as 30s or 10m
+    /// Add the value as a sibling, without reading or replacing existing values (alias: --blind)
+    #[arg(long, alias = "blind", conflicts_with = "context")]
+    sibling: bool,
+    /// Expire the value after this time, such as 30s or 10m
     #[arg(long, value_name = "TIME", value_parser = duration)]
     ttl: Option<Duration>,
 }
 
 impl Write {
-    /// Writes.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let start = Instant::now();
         let value = self.value()?;
-        let client = at.connect(self.servers.as_deref()).await?;
-        let context = match (&self.context, self.blind) {
+        let client = connection.connect(self.servers.as_deref()).await?;
+        let context = match (&self.context, self.sibling) {
             (Some(context), _) => Some(context.clone()),
             (None, true) => None,
             (None, false) => {
-                let read = covered::read_first(&client, &self.key, &self.keyed.bucket).await?;
+                let read = read_first::read_current(&client, &self.key, &self.keyed.bucket).await?;
                 read.and_then(|read| read.context)
             }
         };
@@ -83,7 +83,7 @@ impl Write {
         if let Some(context) = &context {
             put = put.context(context);
         }
-        if self.blind {
+        if self.sibling {
             put = put.blind(BlindWrite::Sibling);
         }
         if let Some(w) = self.w_position.or(self.quorum.w) {
@@ -95,9 +95,15 @@ impl Write {
         if let Some(ttl) = self.ttl {
             put = put.ttl(ttl);
         }
-        let written = put.await?;
-        let cluster = at.as_arguments(self.servers.as_deref());
-        covered::note_siblings(written.siblings, &self.key, &self.keyed, &cluster);
+        let request = QuorumRequest {
+            key: &self.key,
+            options: &self.keyed,
+            replicas: self.w_position.or(self.quorum.w),
+            primaries: self.quorum.pw,
+        };
+        let cluster = connection.as_arguments(self.servers.as_deref());
+        let written = put.await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
+        read_first::note_siblings(written.siblings, &self.key, &self.keyed, &cluster);
         print(&written, start, output);
         Ok(Exit::Done)
     }
@@ -115,7 +121,6 @@ impl Write {
     }
 }
 
-/// Tells who holds a write.
 fn print(written: &Written, start: Instant, output: &mut Output) {
     if output.is_json() {
         output.json(&json!({
@@ -129,7 +134,7 @@ fn print(written: &Written, start: Instant, output: &mut Output) {
     }
 }
 
-/// Who holds a write. In the order of their answers they came; people look for a number.
+/// Lists the nodes that acknowledged a write, sorted by ID rather than by response order.
 pub fn holders(written: &Written) -> String {
     let mut holders = written.replicas.clone();
     holders.sort();

@@ -1,11 +1,11 @@
-//! The folder of a backup.
+//! The backup directory.
 //!
 //! ```text
-//! manifest.json   what it is, for people and programs
-//! objects         the keys with all that is known of them
+//! manifest.json   description of the backup
+//! objects         every key with its siblings and causal context
 //! ```
 //!
-//! It is made under another name beside its place, and takes that when everything is durable: there is a whole backup or none.
+//! The directory is written under a temporary name, fsynced and then renamed, so a backup is either complete or absent.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,33 +22,33 @@ use crate::exit::CliError;
 const MANIFEST: &str = "manifest.json";
 const OBJECTS: &str = "objects";
 
-/// A backup that is being written. Dropped before its end it is deleted.
-pub struct Making {
-    place: PathBuf,
+/// A backup being written. Dropping it before `finish` deletes it.
+pub struct BackupWriter {
+    destination: PathBuf,
     folder: TempDir,
     objects: Writer,
 }
 
-impl Making {
-    /// Begins one that is to appear at `place`, where nothing may be.
-    pub fn begin(place: &Path) -> Result<Making, CliError> {
-        if place.symlink_metadata().is_ok() {
-            return Err(wrong(place, "it exists already; name another folder, or delete it"));
+impl BackupWriter {
+    pub fn begin(destination: &Path) -> Result<BackupWriter, CliError> {
+        if destination.symlink_metadata().is_ok() {
+            return Err(CliError::file(destination, "already exists; choose another directory or delete it"));
         }
-        let folder = tempfile::Builder::new().prefix(".kv-backup-").tempdir_in(parent(place));
-        let folder = folder.map_err(|error| wrong(parent(place), error))?;
-        let objects = Writer::create(&folder.path().join(OBJECTS)).map_err(|error| wrong(place, error))?;
-        Ok(Making { place: place.into(), folder, objects })
+        let folder = tempfile::Builder::new().prefix(".kv-backup-").tempdir_in(parent(destination));
+        let folder = folder.map_err(|error| CliError::file(parent(destination), error))?;
+        let objects =
+            Writer::create(&folder.path().join(OBJECTS)).map_err(|error| CliError::file(destination, error))?;
+        Ok(BackupWriter { destination: destination.into(), folder, objects })
     }
 
-    /// Adds objects; the bytes that they take.
+    /// Returns the number of bytes written.
     pub fn add(&mut self, objects: Vec<(Key, Bytes)>) -> Result<u64, CliError> {
-        self.objects.add(objects).map_err(|error| wrong(&self.place, error))
+        self.objects.add(objects).map_err(|error| CliError::file(&self.destination, error))
     }
 
-    /// Makes everything durable, and gives the folder its name.
+    /// Writes the manifest, fsyncs everything and renames the directory into place.
     pub fn finish(self, mut manifest: Manifest) -> Result<Manifest, CliError> {
-        let Making { place, folder, objects } = self;
+        let BackupWriter { destination, folder, objects } = self;
         let finish = || {
             let written = objects.finish()?;
             (manifest.keys, manifest.bytes, manifest.checksum) = (written.keys, written.bytes, written.checksum);
@@ -57,39 +57,36 @@ impl Making {
             file.write_all(b"\n")?;
             file.sync_all()?;
             File::open(folder.path())?.sync_all()?;
-            fs::rename(folder.path(), &place)?;
-            // It is not there any more to be deleted.
+            fs::rename(folder.path(), &destination)?;
+            // The temporary path no longer exists, so disable its cleanup.
             let _ = folder.keep();
-            File::open(parent(&place))?.sync_all()?;
+            File::open(parent(&destination))?.sync_all()?;
             io::Result::Ok(manifest)
         };
-        finish().map_err(|error| wrong(&place, error))
+        finish().map_err(|error| CliError::file(&destination, error))
     }
 }
 
-/// Opens a backup: what it says of itself, and its objects.
-pub fn open(place: &Path) -> Result<(Manifest, Reader), CliError> {
-    let path = place.join(MANIFEST);
+pub fn open(destination: &Path) -> Result<(Manifest, Reader), CliError> {
+    let path = destination.join(MANIFEST);
     let text = fs::read(&path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => wrong(place, "it is no backup: there is no manifest.json in it"),
-        _ => wrong(&path, error),
+        io::ErrorKind::NotFound => CliError::file(destination, "not a backup: manifest.json is missing"),
+        _ => CliError::file(&path, error),
     })?;
-    // Of a newer one nothing else need be understood.
-    let format = serde_json::from_slice::<serde_json::Value>(&text).map_err(|error| wrong(&path, error))?;
+    // Check the format first, because the rest of a newer manifest may not parse.
+    let format = serde_json::from_slice::<serde_json::Value>(&text).map_err(|error| CliError::file(&path, error))?;
     if let Some(newer) = format["format"].as_u64().filter(|format| *format > u64::from(FORMAT)) {
-        return Err(wrong(place, format!("it has format {newer}; this version knows formats up to {FORMAT}")));
+        return Err(CliError::file(
+            destination,
+            format!("the backup has format {newer}; this kv-cli reads formats up to {FORMAT}"),
+        ));
     }
-    let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| wrong(&path, error))?;
-    let path = place.join(OBJECTS);
-    let objects = Reader::open(&path).map_err(|error| wrong(&path, error))?;
+    let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| CliError::file(&path, error))?;
+    let path = destination.join(OBJECTS);
+    let objects = Reader::open(&path).map_err(|error| CliError::file(&path, error))?;
     Ok((manifest, objects))
 }
 
-fn parent(place: &Path) -> &Path {
-    place.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// Something is wrong with a file or folder.
-pub fn wrong(path: &Path, reason: impl ToString) -> CliError {
-    CliError::File { path: path.display().to_string(), reason: reason.to_string() }
+fn parent(destination: &Path) -> &Path {
+    destination.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -1,4 +1,4 @@
-//! What a backup says of itself.
+//! The manifest of a backup.
 
 use std::collections::BTreeMap;
 
@@ -11,57 +11,51 @@ use serde::{Deserialize, Serialize};
 /// The format that this version writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
 
-/// `manifest.json`: written last, when all else is there.
+/// The contents of `manifest.json`, which is written last.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Manifest {
-    /// How the files are to be read.
     pub format: u32,
-    /// The version of the program that wrote it.
+    /// The version of `kv-cli` that wrote the backup.
     pub version: String,
-    /// The cluster's name.
     pub cluster: String,
-    /// The cluster.
     pub cluster_id: ClusterId,
-    /// The moment of the first snapshot, in milliseconds since 1970 by its node's clock: everything acknowledged before is here.
+    /// Unix time in milliseconds of the earliest snapshot, by that node's clock. The backup contains every write
+    /// acknowledged before it.
     pub taken_ms: u64,
-    /// Partitions of the cluster.
     pub partitions: u32,
-    /// The snapshots.
-    pub nodes: Vec<Part>,
-    /// Members that did not answer; the others made up for them.
+    pub nodes: Vec<NodeSnapshot>,
+    /// Members that did not respond. Other replicas covered their partitions.
     pub missing: Vec<NodeId>,
-    /// Properties of the buckets that had their own.
+    /// Buckets that had their own properties.
     pub buckets: BTreeMap<String, Bucket>,
-    /// Keys, deleted ones that are not forgotten included.
+    /// Number of keys, including tombstones.
     pub keys: u64,
-    /// Bytes of the file `objects`.
+    /// Size of the `objects` file.
     pub bytes: u64,
-    /// Its xxh3-64 checksum, in hexadecimal.
+    /// Hex-encoded xxh3-64 checksum of the `objects` file.
     pub checksum: String,
-    /// Records that one of the nodes could not read. What the others hold of them is here.
+    /// Records that one node could not read. The backup has the other replicas' copies.
     pub unreadable: u64,
 }
 
 /// One node's snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Part {
-    /// The node.
+pub struct NodeSnapshot {
     pub node: NodeId,
-    /// Its store.
     pub store: StoreId,
-    /// Which start of that.
+    /// The store's start counter.
     pub start: u64,
-    /// The ring that it went by.
+    /// The ring epoch that the node was using.
     pub epoch: String,
-    /// When it was taken, in milliseconds since 1970 by the node's clock.
+    /// Unix time in milliseconds, by the node's clock.
     pub taken_ms: u64,
 }
 
 impl Manifest {
-    /// Of a backup that has begun, without what only its end tells.
+    /// Creates the manifest for a backup that has just started. The totals and the checksum are filled in at the end.
     pub fn begin(backup: &Backup, cluster: &str, buckets: &[(String, Bucket)]) -> Manifest {
         let snapshots = backup.snapshots();
-        let part = |snapshot: &SnapshotReport| Part {
+        let part = |snapshot: &SnapshotReport| NodeSnapshot {
             node: snapshot.node,
             store: snapshot.store,
             start: snapshot.start,

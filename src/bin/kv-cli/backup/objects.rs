@@ -1,7 +1,8 @@
-//! The file `objects` of a backup.
+//! The `objects` file of a backup.
 //!
-//! A row of chunks: four bytes with the length of what follows, eight with its xxh3-64 checksum, both big-endian, then MessagePack, a list of
-//! pairs of key and encoded object. Damage to a chunk costs that chunk, unless it hits a length. Keys lie in the order of the partitions.
+//! The file is a sequence of chunks, with keys in partition order. A chunk is a 4-byte body length, the body's 8-byte
+//! xxh3-64 checksum (both big-endian), and the body: a MessagePack list of (key, encoded object) pairs. Corruption
+//! loses one chunk, unless it affects a length field.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -13,21 +14,16 @@ use kv::core::key::Key;
 use kv::wire::message::Object;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// Bytes before each chunk.
 const HEADER: usize = 12;
 
-/// What was written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Written {
-    /// Keys.
+pub struct Totals {
     pub keys: u64,
-    /// Bytes of the file.
     pub bytes: u64,
-    /// Its checksum, in hexadecimal.
+    /// Hex-encoded checksum of the whole file.
     pub checksum: String,
 }
 
-/// Writes the file.
 pub struct Writer {
     file: BufWriter<File>,
     sum: Xxh3,
@@ -36,12 +32,11 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins it.
     pub fn create(path: &Path) -> io::Result<Writer> {
         Ok(Writer { file: BufWriter::new(File::create_new(path)?), sum: Xxh3::new(), keys: 0, bytes: 0 })
     }
 
-    /// Adds a chunk; its bytes.
+    /// Appends a chunk and returns its size in bytes.
     pub fn add(&mut self, objects: Vec<(Key, Bytes)>) -> io::Result<u64> {
         self.keys += objects.len() as u64;
         let objects: Vec<(Key, Object)> = objects.into_iter().map(|(key, object)| (key, Object(object))).collect();
@@ -56,23 +51,21 @@ impl Writer {
         Ok(self.bytes - before)
     }
 
-    /// Makes it durable.
-    pub fn finish(self) -> io::Result<Written> {
+    /// Flushes and fsyncs the file.
+    pub fn finish(self) -> io::Result<Totals> {
         self.file.into_inner()?.sync_all()?;
-        Ok(Written { keys: self.keys, bytes: self.bytes, checksum: format!("{:016x}", self.sum.digest()) })
+        Ok(Totals { keys: self.keys, bytes: self.bytes, checksum: format!("{:016x}", self.sum.digest()) })
     }
 }
 
-/// A chunk, as far as it can be read.
 #[derive(Debug)]
 pub enum Chunk {
-    /// Its keys and objects, and its bytes in the file.
-    Sound(Vec<(Key, Object)>, u64),
-    /// So many bytes that are not what was written.
-    Damaged(u64),
+    /// The chunk's objects and its size in the file.
+    Intact(Vec<(Key, Object)>, u64),
+    /// The number of corrupt bytes that were skipped.
+    Corrupt(u64),
 }
 
-/// Reads the file.
 pub struct Reader {
     file: BufReader<File>,
     left: u64,
@@ -80,32 +73,30 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// From the beginning.
     pub fn open(path: &Path) -> io::Result<Reader> {
         let file = File::open(path)?;
         let left = file.metadata()?.len();
         Ok(Reader { file: BufReader::new(file), left, sum: Xxh3::new() })
     }
 
-    /// The checksum of what was read, in hexadecimal.
+    /// Hex-encoded checksum of the bytes read so far.
     pub fn checksum(&self) -> String {
         format!("{:016x}", self.sum.digest())
     }
 
-    /// The next chunk; `None` at the end.
     pub fn next(&mut self) -> io::Result<Option<Chunk>> {
         if self.left == 0 {
             return Ok(None);
         }
         let mut header = [0; HEADER];
         if self.left < HEADER as u64 {
-            return Ok(Some(self.give_up()));
+            return Ok(Some(self.skip_rest()));
         }
         self.file.read_exact(&mut header)?;
         let (length, sum) = header.split_at(4);
         let length = u32::from_be_bytes(length.try_into().expect("four bytes"));
         if u64::from(length) > self.left - HEADER as u64 {
-            return Ok(Some(self.give_up()));
+            return Ok(Some(self.skip_rest()));
         }
         let mut body = vec![0; length as usize];
         self.file.read_exact(&mut body)?;
@@ -113,14 +104,14 @@ impl Reader {
         self.left -= bytes;
         self.sum.update(&header);
         self.sum.update(&body);
-        let (is_sound, body) = (xxh3_64(&body).to_be_bytes() == sum, Bytes::from(body));
-        let objects = is_sound.then(|| blob::within(&body, || rmp_serde::from_slice(&body)).ok()).flatten();
-        Ok(Some(objects.map_or(Chunk::Damaged(bytes), |objects| Chunk::Sound(objects, bytes))))
+        let (is_intact, body) = (xxh3_64(&body).to_be_bytes() == sum, Bytes::from(body));
+        let objects = is_intact.then(|| blob::within(&body, || rmp_serde::from_slice(&body)).ok()).flatten();
+        Ok(Some(objects.map_or(Chunk::Corrupt(bytes), |objects| Chunk::Intact(objects, bytes))))
     }
 
-    /// Nobody can tell where the next chunk begins.
-    fn give_up(&mut self) -> Chunk {
-        Chunk::Damaged(std::mem::take(&mut self.left))
+    /// Skips the rest of the file, because the next chunk boundary is unknown.
+    fn skip_rest(&mut self) -> Chunk {
+        Chunk::Corrupt(std::mem::take(&mut self.left))
     }
 }
 
@@ -132,15 +123,15 @@ mod tests {
         let (mut reader, mut objects, mut damaged) = (Reader::open(path).unwrap(), vec![], 0);
         while let Some(chunk) = reader.next().unwrap() {
             match chunk {
-                Chunk::Sound(some, _) => objects.extend(some),
-                Chunk::Damaged(bytes) => damaged += bytes,
+                Chunk::Intact(some, _) => objects.extend(some),
+                Chunk::Corrupt(bytes) => damaged += bytes,
             }
         }
         (objects, damaged)
     }
 
     #[test]
-    fn damage_costs_a_chunk_and_is_counted() {
+    fn corruption_loses_chunks_and_is_counted() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("objects");
         let object = |i: u8| (Key::bare(vec![i; 3]), Bytes::from(vec![i; 50]));
@@ -159,7 +150,10 @@ mod tests {
             std::fs::write(&path, &content).unwrap();
             let (left, damaged) = all(&path);
             assert!(damaged > 0 && left.len() < 6, "a flip at {at} was not noticed");
-            assert!(left.iter().all(|object| objects.contains(object)), "a flip at {at} made something up");
+            assert!(
+                left.iter().all(|object| objects.contains(object)),
+                "a flip at {at} produced an object that was never written"
+            );
 
             std::fs::write(&path, &whole[..at]).unwrap();
             let (left, damaged) = all(&path);

@@ -1,57 +1,55 @@
-//! `kv-cli coord create`.
+//! `kv-cli coord create`: creates a znode, and keeps an ephemeral one alive.
 
 use clap::Args;
 use kv::client::Client;
 use kv::wire::tree::TreeRequest;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::watch::Watching;
+use super::watch::Watcher;
 use super::{data, guard, print_written};
-use crate::cluster::Where;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
 
 const AFTER_HELP: &str = "\
-The parent must be there. An ephemeral node needs somebody who holds it: with --hold this command stays until \
-Ctrl-C, and the node is deleted when it ends, however it ends. If the node goes before that, so does the command, \
-with exit code 1.
+The parent must exist. An ephemeral znode requires --hold, which keeps this command running until Ctrl-C. The znode is \
+deleted when the command exits for any reason. If the znode disappears first, the command exits with code 1.
 
 Examples:
   kv-cli coord create /config 'a = 1'
-  kv-cli coord create /queue/item- job --sequential     prints the number that it got
+  kv-cli coord create /queue/item- job --sequential     prints the assigned path
   kv-cli coord create /lock me --ephemeral --hold       until Ctrl-C
-  kv-cli coord create /logo - < logo.png                any bytes, from standard input";
+  kv-cli coord create /logo - < logo.png                read the data from standard input";
 
-/// Make a node
+/// Create a znode
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Create {
-    /// The node; with --sequential what its number is put behind
+    /// Znode path; with --sequential, the prefix for the sequence number
     path: String,
-    /// What it is to hold; - takes it from standard input
+    /// Data, or - to read standard input
     #[arg(default_value = "", allow_hyphen_values = true)]
     data: String,
-    /// Let the service put the next number behind the name
+    /// Append the next sequence number to the path
     #[arg(short, long)]
     sequential: bool,
-    /// Let it vanish with this command
+    /// Delete the znode when this command exits
     #[arg(short, long, requires = "hold")]
     ephemeral: bool,
-    /// Stay until Ctrl-C
+    /// Keep running until Ctrl-C
     #[arg(long, requires = "ephemeral")]
     hold: bool,
-    /// Also below /kv, where the nodes keep what is theirs
+    /// Allow changes under /kv, which holds the cluster's own metadata
     #[arg(long)]
     force: bool,
 }
 
 impl Create {
-    /// Makes the node, and stays if it is to be held.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         guard(&self.path, self.force)?;
         let data = data::from_argument(&self.data)?.into();
-        let client = at.connect(None).await?;
-        // From before the node is there: whoever reads that it is may press Ctrl-C at once.
+        let client = connection.connect(None).await?;
+        // Install the handler first: a script may send SIGINT as soon as it sees the znode.
         let interrupt = self.hold.then(|| signal(SignalKind::interrupt())).transpose().map_err(CliError::Runtime)?;
         let create = TreeRequest::Create { path: self.path, data, sequential: self.sequential, held: self.ephemeral };
         let (path, stat) = print_written(client.tree(create).await?, "created", output)?;
@@ -62,16 +60,16 @@ impl Create {
     }
 }
 
-/// Returns at Ctrl-C; the connection's end lets the node go.
+/// Returns on Ctrl-C. Closing the connection then deletes the znode.
 async fn hold(client: &Client, path: String, created: u64, mut interrupt: Signal) -> Result<Exit, CliError> {
-    let mut watching = Watching::since(path.clone(), created);
+    let mut watcher = Watcher::since(path.clone(), created);
     loop {
         let watched = tokio::select! {
             biased;
             _ = interrupt.recv() => return Ok(Exit::Done),
-            watched = watching.next(client) => watched?,
+            watched = watcher.next(client) => watched?,
         };
-        // Another node of that name is another node.
+        // A znode that was recreated at the same path is not ours.
         if watched.nodes.first().is_none_or(|node| node.stat.created != created) {
             return Err(CliError::NotHeld(path));
         }

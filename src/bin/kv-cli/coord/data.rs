@@ -1,14 +1,14 @@
-//! A node's data on its way in and out.
+//! Input and display of znode data.
 
 use std::io::Read;
 
 use crate::exit::CliError;
 use crate::text;
 
-/// No service takes more; what is beyond is not read, so that the service can say so.
+/// One byte over the largest size that any coordination service accepts, so that the service rejects oversized input.
 const BYTES_MAX: u64 = (1 << 20) + 1;
 
-/// The argument's bytes; `-` is standard input.
+/// Returns the argument's bytes, or standard input for `-`.
 pub fn from_argument(argument: &str) -> Result<Vec<u8>, CliError> {
     if argument != "-" {
         return Ok(argument.as_bytes().to_vec());
@@ -18,7 +18,7 @@ pub fn from_argument(argument: &str) -> Result<Vec<u8>, CliError> {
     read.map(|_| data).map_err(|error| CliError::File { path: "standard input".into(), reason: error.to_string() })
 }
 
-/// The beginning of data, on one line.
+/// Returns a one-line preview of `data`.
 pub fn brief(data: &[u8]) -> String {
     const SHOWN_MAX: usize = 100;
     let text = text::data(data).replace('\n', "\\n").replace('\t', "\\t");
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_stays_one() {
+    fn previews_are_escaped_and_truncated() {
         assert_eq!(brief(b"a\nb"), r"a\nb");
         assert_eq!(brief(&[b'x'; 101]), format!("{}…", "x".repeat(100)));
         assert_eq!(brief(&[b'x'; 100]), "x".repeat(100));

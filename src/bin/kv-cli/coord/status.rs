@@ -1,4 +1,4 @@
-//! `kv-cli coord status`.
+//! `kv-cli coord status`: the leader, voters and sessions of the coordination service.
 
 use clap::Args;
 use kv::client::ClientError;
@@ -9,45 +9,44 @@ use kv::wire::report::{
 };
 use serde_json::json;
 
-use super::{session, strange};
-use crate::cluster::Where;
+use super::session;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
-use crate::status::{ask_all, trouble};
+use crate::status::{ask_all, failure_reason};
 use crate::table::{Table, list, millis};
 
 const AFTER_HELP: &str = "\
-The node that is asked tells what it sees; one that is cut off sees an old leader. APPLIED of LOG are entries of the \
-log that have reached the node's copy of the tree. A session ENDS when nothing more is heard of it.
+Shows one node's view; a node that is partitioned from the others may report a stale leader. APPLIED and LOG are the \
+last applied and last stored Raft log entries. A session expires after EXPIRES IN unless a heartbeat arrives.
 
 Examples:
   kv-cli coord status
-  kv-cli coord status --all     what every node sees, side by side";
+  kv-cli coord status --all     compare the views of all nodes";
 
-/// Show who leads the coordination service, who votes, and which sessions are open
+/// Show the coordination service's leader, voters and sessions
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Status {
-    /// Ask every node
+    /// Query every node
     #[arg(long)]
     all: bool,
 }
 
 impl Status {
-    /// Asks any node, or all.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         if self.all {
-            let told = ask_all(&client, Inspect::Service).await?;
+            let response = ask_all(&client, Inspect::Service).await?;
             if output.is_json() {
-                output.json(&json!({ "nodes": told.iter().map(|(m, t)| member_json(m, t)).collect::<Vec<_>>() }));
+                output.json(&json!({ "nodes": response.iter().map(|(m, t)| member_json(m, t)).collect::<Vec<_>>() }));
             } else {
-                output.table(&side_by_side(&told));
+                output.table(&side_by_side(&response));
             }
             return Ok(Exit::Done);
         }
         let Inspection::Service { node, service } = client.inspect_any(Inspect::Service).await? else {
-            return Err(strange());
+            return Err(CliError::unexpected_response());
         };
         if output.is_json() {
             output.json(&json!({ "node": node, "service": service }));
@@ -55,7 +54,7 @@ impl Status {
         }
         match service.as_deref() {
             None => output.line(format_args!(
-                "node {node} uses no coordination service: the members are the list of its configuration"
+                "node {node} uses no coordination service: its members come from its configuration"
             )),
             Some(ServiceReport::Nookeeper(report)) => print_nookeeper(node, report, output),
             Some(ServiceReport::ZooKeeper(report)) => print_zookeeper(node, report, output),
@@ -69,31 +68,31 @@ fn print_nookeeper(node: NodeId, report: &NookeeperReport, output: &mut Output) 
     output.line(format_args!("node {node} is {}", role_name(*role)));
     output.line(match leader {
         Some(leader) => {
-            let heard = leader_heard_ms.map(|ms| format!(", heard {} ago", millis(ms))).unwrap_or_default();
+            let heard = leader_heard_ms.map(|ms| format!(", last heartbeat {} ago", millis(ms))).unwrap_or_default();
             format!("leader    node {leader}, in term {term} of generation {generation}{heard}")
         }
-        None => format!("leader    none, in term {term} of generation {generation}: nothing can be changed"),
+        None => format!("leader    none, in term {term} of generation {generation}: metadata is read-only"),
     });
     output.line(format_args!("revision  {revision}"));
     output.line(format_args!("log       {applied} of {last_log} applied"));
     output.line("");
-    let mut table = Table::new(["NODE", "ADDRESS", "", "STORE"]);
+    let mut table = Table::new(["NODE", "ADDRESS", "ROLE"]).optional([("STORE", 1)]);
     let mut add = |participants: &[ParticipantReport], what: &str| {
         for ParticipantReport { store, node, address } in participants {
             table.row([node.to_string(), address.clone(), what.into(), store.to_string()]);
         }
     };
-    add(&report.voters, "votes");
-    add(&report.learners, "learns");
+    add(&report.voters, "voter");
+    add(&report.learners, "learner");
     output.table(&table);
     if report.changing {
-        output.line("voters are changing: until that is done a majority of those before is needed as well");
+        output.line("voters are changing (joint consensus): a majority of the previous voters is also required");
         output.line("");
     }
     print_sessions(&report.sessions, report.sessions_open, output);
     if let Some(trouble) = &report.trouble {
         output.line("");
-        output.line(format_args!("trouble: {trouble}"));
+        output.line(format_args!("problem: {trouble}"));
     }
 }
 
@@ -108,7 +107,11 @@ fn print_sessions(sessions: &[SessionReport], open: u64, output: &mut Output) {
         return;
     }
     let ms = |known: Option<u64>| known.map_or("?".into(), millis);
-    let mut table = Table::new(["SESSION", "TIMEOUT", "HEARD", "ENDS IN"]);
+    let mut table = Table::new([])
+        .optional([("SESSION", 2)])
+        .required(["TIMEOUT"])
+        .optional([("HEARTBEAT", 1)])
+        .required(["EXPIRES IN"]);
     for report in sessions {
         let heard = report.silent_ms.map_or("?".into(), |silent_ms| format!("{} ago", millis(silent_ms)));
         table.row([session(report.session), millis(report.timeout_ms), heard, ms(report.left_ms())]);
@@ -120,16 +123,17 @@ fn print_sessions(sessions: &[SessionReport], open: u64, output: &mut Output) {
     }
 }
 
-fn side_by_side(told: &[(Member, Result<Inspection, ClientError>)]) -> Table {
-    let headings = ["NODE", "ADDRESS", "ROLE", "LEADER", "TERM", "REVISION", "APPLIED", "LOG", "SESSIONS", "TROUBLE"];
+fn side_by_side(response: &[(Member, Result<Inspection, ClientError>)]) -> Table {
+    let headings = ["NODE", "ADDRESS", "ROLE", "LEADER", "TERM", "REVISION", "APPLIED", "LOG", "SESSIONS", "PROBLEM"];
     let mut table = Table::new(headings);
-    for (member, told) in told {
-        let cells = match told {
+    for (member, response) in response {
+        let cells = match response {
             Ok(Inspection::Service { service: Some(service), .. }) => cells(service),
             Ok(Inspection::Service { service: None, .. }) => vec!["uses no coordination service".into()],
-            other => vec![format!("down: {}", trouble(other))],
+            other => vec![format!("down: {}", failure_reason(other))],
         };
-        table.row([member.node.to_string(), member.address.clone()].into_iter().chain(cells));
+        let is_down = !matches!(response, Ok(Inspection::Service { .. }));
+        table.row_with_alert(is_down, [member.node.to_string(), member.address.clone()].into_iter().chain(cells));
     }
     table
 }
@@ -147,20 +151,13 @@ fn cells(service: &ServiceReport) -> Vec<String> {
             report.sessions_open.to_string(),
             report.trouble.clone().unwrap_or_else(dash),
         ],
-        ServiceReport::ZooKeeper(report) => vec![
-            format!("ZooKeeper: {}", report.state),
-            dash(),
-            dash(),
-            dash(),
-            dash(),
-            dash(),
-            report.session.as_ref().map_or_else(dash, |own| session(own.session)),
-            dash(),
-        ],
+        ServiceReport::ZooKeeper(report) => {
+            let own = report.session.as_ref().map_or_else(dash, |own| session(own.session));
+            vec![format!("ZooKeeper: {}", report.state), dash(), dash(), dash(), dash(), dash(), own, dash()]
+        }
     }
 }
 
-/// What a node is in the service.
 fn role_name(role: KeeperRole) -> &'static str {
     match role {
         KeeperRole::Leader => "leader",
@@ -171,11 +168,13 @@ fn role_name(role: KeeperRole) -> &'static str {
     }
 }
 
-fn member_json(member: &Member, told: &Result<Inspection, ClientError>) -> serde_json::Value {
-    match told {
+fn member_json(member: &Member, response: &Result<Inspection, ClientError>) -> serde_json::Value {
+    match response {
         Ok(Inspection::Service { service, .. }) => {
             json!({ "node": member.node, "address": member.address, "up": true, "service": service })
         }
-        other => json!({ "node": member.node, "address": member.address, "up": false, "trouble": trouble(other) }),
+        other => {
+            json!({ "node": member.node, "address": member.address, "up": false, "trouble": failure_reason(other) })
+        }
     }
 }

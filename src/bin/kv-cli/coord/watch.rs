@@ -1,4 +1,4 @@
-//! `kv-cli coord watch`.
+//! `kv-cli coord watch`: prints changes to a znode or subtree.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -8,51 +8,50 @@ use kv::client::Client;
 use kv::wire::tree::{Seen, TreeAnswer, TreeRequest, Watched};
 use tokio::time::sleep;
 
-use super::changes::changes;
-use super::strange;
-use crate::cluster::Where;
+use super::events::events;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
 
-/// A node is asked again after so long without a change, so that one which went silent is noticed.
+/// The long-poll timeout, which bounds the time to detect an unresponsive node.
 const WAIT_MS: u32 = 10_000;
-/// Pause after a failure.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay before retrying after an error.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 const AFTER_HELP: &str = "\
-First comes what is there, then each change until Ctrl-C. No change goes unnoticed, but values between two looks may be \
-skipped. When the node that was asked goes away another one is asked. --json prints one document a line.
+Prints the current state and then each change until Ctrl-C. The latest state is always reported, but intermediate \
+values may be skipped. If the node being queried fails, the watch continues on another node. --json prints one \
+document per line.
 
 Examples:
-  kv-cli coord watch /config            its data, and its children's coming and going
-  kv-cli coord watch /kv/live           who is alive
-  kv-cli coord watch /kv --subtree      everything below";
+  kv-cli coord watch /config            data changes, and added or removed children
+  kv-cli coord watch /kv/live           nodes coming up and going down
+  kv-cli coord watch /kv --subtree      all descendants";
 
-/// Print each change of a node as it comes
+/// Print changes to a znode as they happen
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Watch {
-    /// The node; it need not be there yet
+    /// Znode path; it does not have to exist yet
     path: String,
-    /// Watch all that is below it, too
+    /// Also watch all descendants
     #[arg(long)]
     subtree: bool,
 }
 
 impl Watch {
-    /// Watches until Ctrl-C, or until nobody reads any more.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let mut interrupt = pin!(tokio::signal::ctrl_c());
-        let mut watching = Watching::new(self.path, self.subtree);
+        let mut watcher = Watcher::new(self.path, self.subtree);
         let mut before = None;
         loop {
             let watched = tokio::select! {
                 biased;
                 interrupted = &mut interrupt => return interrupted.map(|()| Exit::Done).map_err(CliError::Runtime),
-                watched = watching.next(&client) => watched?,
+                watched = watcher.next(&client) => watched?,
             };
-            for change in changes(&watching.path, before.as_ref(), &watched) {
+            for change in events(&watcher.path, before.as_ref(), &watched) {
                 change.print(watched.seen.revision, output);
             }
             if !output.flush()? {
@@ -63,45 +62,44 @@ impl Watch {
     }
 }
 
-/// A watch that goes on with whichever node answers.
-pub struct Watching {
+/// A watch that fails over between nodes.
+pub struct Watcher {
     path: String,
     subtree: bool,
     seen: Option<Seen>,
-    /// Whether the user knows that nobody answers.
-    told: bool,
+    /// Whether the current outage has been reported.
+    warned: bool,
 }
 
-impl Watching {
-    /// Nothing seen yet.
-    pub fn new(path: String, subtree: bool) -> Watching {
-        Watching { path, subtree, seen: None, told: false }
+impl Watcher {
+    pub fn new(path: String, subtree: bool) -> Watcher {
+        Watcher { path, subtree, seen: None, warned: false }
     }
 
-    /// Beginning at that revision, whoever is asked: nothing older is shown.
-    pub fn since(path: String, revision: u64) -> Watching {
-        // Of nothing, so that the first answer comes at once.
+    /// Starts at `revision`: no node will report an older state.
+    pub fn since(path: String, revision: u64) -> Watcher {
+        // This digest matches no state, so the first poll returns immediately.
         let seen = Seen { revision, digest: 0 };
-        Watching { seen: Some(seen), ..Watching::new(path, false) }
+        Watcher { seen: Some(seen), ..Watcher::new(path, false) }
     }
 
-    /// What there is, as soon as it differs from what was seen last. Once there was an answer it tries for ever. May be
-    /// dropped and called again.
+    /// Waits until the state differs from the last one returned. After the first response, retryable errors are retried
+    /// indefinitely. Cancel-safe.
     pub async fn next(&mut self, client: &Client) -> Result<Watched, CliError> {
         loop {
             let (path, subtree, seen) = (self.path.clone(), self.subtree, self.seen);
             match client.tree(TreeRequest::Watch { path, subtree, seen, wait_ms: WAIT_MS }).await {
                 Ok(TreeAnswer::Watched(watched)) => {
-                    (self.seen, self.told) = (Some(watched.seen), false);
+                    (self.seen, self.warned) = (Some(watched.seen), false);
                     return Ok(watched);
                 }
-                Ok(TreeAnswer::Unchanged) => self.told = false,
-                Ok(_) => return Err(strange()),
+                Ok(TreeAnswer::Unchanged) => self.warned = false,
+                Ok(_) => return Err(CliError::unexpected_response()),
                 Err(error) if self.seen.is_some() && error.retryable() => {
-                    if !std::mem::replace(&mut self.told, true) {
-                        note(format_args!("note: {error}; trying again"));
+                    if !std::mem::replace(&mut self.warned, true) {
+                        note(format_args!("note: {error}; retrying"));
                     }
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -1,4 +1,4 @@
-//! What an object of an import says: a key and its values, as an export has them or as people write them by hand.
+//! Parses one JSON object of an import, in either the export format or the shorter hand-written form.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,54 +9,45 @@ use kv::core::key::{DEFAULT_BUCKET, Key};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::objects::Object;
+use super::splitter::Object;
 use crate::options;
 
-/// What is wrong with text in another encoding, which nobody can know.
-pub const NOT_UTF8: &str = "it is not UTF-8";
+pub const NOT_UTF8: &str = "invalid UTF-8";
 
-/// A key and what it is to hold.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The line that says so.
+    /// The line on which the object starts.
     pub line: u64,
-    /// The key.
     pub key: Key,
-    /// Siblings, newest first; mostly one.
+    /// Siblings, newest first.
     pub values: Vec<Value>,
 }
 
-/// One of the values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Value {
-    /// The bytes.
     pub bytes: Bytes,
-    /// What is kept with it, such as headers of HTTP.
+    /// Opaque metadata, such as HTTP headers.
     pub metadata: Option<Bytes>,
-    /// When it counts as deleted, in milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub expires_ms: Option<u64>,
 }
 
-/// An object that is no entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wrong {
-    /// The line.
+pub struct ParseError {
     pub line: u64,
-    /// The byte of the line, from 1, if it is the text that is wrong.
+    /// The 1-based byte offset in the line, for JSON syntax errors.
     pub column: Option<usize>,
-    /// What is wrong.
     pub reason: String,
 }
 
-/// As it stands in the file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written<'a> {
+struct JsonEntry<'a> {
     #[serde(borrow)]
     bucket: Option<&'a RawValue>,
     #[serde(borrow)]
     key: &'a RawValue,
-    /// Written by hand: one value, and what belongs to it.
+    /// The hand-written form has one value, with its attributes at the top level.
     #[serde(borrow)]
     value: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -66,14 +57,14 @@ struct Written<'a> {
     expires_ms: Option<u64>,
     #[serde(rename = "written_ms")]
     _written_ms: Option<u64>,
-    /// Exported: all siblings.
+    /// The export format lists all siblings.
     #[serde(borrow)]
-    values: Option<Vec<WrittenValue<'a>>>,
+    values: Option<Vec<JsonValue<'a>>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "{\"value\": ...}")]
-struct WrittenValue<'a> {
+struct JsonValue<'a> {
     #[serde(borrow)]
     value: &'a RawValue,
     #[serde(borrow)]
@@ -83,7 +74,7 @@ struct WrittenValue<'a> {
     _written_ms: Option<u64>,
 }
 
-/// Bytes that are no text, as `kv-cli` prints them.
+/// The encodings that `kv-cli` uses for non-UTF-8 bytes.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Binary {
@@ -92,36 +83,35 @@ enum Binary {
 }
 
 impl Entry {
-    /// Reads an object.
-    pub fn read(object: &Object) -> Result<Entry, Wrong> {
-        let wrong = |column, reason| Wrong { line: object.line, column, reason };
+    pub fn read(object: &Object) -> Result<Entry, ParseError> {
+        let invalid = |column, reason| ParseError { line: object.line, column, reason };
         if object.text.first() != Some(&b'{') {
-            return Err(wrong(None, r#"expected an object such as {"key": "a", "value": "b"}"#.into()));
+            return Err(invalid(None, r#"expected an object such as {"key": "a", "value": "b"}"#.into()));
         }
-        let text = str::from_utf8(&object.text).map_err(|_| wrong(None, NOT_UTF8.into()))?;
-        let written: Written = serde_json::from_str(text).map_err(|error| {
+        let text = str::from_utf8(&object.text).map_err(|_| invalid(None, NOT_UTF8.into()))?;
+        let written: JsonEntry = serde_json::from_str(text).map_err(|error| {
             let reason = error.to_string();
             let reason = reason.rsplit_once(" at line ").map_or(&*reason, |(reason, _)| reason).into();
             let before = if error.line() == 1 { object.column } else { 0 };
-            Wrong { line: object.line + error.line() as u64 - 1, column: Some(before + error.column()), reason }
+            ParseError { line: object.line + error.line() as u64 - 1, column: Some(before + error.column()), reason }
         })?;
-        written.entry(object.line).map_err(|reason| wrong(None, reason))
+        written.entry(object.line).map_err(|reason| invalid(None, reason))
     }
 }
 
-impl Written<'_> {
+impl JsonEntry<'_> {
     fn entry(self, line: u64) -> Result<Entry, String> {
         let values = match (self.value, self.values) {
-            (Some(_), Some(_)) => return Err("it has both \"value\" and \"values\"".into()),
-            (None, None) => return Err("it has no \"value\"; an empty one is \"\"".into()),
-            (None, Some(values)) if values.is_empty() => return Err("it has no values".into()),
+            (Some(_), Some(_)) => return Err("\"value\" and \"values\" cannot both be present".into()),
+            (None, None) => return Err("missing \"value\"; use \"\" for an empty value".into()),
+            (None, Some(values)) if values.is_empty() => return Err("\"values\" is empty".into()),
             (None, Some(values)) => values,
             (Some(value), None) => {
-                let Written { metadata, expires_ms, _written_ms, .. } = self;
-                vec![WrittenValue { value, metadata, expires_ms, _written_ms }]
+                let JsonEntry { metadata, expires_ms, _written_ms, .. } = self;
+                vec![JsonValue { value, metadata, expires_ms, _written_ms }]
             }
         };
-        let mut values: Vec<Value> = values.into_iter().map(WrittenValue::read).collect::<Result<_, _>>()?;
+        let mut values: Vec<Value> = values.into_iter().map(JsonValue::read).collect::<Result<_, _>>()?;
         if let Some(ttl) = self.ttl {
             let ttl = options::duration(ttl.get().trim_matches('"')).map_err(|reason| format!("\"ttl\": {reason}"))?;
             values
@@ -133,41 +123,41 @@ impl Written<'_> {
     }
 }
 
-impl WrittenValue<'_> {
+impl JsonValue<'_> {
     fn read(self) -> Result<Value, String> {
         let metadata = self.metadata.map(bytes).transpose()?.map(Bytes::from);
         Ok(Value { bytes: bytes(self.value)?.into(), metadata, expires_ms: self.expires_ms })
     }
 }
 
-/// A key or a bucket: a text, a number, or bytes.
+/// Parses a key or bucket name, which can be a string, a number or encoded bytes.
 fn name(written: &RawValue) -> Result<Vec<u8>, String> {
     let is_name = match written.get().as_bytes()[0] {
         b'"' | b'-' | b'0'..=b'9' => true,
         _ => binary(written).is_some(),
     };
-    if is_name { bytes(written) } else { Err(format!("a name is a text, not {}", shortened(written.get()))) }
+    if is_name {
+        bytes(written)
+    } else {
+        Err(format!("a key or bucket must be a string, not {}", shortened(written.get())))
+    }
 }
 
-/// What a value is: a text itself, bytes if it says so, and everything else the JSON that stands there, without spaces.
+/// A string gives its contents, a `base64` or `hex` object gives the decoded bytes, and other JSON is kept as text
+/// without whitespace.
 fn bytes(written: &RawValue) -> Result<Vec<u8>, String> {
     let text = written.get();
     match (text.as_bytes()[0], binary(written)) {
         (b'"', _) => serde_json::from_str(text).map(String::into_bytes).map_err(|error| error.to_string()),
-        (b'n', _) => Err("null is no value; an empty one is \"\"".into()),
+        (b'n', _) => Err("null is not a value; use \"\" for an empty value".into()),
         (_, Some(Binary::Base64(text))) => BASE64_STANDARD.decode(text).map_err(|error| format!("bad base64: {error}")),
-        (_, Some(Binary::Hex(text))) => from_hex(&text).ok_or_else(|| format!("bad hex: {}", shortened(&text))),
+        (_, Some(Binary::Hex(text))) => hex::decode(&text).map_err(|_| format!("bad hex: {}", shortened(&text))),
         (_, None) => Ok(without_spaces(text)),
     }
 }
 
 fn binary(written: &RawValue) -> Option<Binary> {
     written.get().starts_with('{').then(|| serde_json::from_str(written.get()).ok()).flatten()
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.chars().map(|digit| digit.to_digit(16).map(|digit| digit as u8)).collect::<Option<Vec<u8>>>()?;
-    digits.len().is_multiple_of(2).then(|| digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
 fn without_spaces(json: &str) -> Vec<u8> {
@@ -184,7 +174,7 @@ fn shortened(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
-/// The wall clock, in milliseconds since 1970.
+/// Unix time in milliseconds.
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
@@ -196,17 +186,17 @@ mod tests {
     use super::*;
     use crate::export_format::ExportedKey;
 
-    fn read(text: &str) -> Result<Entry, Wrong> {
+    fn read(text: &str) -> Result<Entry, ParseError> {
         Entry::read(&Object { line: 7, column: 0, text: text.into() })
     }
 
     fn value(text: &str) -> Result<String, String> {
-        let entry = read(&format!(r#"{{"key":"a","value":{text}}}"#)).map_err(|wrong| wrong.reason)?;
+        let entry = read(&format!(r#"{{"key":"a","value":{text}}}"#)).map_err(|invalid| invalid.reason)?;
         Ok(String::from_utf8(entry.values[0].bytes.to_vec()).unwrap())
     }
 
     #[test]
-    fn an_export_comes_back_as_it_was() {
+    fn an_export_round_trips() {
         for bytes in [&b"plain"[..], b"", b"\x00\x01", b"\xff\xfe", "\u{1f980}\"\\".as_bytes(), br#"{"base64":"eA=="}"#]
         {
             let value = |expires_ms: Option<u64>| kv::client::Value {
@@ -226,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_what_its_writer_expects() {
+    fn each_json_type_is_converted_to_bytes() {
         for (written, wanted) in [
             (r#""b\n\u00fc""#, "b\nü"),
             ("12345678901234567890.10", "12345678901234567890.10"),
@@ -234,18 +224,20 @@ mod tests {
             ("{\n  \"a b\": [1, \"c \\\" d\"]\n}", r#"{"a b":[1,"c \" d"]}"#),
             (r#"{"base64": "YmM="}"#, "bc"),
             (r#"{"hex": "6263"}"#, "bc"),
+            (r#"{"hex": "6a6B"}"#, "jk"),
+            (r#"{"hex": ""}"#, ""),
         ] {
             assert_eq!(value(written).as_deref(), Ok(wanted));
         }
         for (written, complaint) in
-            [("null", "it has no \"value\""), (r#"{"base64":"!"}"#, "bad base64"), (r#"{"hex":"6"}"#, "bad hex")]
+            [("null", "missing \"value\""), (r#"{"base64":"!"}"#, "bad base64"), (r#"{"hex":"6"}"#, "bad hex")]
         {
             assert!(value(written).unwrap_err().starts_with(complaint), "{written}");
         }
     }
 
     #[test]
-    fn what_people_leave_out_is_understood() {
+    fn the_short_form_has_defaults() {
         let entry = read(r#"{"value": "b", "key": 5, "ttl": "10m"}"#).unwrap();
         assert_eq!(entry.key, Key::bare("5"));
         let left = entry.values[0].expires_ms.unwrap() - now_ms();
@@ -253,19 +245,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_name_the_problem() {
         let complaint = |text: &str| read(text).unwrap_err().reason;
         assert_eq!(complaint("no json"), r#"expected an object such as {"key": "a", "value": "b"}"#);
-        assert!(complaint(r#"{"key":"a"}"#).starts_with("it has no \"value\""));
-        assert!(complaint(r#"{"key":"a","values":[]}"#).contains("no values"));
+        assert!(complaint(r#"{"key":"a"}"#).starts_with("missing \"value\""));
+        assert!(complaint(r#"{"key":"a","values":[]}"#).contains("is empty"));
         assert!(complaint(r#"{"key":"a","values":["b"]}"#).contains(r#"expected {"value": ...}"#));
         assert!(complaint(r#"{"key":"a","value":"b","values":[]}"#).contains("both"));
-        assert!(complaint(r#"{"key":["a"],"value":"b"}"#).contains("a name is a text"));
+        assert!(complaint(r#"{"key":["a"],"value":"b"}"#).contains("must be a string"));
         assert!(complaint(r#"{"key":"a","value":"b","ttl":600}"#).contains("a unit"));
         assert!(complaint(r#"{"Key":"a","value":"b"}"#).starts_with("unknown field `Key`, expected one of"));
 
-        let wrong = Entry::read(&Object { line: 7, column: 4, text: b"{\"key\": 'a'}".to_vec() }).unwrap_err();
-        assert_eq!((wrong.line, wrong.column, wrong.reason.as_str()), (7, Some(13), "expected value"));
+        let invalid = Entry::read(&Object { line: 7, column: 4, text: b"{\"key\": 'a'}".to_vec() }).unwrap_err();
+        assert_eq!((invalid.line, invalid.column, invalid.reason.as_str()), (7, Some(13), "expected value"));
         let latin = Object { line: 1, column: 0, text: b"{\"key\":\"gr\xfcn\",\"value\":1}".to_vec() };
         assert_eq!(Entry::read(&latin).unwrap_err().reason, NOT_UTF8);
     }

@@ -1,41 +1,38 @@
-//! What came of an import, for whoever has to do something about it.
+//! Collects and prints the results of an import.
 
 use std::collections::BTreeMap;
 
 use kv::client::ClientError;
 use serde_json::json;
 
-use super::entry::{Entry, NOT_UTF8, Wrong};
-use super::writing::Done;
+use super::entry::{Entry, NOT_UTF8, ParseError};
+use super::writer::Outcome;
 use crate::exit::{CliError, Exit};
-use crate::export_progress::Progress;
 use crate::output::{Output, note};
+use crate::progress::Progress;
 
-/// Different reasons that are told; there may be one for each line.
+/// Limits the distinct failure reasons printed, because every line could have its own.
 const REASONS_MAX: usize = 20;
-/// Lines that are named for each.
+/// Limits the line numbers printed per reason.
 const LINES_MAX: usize = 10;
 
-/// What came of all lines so far.
 #[derive(Default)]
 pub struct Report {
     keys: u64,
     values: u64,
     skipped: u64,
     expired: u64,
-    /// Lines that nobody can write.
-    wrong: u64,
-    /// Lines that the cluster did not take.
+    /// Lines that can never be written as they are.
+    invalid: u64,
+    /// Lines that failed because of the cluster's state.
     refused: u64,
-    /// Those since the last that it took.
     refused_in_a_row: u64,
-    /// Each reason, and the lines that it holds for.
     reasons: BTreeMap<String, Lines>,
-    /// Lines with other reasons.
-    untold: u64,
-    /// The first line that is not written.
+    /// Failed lines whose reason did not fit in `reasons`.
+    unlisted: u64,
+    /// The first line that failed.
     first: Option<u64>,
-    /// The highest exit code of those that failed.
+    /// The highest exit code of any failed line.
     exit: Option<Exit>,
 }
 
@@ -47,41 +44,37 @@ struct Lines {
 }
 
 impl Report {
-    /// An object that is no entry.
-    pub fn wrong(&mut self, wrong: Wrong, progress: &Progress) {
-        let Wrong { line, column, reason } = wrong;
+    pub fn parse_error(&mut self, error: ParseError, progress: &Progress) {
+        let ParseError { line, column, reason } = error;
         let column = column.map_or(String::new(), |column| format!(", at column {column}"));
-        let told = format!("{reason}{column}");
-        self.fail(line, reason, told, Exit::Usage, progress);
+        let shown = format!("{reason}{column}");
+        self.fail(line, reason, shown, Exit::Usage, progress);
     }
 
-    /// What the cluster made of an entry.
-    pub fn done(&mut self, entry: &Entry, result: Result<Done, ClientError>, progress: &Progress) {
+    pub fn done(&mut self, entry: &Entry, result: Result<Outcome, ClientError>, progress: &Progress) {
         match result {
-            Ok(Done::Written(values)) => (self.keys, self.values) = (self.keys + 1, self.values + values),
-            Ok(Done::Skipped) => self.skipped += 1,
-            Ok(Done::Expired) => self.expired += 1,
+            Ok(Outcome::Written(values)) => (self.keys, self.values) = (self.keys + 1, self.values + values),
+            Ok(Outcome::Skipped) => self.skipped += 1,
+            Ok(Outcome::Expired) => self.expired += 1,
             Err(error) => {
-                let (reason, told) = (error.to_string(), format!("{}: {error}", entry.key));
-                return self.fail(entry.line, reason, told, CliError::from(error).exit(), progress);
+                let (reason, shown) = (error.to_string(), format!("{}: {error}", entry.key));
+                return self.fail(entry.line, reason, shown, CliError::from(error).exit(), progress);
             }
         }
         self.refused_in_a_row = 0;
     }
 
-    /// So many lines that the cluster did not take, one after the other.
     pub fn refused_in_a_row(&self) -> u64 {
         self.refused_in_a_row
     }
 
-    /// The exit code of all, unless nothing failed.
     pub fn exit(&self) -> Option<Exit> {
         self.exit
     }
 
-    fn fail(&mut self, line: u64, reason: String, told: String, exit: Exit, progress: &Progress) {
+    fn fail(&mut self, line: u64, reason: String, shown: String, exit: Exit, progress: &Progress) {
         match exit {
-            Exit::Usage => self.wrong += 1,
+            Exit::Usage => self.invalid += 1,
             _ => (self.refused, self.refused_in_a_row) = (self.refused + 1, self.refused_in_a_row + 1),
         }
         self.exit = self.exit.max(Some(exit));
@@ -92,17 +85,16 @@ impl Report {
                 _ => lines.more += 1,
             }
         } else if self.reasons.len() < REASONS_MAX {
-            progress.say(format_args!("line {line}: {told}"));
+            progress.note(format_args!("line {line}: {shown}"));
             self.reasons.insert(reason, Lines { first: line, ..Lines::default() });
         } else {
-            self.untold += 1;
+            self.unlisted += 1;
         }
     }
 
-    /// The figures.
     pub fn print(&self, progress: &Progress, output: &mut Output) {
         let Report { keys, values, skipped, expired, .. } = self;
-        let failed = &(self.wrong + self.refused);
+        let failed = &(self.invalid + self.refused);
         if output.is_json() {
             return output.json(&json!({
                 "keys": keys, "values": values, "skipped": skipped, "expired": expired, "failed": failed,
@@ -116,25 +108,28 @@ impl Report {
         ));
     }
 
-    /// What is not written, and how to go on; `left` says what was not even tried, and from which line on. Nothing if all is done.
-    pub fn tell(&self, left: Option<(String, u64)>, file: &str, command: impl FnOnce(u64) -> String) {
+    /// Prints the failures and the command to resume, if any. `left` describes the lines that were not attempted and
+    /// gives the first of them.
+    pub fn print_failures(&self, left: Option<(String, u64)>, file: &str, command: impl FnOnce(u64) -> String) {
         for Lines { first, others, more } in self.reasons.values().filter(|lines| !lines.others.is_empty()) {
             let others: Vec<String> = others.iter().map(u64::to_string).collect();
             let more = if *more > 0 { format!(" and {more} more") } else { String::new() };
-            note(format_args!("the same as in line {first}: {}{more}", others.join(", ")));
+            note(format_args!("same error as line {first}: {}{more}", others.join(", ")));
         }
-        if self.untold > 0 {
-            note(format_args!("other reasons: {} more", self.untold));
+        if self.unlisted > 0 {
+            note(format_args!("{} more lines failed for other reasons", self.unlisted));
         }
         if self.reasons.contains_key(NOT_UTF8) {
-            note(format_args!("If Windows saved it: iconv -f WINDOWS-1252 -t UTF-8 {file} | kv-cli import -"));
+            note(format_args!(
+                "If the file is in Windows-1252: iconv -f WINDOWS-1252 -t UTF-8 {file} | kv-cli import -"
+            ));
         }
         let (left, next) = left.unzip();
         let Some(next) = self.first.into_iter().chain(next).min() else { return };
-        let wrong = (self.wrong > 0).then(|| format!("{} wrong", self.wrong));
-        let refused = (self.refused > 0).then(|| format!("{} refused by the cluster", self.refused));
-        let missing: Vec<String> = [wrong, refused, left].into_iter().flatten().collect();
-        note(format_args!("lines not written: {}. To go on when that is mended:", missing.join(", ")));
+        let invalid = (self.invalid > 0).then(|| format!("{} invalid", self.invalid));
+        let refused = (self.refused > 0).then(|| format!("{} rejected by the cluster", self.refused));
+        let missing: Vec<String> = [invalid, refused, left].into_iter().flatten().collect();
+        note(format_args!("lines not written: {}. After fixing the cause, resume with:", missing.join(", ")));
         note(format_args!("  {}", command(next)));
     }
 }

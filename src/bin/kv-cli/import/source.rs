@@ -1,6 +1,7 @@
-//! The text of a file, however it was saved.
+//! Opens the input of an import as UTF-8 text.
 //!
-//! What marks itself is undone here, and nowhere else: gzip, UTF-16. What is no JSON is named for what it is, once, before anything is written.
+//! Detects and decodes gzip and UTF-16. Other recognizable formats are rejected with a conversion hint before anything
+//! is written.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
@@ -9,38 +10,37 @@ use std::path::Path;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 use flate2::bufread::MultiGzDecoder;
 
-use crate::backup::folder::wrong;
-use crate::cluster::quoted;
 use crate::exit::CliError;
+use crate::text::quoted;
 
-/// Bytes by which a file is known.
+/// The most bytes used to detect the format.
 const HEAD_BYTES: usize = 4096;
-/// With fewer nothing begins that is anything.
+/// The fewest bytes that identify a format.
 const HEAD_BYTES_MIN: usize = 8;
 
-/// Text in UTF-8, unless its writer has damaged it.
 pub struct Source {
-    /// The text.
+    /// Decoded text. It is not validated as UTF-8 here.
     pub text: Box<dyn BufRead + Send>,
-    /// Its bytes, if they are known.
+    /// The length of `text`, if known.
     pub bytes: Option<u64>,
 }
 
-/// What other files begin with, what they are, and how they become what an import takes.
-const MARKED: [(&[u8], &str, &str); 6] = [
+/// The magic bytes, description and conversion command of each unsupported format.
+const MAGIC_BYTES: [(&[u8], &str, &str); 6] = [
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", "zstd -dc FILE | kv-cli import -"),
     (b"BZh", "compressed with bzip2", "bzip2 -dc FILE | kv-cli import -"),
     (b"\xfd7zXZ\0", "compressed with xz", "xz -dc FILE | kv-cli import -"),
     (b"\x04\x22\x4d\x18", "compressed with lz4", "lz4 -dc FILE | kv-cli import -"),
     (b"PK\x03\x04", "a zip archive", "unzip -p FILE | kv-cli import -"),
-    (b"REDIS", "a dump of Redis (RDB)", "rdb --command protocol FILE | redis-cli -p 6380 --pipe"),
+    (b"REDIS", "a Redis RDB dump", "rdb --command protocol FILE | redis-cli -p 6380 --pipe"),
 ];
-const CSV_TO_JSON: &str = "python3 -c 'import csv, json, sys; [print(json.dumps(row)) for row in csv.DictReader(sys.stdin)]' < FILE | kv-cli import -";
+const CSV_TO_JSON: &str = "python3 -c 'import csv, json, sys; [print(json.dumps(row)) for row in \
+csv.DictReader(sys.stdin)]' < FILE | kv-cli import -";
 
 impl Source {
-    /// Opens a file; - is standard input.
+    /// Opens a file, or standard input for `-`.
     pub fn open(path: &Path) -> Result<Source, CliError> {
-        let trouble = |error: io::Error| wrong(path, error);
+        let trouble = |error: io::Error| CliError::file(path, error);
         if path == Path::new("-") {
             return Source::of(Box::new(io::stdin()), None, path);
         }
@@ -48,11 +48,12 @@ impl Source {
             let folder = quoted(path.display().to_string());
             let reason = match path.join("manifest.json").exists() {
                 true => format!(
-                    "it is a backup. To merge it into the cluster: kv-cli restore {folder}\nTo write its values anew: kv-cli export --backup {folder} | kv-cli import -"
+                    "this is a backup. To merge it into the cluster: kv-cli restore {folder}\nTo import its values as \
+                     new writes: kv-cli export --backup {folder} | kv-cli import -"
                 ),
-                false => "it is a folder; name a file in it".into(),
+                false => "this is a directory; specify a file".into(),
             };
-            return Err(wrong(path, reason));
+            return Err(CliError::file(path, reason));
         }
         let file = File::open(path).map_err(trouble)?;
         let about = file.metadata().map_err(trouble)?;
@@ -60,7 +61,7 @@ impl Source {
     }
 
     fn of(mut raw: Box<dyn Read + Send>, bytes: Option<u64>, path: &Path) -> Result<Source, CliError> {
-        let head = head(&mut raw).map_err(|error| wrong(path, error))?;
+        let head = head(&mut raw).map_err(|error| CliError::file(path, error))?;
         let text = BufReader::with_capacity(1 << 16, Cursor::new(head.clone()).chain(raw));
         let decoder = match &head[..] {
             [0x1f, 0x8b, ..] => return Source::of(Box::new(MultiGzDecoder::new(text)), None, path),
@@ -69,22 +70,22 @@ impl Source {
             _ => Encoding::for_bom(&head).map(|(encoding, _)| encoding).filter(|it| [UTF_16LE, UTF_16BE].contains(it)),
         };
         if let Some(encoding) = decoder {
-            let decoded = Decoded { text, decoder: Some(encoding.new_decoder_with_bom_removal()) };
+            let decoded = Transcoder { text, decoder: Some(encoding.new_decoder_with_bom_removal()) };
             return Source::of(Box::new(decoded), None, path);
         }
-        match foreign(&head) {
+        match detect_format(&head) {
             Some((is, instead)) => {
                 let expected = r#"expected JSON, such as {"key": "a", "value": "b"} on each line"#;
                 let name = if path == Path::new("-") { "FILE".into() } else { quoted(path.display().to_string()) };
                 let instead = instead.map(|command| format!("\nTry: {}", command.replace("FILE", &name)));
-                Err(wrong(path, format!("it is {is}; {expected}{}", instead.unwrap_or_default())))
+                Err(CliError::file(path, format!("the input is {is}; {expected}{}", instead.unwrap_or_default())))
             }
             None => Ok(Source { text: Box::new(text), bytes }),
         }
     }
 }
 
-/// The beginning of what comes: of a pipe no more than is there.
+/// Reads the start of the input without waiting for a pipe to fill the whole buffer.
 fn head(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     let (mut head, mut length) = (vec![0; HEAD_BYTES], 0);
     while length < HEAD_BYTES_MIN {
@@ -97,13 +98,13 @@ fn head(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// What a file that begins so is if it holds no JSON, and what to type instead.
-fn foreign(head: &[u8]) -> Option<(&'static str, Option<&'static str>)> {
-    if let Some((_, is, instead)) = MARKED.iter().find(|(mark, ..)| head.starts_with(mark)) {
+/// If the input is not JSON, returns a description of its format and possibly a conversion command.
+fn detect_format(head: &[u8]) -> Option<(&'static str, Option<&'static str>)> {
+    if let Some((_, is, instead)) = MAGIC_BYTES.iter().find(|(mark, ..)| head.starts_with(mark)) {
         return Some((is, Some(instead)));
     }
     let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
-    // A line that was cut off at its beginning may be the first of many.
+    // A truncated first line may be followed by valid ones.
     let is_known = head.len() < HEAD_BYTES_MIN || text.contains(&b'\n');
     if text.is_empty()
         || text[0] == b'['
@@ -115,25 +116,25 @@ fn foreign(head: &[u8]) -> Option<(&'static str, Option<&'static str>)> {
     let first = text.split(|&byte| byte == b'\n').next().unwrap_or_default();
     let words = first.to_ascii_uppercase();
     Some(match first {
-        _ if text.contains(&0) => ("no text", None),
-        [b'*', b'0'..=b'9', ..] => ("a log of Redis's commands (AOF)", Some("redis-cli -p 6380 --pipe < FILE")),
+        _ if text.contains(&0) => ("binary data", None),
+        [b'*', b'0'..=b'9', ..] => ("a Redis append-only file (AOF)", Some("redis-cli -p 6380 --pipe < FILE")),
         _ if words.starts_with(b"SET ") || words.starts_with(b"SELECT ") => {
-            ("a list of Redis's commands", Some("redis-cli -p 6380 < FILE"))
+            ("a list of Redis commands", Some("redis-cli -p 6380 < FILE"))
         }
         [b'<', ..] => ("XML or HTML", None),
-        _ if first.iter().any(|byte| b",;\t".contains(byte)) => ("a table (CSV)", Some(CSV_TO_JSON)),
-        _ => ("something else", None),
+        _ if first.iter().any(|byte| b",;\t".contains(byte)) => ("CSV", Some(CSV_TO_JSON)),
+        _ => ("in an unknown format", None),
     })
 }
 
-/// Text in another encoding.
-struct Decoded<R> {
+/// Transcodes `text` to UTF-8.
+struct Transcoder<R> {
     text: R,
-    /// Gone after the end: it takes no more then.
+    /// `None` after the end of the input, because a finished decoder must not be reused.
     decoder: Option<Decoder>,
 }
 
-impl<R: BufRead> Read for Decoded<R> {
+impl<R: BufRead> Read for Transcoder<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         while let Some(decoder) = &mut self.decoder {
             let from = self.text.fill_buf()?;
@@ -142,7 +143,7 @@ impl<R: BufRead> Read for Decoded<R> {
             self.text.consume(read);
             match result {
                 DecoderResult::Malformed(..) => {
-                    let reason = format!("what follows is no {}", decoder.encoding().name());
+                    let reason = format!("invalid {}", decoder.encoding().name());
                     return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
                 }
                 DecoderResult::InputEmpty if is_last => self.decoder = None,
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_the_same_however_it_was_saved() {
+    fn all_encodings_give_the_same_text() {
         let text = format!("{{\"key\": \"grün \u{1f980}\"}}\r\n{}", "{}\n".repeat(5000));
         let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -204,21 +205,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_named() {
+    fn other_formats_are_identified() {
         for (content, what) in [
-            (&b"\x28\xb5\x2f\xfd\x04\x00\x00"[..], "it is compressed with zstd; expected JSON"),
+            (&b"\x28\xb5\x2f\xfd\x04\x00\x00"[..], "the input is compressed with zstd; expected JSON"),
             (b"PK\x03\x04 and more", "a zip archive"),
-            (b"REDIS0011\xfa\x09redis-ver", "a dump of Redis (RDB)"),
-            (b"*3\r\n$3\r\nSET\r\n", "a log of Redis's commands (AOF)"),
-            (b"set a b\nset c d\n", "a list of Redis's commands"),
-            (b"key,value\na,b\n", "a table (CSV)"),
+            (b"REDIS0011\xfa\x09redis-ver", "a Redis RDB dump"),
+            (b"*3\r\n$3\r\nSET\r\n", "a Redis append-only file (AOF)"),
+            (b"set a b\nset c d\n", "a list of Redis commands"),
+            (b"key,value\na,b\n", "CSV"),
             (b"<html>\n</html>\n", "XML or HTML"),
-            (b"\x7fELF\x02\x01\x01\x00\x00\x00\n", "no text"),
-            (b"key: a\nvalue: b\n", "something else"),
+            (b"\x7fELF\x02\x01\x01\x00\x00\x00\n", "binary data"),
+            (b"key: a\nvalue: b\n", "in an unknown format"),
         ] {
-            let told = open(content).unwrap_err();
-            assert!(told.contains(what), "{told}");
+            let shown = open(content).unwrap_err();
+            assert!(shown.contains(what), "{shown}");
         }
-        assert!(Source::open(Path::new("/")).err().unwrap().to_string().contains("a folder"));
+        assert!(Source::open(Path::new("/")).err().unwrap().to_string().contains("a directory"));
     }
 }

@@ -1,28 +1,25 @@
-//! A bar for each node that compares.
+//! Shows repair progress as one terminal progress bar per node.
 
 use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kv::core::id::NodeId;
 
-use super::look::Look;
+use super::progress::RepairProgress;
 use crate::table::bytes;
 
-/// They grow at a terminal.
 pub struct Bars {
     all: MultiProgress,
     nodes: BTreeMap<NodeId, ProgressBar>,
 }
 
 impl Bars {
-    /// Nothing to be seen yet.
     pub fn new() -> Bars {
         Bars { all: MultiProgress::with_draw_target(ProgressDrawTarget::stdout()), nodes: BTreeMap::new() }
     }
 
-    /// Shows how far the nodes are.
-    pub fn show(&mut self, look: &Look) {
-        for (node, report) in look.reports() {
+    pub fn show(&mut self, progress: &RepairProgress) {
+        for (node, report) in progress.reports() {
             let bar = self.nodes.entry(node).or_insert_with(|| {
                 let style = ProgressStyle::with_template("{prefix:10} {wide_bar} {pos:>6}/{len} {msg}");
                 self.all.add(ProgressBar::new(0).with_style(style.expect("a fixed template is valid")))
@@ -34,9 +31,8 @@ impl Bars {
         }
     }
 
-    /// Takes them away.
     pub fn end(&self) {
-        // A terminal that is gone needs no clearing.
+        // Clearing fails only if the terminal is gone.
         let _ = self.all.clear();
     }
 }

@@ -1,7 +1,7 @@
-//! `kv-cli repair`.
+//! `kv-cli repair`: starts anti-entropy immediately and follows its progress.
 
 mod bars;
-mod look;
+mod progress;
 
 use std::io::IsTerminal;
 use std::pin::pin;
@@ -15,47 +15,47 @@ use kv::wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
 use self::bars::Bars;
-use self::look::Look;
-use crate::cluster::Where;
+use self::progress::RepairProgress;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::{Output, note};
-use crate::status::{ask_all, trouble};
+use crate::status::{ask_all, failure_reason};
 
-/// Pause between two looks.
-const EACH: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const AFTER_HELP: &str = "\
-Each node compares what it owns with the other owners, one of each two, and both get what they lack. Nodes do so by themselves, in \
-rounds and whenever something may be missing; this is for whoever does not want to wait. The work goes on on the nodes: Ctrl-C ends \
-the watching alone. At a terminal bars grow, otherwise there is a line for each look, or with --json a document.
-Exit code 0 means that all was compared, 3 that something could not be because a node is down.
+Compares each pair of primaries of every partition and copies missing data in both directions. Nodes do this \
+automatically, both periodically and when data may be missing; this command starts it now. Ctrl-C stops watching; the \
+repair continues.
+
+Progress is shown as bars on a terminal, and otherwise as one line or JSON document per update. The exit code is 0 if \
+everything was compared, and 3 if a node that is down prevented that.
 
 Examples:
   kv-cli repair
   kv-cli repair --node 2
   kv-cli repair --bucket sessions --json | jq .received";
 
-/// Compare the owners of all partitions now, and bring them what they lack
+/// Run anti-entropy now to synchronize all replicas
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Repair {
-    /// Only the keys of this bucket
+    /// Repair only this bucket
     #[arg(long)]
     bucket: Option<Name>,
-    /// Only this node, with all others that own what it owns
+    /// Repair only this node's partitions, against all their other primaries
     #[arg(long, value_name = "ID")]
     node: Option<u32>,
 }
 
 impl Repair {
-    /// Starts it everywhere, or on one node, and watches until it is over.
-    pub async fn run(self, at: Where, output: &mut Output) -> Result<Exit, CliError> {
-        let client = at.connect(None).await?;
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
         let (nodes, missing) = self.start(&client).await?;
         let mut interrupt = pin!(tokio::signal::ctrl_c());
         let mut bars = (!output.is_json() && std::io::stdout().is_terminal()).then(Bars::new);
-        let (mut look, mut shown) = (Look::begin(nodes), None);
+        let (mut progress, mut shown) = (RepairProgress::begin(nodes), None);
         loop {
             tokio::select! {
                 biased;
@@ -63,33 +63,33 @@ impl Repair {
                     bars.iter().for_each(Bars::end);
                     return interrupted.map(|()| Exit::Interrupted).map_err(CliError::Runtime);
                 }
-                () = look.refresh(&client) => {}
+                () = progress.refresh(&client) => {}
             }
-            if look.is_over() {
+            if progress.is_over() {
                 break;
             }
             match &mut bars {
-                Some(bars) => bars.show(&look),
-                None if shown.as_ref() == Some(&look) => {}
-                None if output.is_json() => output.json_line(&look.as_json()),
-                None => output.line(look.line()),
+                Some(bars) => bars.show(&progress),
+                None if shown.as_ref() == Some(&progress) => {}
+                None if output.is_json() => output.json_line(&progress.as_json()),
+                None => output.line(progress.line()),
             }
-            shown = Some(look.clone());
+            shown = Some(progress.clone());
             if !output.flush()? {
                 return Ok(Exit::Interrupted);
             }
-            sleep(EACH).await;
+            sleep(POLL_INTERVAL).await;
         }
         bars.iter().for_each(Bars::end);
         match output.is_json() {
-            true => output.json_line(&look.as_json()),
-            false => output.line(look.summary()),
+            true => output.json_line(&progress.as_json()),
+            false => output.line(progress.summary()),
         }
-        look.reasons().iter().chain(&missing).for_each(|reason| note(format_args!("note: {reason}")));
-        Ok(if look.is_complete() && missing.is_empty() { Exit::Done } else { Exit::QuorumNotMet })
+        progress.reasons().iter().chain(&missing).for_each(|reason| note(format_args!("note: {reason}")));
+        Ok(if progress.is_complete() && missing.is_empty() { Exit::Done } else { Exit::QuorumNotMet })
     }
 
-    /// Who has begun, and why others have not.
+    /// Returns the nodes that started the repair, and a message for each node that did not.
     async fn start(&self, client: &Client) -> Result<(Vec<NodeId>, Vec<String>), CliError> {
         let what = Inspect::Repair { bucket: self.bucket.clone().map(Bytes::from), all: self.node.is_some() };
         if let Some(node) = self.node {
@@ -97,10 +97,12 @@ impl Repair {
             return Ok((vec![NodeId(node)], vec![]));
         }
         let (mut begun, mut missing) = (vec![], vec![]);
-        for (member, told) in ask_all(client, what).await? {
-            match told {
+        for (member, response) in ask_all(client, what).await? {
+            match response {
                 Ok(Inspection::Repairing { .. }) => begun.push(member.node),
-                other => missing.push(format!("node {} compares nothing: {}", member.node, trouble(&other))),
+                other => {
+                    missing.push(format!("node {} did not start the repair: {}", member.node, failure_reason(&other)))
+                }
             }
         }
         Ok((begun, missing))

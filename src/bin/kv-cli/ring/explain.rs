@@ -1,25 +1,27 @@
-//! `kv-cli ring --explain`: why each node owns as much as it does.
+//! `kv-cli ring --explain`: why each node has its share of the partitions.
 
 use kv::core::id::NodeId;
 use kv::core::ring::assign::{Explanation, Forced, NodeShare, ZoneShare};
 use kv::wire::change::PlanReport;
 
-use super::{explained, motion};
-use crate::cluster::Where;
-use crate::cluster_changes::{Changes, planned};
+use super::moves;
+use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::Output;
+use crate::rebalance::client::RebalanceClient;
+use crate::rebalance::placement;
+use crate::rebalance::preview::preview;
 use crate::table::{self, Table, list};
 
-/// Explains the ring, or what it would be by the plan that is staged.
-pub async fn run(at: Where, is_plan: bool, output: &mut Output) -> Result<Exit, CliError> {
-    let changes = Changes::at(&at).await?;
+/// Explains the current ring, or with `is_plan` the ring that the staged changes would produce.
+pub async fn run(connection: ConnectOptions, is_plan: bool, output: &mut Output) -> Result<Exit, CliError> {
+    let changes = RebalanceClient::connect(&connection).await?;
     let ring = changes.client.ring().ring.clone();
     let (explanation, plan) = if is_plan {
-        let planned = planned(&changes).await?;
+        let planned = preview(&changes).await?;
         (planned.explanation, Some(planned.plan))
     } else {
-        (explained::present(&ring), None)
+        (placement::present(&ring), None)
     };
     let cluster = &changes.cluster;
     let explanation = explanation.ok_or_else(|| CliError::Usage(unexplained(plan.as_ref(), cluster)))?;
@@ -28,37 +30,35 @@ pub async fn run(at: Where, is_plan: bool, output: &mut Output) -> Result<Exit, 
         return Ok(Exit::Done);
     }
     match &plan {
-        Some(plan) => output.line(format_args!("the ring as this would make it: {}", list(&plan.actions))),
+        Some(plan) => output.line(format_args!("ring after the staged changes: {}", list(&plan.actions))),
         None => output.line(format_args!("ring epoch {}", ring.epoch)),
     }
     print(&explanation, output);
-    if let Some(moving) = motion::in_brief(&ring).filter(|_| !is_plan) {
+    if let Some(moving) = moves::in_brief(&ring).filter(|_| !is_plan) {
         output.line("");
         output.line(format_args!(
-            "{moving}; this is what is read from now. `kv-cli{cluster} cluster watch` shows where it goes."
+            "{moving}; the figures show the primaries that serve reads now. `kv-cli{cluster} cluster watch` shows \
+             progress."
         ));
     }
     Ok(Exit::Done)
 }
 
-/// Why there is nothing to explain.
 fn unexplained(plan: Option<&PlanReport>, cluster: &str) -> String {
     match plan {
         Some(PlanReport { running: Some(number), .. }) => {
-            format!(
-                "change {number} is under way; the plan can be explained when it has ended: `kv-cli{cluster} cluster watch`"
-            )
+            format!("rebalance {number} is in progress; retry when it has finished: `kv-cli{cluster} cluster watch`")
         }
-        Some(_) => "the ring changes while it is looked at, or nobody would be left to own anything; try again".into(),
-        None => "no member may own anything".into(),
+        Some(_) => "the ring changed during the query, or the plan leaves no node with partitions; retry".into(),
+        None => "no member is eligible for partitions".into(),
     }
 }
 
 fn print(explanation: &Explanation, output: &mut Output) {
     let Explanation { partitions, replication, replicas, zones_least, nodes, zones, moved, fewest, .. } = explanation;
-    let short = if replicas < replication { format!(" ({replication} are wanted)") } else { String::new() };
+    let short = if replicas < replication { format!(" (configured: {replication})") } else { String::new() };
     output.line(format_args!(
-        "{partitions} partitions of {replicas} replicas each{short}; zones of the least spread partition: {zones_least}"
+        "{partitions} partitions with {replicas} replicas each{short}; minimum zones per partition: {zones_least}"
     ));
     output.line("");
     output.table(&by_node(nodes, *moved > 0));
@@ -68,17 +68,16 @@ fn print(explanation: &Explanation, output: &mut Output) {
     output.line(farthest(nodes));
     zones.iter().filter(|zone| zone.forced != Forced::No).for_each(|zone| output.line(forced(zone)));
     if *moved > 0 {
-        output.line(format_args!(
-            "{moved} replicas move; the fewest possible is {}: {}.",
-            fewest.replicas, fewest.because
-        ));
+        output.line(format_args!("{moved} replicas move; the minimum is {}: {}.", fewest.replicas, fewest.because));
     }
 }
 
 fn by_node(nodes: &[NodeShare], moves: bool) -> Table {
     let moving: &[&str] = if moves { &["BEFORE", "ARRIVING", "LEAVING"] } else { &[] };
-    let headings = ["NODE", "ZONE", "WEIGHT", "BY WEIGHT", "FAIR", "OWNS", "OFF BY"];
-    let mut table = Table::new(headings.iter().chain(moving).copied());
+    let mut table = Table::new(["NODE", "ZONE"])
+        .optional([("WEIGHT", 2), ("BY WEIGHT", 1)])
+        .required(["FAIR", "ASSIGNED", "OFF BY"])
+        .required(moving.iter().copied());
     let mut nodes: Vec<&NodeShare> = nodes.iter().collect();
     nodes.sort_by_key(|node| (node.node.is_none(), node.node, node.store));
     for share in nodes {
@@ -94,7 +93,11 @@ fn by_node(nodes: &[NodeShare], moves: bool) -> Table {
 }
 
 fn by_zone(zones: &[ZoneShare]) -> Table {
-    let mut table = Table::new(["ZONE", "NODES", "WEIGHT", "BY WEIGHT", "FAIR", "OWNS", "OF EACH PARTITION"]);
+    let mut table = Table::new(["ZONE", "NODES"]).optional([("WEIGHT", 2), ("BY WEIGHT", 1)]).required([
+        "FAIR",
+        "ASSIGNED",
+        "PER PARTITION",
+    ]);
     for zone in zones {
         let of_each =
             if zone.least == zone.most { zone.least.to_string() } else { format!("{} or {}", zone.least, zone.most) };
@@ -116,26 +119,26 @@ fn decimal(replicas: f64) -> String {
     format!("{replicas:.1}")
 }
 
-/// Who is farthest from what is fair.
+/// Describes the node that deviates most from its fair share.
 fn farthest(nodes: &[NodeShare]) -> String {
     let off = |node: &NodeShare| (node.load.after as f64 - node.fair).abs();
     let Some(worst) = nodes.iter().max_by(|a, b| off(a).total_cmp(&off(b))) else {
-        return "nobody owns anything".into();
+        return "No node has partitions.".into();
     };
     if off(worst) == 0.0 {
-        return "Every node owns exactly its fair share.".into();
+        return "Every node has exactly its fair share.".into();
     }
     let name = match worst.node {
         Some(node) if node != NodeId(0) => format!("node {node}"),
-        _ => format!("store {}, which is to be emptied,", table::store(worst.store)),
+        _ => format!("store {} (being drained)", table::store(worst.store)),
     };
-    format!("Farthest from its fair share is {name}, by {:.1} replicas; less than 1 is as even as can be.", off(worst))
+    format!("Largest deviation from a fair share: {name}, by {:.1} replicas. Less than 1 is optimal.", off(worst))
 }
 
 fn forced(zone: &ZoneShare) -> String {
-    let name = if zone.zone.is_empty() { "without a name" } else { &zone.zone };
+    let name = if zone.zone.is_empty() { "(unnamed)" } else { &zone.zone };
     format!(
-        "Zone {name} owns {}. By weight it would be {}, by the zone rule it is {}.",
+        "Zone {name} has {}. Its share is {} by weight and {} under the zone constraint.",
         zone.forced,
         decimal(zone.by_weight),
         decimal(zone.fair)
@@ -144,8 +147,8 @@ fn forced(zone: &ZoneShare) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::explained::tests::{plan_of, ring};
     use super::*;
+    use crate::rebalance::placement::tests::{plan_of, ring};
     use kv::core::ring::change::Action;
 
     fn shown(explanation: &Explanation) -> String {
@@ -156,43 +159,40 @@ mod tests {
 
     #[test]
     fn shares_are_shown_by_node_and_zone() {
-        let text = shown(&explained::present(&ring()).unwrap());
-        assert!(
-            text.starts_with("64 partitions of 3 replicas each; zones of the least spread partition: 1\n"),
-            "{text}"
-        );
+        let text = shown(&placement::present(&ring()).unwrap());
+        assert!(text.starts_with("64 partitions with 3 replicas each; minimum zones per partition: 1\n"), "{text}");
         let row = |i: usize| text.lines().nth(i).unwrap().split_whitespace().collect::<Vec<_>>();
         assert_eq!(row(3), ["1", "default", "100", "64.0", "64.0", "64", "+0.0"], "{text}");
         assert_eq!(row(6), ["4", "default", "0", "0.0", "0.0", "0", "+0.0"], "{text}");
         assert_eq!(row(9), ["default", "3", "300", "192.0", "192.0", "192", "3"], "{text}");
-        assert!(text.ends_with("Every node owns exactly its fair share.\n"), "{text}");
+        assert!(text.ends_with("Every node has exactly its fair share.\n"), "{text}");
     }
 
     #[test]
-    fn a_plan_also_says_what_moves_and_that_no_less_would_do() {
+    fn a_plan_shows_the_moves_and_their_minimum() {
         let plan = plan_of(&[Action::Join { node: NodeId(4) }]);
-        let text = shown(&explained::planned(&plan, &ring()).unwrap());
+        let text = shown(&placement::planned(&plan, &ring()).unwrap());
         let row: Vec<_> = text.lines().nth(6).unwrap().split_whitespace().collect();
         assert_eq!(row, ["4", "default", "100", "48.0", "48.0", "48", "+0.0", "0", "48", "0"], "{text}");
-        assert!(text.contains("48 replicas move; the fewest possible is 48: "), "{text}");
+        assert!(text.contains("48 replicas move; the minimum is 48: "), "{text}");
     }
 
     #[test]
-    fn what_the_zone_rule_forces_is_told() {
+    fn zone_constraints_are_explained() {
         let zones = |node: u32| Action::Set {
             node: NodeId(node),
             weight: (node == 1).then_some(1_000),
             zone: Some(format!("zone-{node}")),
         };
         let plan = plan_of(&[zones(1), zones(2), zones(3)]);
-        let text = shown(&explained::planned(&plan, &ring()).unwrap());
-        assert!(text.contains("Zone zone-1 owns less than its weight asks"), "{text}");
-        assert!(text.contains("By weight it would be 160.0, by the zone rule it is 64.0."), "{text}");
+        let text = shown(&placement::planned(&plan, &ring()).unwrap());
+        assert!(text.contains("Zone zone-1 has less than its "), "{text}");
+        assert!(text.contains("Its share is 160.0 by weight and 64.0 under the zone constraint."), "{text}");
     }
 
     #[test]
-    fn an_uneven_ring_names_the_farthest() {
-        let mut explanation = explained::present(&ring()).unwrap();
+    fn an_uneven_ring_names_the_largest_deviation() {
+        let mut explanation = placement::present(&ring()).unwrap();
         explanation.nodes[1].load.after = 60;
         assert!(farthest(&explanation.nodes).contains("node 2, by 4.0 replicas"));
     }

@@ -1,0 +1,159 @@
+//! Explains each finding of `kv-cli cluster status` and suggests a command to run.
+
+mod down;
+
+use kv::coordination::registry::ALARMS;
+use kv::core::id::StoreId;
+use kv::core::ring::change::Standing;
+use kv::wire::report::{ClusterReport, Finding, StoreFate};
+
+use crate::table::millis;
+
+pub struct Advice {
+    pub summary: String,
+    /// What will happen next, or what the operator should do.
+    pub details: Vec<String>,
+    pub commands: Vec<String>,
+}
+
+/// `cluster` holds the connection options to repeat in suggested commands.
+pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advice {
+    let status = format!("kv-cli{cluster} status");
+    let service = format!("kv-cli{cluster} coord status --all");
+    let advice = |summary: String, details: &str, command: String| Advice {
+        summary,
+        details: vec![details.into()],
+        commands: vec![command],
+    };
+    match finding {
+        Finding::NoOwner { partitions } => advice(
+            format!("{partitions} partitions have no reachable primary."),
+            "Strict requests for them fail; fallbacks serve sloppy requests. Start the nodes that are down.",
+            status,
+        ),
+        Finding::LeaseOver => advice(
+            "The queried node's lease has expired, so it rejects strict requests.".into(),
+            "It still serves sloppy requests. Strict requests resume when it reaches the coordination service.",
+            service,
+        ),
+        Finding::LeaseEnds { in_ms } => advice(
+            format!("The queried node cannot renew its lease, which expires in {}.", millis(*in_ms)),
+            "After that it rejects strict requests but still serves sloppy requests.",
+            service,
+        ),
+        Finding::NoSession => advice(
+            "The queried node has no working session with the coordination service.".into(),
+            "It routes requests by its last known ring and reconnects automatically.",
+            service,
+        ),
+        Finding::NoLeader { reached, needed } => advice(
+            format!("The coordination service has no leader: {reached} voters reachable, {needed} required."),
+            "Cluster metadata cannot change; reads and sloppy writes continue. Start the voters that are down.",
+            service,
+        ),
+        Finding::ServiceTrouble { reason } => {
+            advice(format!("The coordination service reports: {reason}."), "Check every node:", service)
+        }
+        Finding::NodeDown { node, partitions } => {
+            let standing = report.members.iter().find(|member| member.node == *node).map(|member| member.standing);
+            match standing {
+                Some(Standing::Removed) => advice(
+                    format!("Node {node} is down and is being removed."),
+                    "Other nodes are copying its partitions. If it returns, it hands off any data that only it has.",
+                    format!("kv-cli{cluster} cluster watch"),
+                ),
+                _ => down::advise(*node, *partitions, report.down.iter().find(|down| down.node == *node), cluster),
+            }
+        }
+        Finding::NodeUnreached { node, partitions, reason, session_ends_ms } => advice(
+            format!(
+                "Node {node} cannot be reached ({reason}); it is a primary for {partitions} partitions. Its session \
+                 has not expired yet."
+            ),
+            &match session_ends_ms {
+                Some(0) => {
+                    "The session has timed out and will expire as soon as the coordination service has a leader."
+                        .to_string()
+                }
+                Some(ms) => format!(
+                    "The session expires in {} unless a heartbeat arrives; the node is then marked as down.",
+                    millis(*ms)
+                ),
+                None => "Without a heartbeat the session expires and the node is marked as down.".to_string(),
+            },
+            status,
+        ),
+        Finding::NodeWithoutSession { node } => advice(
+            format!("Node {node} is reachable but has no session with the coordination service."),
+            "It serves only sloppy requests. Check its view of the cluster:",
+            format!("kv-cli{cluster} cluster status --node {node}"),
+        ),
+        Finding::NodeBehind { node, epoch } => advice(
+            format!("Node {node} is using an outdated ring (epoch {epoch})."),
+            "It should catch up shortly. If it does not, check its view of the cluster:",
+            format!("kv-cli{cluster} cluster status --node {node}"),
+        ),
+        Finding::OwnsNothing { node } => advice(
+            format!("Node {node} has no partitions and is used only as a fallback."),
+            "To assign partitions to it:",
+            format!("kv-cli{cluster} cluster join {node}"),
+        ),
+        Finding::Staged { actions } => advice(
+            match actions {
+                1 => "One action is staged and not committed.".into(),
+                _ => format!("{actions} actions are staged and not committed."),
+            },
+            "Review the plan, then commit or clear it.",
+            format!("kv-cli{cluster} cluster plan"),
+        ),
+        Finding::NoVoterToSpare { needed, .. } => advice(
+            format!(
+                "Only {needed} voters are reachable, the minimum for a majority. One more failure stops the \
+                 coordination service."
+            ),
+            "Start the voters that are down.",
+            service,
+        ),
+        Finding::Store { store, node, fate } => store_advice(*store, &node.to_string(), fate, cluster),
+    }
+}
+
+fn store_advice(store: StoreId, node: &str, fate: &StoreFate, cluster: &str) -> Advice {
+    let dismiss = || vec![format!("kv-cli{cluster} coord delete {ALARMS}/{store} --force")];
+    let then = |text: &str| vec![text.to_string(), "Then dismiss this alarm:".into()];
+    match fate {
+        StoreFate::RolledBack { address, shown, registered } => Advice {
+            summary: format!(
+                "Store {store:?} of node {node} at {address} was rejected: its start counter is {shown}, but the \
+                 cluster has seen {registered}. The data directory was restored from an old copy."
+            ),
+            details: then(
+                "The old data is not merged. The node quarantines it in set-aside-... in its data directory and starts \
+                 as a new store. Delete that directory once you are sure that no data is missing.",
+            ),
+            commands: dismiss(),
+        },
+        StoreFate::Cloned { address } => Advice {
+            summary: format!("A copy of store {store:?} of node {node} is running at {address}. It was rejected."),
+            details: then("Stop the copy, then give it an empty data directory and its own node ID."),
+            commands: dismiss(),
+        },
+        StoreFate::CameBack { address } => Advice {
+            summary: format!("Store {store:?} at {address} was rejected: node {node} has since replaced it."),
+            details: then("Move that data directory away and start the node with its most recent one."),
+            commands: dismiss(),
+        },
+        StoreFate::Replaced { by } => Advice {
+            summary: format!(
+                "Store {store:?} of node {node} is lost: the node restarted with {}, which replaces it in the ring.",
+                by.map_or("a new data directory".into(), |by| format!("store {by:?}"))
+            ),
+            details: vec![
+                "The other primaries still have its partitions. The new store copies them once no other rebalance is \
+                 running."
+                    .into(),
+            ],
+            commands: vec![format!("kv-cli{cluster} cluster watch")],
+        },
+    }
+}

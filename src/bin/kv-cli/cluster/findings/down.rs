@@ -1,0 +1,81 @@
+//! Advice for a node that is down, including whether and when it is removed automatically.
+
+use kv::core::id::NodeId;
+use kv::core::ring::change::Hold;
+use kv::wire::change::DownReport;
+
+use super::Advice;
+use crate::rebalance::remedies;
+use crate::table::millis;
+
+/// `down` is `None` if the coordination service was not queried or has not detected the failure yet.
+pub fn advise(node: NodeId, partitions: u32, down: Option<&DownReport>, cluster: &str) -> Advice {
+    let summary = match partitions {
+        0 => format!("Node {node} is down; it has no partitions."),
+        _ => format!("Node {node} is down; it is a primary for {partitions} partitions."),
+    };
+    let hints = "Other nodes store its writes as hints and hand them off when it returns. Start it.".to_string();
+    let (removal, command) = down.map(|down| removal(down, cluster)).unzip();
+    let command = command.unwrap_or_else(|| format!("kv-cli{cluster} status"));
+    Advice { summary, details: [hints].into_iter().chain(removal).collect(), commands: vec![command] }
+}
+
+/// Describes the state of automatic removal and returns a command to suggest.
+fn removal(down: &DownReport, cluster: &str) -> (String, String) {
+    let node = down.node;
+    match &down.hold {
+        _ if !down.is_automatic => {
+            let never = "It is not removed automatically (auto_remove_after is never). If it is permanently lost:";
+            (never.into(), remedies::remove(node, cluster))
+        }
+        None => {
+            let now = "It has been down too long and is about to be removed; other nodes will copy its partitions.";
+            (now.into(), format!("kv-cli{cluster} cluster watch"))
+        }
+        Some(hold) => {
+            let (remedy, command) = remedies::for_hold(hold, node, cluster);
+            let shown = match hold {
+                Hold::NotYet { left_ms } => {
+                    format!("It will be removed if it stays down for another {}.", millis(*left_ms))
+                }
+                hold => format!("It is not removed automatically: {hold}."),
+            };
+            (format!("{shown} {remedy}"), command)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kv::core::id::StoreId;
+
+    const NODE: NodeId = NodeId(3);
+
+    fn shown(hold: Option<Hold>, is_automatic: bool) -> (String, String) {
+        let down = DownReport { node: NODE, store: StoreId(3), since_ms: 0, hold, is_automatic };
+        let Advice { summary, details, commands } = advise(NODE, 64, Some(&down), " -x");
+        assert_eq!(summary, "Node 3 is down; it is a primary for 64 partitions.");
+        assert_eq!((details.len(), commands.len()), (2, 1));
+        (details[1].clone(), commands[0].clone())
+    }
+
+    #[test]
+    fn explains_when_a_node_is_removed_or_why_not() {
+        let (then, next) = shown(Some(Hold::NotYet { left_ms: 1_205_000 }), true);
+        assert!(then.starts_with("It will be removed if it stays down for another 20m 5s."), "{then}");
+        assert_eq!(next, "kv-cli -x cluster remove 3");
+        let hold = Hold::OthersDown { nodes: vec![NodeId(2)] };
+        let (then, next) = shown(Some(hold.clone()), true);
+        assert!(then.starts_with(&format!("It is not removed automatically: {hold}.")), "{then}");
+        assert_eq!(next, "kv-cli -x cluster remove 3");
+        assert!(shown(None, true).0.contains("about to be removed"));
+        assert!(shown(None, false).0.contains("auto_remove_after is never"));
+    }
+
+    #[test]
+    fn a_node_without_partitions_is_reported_as_such() {
+        let advice = advise(NODE, 0, None, "");
+        assert_eq!((advice.summary.as_str(), advice.details.len()), ("Node 3 is down; it has no partitions.", 1));
+    }
+}

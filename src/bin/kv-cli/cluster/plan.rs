@@ -1,0 +1,199 @@
+//! `kv-cli cluster plan`: previews the staged changes.
+
+use clap::Args;
+use kv::wire::change::{NodePlanReport, PlanReport};
+use serde_json::{Value, json};
+
+use crate::connection::ConnectOptions;
+use crate::exit::{CliError, Exit};
+use crate::output::Output;
+use crate::rebalance::client::RebalanceClient;
+use crate::rebalance::preview::{Preview, preview};
+use crate::rebalance::remedies;
+use crate::rebalance::summary;
+use crate::table::{Table, bytes};
+
+const AFTER_HELP: &str = "\
+Shows each node's role, zone, weight and partition count before and after the staged changes, the partitions it gains \
+and loses, and an estimate of the bytes copied to it. This command changes nothing. If the plan is rejected, it prints \
+the reason and a fix, and the exit code is 2.
+
+Examples:
+  kv-cli cluster plan
+  kv-cli cluster plan --json
+  kv-cli ring --explain --plan      explain the resulting assignment";
+
+/// Preview the rebalance for the staged changes
+#[derive(Args, Debug)]
+#[command(after_help = AFTER_HELP)]
+pub struct Plan {}
+
+impl Plan {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let changes = RebalanceClient::connect(&connection).await?;
+        let planned = preview(&changes).await?;
+        if output.is_json() {
+            output.json(&as_json(&planned));
+        } else {
+            print(&planned, &changes.cluster, output);
+        }
+        Ok(if planned.plan.refusals.is_empty() { Exit::Done } else { Exit::Usage })
+    }
+}
+
+pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
+    let PlanReport { version, epoch, actions, nodes, refusals, running, .. } = &planned.plan;
+    if !actions.is_empty() {
+        output.line(format_args!("staged (version {version}), on ring epoch {epoch}:"));
+        actions.iter().for_each(|action| output.line(format_args!("  {action}")));
+        output.line("");
+        output.table(&table(nodes, planned));
+        output.line("");
+        output.lines(totals(planned));
+    }
+    if let Some(number) = running {
+        output.line("");
+        output.line(format_args!(
+            "Rebalance {number} is in progress, and this plan starts from its result. Until it finishes, only removals \
+             of nodes that are down can be committed."
+        ));
+    }
+    for refusal in refusals {
+        let kind = if refusal.can_be_forced { "Rejected" } else { "Impossible" };
+        output.line("");
+        output.line(format_args!("* {kind}: {}.", refusal.refusal));
+        output.line(format_args!("  {}", remedies::for_refusal(&refusal.refusal, cluster)));
+    }
+    if refusals.is_empty() && running.is_none() {
+        output.line(format_args!("`kv-cli{cluster} cluster commit` starts the rebalance."));
+    }
+}
+
+fn table(nodes: &[NodePlanReport], planned: &Preview) -> Table {
+    let mut table = Table::new(["NODE", "ROLE", "ZONE"]).optional([("WEIGHT", 1)]).required([
+        "PARTITIONS",
+        "ARRIVING",
+        "LEAVING",
+        "TO COPY",
+    ]);
+    for node in nodes {
+        let count = |partitions: usize| if partitions == 0 { "-".into() } else { partitions.to_string() };
+        let copied = node.arriving_bytes.or_else(|| planned.bytes(node.arriving.len()));
+        let copied =
+            copied.filter(|_| !node.arriving.is_empty()).map_or("-".into(), |copied| format!("~{}", bytes(copied)));
+        let live = if node.is_live { "" } else { ", down" };
+        table.row([
+            node.node.to_string(),
+            format!("{}{live}", transition(summary::standing(node.standing.0), summary::standing(node.standing.1))),
+            transition(named(&node.zone.0), named(&node.zone.1)),
+            transition(node.weight.0, node.weight.1),
+            transition(node.owned.0, node.owned.1),
+            count(node.arriving.len()),
+            count(node.leaving.len()),
+            copied,
+        ]);
+    }
+    table
+}
+
+fn named(zone: &str) -> &str {
+    if zone.is_empty() { "-" } else { zone }
+}
+
+/// Formats `before -> after`, or a single value if they are equal.
+fn transition<T: PartialEq + std::fmt::Display>(before: T, after: T) -> String {
+    if before == after { before.to_string() } else { format!("{before} -> {after}") }
+}
+
+fn totals(planned: &Preview) -> String {
+    let PlanReport { partitions, moved, replicas, .. } = planned.plan;
+    if moved == 0 {
+        return "No partitions move.".into();
+    }
+    let copied = planned.bytes(replicas as usize).map_or(String::new(), |copied| format!(", about {}", bytes(copied)));
+    let few = planned.explanation.as_ref().map_or(String::new(), |explanation| {
+        let (fewest, off) = (explanation.fewest, explanation.unfairness);
+        let even = match format!("{off:.1}").as_str() {
+            "0.0" => "Every node will have its fair share.".to_string(),
+            off => format!("Every node will be within {off} replicas of its fair share."),
+        };
+        format!("\nThe minimum is {}: {}.\n{even}", fewest.replicas, fewest.because)
+    });
+    format!("{moved} of {partitions} partitions move; {replicas} replicas to copy{copied}.{few}")
+}
+
+pub fn as_json(planned: &Preview) -> Value {
+    let mut document = json!(planned.plan);
+    document["epoch"] = json!(planned.plan.epoch.to_string());
+    document["fewest"] = json!(planned.explanation.as_ref().map(|explanation| explanation.fewest));
+    document["unfairness"] = json!(planned.explanation.as_ref().map(|explanation| explanation.unfairness));
+    document["bytes"] = json!(planned.bytes(planned.plan.replicas as usize));
+    for (shown, node) in document["nodes"].as_array_mut().into_iter().flatten().zip(&planned.plan.nodes) {
+        shown["arriving_bytes"] = json!(node.arriving_bytes.or_else(|| planned.bytes(node.arriving.len())));
+    }
+    document
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rebalance::placement;
+    use crate::rebalance::placement::tests::{plan_of, ring};
+    use kv::core::id::NodeId;
+    use kv::core::ring::change::Action;
+
+    fn planned(actions: &[Action]) -> Preview {
+        let plan = plan_of(actions);
+        let explanation = placement::planned(&plan, &ring());
+        Preview { plan, explanation, partition_bytes: Some(1 << 20) }
+    }
+
+    fn shown(planned: &Preview) -> String {
+        let mut output = Output::new(false);
+        print(planned, " -x", &mut output);
+        output.text()
+    }
+
+    #[test]
+    fn a_join_is_shown_per_node_and_in_total() {
+        let text = shown(&planned(&[Action::Join { node: NodeId(4) }]));
+        let row = |node: &str| {
+            let row = text.lines().find(|line| line.starts_with(node)).unwrap();
+            row.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>()
+        };
+        assert_eq!(row("1"), ["1", "primary", "default", "100", "64 -> 48", "-", "16", "-"], "{text}");
+        let joins = ["4", "fallback -> primary", "default", "0 -> 100", "0 -> 48", "48", "-", "~48.0 MiB"];
+        assert_eq!(row("4"), joins, "{text}");
+        assert!(text.starts_with("staged (version 1), on ring epoch 0.5:\n  node 4 joins\n\n"), "{text}");
+        assert!(text.contains("48 replicas to copy, about 48.0 MiB.\nThe minimum is 48: "), "{text}");
+        assert!(text.ends_with("`kv-cli -x cluster commit` starts the rebalance.\n"), "{text}");
+    }
+
+    #[test]
+    fn a_rejected_plan_suggests_a_fix_instead_of_a_commit() {
+        let text = shown(&planned(&[Action::Leave { node: NodeId(3) }]));
+        assert!(text.contains("* Rejected: each partition would have "), "{text}");
+        assert!(text.contains("\n  Add a node in the same plan (`kv-cli -x cluster join`)"), "{text}");
+        assert!(!text.contains("starts the rebalance"), "{text}");
+        let text = shown(&planned(&[]));
+        let reason = kv::core::ring::change::Refusal::Nothing;
+        assert!(text.starts_with(&format!("\n* Impossible: {reason}.\n  Stage a change first")), "{text}");
+    }
+
+    #[test]
+    fn a_running_rebalance_is_mentioned() {
+        let mut planned = planned(&[Action::Join { node: NodeId(4) }]);
+        (planned.plan.running, planned.explanation) = (Some(7), None);
+        let text = shown(&planned);
+        assert!(text.contains("Rebalance 7 is in progress") && !text.contains("starts the rebalance"), "{text}");
+        assert!(!text.contains("minimum"), "{text}");
+    }
+
+    #[test]
+    fn json_has_the_same_figures() {
+        let document = as_json(&planned(&[Action::Join { node: NodeId(4) }]));
+        assert_eq!((&document["replicas"], &document["bytes"]), (&json!(48), &json!(48 << 20)));
+        assert_eq!((&document["epoch"], &document["fewest"]["replicas"]), (&json!("0.5"), &json!(48)));
+        assert_eq!(document["nodes"][3]["arriving_bytes"], json!(48 << 20));
+    }
+}

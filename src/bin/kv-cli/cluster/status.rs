@@ -1,0 +1,174 @@
+//! `kv-cli cluster status`: one node's view of membership, coordination and replication.
+
+use clap::Args;
+use kv::core::id::NodeId;
+use kv::wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
+use serde_json::json;
+
+use super::findings::advise;
+use crate::connection::ConnectOptions;
+use crate::coord::session;
+use crate::exit::{CliError, Exit};
+use crate::listeners::Listeners;
+use crate::output::Output;
+use crate::rebalance::summary;
+use crate::table::{self, Table, list, millis};
+
+const AFTER_HELP: &str = "\
+Shows one node's view of the cluster; `kv-cli status` queries every node instead. LINK is that node's connection to \
+the member. SESSION and HEARTBEAT come from the coordination service. STORE is the ID of the member's data directory. \
+A member whose ROLE is fallback has no partitions. In JSON, primary and fallback are spelled owner and guest.
+
+Examples:
+  kv-cli cluster status
+  kv-cli cluster status --node 3
+  kv-cli cluster status --json";
+
+/// Show members, the leader, under-replicated partitions and suggested fixes
+#[derive(Args, Debug)]
+#[command(after_help = AFTER_HELP)]
+pub struct Status {
+    /// Node to query [default: any]
+    #[arg(long, value_name = "ID")]
+    node: Option<u32>,
+}
+
+impl Status {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let client = connection.connect(None).await?;
+        let shown = match self.node {
+            Some(node) => client.inspect(NodeId(node), Inspect::Cluster).await?,
+            None => client.inspect_any(Inspect::Cluster).await?,
+        };
+        let Inspection::Cluster(report) = shown else {
+            return Err(CliError::unexpected_response());
+        };
+        let doors =
+            Listeners::ask(&client, report.members.iter().filter(|member| member.up).map(|member| member.node)).await;
+        if output.is_json() {
+            let mut document = json!(report);
+            document["epoch"] = json!(report.epoch.to_string());
+            document["doors"] = json!(doors.0);
+            output.json(&document);
+        } else {
+            print(&report, &connection.as_arguments(None), output);
+            doors.print_expiring_certificates(&connection, output);
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn print(report: &ClusterReport, cluster: &str, output: &mut Output) {
+    let ClusterReport { asked, epoch, partitions, replication, .. } = report;
+    output.line(format_args!(
+        "cluster {}, ring epoch {epoch}, {partitions} partitions, replication {replication}, as seen by node {asked}",
+        report.cluster
+    ));
+    output.line(service(report));
+    output.line(own_session(report));
+    if let Some(change) = &report.change {
+        output.line(format_args!("{}; `kv-cli{cluster} cluster watch`", summary::describe(change)));
+    }
+    output.line("");
+    output.table(&members(report));
+    output.line("");
+    output.line(under_replicated(report));
+    for member in report.members.iter().filter(|member| member.up) {
+        if let Some(trouble) = &member.trouble {
+            output.line("");
+            output.line(format_args!("* Node {}: {trouble}", member.node));
+        }
+    }
+    for finding in &report.findings {
+        let advice = advise(finding, report, cluster);
+        output.line("");
+        output.line(format_args!("* {}", advice.summary));
+        advice.details.iter().for_each(|detail| output.line(format_args!("  {detail}")));
+        advice.commands.iter().for_each(|command| output.line(format_args!("      {command}")));
+    }
+}
+
+fn service(report: &ClusterReport) -> String {
+    match &report.service {
+        None => "coordination: provided by the embedding application; no status available".into(),
+        Some(ServiceReport::Nookeeper(service)) => {
+            let leader = service.leader.map_or("no leader".into(), |leader| format!("leader node {leader}"));
+            let mut voters: Vec<_> = service.voters.iter().map(|voter| voter.node).collect();
+            voters.sort();
+            format!(
+                "coordination: {leader}, term {}, voters {}, revision {}",
+                service.term,
+                list(&voters),
+                service.revision
+            )
+        }
+        Some(ServiceReport::ZooKeeper(service)) => {
+            format!("coordination: ZooKeeper at {}, {}", list(&service.servers), service.state)
+        }
+    }
+}
+
+fn own_session(report: &ClusterReport) -> String {
+    let own = match report.session {
+        Some(own) => {
+            let state = if own.connected { "connected" } else { "coordination service not responding" };
+            format!("session {} (timeout {}), {state}", session(own.session), millis(own.timeout_ms))
+        }
+        None => "no session".into(),
+    };
+    let lease = match report.lease.left_ms {
+        0 => "lease expired: strict requests are rejected".into(),
+        left_ms => format!("lease expires in {}", millis(left_ms)),
+    };
+    format!("node {}: {own}; {lease}", report.asked)
+}
+
+fn members(report: &ClusterReport) -> Table {
+    let mut table = Table::new(["NODE", "ADDRESS", "ROLE", "ZONE"])
+        .optional([("WEIGHT", 4)])
+        .required(["PARTITIONS", "LINK"])
+        .optional([("SESSION", 3), ("HEARTBEAT", 2), ("STORE", 1)]);
+    for member in &report.members {
+        let MemberReport { node, address, zone, weight, standing, partitions, up, store, .. } = member;
+        let node = if *node == NodeId(0) { "-".into() } else { node.to_string() };
+        let zone = if zone.is_empty() { "-".into() } else { zone.clone() };
+        let link = if *up { "up" } else { "down" }.into();
+        let [session, heard] = liveness(member.liveness);
+        let store = table::store(*store);
+        let numbers = [weight.to_string(), partitions.to_string()];
+        let start = [node, address.clone(), summary::standing(*standing).into(), zone];
+        table.row_with_alert(!up, start.into_iter().chain(numbers).chain([link, session, heard, store]));
+    }
+    table
+}
+
+fn liveness(liveness: Liveness) -> [String; 2] {
+    match liveness {
+        Liveness::Unknown => ["?".into(), "?".into()],
+        Liveness::Gone => ["none".into(), "-".into()],
+        Liveness::Live { session: number, silent_ms, .. } => {
+            [session(number), silent_ms.map_or("?".into(), |silent_ms| format!("{} ago", millis(silent_ms)))]
+        }
+    }
+}
+
+fn under_replicated(report: &ClusterReport) -> String {
+    let lacking = &report.under_replicated;
+    if lacking.partitions == 0 {
+        return format!("Every partition has all {} of its primaries.", report.replication);
+    }
+    let gaps: Vec<_> = lacking
+        .gaps
+        .iter()
+        .map(|gap| match gap.node {
+            NodeId(0) => format!("{} for store {:?}, which was replaced", gap.partitions, gap.store),
+            node => format!("{} for node {node}", gap.partitions),
+        })
+        .collect();
+    format!(
+        "Under-replicated: {} of {} partitions lack a primary: {}.",
+        lacking.partitions,
+        report.partitions,
+        list(&gaps)
+    )
+}

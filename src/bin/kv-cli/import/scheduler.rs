@@ -1,0 +1,100 @@
+//! Runs import writes concurrently, while keeping the writes to each key in order.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::time::Instant;
+
+use kv::client::{Client, ClientError};
+use kv::core::key::Token;
+use tokio::task::JoinSet;
+
+use super::entry::Entry;
+use super::writer::{self, Outcome};
+use crate::exit::CliError;
+use crate::in_flight::InFlight;
+
+pub struct Scheduler {
+    client: Client,
+    skip_existing: bool,
+    in_flight: InFlight,
+    running: JoinSet<(Job, Result<Outcome, ClientError>)>,
+    /// The jobs queued behind each running write. Keys with the same token share a queue, which is harmless.
+    queues: HashMap<Token, VecDeque<Job>>,
+    /// The line and sequence number of each unfinished job.
+    begun: BTreeSet<(u64, u64)>,
+    count: u64,
+}
+
+struct Job {
+    entry: Entry,
+    number: u64,
+    bytes: usize,
+    sent: Instant,
+}
+
+impl Scheduler {
+    pub fn new(client: Client, skip_existing: bool, most: u16) -> Scheduler {
+        Scheduler {
+            client,
+            skip_existing,
+            in_flight: InFlight::new(most),
+            running: JoinSet::new(),
+            queues: HashMap::new(),
+            begun: BTreeSet::new(),
+            count: 0,
+        }
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.in_flight.has_room()
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    /// The first line with an unfinished job.
+    pub fn first_line(&self) -> Option<u64> {
+        self.begun.first().map(|(line, _)| *line)
+    }
+
+    /// Starts writing `entry`, or queues it behind earlier entries for the same key.
+    pub fn begin(&mut self, entry: Entry, bytes: usize) {
+        self.in_flight.begin(bytes);
+        self.count += 1;
+        self.begun.insert((entry.line, self.count));
+        let token = entry.key.token();
+        let job = Job { entry, number: self.count, bytes, sent: Instant::now() };
+        match self.queues.get_mut(&token) {
+            Some(waiting) => waiting.push_back(job),
+            None => {
+                self.queues.insert(token, VecDeque::new());
+                self.send(job);
+            }
+        }
+    }
+
+    /// Waits for the next job to finish. Returns `None` if none is running.
+    pub async fn next(&mut self) -> Option<Result<(Entry, Result<Outcome, ClientError>), CliError>> {
+        let (job, result) = match self.running.join_next().await? {
+            Ok(done) => done,
+            Err(error) => return Some(Err(CliError::Runtime(error.into()))),
+        };
+        self.in_flight.end(job.bytes, job.sent, Instant::now());
+        self.begun.remove(&(job.entry.line, job.number));
+        let token = job.entry.key.token();
+        match self.queues.get_mut(&token).and_then(VecDeque::pop_front) {
+            Some(next) => self.send(next),
+            None => drop(self.queues.remove(&token)),
+        }
+        Some(Ok((job.entry, result)))
+    }
+
+    fn send(&mut self, mut job: Job) {
+        job.sent = Instant::now();
+        let (client, skip_existing) = (self.client.clone(), self.skip_existing);
+        self.running.spawn(async move {
+            let result = writer::write(&client, &job.entry, skip_existing).await;
+            (job, result)
+        });
+    }
+}

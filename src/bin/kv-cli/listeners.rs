@@ -1,0 +1,101 @@
+//! Security notes for `status` and `cluster status`: unencrypted or anonymous clients, and expiring certificates.
+
+use std::collections::BTreeMap;
+
+use kv::client::Client;
+use kv::core::id::NodeId;
+use kv::wire::access::{DoorsReport, StragglerReport};
+use kv::wire::tls::Tls;
+use tokio::task::JoinSet;
+
+use crate::connection::ConnectOptions;
+use crate::output::Output;
+use crate::table::{Table, list, uptime};
+
+const DAY_S: i64 = 86_400;
+/// A certificate is reported this many days before it expires.
+const SOON_DAYS: i64 = 60;
+
+/// Listener reports by node. `None` if the node did not send one; nodes of the first release never do.
+pub struct Listeners(pub BTreeMap<NodeId, Option<DoorsReport>>);
+
+impl Listeners {
+    /// Queries `nodes` concurrently.
+    pub async fn ask(client: &Client, nodes: impl Iterator<Item = NodeId>) -> Listeners {
+        let ask = |node| {
+            let client = client.clone();
+            async move { (node, client.doors(node).await.ok()) }
+        };
+        Listeners(JoinSet::from_iter(nodes.map(ask)).join_all().await.into_iter().collect())
+    }
+
+    /// Prints what remains to be done in a cluster that is migrating to mandatory TLS and authentication.
+    pub fn print_insecure_clients(&self, output: &mut Output) {
+        let certified: BTreeMap<_, _> =
+            self.reports().filter(|(_, doors)| doors.certificate_left_s.is_some()).collect();
+        let bare: Vec<_> = self.0.keys().filter(|node| !certified.contains_key(node)).collect();
+        let open: Vec<_> = certified.iter().filter(|(_, doors)| !doors.is_locked).map(|(node, _)| node).collect();
+        if !certified.is_empty() && !bare.is_empty() {
+            output.lines(format_args!("\n* No certificate yet (tls): node {}.", list(&bare)));
+        }
+        if open.is_empty() {
+            return;
+        }
+        output.lines(format_args!(
+            "\n* TLS and authentication are still optional (insecure = true): node {}.",
+            list(&open)
+        ));
+        if certified.values().all(|doors| doors.stragglers.is_empty()) {
+            return output.line("  No unencrypted or anonymous clients have connected recently.");
+        }
+        output.lines("  Removing that setting would reject these clients:\n");
+        let mut table = Table::new(["NODE", "FROM", "LISTENER", "CLIENT", "CONNECTION", "LAST SEEN"]);
+        for (node, doors) in certified {
+            for StragglerReport { who, open, ago_s } in &doors.stragglers {
+                let name = if who.name.is_empty() { "-" } else { &who.name };
+                let comes = if who.is_plain { "unencrypted" } else { "anonymous" };
+                let seen = if *open > 0 { format!("now, {open} open") } else { format!("{} ago", uptime(*ago_s)) };
+                table.row([node.to_string(), who.from.to_string(), who.door.clone(), name.into(), comes.into(), seen]);
+            }
+        }
+        output.table(&table);
+    }
+
+    /// Prints the certificates that expire soon, including the caller's own.
+    pub fn print_expiring_certificates(&self, connection: &ConnectOptions, output: &mut Output) {
+        let own = connection.tls().map(Tls::new).filter(|tls| tls.check().is_ok());
+        let own = own.map(|tls| (tls.path().display().to_string(), tls.left_s()));
+        let all = self.reports().map(|(node, doors)| (format!("Node {node}"), doors.certificate_left_s)).chain(own);
+        let expiring: Vec<_> = all
+            .filter_map(|(whose, left_s)| Some(format!("* {whose}: its certificate {}.", expiry(left_s?)?)))
+            .collect();
+        if !expiring.is_empty() {
+            output.lines(format_args!("\n{}", expiring.join("\n")));
+            output.line("  `kv-cli certs --renew` issues new certificates. Nodes reload them without a restart.");
+        }
+    }
+
+    fn reports(&self) -> impl Iterator<Item = (NodeId, &DoorsReport)> {
+        self.0.iter().filter_map(|(node, doors)| Some((*node, doors.as_ref()?)))
+    }
+}
+
+fn expiry(left_s: i64) -> Option<String> {
+    match left_s.div_euclid(DAY_S) {
+        ..0 => Some("has expired".into()),
+        0 | 1 => Some(format!("expires in {}", uptime(left_s as u64))),
+        days @ 2..SOON_DAYS => Some(format!("expires in {days} days")),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_is_reported_sixty_days_ahead() {
+        let shown = [60 * DAY_S + 1, 60 * DAY_S - 1, 7200, -1].map(|left_s| expiry(left_s).unwrap_or_default());
+        assert_eq!(shown, ["", "expires in 59 days", "expires in 2h 0m", "has expired"]);
+    }
+}
