@@ -1,8 +1,11 @@
 //! `kv-cli` against a real cluster: what a newcomer types first, and what scripts rely on.
 
-use std::process::{Command, Output, Stdio};
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::process::{Child, Command, Output, Stdio};
 
-use rustix::process::Signal;
+use kv::testing::free_addresses;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::process::{Cluster, Setup};
@@ -73,7 +76,7 @@ async fn siblings_are_shown_and_the_note_resolves_them() {
     let cluster = Cluster::start().await;
     let cli = Cli::of(&cluster);
     for value in ["apples", "pears"] {
-        assert_eq!(code(&cli.run(&["write", "cart", value, "3", "--blind"])), 0);
+        assert_eq!(code(&cli.run(&["write", "cart", value, "3", "--sibling"])), 0);
     }
     let (code, values, note) = cli.run(&["read", "cart", "2"]);
     assert_eq!((code, values.as_str()), (0, "pears\napples\n"));
@@ -102,6 +105,10 @@ async fn each_way_to_end_has_its_exit_code() {
     let (code, stdout, stderr) = cli.run(&["write", "k", "v", "3", "--strict"]);
     assert_eq!((code, stdout.as_str()), (3, ""));
     assert!(stderr.contains("node 3 missing") && stderr.contains("nothing was written"), "{stderr}");
+    let (_, _, stderr) = cli.run(&["write", "k", "v", "3"]);
+    assert!(stderr.contains("Down or unavailable: node 3.") && stderr.contains("with --w 2."), "{stderr}");
+    assert!(!stderr.contains("--sloppy"), "sloppy quorums are the default: {stderr}");
+    assert_eq!(cli.run(&["write", "k", "v", "--w", "2"]).0, 0);
 
     // Node 1 has stored it, and nobody knows whether node 2, asleep, will.
     cluster.restart(3).await;
@@ -175,7 +182,7 @@ async fn a_variable_that_is_set_and_empty_counts_as_none() {
     cluster.environment = vec![("RUST_LOG", "verbose".into())];
     cluster.run_all().await;
     let log = cluster.log(1);
-    assert!(log.contains("RUST_LOG: 'verbose' is left out") && log.contains("info, debug"), "{log}");
+    assert!(log.contains("RUST_LOG: ignoring 'verbose'") && log.contains("info, debug or trace"), "{log}");
 }
 
 #[tokio::test]
@@ -188,6 +195,82 @@ async fn signals_that_mean_nothing_to_a_node_do_not_end_it_as_a_crash() {
     // Where the test runs in a terminal SIGHUP has stopped it.
     assert_eq!(cluster.stop(1).await.code(), Some(0));
     assert!(cluster.data(1).join("clean").exists());
+}
+
+fn demo(arguments: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_kv-server"));
+    command.arg("demo").args(arguments).stdin(Stdio::null());
+    command
+}
+
+/// Stops the demo, and with it its nodes, even if the test fails.
+struct RunningDemo(Child);
+
+impl Drop for RunningDemo {
+    fn drop(&mut self) {
+        kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+#[test]
+fn demo_help_lists_only_its_own_options() {
+    let help = String::from_utf8(demo(&["--help"]).output().unwrap().stdout).unwrap();
+    let options: Vec<&str> = help.split_whitespace().filter(|word| word.starts_with("--")).collect();
+    assert_eq!(options, ["--base-port", "--help"], "{help}");
+
+    // Node options are still parsed. With valid ones, the demo gets as far as rejecting the directory.
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("unrelated"), "").unwrap();
+    for (options, expected) in [
+        (&["--id", "2", "--http", "127.0.0.1:1", "--insecure", "--log-format", "json"][..], 1),
+        (&["--id", "0"], 2),
+        (&["--dev", "--config", "node.toml"], 2),
+        (&["--base-port", "0"], 2),
+        (&["--base-port", "65528"], 2),
+    ] {
+        let output = demo(options).arg(folder.path()).output().unwrap();
+        assert_eq!(output.status.code(), Some(expected), "{options:?}: {output:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_demo_uses_nine_ports_from_the_base_port() {
+    let bind = |port: u16| TcpListener::bind(("127.0.0.1", port));
+    let candidates = free_addresses(20).unwrap();
+    let mut ports = candidates.iter().map(|address| address.rsplit(':').next().unwrap().parse::<u16>().unwrap());
+    let base = ports.find(|&base| (base..base + 9).all(|port| bind(port).is_ok())).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let start = |base: u16| {
+        let mut command = demo(&["try", "--base-port", &base.to_string()]);
+        command.current_dir(&folder);
+        command
+    };
+    let error = |base: u16| {
+        let output = start(base).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+
+    let taken = bind(base + 8).unwrap();
+    assert!(error(base).contains(&format!("cannot listen on 127.0.0.1:{}", base + 8)));
+    drop(taken);
+
+    let stdout = folder.path().join("stdout");
+    let _running = RunningDemo(start(base).stdout(File::create(&stdout).unwrap()).spawn().unwrap());
+    let welcome = until("the demo to be ready", async || {
+        Some(fs::read_to_string(&stdout).unwrap()).filter(|text| text.contains("Ctrl-C stops them"))
+    })
+    .await;
+    let servers = [0, 1, 2].map(|node| format!("127.0.0.1:{}", base + node)).join(",");
+    for expected in
+        [format!("KV_SERVERS={servers}"), format!("curl 127.0.0.1:{}/", base + 3), format!("-p {}", base + 6)]
+    {
+        assert!(welcome.contains(&expected), "{expected}: {welcome}");
+    }
+    assert!((base..base + 9).all(|port| bind(port).is_err()));
+    assert_eq!(Cli { servers }.run(&["write", "foo", "bar"]).0, 0);
+    assert!(error(base + 1).contains("contains a demo that uses other ports"));
 }
 
 fn counter(node: &Value, name: &str) -> u64 {

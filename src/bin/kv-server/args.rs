@@ -1,4 +1,4 @@
-//! The command line, and which of the ways to a configuration it takes.
+//! Parses the command line and builds the node's configuration from it.
 
 use std::env;
 use std::io;
@@ -14,6 +14,7 @@ use kv::config::{Config, ConfigError, Overrides};
 use kv::core::id::NodeId;
 use kv::wire::servers::entries;
 
+use crate::demo::Demo;
 use crate::logging::LogFormat;
 
 const USAGE: &str = "\
@@ -22,52 +23,56 @@ kv-server [check] --config FILE [OPTIONS]
        kv-server ID LISTEN SERVERS [OPTIONS]
        kv-server --join HOST:PORT --listen HOST:PORT --data-dir FOLDER [OPTIONS]
        kv-server --dev [OPTIONS]
-       kv-server demo [FOLDER]";
+       kv-server demo [--base-port PORT] [FOLDER]";
 
 const EXAMPLES: &str = "\
 Examples:
   kv-server demo
-      A cluster of three nodes to look at, which says what to type; Ctrl-C ends it.
+      Run a local three-node cluster and print commands to try. Ctrl-C stops it.
   kv-server --config config/node1.toml
-      A node as its file says.
+      Run a node from a configuration file.
   kv-server check --config config/node1.toml
-      Whether that file is right, and what it means.
+      Validate the file and print a summary of the configuration.
   kv-server 1 localhost:8000 \"1|localhost:8000,2|localhost:8001,3|localhost:8002\"
-      Node 1 of three, without a file; its data is in data/node1.
+      Run node 1 of 3 without a configuration file, with its data in data/node1.
   kv-server --join 10.0.0.1:8000 --listen 10.0.0.4:8000 --data-dir /var/lib/kv --insecure
-      A node more for the cluster that the node at 10.0.0.1:8000 is in; no file is needed.
+      Add a node to the cluster that 10.0.0.1:8000 belongs to, without a configuration file.
   kv-server recover --config config/node1.toml
-      A majority of the voters is lost for good: go on with this one's copy (see kv-server recover --help).
+      Recover from the permanent loss of a majority of voters (see kv-server recover --help).
   kv-server --dev
-      One node to try things out; its data is gone when it stops.
+      Run a single development node whose data is deleted when it stops.
   kv-server --config node.toml --id 2 --listen 10.0.0.2:8000 --insecure
-      One file for all machines; what differs is said here.
+      Share one file between machines and override the settings that differ.
 
-Exit codes: 0 stopped as it was told to, or left the cluster for good; 1 failed, started again it may work; 2 wrong use or
-configuration, started again it fails again; 130 ended at once, by Ctrl-C while it was stopping.
-A variable that is set and empty counts as not set. RUST_LOG says what is logged, as in RUST_LOG=warn,kv::node=debug; the default is info, and of the
-libraries what is wrong. With --log-format json each line is an object.";
+Exit codes:
+  0  stopped on request, or left the cluster
+  1  failed; a restart may succeed
+  2  invalid arguments or configuration; a restart will fail again
+130  stopped immediately by Ctrl-C during shutdown
 
-/// A node of a KV cluster
+Empty environment variables are treated as unset. RUST_LOG sets the log filter, for example \
+RUST_LOG=warn,kv::node=debug. The default is info, with only warnings and errors from libraries.";
+
+/// Run a node of a KV cluster
 #[derive(Parser, Debug)]
 #[command(name = "kv-server", version, override_usage = USAGE, after_help = EXAMPLES)]
 pub struct Arguments {
     #[command(subcommand)]
     pub command: Option<Command>,
 
-    /// The short form: this node's id, where it listens, and all nodes as ID|HOST:PORT,...
+    /// Run without a configuration file: this node's ID, its listen address, and all nodes as ID|HOST:PORT,...
     #[arg(num_args = 3, value_names = ["ID", "LISTEN", "SERVERS"])]
     short: Vec<String>,
 
-    /// Run a single node with its data in a temporary folder, or in --data-dir
+    /// Run a single node with its data in a temporary directory, or in --data-dir
     #[arg(long, global = true)]
     dev: bool,
 
-    /// This node's file, such as config/node1.toml
+    /// Node configuration file, such as config/node1.toml
     #[arg(long, global = true, value_name = "FILE", env = "KV_CONFIG")]
     config: Option<PathBuf>,
 
-    /// How the log on standard error is written
+    /// Format of the log on standard error
     #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     log_format: LogFormat,
 
@@ -75,126 +80,100 @@ pub struct Arguments {
     overrides: Flags,
 }
 
-/// What it does instead of running a node.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Run a cluster of three nodes to try things out, and say what to type
-    Demo {
-        /// Where they keep their files, data and logs, to go on with later; without it all is deleted at the end
-        folder: Option<PathBuf>,
-    },
-    /// Only check the configuration and say what it means
+    /// Run a local three-node cluster and print commands to try
+    Demo(Demo),
+    /// Validate the configuration and print a summary
     Check,
-    /// Make this stopped node's copy of the coordination service the only one: for a majority of voters lost for good
+    /// Make this stopped node the only voter after a majority of voters is permanently lost
     #[command(long_about = RECOVER_ABOUT)]
     Recover {
-        /// Do it without asking
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
 }
 
 const RECOVER_ABOUT: &str = "\
-Make this stopped node's copy of the coordination service the only one.
+Make this stopped node the only voter of the coordination service.
 
-For one case alone: a majority of the voters is lost for good, so that the others never again agree on members and buckets. \
-Voters that are merely down need nothing but a start.
+Use this only if a majority of the voters is permanently lost, so that membership and bucket settings can no longer \
+change. If the voters are only down, restart them instead.
 
- 1. Stop all nodes that survive.
- 2. On each surviving voter look at what it holds: `kv-server recover --config FILE`, and answer no. Choose the one with the
-    highest term; among those of one term, the one with the highest entry.
- 3. There, say yes. It is the only voter of a new generation.
- 4. Start it, and then the others. Survivors with their data and nodes that were wiped come back by themselves, and vote again
-    if they did before. Never start wiped nodes first: together they might make a cluster of their own.
+1. Stop all surviving nodes.
+2. On each surviving voter, run `kv-server recover --config FILE` and decline at the prompt. Choose
+   the voter whose last entry has the highest term, and among those the highest index.
+3. Run the command again on that voter and confirm. It becomes the only voter of a new generation.
+4. Start the recovered node. Wait until it is ready, then start the other nodes. Surviving and wiped
+   nodes rejoin automatically, and former voters become voters again. Never start wiped nodes
+   first: they could form a separate cluster.
 
-What it costs: changes of members and buckets, and of what `kv-cli coord` wrote, that only the lost voters had. All sessions of \
-the service end. Data of applications is not touched: what the survivors hold stays, also beyond this.";
-
-/// What to do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Action {
-    /// Run a node.
-    Run,
-    /// Only check the configuration.
-    Check,
-    /// Recover the coordination service by force.
-    Recover {
-        /// Without asking.
-        yes: bool,
-    },
-}
+Changes to membership, buckets and znodes that only the lost voters had are lost, and all coordination sessions end. \
+Application data on the surviving nodes is not affected.";
 
 #[derive(Args, Debug)]
 struct Flags {
-    /// This node's number in the node list, instead of the file's
+    /// Node ID; overrides `id`
     #[arg(long, global = true, env = "KV_ID", value_parser = clap::value_parser!(u32).range(1..))]
     id: Option<u32>,
 
-    /// Where to listen, instead of the file's; port 0 with --dev takes a free one
+    /// Native protocol listen address; overrides `listen`. With --dev, port 0 selects a free port
     #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_LISTEN")]
     listen: Option<String>,
 
-    /// Where to speak HTTP, instead of the file's; nowhere unless one says it
+    /// HTTP listen address; overrides `http.listen` [default: disabled]
     #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_HTTP")]
     http: Option<String>,
 
-    /// Where to speak Redis's protocol, instead of the file's; nowhere unless one says it
+    /// Redis protocol listen address; overrides `resp.listen` [default: disabled]
     #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_RESP")]
     resp: Option<String>,
 
-    /// Where the data is, instead of the file's
+    /// Data directory; overrides `data_dir`
     #[arg(long, global = true, value_name = "FOLDER", env = "KV_DATA_DIR")]
     data_dir: Option<PathBuf>,
 
-    /// A node of a running cluster to ask for membership, instead of the file's; several separated by commas
+    /// Comma-separated nodes of a running cluster to join; overrides `join`
     #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_JOIN")]
     join: Vec<String>,
 
-    /// The disk behind --data-dir is new, and the one before is lost: take its place at once instead of waiting for it
+    /// Declare the previous data directory lost and replace it immediately, instead of waiting for it to return
     #[arg(long, global = true)]
     new_disk: bool,
 
-    /// Certificate, key and trusted authorities in one PEM file, instead of the file's: all ports speak TLS (see kv-cli certs)
+    /// Enable TLS on all ports with this PEM file (certificate, key and trusted CAs; see kv-cli certs); overrides `tls`
     #[arg(long, global = true, value_name = "FILE")]
     tls: Option<PathBuf>,
 
-    /// Let in whoever reaches it, without TLS and without a user, also from other machines
+    /// Accept unencrypted and unauthenticated connections, even from other machines
     #[arg(long, global = true)]
     insecure: bool,
 }
 
-/// What the command line asks for.
 pub struct Start {
-    /// The configuration.
     pub config: Config,
-    /// What to do with it.
-    pub action: Action,
-    /// How to log.
     pub log_format: LogFormat,
-    /// A `--dev` node's data, deleted when this is dropped.
+    /// The temporary data directory of a `--dev` node, deleted on drop.
     pub scratch: Option<TempDir>,
 }
 
-/// Why there is no configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// It is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// There is nowhere to put a `--dev` node's data.
-    #[error("cannot make a temporary folder: {0}; give one with --data-dir")]
+    #[error("cannot create a temporary directory: {0}; specify one with --data-dir")]
     Scratch(#[source] io::Error),
 }
 
 impl Arguments {
-    /// Of this process. Ends it if they make no sense, or only ask for help.
+    /// Parses the process's arguments. Exits on a usage error, `--help` or `--version`.
     pub fn from_process() -> Arguments {
-        let matches = Arguments::command().mut_args(without_empty).get_matches();
-        refuse_mixtures(&matches);
+        let matches = hide_node_options_in_demo(Arguments::command().mut_args(without_empty)).get_matches();
+        reject_conflicts(&matches);
         Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 
-    /// Makes the configuration.
     pub fn start(self) -> Result<Start, StartError> {
         let Flags { id, listen, http, resp, data_dir, join, new_disk, tls, insecure } = self.overrides;
         let join = join.iter().flat_map(|seeds| entries(seeds)).map(String::from).collect();
@@ -206,23 +185,20 @@ impl Arguments {
             (_, _, None) if !overrides.join.is_empty() => (Config::join(&overrides)?, None),
             (_, _, None) => usage(
                 ErrorKind::MissingRequiredArgument,
-                "nothing says what to run: give --config FILE, or ID LISTEN SERVERS, or --join HOST:PORT, or --dev",
+                "no configuration given: use --config FILE, ID LISTEN SERVERS, --join HOST:PORT or --dev",
             ),
         };
-        let action = match self.command {
-            None => Action::Run,
-            Some(Command::Demo { .. }) => unreachable!("a demo runs without a configuration of its own"),
-            Some(Command::Check) => Action::Check,
-            Some(Command::Recover { yes }) => Action::Recover { yes },
-        };
-        Ok(Start { config, action, log_format: self.log_format, scratch })
+        Ok(Start { config, log_format: self.log_format, scratch })
     }
 }
 
 fn short(id: &str, listen: &str, servers: &str, overrides: &Overrides) -> Result<Config, ConfigError> {
     match id.parse() {
         Ok(id) if id > 0 => Config::from_servers(NodeId(id), listen, servers, overrides),
-        _ => usage(ErrorKind::InvalidValue, &format!("'{id}' is no id: give a number from 1 (ID LISTEN SERVERS)")),
+        _ => usage(
+            ErrorKind::InvalidValue,
+            &format!("invalid node ID '{id}' in ID LISTEN SERVERS: expected a positive integer"),
+        ),
     }
 }
 
@@ -234,29 +210,34 @@ fn dev(overrides: &Overrides) -> Result<(Config, Option<TempDir>), StartError> {
     Ok((Config::dev(&scratch.path().join("data"), overrides)?, Some(scratch)))
 }
 
-/// The ways exclude each other when they are asked for on the command line. In the environment they may stand by: a shell
-/// with KV_CONFIG set can still run `--dev`.
-fn refuse_mixtures(matches: &ArgMatches) {
+/// The demo accepts and ignores the global node options. clap does not propagate a global option into a subcommand that
+/// already defines it, so hidden copies keep them out of `demo --help`.
+fn hide_node_options_in_demo(command: clap::Command) -> clap::Command {
+    let hidden: Vec<Arg> =
+        command.get_arguments().filter(|arg| arg.is_global_set()).map(|arg| arg.clone().hide(true)).collect();
+    command.mut_subcommand("demo", |demo| demo.args(hidden))
+}
+
+/// Rejects conflicting start modes on the command line. Environment variables never conflict, so `--dev` works in a
+/// shell that has `KV_CONFIG` set.
+fn reject_conflicts(matches: &ArgMatches) {
     let given = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
-    let ways = [("short", "ID LISTEN SERVERS"), ("dev", "--dev"), ("config", "--config"), ("join", "--join")];
-    let asked: Vec<&str> = ways.iter().filter(|(name, _)| given(name)).map(|(_, shown)| *shown).collect();
-    // A file may leave it to the command line which cluster its node joins.
+    let modes = [("short", "ID LISTEN SERVERS"), ("dev", "--dev"), ("config", "--config"), ("join", "--join")];
+    let asked: Vec<&str> = modes.iter().filter(|(name, _)| given(name)).map(|(_, shown)| *shown).collect();
+    // `--join` can supply the seed nodes for a configuration file.
     if let [first, second, ..] = asked[..]
         && (first, second) != ("--config", "--join")
     {
-        usage(ErrorKind::ArgumentConflict, &format!("{first} and {second} are two ways to start a node: give one"));
+        usage(ErrorKind::ArgumentConflict, &format!("{first} and {second} cannot be used together"));
     }
     for (name, shown) in [("id", "--id"), ("listen", "--listen")] {
         if given("short") && given(name) {
-            usage(
-                ErrorKind::ArgumentConflict,
-                &format!("ID LISTEN SERVERS already says what {shown} would: leave it out"),
-            );
+            usage(ErrorKind::ArgumentConflict, &format!("{shown} cannot be used with ID LISTEN SERVERS"));
         }
     }
 }
 
-/// Takes an empty variable for none: compose files and units set variables that nobody gave a value.
+/// Treats an empty environment variable as unset. Compose files and systemd units often define empty variables.
 fn without_empty(argument: Arg) -> Arg {
     let is_empty = argument.get_env().and_then(env::var_os).is_some_and(|value| value.is_empty());
     if is_empty { argument.env(Resettable::Reset) } else { argument }

@@ -1,4 +1,4 @@
-//! `kv-server demo`: a cluster of three nodes, each a process of its own, for a first look.
+//! `kv-server demo`: runs a local three-node cluster, with each node in a child process.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -8,51 +8,60 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
 
+use clap::Args;
 use kv::api::signals;
 use kv::testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// What stands in the environment for one node would make three nodes of one.
-const OF_ONE_NODE: [&str; 7] = ["KV_CONFIG", "KV_ID", "KV_LISTEN", "KV_HTTP", "KV_RESP", "KV_DATA_DIR", "KV_JOIN"];
-/// The first node's ports: its own, for HTTP, for Redis's protocol. Each further node has the next ones.
+/// Removed from the children's environment, because they would give all three nodes the same settings.
+const NODE_VARIABLES: [&str; 7] = ["KV_CONFIG", "KV_ID", "KV_LISTEN", "KV_HTTP", "KV_RESP", "KV_DATA_DIR", "KV_JOIN"];
+/// The default native, HTTP and Redis ports of node 1. Nodes 2 and 3 use the following ports.
 const PORTS: [u16; 3] = [8000, 8098, 6380];
 const NODES: usize = 3;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Lines of its log that are shown of a node which could not run.
-const LAST_WORDS: usize = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of log lines shown for a node that fails to start.
+const LOG_TAIL_LINES: usize = 5;
 
-/// Where the nodes of a demo are: each with its own address, that for HTTP and that for Redis's protocol.
+/// The native, HTTP and Redis addresses of each node.
 type Addresses = Vec<Vec<String>>;
 
-/// Runs the nodes until somebody stops them. Without a folder what they hold is deleted then.
-pub fn run(folder: Option<PathBuf>) -> ExitCode {
-    match folder
-        .map_or_else(in_a_folder_of_its_own, |folder| run_in(&folder, "stays there: the same command goes on with it"))
-    {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error: {error}");
-            ExitCode::FAILURE
-        }
+#[derive(Args, Debug)]
+pub struct Demo {
+    /// Directory for configuration, data and logs; reuse it to resume [default: a temporary directory]
+    folder: Option<PathBuf>,
+    /// Use nine ports from PORT: three native, three HTTP, then three Redis [default: 8000-8002, 8098-8100 and
+    /// 6380-6382, or free ports if any of those is in use]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65527))]
+    base_port: Option<u16>,
+}
+
+impl Demo {
+    /// Runs the nodes until this process is signalled to stop.
+    pub fn run(self) -> ExitCode {
+        let result = match &self.folder {
+            Some(folder) => run_in(folder, self.base_port, "is kept; run the same command to resume"),
+            None => tempfile::Builder::new()
+                .prefix("kv-demo-")
+                .tempdir()
+                .and_then(|folder| run_in(folder.path(), self.base_port, "is deleted on exit")),
+        };
+        result.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
     }
 }
 
-fn in_a_folder_of_its_own() -> io::Result<()> {
-    let folder = tempfile::Builder::new().prefix("kv-demo-").tempdir()?;
-    run_in(folder.path(), "is deleted then")
-}
-
-fn run_in(folder: &Path, fate: &str) -> io::Result<()> {
+fn run_in(folder: &Path, base_port: Option<u16>, retention: &str) -> io::Result<()> {
     fs::create_dir_all(folder)?;
+    let requested = base_port.map(|base| loopback_addresses([base, base + 3, base + 6]));
+    let error = |reason| Err(io::Error::other(format!("{} {reason}", folder.display())));
     let addresses = match read_addresses(folder) {
-        Some(addresses) => addresses,
-        None if fs::read_dir(folder)?.next().is_some() => {
-            let folder = folder.display();
-            return Err(io::Error::other(format!(
-                "{folder} holds something else than a demo: give a new or an empty folder"
-            )));
+        Some(existing) if requested.as_ref().is_some_and(|requested| *requested != existing) => {
+            return error("contains a demo that uses other ports; omit --base-port or use another directory");
         }
-        None => write_files(folder)?,
+        Some(existing) => existing,
+        None if fs::read_dir(folder)?.next().is_some() => {
+            return error("is not empty and does not contain a demo; use a new or empty directory");
+        }
+        None => write_files(folder, choose_addresses(requested)?)?,
     };
     let mut nodes = Nodes { folder: folder.into(), running: Vec::new() };
     for id in 1..=NODES {
@@ -61,24 +70,24 @@ fn run_in(folder: &Path, fate: &str) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut stop = std::pin::pin!(signals::told_to_stop());
-        let mut is_told = false;
+        let mut announced = false;
         loop {
             tokio::select! {
                 biased;
                 stopped = &mut stop => return stopped,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            nodes.look(is_told)?;
-            if !is_told && addresses.iter().all(|node| is_ready(&node[1])) {
-                print!("{}", welcome(folder, &addresses, fate));
+            nodes.check_exits(announced)?;
+            if !announced && addresses.iter().all(|node| is_ready(&node[1])) {
+                print!("{}", welcome(folder, &addresses, retention));
                 io::stdout().flush()?;
-                is_told = true;
+                announced = true;
             }
         }
     })
 }
 
-/// The running processes. Dropping it stops them in order.
+/// The child processes. Dropping this shuts them down gracefully.
 struct Nodes {
     folder: PathBuf,
     running: Vec<(usize, Child)>,
@@ -89,10 +98,10 @@ impl Nodes {
         let log = File::create(self.log(id))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("--config").arg(self.folder.join(format!("node{id}.toml")));
-        for variable in OF_ONE_NODE {
+        for variable in NODE_VARIABLES {
             command.env_remove(variable);
         }
-        // Ctrl-C is this process's to hear.
+        // A separate process group keeps the terminal's Ctrl-C from reaching the children.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
         self.running.push((id, command.spawn()?));
         Ok(())
@@ -102,25 +111,28 @@ impl Nodes {
         self.folder.join(format!("node{id}.log"))
     }
 
-    /// Tells of nodes that have ended. To outlive that is what the others are for, once they serve.
-    fn look(&mut self, they_serve: bool) -> io::Result<()> {
+    /// Reports nodes that have exited. That is an error only during startup; afterwards the other nodes keep serving.
+    fn check_exits(&mut self, is_ready: bool) -> io::Result<()> {
         let mut ended: Vec<(usize, ExitStatus)> = vec![];
         for (id, child) in &mut self.running {
             ended.extend(child.try_wait()?.map(|status| (*id, status)));
         }
         self.running.retain(|(id, _)| ended.iter().all(|(gone, _)| gone != id));
         for (id, status) in ended {
-            if !they_serve {
+            if !is_ready {
                 let log = fs::read_to_string(self.log(id)).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
-                let last = lines[lines.len().saturating_sub(LAST_WORDS)..].join("\n");
-                return Err(io::Error::other(format!("node {id} could not run:\n{last}")));
+                let last = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+                return Err(io::Error::other(format!("node {id} failed to start:\n{last}")));
             }
             let how = status
                 .signal()
-                .map_or(format!("has ended with {status}"), |signal| format!("was killed (signal {signal})"));
+                .map_or(format!("exited with {status}"), |signal| format!("was killed (signal {signal})"));
             let file = self.folder.join(format!("node{id}.toml"));
-            println!("node {id} {how}; the others go on. To bring it back: kv-server --config {}", file.display());
+            println!(
+                "node {id} {how}; the other nodes keep running. To restart it: kv-server --config {}",
+                file.display()
+            );
         }
         Ok(())
     }
@@ -129,7 +141,7 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         for (_, child) in &self.running {
-            // One that has just ended hears nothing.
+            // The child may have just exited.
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
         }
         for (_, child) in &mut self.running {
@@ -138,7 +150,7 @@ impl Drop for Nodes {
     }
 }
 
-/// Where the nodes of an earlier demo in this folder were.
+/// Reads the addresses of an existing demo in `folder`.
 fn read_addresses(folder: &Path) -> Option<Addresses> {
     let node = |id: usize| {
         let config = kv::config::Config::load(&folder.join(format!("node{id}.toml")), &Default::default()).ok()?;
@@ -147,16 +159,27 @@ fn read_addresses(folder: &Path) -> Option<Addresses> {
     (1..=NODES).map(node).collect()
 }
 
-/// Writes what a cluster of one's own begins with: a file that all nodes share, and one for each.
-fn write_files(folder: &Path) -> io::Result<Addresses> {
-    let usual: Addresses =
-        (0..NODES as u16).map(|node| PORTS.iter().map(|port| format!("127.0.0.1:{}", port + node)).collect()).collect();
-    let are_free = usual.iter().flatten().all(|address| TcpListener::bind(address).is_ok());
-    let addresses = if are_free {
-        usual
-    } else {
-        free_addresses(NODES * PORTS.len())?.chunks(PORTS.len()).map(Into::into).collect()
-    };
+/// Gives node 1 `first_ports`, and each further node the following ports.
+fn loopback_addresses(first_ports: [u16; 3]) -> Addresses {
+    (0..NODES as u16).map(|node| first_ports.map(|port| format!("127.0.0.1:{}", port + node)).into()).collect()
+}
+
+/// Requested addresses must be free. Without a request, random ports replace the defaults if any of those is in use.
+fn choose_addresses(requested: Option<Addresses>) -> io::Result<Addresses> {
+    let is_requested = requested.is_some();
+    let addresses = requested.unwrap_or_else(|| loopback_addresses(PORTS));
+    let unusable = addresses.iter().flatten().find_map(|address| Some((address, TcpListener::bind(address).err()?)));
+    match unusable {
+        None => Ok(addresses),
+        Some((address, error)) if is_requested => {
+            Err(io::Error::other(format!("cannot listen on {address}: {error}; choose another --base-port")))
+        }
+        Some(_) => Ok(free_addresses(NODES * PORTS.len())?.chunks(PORTS.len()).map(Into::into).collect()),
+    }
+}
+
+/// Writes the shared cluster file and one file per node.
+fn write_files(folder: &Path, addresses: Addresses) -> io::Result<Addresses> {
     let nodes =
         addresses.iter().zip(1..).map(|(node, id)| format!("    {{ id = {id}, address = \"{}\" }},\n", node[0]));
     let nodes: String = nodes.collect();
@@ -175,7 +198,7 @@ fn write_files(folder: &Path) -> io::Result<Addresses> {
     Ok(addresses)
 }
 
-/// Whether the node takes requests, as whoever shares out load would ask it.
+/// Queries the node's readiness endpoint.
 fn is_ready(http: &str) -> bool {
     let ask = || {
         let mut stream = TcpStream::connect(http)?;
@@ -188,15 +211,16 @@ fn is_ready(http: &str) -> bool {
     ask().unwrap_or(false)
 }
 
-fn welcome(folder: &Path, addresses: &Addresses, fate: &str) -> String {
+fn welcome(folder: &Path, addresses: &Addresses, retention: &str) -> String {
     let own: Vec<&str> = addresses.iter().map(|node| node[0].as_str()).collect();
     let is_usual = own[0].ends_with(&format!(":{}", PORTS[0]));
     let servers = if is_usual { String::new() } else { format!("  export KV_SERVERS={}\n", own.join(",")) };
     let (http, redis) = (&addresses[0][1], addresses[0][2].rsplit(':').next().unwrap_or_default());
     format!(
         "Three nodes are ready at {}. In another terminal:\n\n{servers}  kv-cli set foo bar\n  kv-cli get foo\n  \
-         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nCtrl-C stops them. What they hold, and their logs, \
-         are in {}, which {fate}.\n",
+         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nCtrl-C stops them. Their data and \
+         logs \
+         are in {}, which {retention}.\n",
         own.join(", "),
         folder.display(),
     )

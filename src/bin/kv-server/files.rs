@@ -1,16 +1,16 @@
-//! How many files the system lets a node open: each connection is one.
+//! Raises the limit on open files. Each connection uses one file descriptor.
 
 use kv::config::NodeConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What the engine keeps open, with some for the log, the coordination service and links to other nodes.
-const FILES_OF_ITS_OWN: u64 = 1200;
+/// Descriptors for the storage engine, plus a margin for the log, the coordination service and peer connections.
+const RESERVED_FILES: u64 = 1200;
 
-/// Raises the limit as far as the system allows. What to say if that is too low.
+/// Raises the soft limit as far as allowed. Returns a warning if it is still too low.
 pub fn raise_limit(node: &NodeConfig) -> Option<String> {
     let needed = needed(node);
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // Some systems have a largest number that they do not tell: then what is needed will do.
+    // Some systems have a cap below the reported hard limit. In that case, ask only for what is needed.
     let raised = [maximum, Some(needed)].into_iter().find(|wanted| {
         let is_more = current.is_some_and(|current| wanted.is_none_or(|wanted| wanted > current));
         is_more && setrlimit(Resource::Nofile, Rlimit { current: *wanted, maximum }).is_ok()
@@ -18,18 +18,18 @@ pub fn raise_limit(node: &NodeConfig) -> Option<String> {
     too_low(raised.unwrap_or(current), needed)
 }
 
-/// Every port may have as many connections as all together.
+/// Assumes that every listener reaches `limits.connections_max`.
 fn needed(node: &NodeConfig) -> u64 {
     let ports = 1 + u64::from(node.http.listen.is_some()) + u64::from(node.resp.listen.is_some());
-    ports * u64::from(node.limits.connections_max) + FILES_OF_ITS_OWN
+    ports * u64::from(node.limits.connections_max) + RESERVED_FILES
 }
 
 fn too_low(limit: Option<u64>, needed: u64) -> Option<String> {
     let limit = limit.filter(|limit| *limit < needed)?;
     Some(format!(
-        "FEW FILES: the system lets this node open {limit} files and connections, and it may need {needed}. Raise the limit: \
-         `ulimit -Hn {needed}` as root before it starts, LimitNOFILE={needed} in a systemd unit, --ulimit nofile={needed} with \
-         docker; or lower limits.connections_max"
+        "the open file limit is {limit}, but this node may need {needed}. Raise it with `ulimit -Hn {needed}` as root \
+         before starting the node, LimitNOFILE={needed} in a systemd unit or --ulimit nofile={needed} with Docker, or \
+         lower limits.connections_max"
     ))
 }
 
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_that_is_too_low_is_told_with_what_to_type() {
+    fn a_low_limit_gives_a_warning_with_a_fix() {
         let mut node = NodeConfig::default();
         assert_eq!(needed(&node), 2200);
         node.http.listen = Some("127.0.0.1:8098".into());

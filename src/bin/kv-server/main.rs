@@ -1,4 +1,4 @@
-//! A node: reads its configuration, says what it means, and runs until it is told to stop.
+//! `kv-server`: loads the configuration and runs a node until it is signalled to stop.
 
 mod args;
 mod demo;
@@ -9,35 +9,36 @@ mod recover;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use args::{Action, Arguments, Command, Start};
+use args::{Arguments, Command, Start};
 use mimalloc::MiMalloc;
 
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// A configuration that cannot be used; as for wrong arguments. `config/systemd/kv@.service` tries nothing again that ended so.
+/// The exit code for invalid arguments or configuration. `config/systemd/kv@.service` does not restart after it.
 const EXIT_MISUSE: u8 = 2;
 
 fn main() -> ExitCode {
-    let arguments = Arguments::from_process();
-    if let Some(Command::Demo { folder }) = arguments.command {
-        return demo::run(folder);
+    let mut arguments = Arguments::from_process();
+    let command = arguments.command.take();
+    if let Some(Command::Demo(demo)) = command {
+        return demo.run();
     }
-    let Start { config, action, log_format, scratch } = match arguments.start() {
+    let Start { config, log_format, scratch } = match arguments.start() {
         Ok(start) => start,
         Err(error) => {
             eprintln!("{error}");
             return ExitCode::from(EXIT_MISUSE);
         }
     };
-    match action {
-        Action::Run => {}
-        Action::Check => {
-            // Whoever reads only the first line may have gone.
+    match command {
+        None | Some(Command::Demo(_)) => {}
+        Some(Command::Check) => {
+            // The reader may close the pipe after the first line.
             _ = writeln!(io::stdout(), "ok\n{}", config.summary());
             return ExitCode::SUCCESS;
         }
-        Action::Recover { yes } => return recover::run(&config, yes),
+        Some(Command::Recover { yes }) => return recover::run(&config, yes),
     }
     logging::start(config.node.id, log_format);
     log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), config.summary());

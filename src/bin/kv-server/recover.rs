@@ -1,4 +1,4 @@
-//! `kv-server recover`: says what would be kept, asks, and does it.
+//! `kv-server recover`: forces a new coordination service generation with this node as its only voter.
 
 use std::io::{self, BufRead, Write};
 use std::process::ExitCode;
@@ -7,10 +7,8 @@ use kv::api::recovery::{Recovery, RecoveryError};
 use kv::config::Config;
 use kv::coordination::nookeeper::store::Recovered;
 
-/// What has to be typed.
 const CONFIRMATION: &str = "recover";
 
-/// Does it; what is to be known goes to standard output.
 pub fn run(config: &Config, yes: bool) -> ExitCode {
     match recover(config, yes) {
         Ok(true) => ExitCode::SUCCESS,
@@ -25,7 +23,7 @@ pub fn run(config: &Config, yes: bool) -> ExitCode {
     }
 }
 
-/// Whether it was done.
+/// Returns `false` if the operator declined.
 fn recover(config: &Config, yes: bool) -> Result<bool, RecoveryError> {
     let recovery = Recovery::prepare(config)?;
     describe(&recovery);
@@ -36,8 +34,9 @@ fn recover(config: &Config, yes: bool) -> Result<bool, RecoveryError> {
     let (node, own) = (recovery.joined.node, recovery.own);
     let Recovered { last, revision, ended, .. } = recovery.carry_out()?;
     println!(
-        "Done: node {node} is the only voter of generation {}. Kept: all up to entry {} of term {}, now at revision {}; {} \
-         sessions were ended.\nStart this node first, and when it serves the others; they take part again by themselves.",
+        "Done: node {node} is the only voter of generation {}. Kept the log up to entry {} of term {} (now revision \
+         {}) and ended {} sessions.\nStart this node. Wait until it is ready, then start the other nodes; they rejoin \
+         automatically.",
         own.generation,
         last.index,
         last.leader_id.term,
@@ -56,9 +55,9 @@ fn describe(recovery: &Recovery) {
          \x20 voters      {}\n\
          \x20 last entry  {} of term {}\n\
          \x20 revision    {}\n\n\
-         To recover by force makes this node the only voter, of generation {}. Do it only if a majority of those voters is lost \
-         for good, and only where the last entry is the furthest of all that survive: changes of members, buckets and `coord` \
-         that others had beyond it are lost. Data of applications is not touched.\n",
+         Forced recovery makes this node the only voter of generation {}. Continue only if a majority of these voters \
+         is permanently lost and this node has the latest entry of all survivors. Later changes to membership, buckets \
+         and znodes are lost. Application data is not affected.\n",
         joined.node,
         joined.name,
         joined.cluster,
@@ -72,8 +71,8 @@ fn describe(recovery: &Recovery) {
 }
 
 fn is_confirmed() -> bool {
-    print!("Type '{CONFIRMATION}' to do it: ");
-    // What cannot be asked, or answered, is not confirmed.
+    print!("Type '{CONFIRMATION}' to continue: ");
+    // An I/O error counts as declining.
     let asked = io::stdout().flush();
     let mut line = String::new();
     let answered = asked.and_then(|()| io::stdin().lock().read_line(&mut line));
