@@ -1,152 +1,89 @@
-//! Records that cannot be read.
+//! Tracks corrupt records and marks their partitions for repair.
 //!
-//! A partition in which one is found is marked as in need of sync: what the record said, only other owners know now. They are asked at
-//! once ([`crate::core::anti_entropy`]), and the whole object that one of them sends takes the place of what cannot be read. The mark of
-//! the store's own actor for that key went with the record, so the next write here begins a new actor ([`crate::core::version::mint`]): nobody continues
-//! one that may have forgotten something.
+//! Anti-entropy ([`crate::core::anti_entropy`]) repairs a marked partition at once, and an object from another primary
+//! replaces the corrupt record. The record also named this store's actor for the key, so the next write here starts a
+//! new actor ([`crate::core::version::mint`]).
 //!
-//! A record that no owner can mend is found again and again. It marks its partition once in a life of the store.
+//! A record that no primary can replace is found again and again, but marks its partition only once per start.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use actix::prelude::*;
 use bytes::Bytes;
 
-use super::Replica;
-use super::keys::{Kept, Place};
-use super::needs_sync::{Change, Why};
-use super::storing::{malformed, unreadable};
+use super::cache::KeyCache;
+use super::needs_sync::{Change, NeedsSync, Why};
 use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::core::version::Record;
-use crate::node::stats::Counter;
-use crate::storage::{Batch, StorageError};
-use crate::wire::message::ReplicaError;
+use crate::node::stats::{Counter, Stats};
+use crate::storage::Batch;
 
-/// Keys that are remembered as damaged. What is found beyond is counted again when it is met again.
-const KNOWN_MAX: usize = 4096;
+/// How many corrupt keys are remembered. Any others are reported each time they are read.
+const KEYS_MAX: usize = 4096;
 
-/// What is known to be damaged, and what was not written of that yet.
-#[derive(Default)]
-pub(super) struct Damage {
-    known: BTreeSet<Bytes>,
+/// Each report also evicts the affected cache entries, which would hide that the data on disk needs replacing.
+pub(super) struct DamageTracker {
+    needs_sync: Arc<NeedsSync>,
+    stats: Arc<Stats>,
+    keys: BTreeSet<Bytes>,
     gaps: BTreeSet<Partition>,
-    unwritten: Vec<Change>,
+    unwritten_marks: Vec<Change>,
 }
 
-impl Replica {
-    /// The entry of a key for a merge, which may replace what cannot be read; its newest record, an empty one in place of such a one; and
-    /// whether it was one.
-    pub(super) fn place_for_merge(
-        &mut self,
-        partition: Partition,
-        key: &Key,
-    ) -> Result<(Place, Record, bool), ReplicaError> {
-        self.with_stored(partition, key, |this, stored| {
-            match this.keys.look_up(&*this.parts.engine, stored) {
-                Ok(place) => {
-                    let newest = this.keys.newest(place).record.as_ref();
-                    if let Ok(record) = newest.map_or(Ok(Record::default()), Record::decode) {
-                        this.keys.note_newest(place, &record);
-                        return Ok((place, record, false));
-                    }
-                }
-                Err(StorageError::Corrupt { .. }) => {}
-                Err(error) => return Err(unreadable(error)),
-            }
-            this.damaged(stored);
-            let place = this.keys.look_up(&*this.parts.engine, stored);
-            let place = place.unwrap_or_else(|_| this.keys.insert(Bytes::copy_from_slice(stored), Kept::default()));
-            Ok((place, Record::default(), true))
-        })
+impl DamageTracker {
+    pub fn new(needs_sync: Arc<NeedsSync>, stats: Arc<Stats>) -> DamageTracker {
+        DamageTracker { needs_sync, stats, keys: BTreeSet::new(), gaps: BTreeSet::new(), unwritten_marks: vec![] }
     }
 
-    /// The entry of a key, whose newest record must be one that can be read.
-    pub(super) fn place_of(&mut self, stored: &[u8]) -> Result<Place, ReplicaError> {
-        let place = match self.keys.look_up(&*self.parts.engine, stored) {
-            Err(error @ StorageError::Corrupt { .. }) => {
-                self.damaged(stored);
-                return Err(unreadable(error));
-            }
-            place => place.map_err(unreadable)?,
-        };
-        if let Some(Err(error)) = self.keys.newest(place).record.as_ref().map(Record::split) {
-            self.damaged(stored);
-            return Err(malformed(error));
-        }
-        Ok(place)
-    }
-
-    /// A record cannot be read. The tree of its partition, if there is one, says what it was once: it is made anew.
-    pub(super) fn damaged(&mut self, stored: &[u8]) {
-        if let Some(partition) = self.note_damaged(stored) {
-            self.distrust_tree(partition);
-        }
-    }
-
-    /// The same, found by who makes the tree. Returns the partition unless this was known, or is being replaced.
-    pub(super) fn note_damaged(&mut self, stored: &[u8]) -> Option<Partition> {
+    /// Reports a corrupt record. Returns its partition, unless the record was already reported or is being replaced.
+    pub fn report_record(&mut self, cache: &mut KeyCache, stored: &[u8]) -> Option<Partition> {
         let partition = stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))?;
-        // A copy in memory would hide that it has to be replaced on disk.
-        self.keys.forget(stored);
-        // What is read is what is durable: until its replacement is, it is met again.
-        if self.damage.known.contains(stored) || self.keys.in_flight(stored).is_some() {
+        cache.evict(stored);
+        // Reads keep finding the corrupt record until its replacement is durable.
+        if self.keys.contains(stored) || cache.in_flight(stored).is_some() {
             return None;
         }
-        if self.damage.known.len() < KNOWN_MAX {
-            self.damage.known.insert(Bytes::copy_from_slice(stored));
+        if self.keys.len() < KEYS_MAX {
+            self.keys.insert(Bytes::copy_from_slice(stored));
         }
-        self.count(Counter::DamagedRecords);
-        log::error!("a record of partition {partition} cannot be read; the other owners are asked for it");
-        self.mark_damage(partition);
+        self.stats.count(Counter::DamagedRecords);
+        log::error!("a record of partition {partition} cannot be read; {REPAIRING}");
+        self.mark(partition);
         Some(partition)
     }
 
-    /// A part of a partition cannot be read, not even its keys.
-    pub(super) fn gap(&mut self, partition: Partition) {
-        if self.note_gap(partition) {
-            self.distrust_tree(partition);
-        }
-    }
-
-    /// The same, found by who makes the tree. Returns whether it is news.
-    pub(super) fn note_gap(&mut self, partition: Partition) -> bool {
-        let is_new = self.damage.gaps.insert(partition);
+    /// Reports an unreadable range, whose keys are unknown. Returns whether it is the partition's first.
+    pub fn report_gap(&mut self, cache: &mut KeyCache, partition: Partition) -> bool {
+        let is_new = self.gaps.insert(partition);
         if is_new {
-            self.keys.forget_all();
-            self.count(Counter::DamagedRecords);
-            log::error!(
-                "a part of partition {partition} cannot be read; the other owners are asked for what was in it"
-            );
-            self.mark_damage(partition);
+            cache.evict_all();
+            self.stats.count(Counter::DamagedRecords);
+            log::error!("a key range of partition {partition} cannot be read; {REPAIRING}");
+            self.mark(partition);
         }
         is_new
     }
 
-    /// What was found to be wrong by reading the partition again.
-    pub(super) fn rotten(&mut self, partition: Partition, leaves: usize) {
-        self.keys.forget_all();
-        self.parts.stats.add(Counter::MerkleLeavesWrong, leaves as u64);
-        log::error!(
-            "partition {partition} is not what was written in {leaves} Merkle leaves; the other owners are asked"
-        );
-        self.mark_damage(partition);
+    /// Reports that a rescan of the partition disagrees with its Merkle tree.
+    pub fn report_mismatch(&mut self, cache: &mut KeyCache, partition: Partition, leaves: usize) {
+        cache.evict_all();
+        self.stats.add(Counter::MerkleLeavesWrong, leaves as u64);
+        log::error!("partition {partition} differs from what was written in {leaves} Merkle leaves; {REPAIRING}");
+        self.mark(partition);
     }
 
-    /// A key is held again in a version that can be read.
-    pub(super) fn mended(&mut self, place: Place) {
-        self.damage.known.remove(self.keys.stored(place));
-        self.count(Counter::DamagedMended);
+    pub fn on_repaired(&mut self, stored: &[u8]) {
+        self.keys.remove(stored);
+        self.stats.count(Counter::DamagedMended);
     }
 
-    fn mark_damage(&mut self, partition: Partition) {
-        let change = self.parts.needs_sync.mark(partition, Why::Damage);
-        self.damage.unwritten.push(change);
+    fn mark(&mut self, partition: Partition) {
+        self.unwritten_marks.push(self.needs_sync.mark(partition, Why::Damage));
     }
 
-    /// Writes down what was marked.
-    pub(super) fn write_marks(&mut self, ctx: &mut Context<Self>) {
-        let changes = std::mem::take(&mut self.damage.unwritten);
-        self.write_down(Batch { changes }, ctx);
+    /// Takes the changes that persist the new repair marks.
+    pub fn take_marks(&mut self) -> Batch {
+        Batch { changes: std::mem::take(&mut self.unwritten_marks) }
     }
 }
+
+const REPAIRING: &str = "anti-entropy will repair it from the other primaries. Check this node's disk";

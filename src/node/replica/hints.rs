@@ -1,48 +1,40 @@
-//! Copies held for others.
+//! Hinted handoff, on the fallback's side: the copies that this store keeps for unreachable primaries.
+//!
+//! The copy is an ordinary record. Its *hint* is a separate entry in [`Space::Hints`], keyed by target and key.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use super::keys::Kept;
-use super::messages::{HeldHint, OwnAnswer};
-use super::storing::{Check, malformed, object_of, unreadable};
-use super::{Outcome, Replica, Said, Turn};
+use super::cache::{CachedRecord, KeyCache};
+use super::messages::HeldHint;
+use super::missed::Missed;
+use super::placement::Placement;
+use super::records::{RecordStore, object_of};
+use super::turn::{Check, Turn, malformed, unreadable};
 use crate::core::hint::{self, Backlogs, Budget, Entry, Full};
 use crate::core::id::{Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::version::{Clock, Object, Record};
 use crate::mutant;
 use crate::node::disk::Ticket;
-use crate::node::stats::Counter;
-use crate::node::stores::arbiter_of;
+use crate::node::env::Env;
+use crate::node::stats::{Counter, Stats};
 use crate::storage::{Engine, Space, StorageError};
 use crate::wire::message::ReplicaError;
 
-/// What a store holds for others, and how much of that it may. Shared by its replicas.
+/// A store's hint backlog per target, and its budget. Shared by the node's replicas.
 #[derive(Debug)]
 pub struct HintGauge {
     backlogs: Mutex<Backlogs>,
     budget: Budget,
 }
 
-/// What a hint's copy is.
-enum Held {
-    /// Durable, and to be delivered.
-    Ready(HeldHint),
-    /// On its way to the disk.
-    InFlight,
-    /// Another arbiter's.
-    Elsewhere,
-    /// No more: nothing is kept under it.
-    Gone,
-}
-
-/// How many hints are read at once when they are counted.
+/// Hints per engine scan when counting them.
 const SCAN: usize = 1024;
 
 impl HintGauge {
-    /// Counts what a store holds.
+    /// Counts the hints in the engine.
     ///
     /// # Errors
     /// Those of the engine.
@@ -62,17 +54,15 @@ impl HintGauge {
         }
     }
 
-    /// The targets for which something waits.
+    /// The stores that have pending hints.
     pub fn targets(&self) -> Vec<StoreId> {
         self.lock().targets().map(|(target, _)| target).collect()
     }
 
-    /// What waits for whom.
     pub fn backlogs(&self) -> Backlogs {
         self.lock().clone()
     }
 
-    /// What may be kept.
     pub fn budget(&self) -> Budget {
         self.budget
     }
@@ -90,26 +80,54 @@ impl HintGauge {
     }
 }
 
-impl Replica {
-    /// Whether a copy for `target` may be kept: there is a hint for it, or room for one. Answers whether there is none yet. A store that owns
-    /// a further place may stand in as well, where a request or a bucket asks for fewer owners than there are.
+/// One replica's access to the hints, including its changes that are not durable yet.
+pub(super) struct HintStore {
+    engine: Arc<dyn Engine>,
+    gauge: Arc<HintGauge>,
+    missed: Arc<Missed>,
+    stats: Arc<Stats>,
+    env: Env,
+    in_flight: KeyCache,
+}
+
+/// The state of the record that a hint refers to.
+enum HintedCopy {
+    Durable(HeldHint),
+    /// Not durable yet, or in another replica's partition.
+    Skipped,
+    Missing,
+}
+
+impl HintStore {
+    pub fn new(
+        engine: Arc<dyn Engine>,
+        gauge: Arc<HintGauge>,
+        missed: Arc<Missed>,
+        stats: Arc<Stats>,
+        env: Env,
+    ) -> Self {
+        HintStore { engine, gauge, missed, stats, env, in_flight: KeyCache::new(0) }
+    }
+
+    /// Checks that a copy for `target` has a hint already or fits the budget. Returns whether its hint would be new. A
+    /// primary can be a fallback too, when a request or bucket uses fewer replicas than the ring has.
     ///
     /// # Errors
-    /// Names the limit that a new hint would pass. Nothing was done but to note that the target misses something.
-    pub(super) fn check_hint(
-        &mut self,
+    /// Names the exceeded limit. The only effect is a note that the target has missed a write.
+    pub fn admit(
+        &self,
         turn: &mut Turn,
         target: Option<StoreId>,
         partition: Partition,
         key: &Key,
     ) -> Result<bool, ReplicaError> {
         let Some(target) = target else { return Ok(false) };
-        if self.hint(&hint::stored(target, &key.stored(partition)))?.is_some() {
+        if self.get(&hint::stored(target, &key.stored(partition)))?.is_some() {
             return Ok(false);
         }
-        let Err(full) = self.parts.hints.check(target) else { return Ok(true) };
-        self.count(Counter::HintsRefused);
-        self.note_missed(turn, target, partition);
+        let Err(full) = self.gauge.check(target) else { return Ok(true) };
+        self.stats.count(Counter::HintsRefused);
+        turn.batch.changes.extend(self.missed.note(target, partition));
         let limit = match full {
             Full::Target => "hints.target_bytes_max",
             Full::All => "hints.bytes_max",
@@ -117,157 +135,157 @@ impl Replica {
         Err(ReplicaError::Overloaded(limit.into()))
     }
 
-    /// For whom this key is kept.
-    pub(super) fn hinted_targets(&self, stored: &Bytes) -> Result<Vec<StoreId>, ReplicaError> {
+    /// The stores that have a hint for this key. They need not be cluster members any more.
+    pub fn targets_of(&self, stored: &Bytes) -> Result<Vec<StoreId>, ReplicaError> {
         let mut targets = vec![];
-        // Not the members alone: a target may be none any more.
-        for target in self.parts.hints.targets() {
-            if self.hint(&hint::stored(target, stored))?.is_some() {
+        for target in self.gauge.targets() {
+            if self.get(&hint::stored(target, stored))?.is_some() {
                 targets.push(target);
             }
         }
         Ok(targets)
     }
 
-    /// A hint that is there, or on its way to the disk and not on its way off it.
-    pub(super) fn hint(&self, stored_hint: &Bytes) -> Result<Option<Entry>, ReplicaError> {
-        let entry = match self.hints_in_flight.in_flight(stored_hint) {
+    /// Any store that has a hint in this partition, or would have one after a power loss.
+    pub fn any_target_in(&self, partition: Partition) -> Result<Option<StoreId>, ReplicaError> {
+        let prefix = partition.0.to_be_bytes();
+        for target in self.gauge.targets() {
+            let prefix = hint::stored(target, &prefix);
+            if !self.engine.scan(Space::Hints, &prefix, None, 1).map_err(unreadable)?.is_empty() {
+                return Ok(Some(target));
+            }
+        }
+        let mut changing = self.in_flight.all_unsettled(b"").filter_map(|(key, ..)| hint::from_stored(key));
+        Ok(changing.find(|(_, stored)| stored.starts_with(&prefix)).map(|(target, _)| target))
+    }
+
+    /// The newest state of a hint, durable or not.
+    fn get(&self, stored_hint: &Bytes) -> Result<Option<Entry>, ReplicaError> {
+        let entry = match self.in_flight.in_flight(stored_hint) {
             Some(in_flight) => in_flight.record.clone(),
-            None => self.parts.engine.get(Space::Hints, stored_hint).map_err(unreadable)?,
+            None => self.engine.get(Space::Hints, stored_hint).map_err(unreadable)?,
         };
         Ok(entry.map(|entry| Entry::decode(&entry)))
     }
 
-    /// Keeps a copy of so many bytes for `target`: adds its hint to the batch of this turn, or what has changed of it.
-    pub(super) fn keep_for(&mut self, turn: &mut Turn, target: StoreId, stored: &Bytes, record_bytes: usize) -> Check {
+    /// Creates the hint for a record, or updates its size.
+    pub fn put(&mut self, turn: &mut Turn, target: StoreId, stored: &Bytes, record_bytes: usize) -> Check {
         let stored_hint = hint::stored(target, stored);
-        let before = self.hint(&stored_hint)?;
-        let kept_ms = before.map_or_else(|| self.parts.env.wall_ms(), |entry| entry.kept_ms);
+        let before = self.get(&stored_hint)?;
+        let kept_ms = before.map_or_else(|| self.env.wall_ms(), |entry| entry.kept_ms);
         let after = Entry { kept_ms, bytes: (stored.len() + record_bytes) as u64 };
         if before != Some(after) {
-            self.set_hint(turn, target, stored_hint, before, Some(after));
+            self.write(turn, target, stored_hint, before, Some(after));
         }
         Ok(())
     }
 
-    /// Adds the change of a hint to the batch of this turn.
-    fn set_hint(
-        &mut self,
-        turn: &mut Turn,
-        target: StoreId,
-        stored_hint: Bytes,
-        before: Option<Entry>,
-        after: Option<Entry>,
-    ) {
+    /// Returns whether the hint existed.
+    fn remove(&mut self, turn: &mut Turn, target: StoreId, stored_hint: Bytes) -> Result<bool, ReplicaError> {
+        let Some(before) = self.get(&stored_hint)? else { return Ok(false) };
+        self.write(turn, target, stored_hint, Some(before), None);
+        Ok(true)
+    }
+
+    fn write(&mut self, turn: &mut Turn, target: StoreId, key: Bytes, before: Option<Entry>, after: Option<Entry>) {
         let value = after.map(Entry::encode);
-        turn.batch.changes.push((Space::Hints, stored_hint.clone(), value.clone()));
-        // What is durable of a hint is never asked.
-        let hints = &mut self.hints_in_flight;
-        let place = hints.find(&stored_hint).unwrap_or_else(|| hints.insert(stored_hint, Kept::default()));
-        hints.write(turn.ticket, place, Kept::found(value));
-        self.parts.hints.change(target, before, after);
+        turn.batch.changes.push((Space::Hints, key.clone(), value.clone()));
+        // The durable state of a hint is never read from the cache, so it is not loaded.
+        let slot = self.in_flight.find(&key).unwrap_or_else(|| self.in_flight.insert(key, CachedRecord::default()));
+        self.in_flight.write(turn.ticket, slot, CachedRecord::found(value));
+        self.gauge.change(target, before, after);
         if before.is_none() && after.is_some() {
-            self.count(Counter::HintsStored);
+            self.stats.count(Counter::HintsStored);
         }
     }
 
-    /// Nothing of what this ticket changed of hints is durable, so it must not be counted: what is not there would wait for ever, and
-    /// what still is there would never be looked for. Where the engine shows the change all the same, so does every later question.
-    pub(super) fn hints_failed(&mut self, ticket: Ticket, engine_shows_it: bool) {
-        let Replica { hints_in_flight, parts, .. } = self;
-        hints_in_flight.failed(ticket, engine_shows_it, |stored_hint, lost| {
+    pub fn on_flushed(&mut self, ticket: Ticket) {
+        self.in_flight.flushed(ticket, |_, _, _| {});
+    }
+
+    /// Reverts the gauge to what the engine holds. Otherwise a hint that was never written would count for ever, and
+    /// one that was never removed would not be delivered. If the engine returns the failed batch, the gauge is right.
+    pub fn on_failed(&mut self, ticket: Ticket, engine_shows_it: bool) {
+        self.in_flight.failed(ticket, engine_shows_it, |stored_hint, lost| {
             let Some((target, _)) = hint::from_stored(stored_hint).filter(|_| !engine_shows_it) else { return };
             let entry = |entry: &Bytes| Entry::decode(entry);
-            match parts.engine.get(Space::Hints, stored_hint) {
-                Ok(kept) => parts.hints.change(target, lost.as_ref().map(entry), kept.as_ref().map(entry)),
-                Err(error) => log::error!("cannot read whether a hint for store {target} is kept: {error}"),
+            match self.engine.get(Space::Hints, stored_hint) {
+                Ok(kept) => self.gauge.change(target, lost.as_ref().map(entry), kept.as_ref().map(entry)),
+                Err(error) => log::error!("the hint count for store {target} may be wrong until restart: {error}"),
             }
         });
     }
 
-    pub(super) fn scan_hints(
+    /// Returns the deliverable copies among a target's next `limit` hints, and the position to resume after. Removes
+    /// hints whose record is missing.
+    pub fn scan(
         &mut self,
         turn: &mut Turn,
-        id: u64,
+        records: &mut RecordStore,
+        placement: &Placement,
         target: StoreId,
         after: Option<Bytes>,
         limit: usize,
-    ) -> Outcome {
+    ) -> Result<(Vec<HeldHint>, Option<Bytes>), ReplicaError> {
         let prefix = hint::prefix(target);
-        let found = self.parts.engine.scan(Space::Hints, &prefix, after.as_deref(), limit).map_err(unreadable)?;
+        let found = self.engine.scan(Space::Hints, &prefix, after.as_deref(), limit).map_err(unreadable)?;
         let next = found.last().filter(|_| found.len() == limit).map(|(key, _)| key.clone());
         let mut hints = vec![];
         for (stored_hint, _) in found {
             let Some((_, stored)) = hint::from_stored(&stored_hint) else { continue };
-            match self.held(&stored) {
-                Ok(Held::Ready(held)) => hints.push(held),
-                Ok(Held::InFlight | Held::Elsewhere) => {}
-                Ok(Held::Gone) => {
-                    if let Some(before) = self.hint(&stored_hint)? {
-                        self.set_hint(turn, target, stored_hint, Some(before), None);
-                    }
-                }
-                Err(error) => log::error!("hint for store {target}: {error}"),
+            match hinted_copy(records, placement, &stored) {
+                Ok(HintedCopy::Durable(copy)) => hints.push(copy),
+                Ok(HintedCopy::Skipped) => {}
+                Ok(HintedCopy::Missing) => _ = self.remove(turn, target, stored_hint)?,
+                Err(error) => log::error!("skipping an unreadable hint for store {target}: {error}"),
             }
         }
-        turn.own.push(OwnAnswer::Hints { id, hints, next });
-        Ok(Said::Nothing)
+        Ok((hints, next))
     }
 
-    fn held(&mut self, stored: &Bytes) -> Result<Held, ReplicaError> {
-        let Some((partition, key)) = Key::from_stored(stored) else { return Ok(Held::Gone) };
-        if arbiter_of(partition, self.parts.env.arbiters()) != self.arbiter {
-            return Ok(Held::Elsewhere);
-        }
-        let place = self.place_of(stored)?;
-        match object_of(self.keys.durable(place))? {
-            Some(object) => {
-                let clock = Object::decode(&object).map_err(malformed)?.clock();
-                Ok(Held::Ready(HeldHint { key, object, clock }))
-            }
-            None if self.keys.ticket(place).is_some() => Ok(Held::InFlight),
-            None => Ok(Held::Gone),
-        }
-    }
-
-    /// Drops the hint, and the copy if it waits for nobody else, provided that the copy is still the version delivered. What is drained
-    /// stays: it may count for an owner that it was, so it is dropped when all owners have it.
-    pub(super) fn handed_off(
+    /// Removes a delivered hint if `clock` is still the newest version, and the copy too unless it is needed otherwise.
+    /// A draining partition keeps its copies until all primaries have them, since they may still count for this store
+    /// as a former primary.
+    pub fn on_delivered(
         &mut self,
         turn: &mut Turn,
+        records: &mut RecordStore,
+        placement: &Placement,
         (partition, key): (Partition, &Key),
         target: StoreId,
         clock: Clock,
-    ) -> Outcome {
-        let place = self.place(partition, key)?;
-        let (is_held, record) = (self.keys.newest(place).record.is_some(), self.newest(place)?);
-        if is_held && record.object.clock() != clock {
-            return Ok(Said::Nothing);
+    ) -> Check {
+        let slot = records.load(partition, key)?;
+        let (exists, record) = (records.cache().newest(slot).record.is_some(), records.decode_newest(slot)?);
+        if exists && record.object.clock() != clock {
+            return Ok(());
         }
-        let stored = self.keys.stored(place).clone();
-        let stored_hint = hint::stored(target, &stored);
-        if let Some(before) = self.hint(&stored_hint)? {
-            self.set_hint(turn, target, stored_hint, Some(before), None);
-            self.count(Counter::HintsDelivered);
+        let stored = records.key(slot).clone();
+        if self.remove(turn, target, hint::stored(target, &stored))? {
+            self.stats.count(Counter::HintsDelivered);
         }
-        let waits_for_others = self.hinted_targets(&stored)?.iter().any(|&other| other != target);
-        if is_held && !waits_for_others && !self.owns(partition, key) && !self.drains(partition) {
+        let has_other_hints = self.targets_of(&stored)?.iter().any(|&other| other != target);
+        if exists && !has_other_hints && !placement.is_primary_of(partition, key) && !placement.is_draining(partition) {
             let rest = mutant!(ContinueAfterHandoff).then(|| Record { mark: record.mark, ..Record::default() });
-            let rest = rest.map_or(Kept::default(), |rest| Kept::new(&rest, rest.encode().0));
-            self.write(turn, partition, place, rest, None)?;
+            let rest = rest.map_or(CachedRecord::default(), |rest| CachedRecord::new(&rest, rest.encode().0));
+            records.write(turn, slot, rest);
         }
-        Ok(Said::Nothing)
+        Ok(())
     }
+}
 
-    /// Whether this store lost its place, or never came to it, and has to deliver what it holds.
-    fn drains(&self, partition: Partition) -> bool {
-        self.parts.ring.load().ring.slice(partition).draining.contains(&self.parts.store)
+fn hinted_copy(records: &mut RecordStore, placement: &Placement, stored: &Bytes) -> Result<HintedCopy, ReplicaError> {
+    let Some((partition, key)) = Key::from_stored(stored) else { return Ok(HintedCopy::Missing) };
+    if !placement.is_pinned_here(partition) {
+        return Ok(HintedCopy::Skipped);
     }
-
-    /// Whether this store has a place among the owners that the key's bucket keeps.
-    pub(super) fn owns(&self, partition: Partition, key: &Key) -> bool {
-        let view = self.parts.ring.load();
-        let n = view.buckets.get(&key.bucket).n.unwrap_or(view.ring.replication);
-        view.ring.owns(self.parts.store, partition, n)
+    let slot = records.load_stored(stored)?;
+    match object_of(records.cache().durable(slot))? {
+        Some(object) => {
+            let clock = Object::decode(&object).map_err(malformed)?.clock();
+            Ok(HintedCopy::Durable(HeldHint { key, object, clock }))
+        }
+        None if records.cache().ticket(slot).is_some() => Ok(HintedCopy::Skipped),
+        None => Ok(HintedCopy::Missing),
     }
 }

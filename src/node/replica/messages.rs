@@ -1,7 +1,7 @@
-//! What a Replica is asked and what it answers.
+//! The messages of the replica actor.
 //!
-//! What any store may ask is said as it travels between stores ([`ToReplica`], [`ToCoordinator`]). The rest is between a Replica and its own
-//! node.
+//! Requests that any node may send use the wire types [`ToReplica`] and [`ToCoordinator`]. [`OwnQuestion`] and
+//! [`OwnAnswer`] are local to a node. In all of them, `id` is chosen by the caller and echoed in the reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,165 +19,123 @@ use crate::node::env::{Moment, now};
 use crate::node::stores::Origin;
 use crate::wire::message::{ToCoordinator, ToReplica};
 
-/// Questions that came together, for one Replica. Answered in batches to the sink, in any order.
+/// Requests for one replica. The replies go to `sink` in batches, in any order.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ReplicaBatch {
-    /// What is asked.
     pub questions: Vec<Envelope>,
-    /// Who wants to know.
     pub sink: Arc<dyn ReplicaSink>,
 }
 
-/// Takes a Replica's answers, at once and without waiting.
+/// Receives a replica's replies. Its methods must not block.
 pub trait ReplicaSink: Send + Sync {
-    /// Some answers.
     fn answer(&self, answers: Vec<ToCoordinator>);
 
-    /// Answers to an [`OwnQuestion`].
+    /// Receives the replies to [`OwnQuestion`]s.
     fn answer_own(&self, _: Vec<OwnAnswer>) {}
 
-    /// The node that asks.
+    /// The store that sent the requests.
     fn asker(&self) -> StoreId;
 }
 
-/// A question on its way.
+/// A request with its partition and deadline.
 pub struct Envelope {
-    /// The partition that it is about.
     pub partition: Partition,
-    /// When it is too late to begin.
+    /// The replica does not start the request after this time.
     pub expires: Moment,
-    /// What is asked.
     pub question: Question,
 }
 
-/// What is asked.
 pub enum Question {
-    /// By any node.
+    /// A request that any node may send.
     Any(ToReplica),
-    /// By this one.
     Own(OwnQuestion),
 }
 
-/// What no other node may ask.
+/// A request that only the replica's own node may send.
 pub enum OwnQuestion {
-    /// Give a write its dot, store it here. Answered by [`OwnAnswer::Minted`] at once and by `Stored` when it is durable; or by
-    /// [`OwnAnswer::Refused`].
+    /// Assigns a dot to a write and stores it. The replies are [`OwnAnswer::Minted`] at once and `Stored` when the
+    /// write is durable, or else [`OwnAnswer::Refused`].
     Mint {
-        /// The asker's number.
         id: u64,
-        /// The age of the key's partition by the asker's ring.
+        /// The epoch at which the key's partition last changed, in the caller's ring.
         epoch: Epoch,
-        /// Whose.
         key: Key,
-        /// The write.
         write: Box<Write>,
-        /// The owner that this store stands in for.
+        /// The primary for which this store is a fallback.
         hint: Option<StoreId>,
-        /// When it is too late to begin.
         expires: Moment,
     },
-    /// Read hints for a target, in order. Answered by [`OwnAnswer::Hints`].
-    ScanHints {
-        /// The asker's number.
-        id: u64,
-        /// For whom.
-        target: StoreId,
-        /// Begin after this one.
-        after: Option<Bytes>,
-        /// How many at most.
-        limit: usize,
-    },
-    /// The target has acknowledged this version durably: drop the hint, and the copy with it, if it is still the one. Not answered.
-    HandedOff {
-        /// Whose.
-        key: Key,
-        /// Who has it now.
-        target: StoreId,
-        /// The version that it has.
-        clock: Clock,
-    },
-    /// Read the whole partition again, slowly, and look whether the tree that is kept of it is right. Not answered.
+    /// Reads up to `limit` hints for a target, in key order. The reply is [`OwnAnswer::Hints`].
+    ScanHints { id: u64, target: StoreId, after: Option<Bytes>, limit: usize },
+    /// The target has persisted version `clock`. If that is still the newest, removes the hint and, unless it is needed
+    /// otherwise, the copy. No reply.
+    HandedOff { key: Key, target: StoreId, clock: Clock },
+    /// Rescans the partition in the background to verify its Merkle tree. No reply.
     Verify,
-    /// Copies of the partition are about to be dropped here that a target lacks: it is to be told. Not answered.
-    Note {
-        /// Who.
-        target: StoreId,
-    },
-    /// A target knows that it misses something of the partition. Not answered.
+    /// Notes that `target` lacks copies of this partition that are about to be dropped here. No reply.
+    Note { target: StoreId },
+    /// The target has been notified that it missed writes to the partition. No reply.
     Told {
-        /// Who.
         target: StoreId,
-        /// How much had been refused when it was told.
+        /// The number of rejected copies at the time of the notification.
         count: u64,
     },
-    /// Hold this key no more, if this version is still the newest, nothing of the key is on its way to the disk, nobody waits for it
-    /// by a hint, and this store owns no place of it. Answered by `Stored`: if that is not so something was *met*, and the key is held as
-    /// before.
+    /// Removes a key if `clock` is still its newest version, it has no write in flight and no hint, and this store is
+    /// not one of its primaries. The reply is `Stored`, with `met` set if the key was kept.
     Drop {
-        /// The asker's number.
         id: u64,
-        /// Whose.
         key: Key,
-        /// The version that the owners are known to hold or to cover.
+        /// The version that the primaries are known to hold or supersede.
         clock: Clock,
     },
 }
 
-/// What no other node is answered.
+/// A reply to an [`OwnQuestion`].
 #[derive(Clone, Debug)]
 pub enum OwnAnswer {
-    /// The dot is minted; the merged object goes to the others.
+    /// The write has its dot. The coordinator sends `object` to the other replicas.
     Minted {
-        /// The asker's number.
         id: u64,
         /// The merged object, encoded.
         object: Bytes,
-        /// The writer's new context, encoded.
+        /// The writer's new causal context, encoded.
         context: Bytes,
-        /// Live siblings.
+        /// The number of siblings that have a value.
         siblings: u32,
-        /// Whether something was held that the writer's context does not name. The merged object names it, so nobody else will say so.
+        /// Whether the replica held a sibling that the writer's context does not cover. Other replicas cannot report
+        /// this, because the merged object covers it.
         met: bool,
     },
-    /// A limit forbids the write; nothing was stored.
-    Refused {
-        /// The asker's number.
-        id: u64,
-        /// Which.
-        failure: Failure,
-    },
-    /// Hints for a target.
+    /// The write exceeds a limit and was not stored.
+    Refused { id: u64, failure: Failure },
     Hints {
-        /// The asker's number.
         id: u64,
-        /// Each with its object.
         hints: Vec<HeldHint>,
-        /// Where to go on; `None` at the end.
+        /// The position to resume after; `None` at the end.
         next: Option<Bytes>,
     },
 }
 
-/// What names no time has enough.
-const ENOUGH_MS: u32 = u32::MAX;
+/// The timeout of a request that has no deadline.
+const NO_DEADLINE_MS: u32 = u32::MAX;
 
 impl Envelope {
-    /// Of a question that arrived at that moment.
+    /// Wraps a wire request, whose deadline counts from `arrived`.
     pub fn new(partition: Partition, arrived: Moment, question: ToReplica) -> Envelope {
-        let expires = arrived + Duration::from_millis(question.deadline_ms().unwrap_or(ENOUGH_MS).into());
+        let expires = arrived + Duration::from_millis(question.deadline_ms().unwrap_or(NO_DEADLINE_MS).into());
         Envelope { partition, expires, question: Question::Any(question) }
     }
 
-    /// Of one of this node's own.
     pub fn own(partition: Partition, question: OwnQuestion) -> Envelope {
         let expires = match &question {
             OwnQuestion::Mint { expires, .. } => *expires,
-            _ => now() + Duration::from_millis(ENOUGH_MS.into()),
+            _ => now() + Duration::from_millis(NO_DEADLINE_MS.into()),
         };
         Envelope { partition, expires, question: Question::Own(question) }
     }
 
-    /// The asker's number; zero for what is not answered.
+    /// The caller's request ID; zero for a request that has no reply.
     pub fn id(&self) -> u64 {
         match &self.question {
             Question::Any(question) => question.id(),
@@ -188,7 +146,7 @@ impl Envelope {
         }
     }
 
-    /// Whether it may be put off until nobody waits for anything else.
+    /// Whether this is background work, which yields to client requests.
     pub fn is_background(&self) -> bool {
         match &self.question {
             Question::Any(question) => Origin::of(question.id()).is_some_and(Origin::is_background),
@@ -197,42 +155,37 @@ impl Envelope {
     }
 }
 
-/// A copy that waits for its owner.
+/// A hinted copy that is ready for handoff.
 #[derive(Clone, Debug)]
 pub struct HeldHint {
-    /// Whose.
     pub key: Key,
-    /// The object, encoded.
+    /// The encoded object.
     pub object: Bytes,
-    /// Its version.
     pub clock: Clock,
 }
 
-/// From the disk: everything up to this ticket is durable, or never will be.
+/// The disk writer's result for all batches up to and including `ticket`.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Flushed {
-    /// The last batch that this speaks of.
     pub ticket: Ticket,
-    /// Ok, or why not.
     pub result: Result<(), Unwritten>,
 }
 
-/// A batch that the disk refused, or that may be there or not.
+/// Why a batch is not durable.
 #[derive(Clone, Debug)]
 pub struct Unwritten {
-    /// Why.
     pub reason: String,
-    /// The engine may show what is not durable, and takes no more writes.
+    /// If set, reads from the engine may return the failed batch, and the engine accepts no more writes.
     pub engine_shows_it: bool,
 }
 
-/// Answered when everything that was accepted before this is durable, or will never be.
+/// Resolves once every write accepted before this message is durable or has failed.
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct Settle;
 
-/// Stop, after everything that was asked before.
+/// Stops the replica after the requests that precede this message.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Halt;
@@ -242,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_application_waits_for_is_put_off_whoever_asks() {
+    fn maintenance_requests_are_background_work() {
         let (id, key, target, clock) = (1, Key::bare("key"), StoreId(1), Clock(1));
         let background = [
             OwnQuestion::ScanHints { id, target, after: None, limit: 1 },

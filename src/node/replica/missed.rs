@@ -1,34 +1,32 @@
-//! What could not be kept for others.
+//! Tracks the partitions in which another store has missed writes that no hint covers.
 //!
-//! When the budget for hints is used up, a copy for an owner that is down is refused. The write may succeed without it, and then that
-//! owner misses it and nobody holds it for him. So it is noted, durably, of which partition that was, and the owner is told when it is
-//! back: the partition needs sync there, and is the first that it exchanges with the others.
+//! When the hint budget is exhausted, a fallback rejects copies for a primary that is down, and the write may succeed
+//! without them. The fallback durably notes the primary and the partition, and notifies the primary when it returns.
+//! The primary then marks the partition as needing repair, which puts it first in line for anti-entropy.
 //!
-//! A store that leaves the cluster does not wait for owners that are down either. It gives what it has to the others, notes what that one
-//! missed, and has the others tell it.
+//! A store that leaves the cluster does not wait for a primary that is down. It hands its data and these notes to the
+//! other primaries, which notify that primary later.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::needs_sync::{Change, Why};
-use super::{Outcome, Replica, Said, Turn};
+use super::needs_sync::Change;
 use crate::core::id::{Partition, StoreId};
 use crate::storage::{Engine, Space, StorageError};
-use crate::wire::message::{ReplicaError, ToCoordinator};
 
-/// What every note's key begins with; the target follows in sixteen bytes, the partition in two.
+/// Followed by the target's store ID in 16 bytes and the partition in two, both big-endian.
 const PREFIX: &[u8] = b"missed/";
-/// Notes read at once.
+/// Notes per engine scan.
 const SCAN: usize = 1024;
 
-/// By target and partition, how often something was refused in this start. Shared by all arbiters.
+/// The number of copies rejected since startup, by target and partition. Shared by a node's replicas.
 #[derive(Debug, Default)]
 pub struct Missed(Mutex<BTreeMap<StoreId, BTreeMap<Partition, u64>>>);
 
 impl Missed {
-    /// Reads the notes that a store keeps.
+    /// Loads the notes from the engine.
     ///
     /// # Errors
     /// Those of the engine.
@@ -47,27 +45,27 @@ impl Missed {
         }
     }
 
-    /// Who is to be told, and of how many partitions.
+    /// The stores to notify, each with its number of affected partitions.
     pub fn targets(&self) -> BTreeMap<StoreId, u32> {
         self.lock().iter().map(|(target, partitions)| (*target, partitions.len() as u32)).collect()
     }
 
-    /// What a target is to be told; each with the count that says what it was told of.
+    /// A target's affected partitions, each with the count to report back once the target has been notified.
     pub fn of(&self, target: StoreId) -> Vec<(Partition, u64)> {
         self.lock().get(&target).into_iter().flatten().map(|(partition, count)| (*partition, *count)).collect()
     }
 
-    /// One more was refused. The change is to be written, if there is one.
-    fn note(&self, target: StoreId, partition: Partition) -> Option<Change> {
+    /// Counts a rejected copy. Returns the change to persist if the note is new.
+    pub(super) fn note(&self, target: StoreId, partition: Partition) -> Option<Change> {
         let mut notes = self.lock();
         let partitions = notes.entry(target).or_default();
         let is_new = !partitions.contains_key(&partition);
         *partitions.entry(partition).or_default() += 1;
-        is_new.then(|| (Space::Meta, stored(target, partition), Some(Bytes::new())))
+        is_new.then(|| insertion(target, partition))
     }
 
-    /// The target knows, and nothing was refused since it was told. The change is to be written, if there is one.
-    fn told(&self, target: StoreId, partition: Partition, count: u64) -> Option<Change> {
+    /// Removes a note, unless more copies were rejected since the target was notified. Returns the change to persist.
+    pub(super) fn clear(&self, target: StoreId, partition: Partition, count: u64) -> Option<Change> {
         let mut notes = self.lock();
         let partitions = notes.get_mut(&target)?;
         if partitions.get(&partition) != Some(&count) {
@@ -85,6 +83,11 @@ impl Missed {
     }
 }
 
+/// The change that persists a note.
+pub(super) fn insertion(target: StoreId, partition: Partition) -> Change {
+    (Space::Meta, stored(target, partition), Some(Bytes::new()))
+}
+
 fn stored(target: StoreId, partition: Partition) -> Bytes {
     let mut key = BytesMut::from(PREFIX);
     key.put_u128(target.0);
@@ -97,39 +100,6 @@ fn parse(key: &[u8]) -> Option<(StoreId, Partition)> {
     Some((StoreId(u128::from_be_bytes(*target)), Partition(u16::from_be_bytes(partition.try_into().ok()?))))
 }
 
-impl Replica {
-    /// A copy for `target` was refused.
-    pub(super) fn note_missed(&mut self, turn: &mut Turn, target: StoreId, partition: Partition) {
-        turn.batch.changes.extend(self.parts.missed.note(target, partition));
-    }
-
-    /// The target of refused copies knows that it has to look for them.
-    pub(super) fn told_missed(&mut self, turn: &mut Turn, target: StoreId, partition: Partition, count: u64) {
-        turn.batch.changes.extend(self.parts.missed.told(target, partition, count));
-    }
-
-    /// Somebody could not keep a copy for a store. Who leaves, and will not be there to tell it, says so to the other owners.
-    pub(super) fn missed(&mut self, turn: &mut Turn, id: u64, of: StoreId, partition: Partition) -> Outcome {
-        self.check_gate()?;
-        let view = self.parts.ring.load_full();
-        let is_owner = view.ring.owns(self.parts.store, partition, u8::MAX);
-        let told = ToCoordinator::Stored { id, leased: false, met: false, result: Ok(()) };
-        if of != self.parts.store {
-            if !is_owner {
-                return Err(ReplicaError::Moved(view.ring.epoch));
-            }
-            // Written again if it is there already: the answer waits for that.
-            let _ = self.parts.missed.note(of, partition);
-            turn.batch.changes.push((Space::Meta, stored(of, partition), Some(Bytes::new())));
-        } else if is_owner {
-            turn.batch.changes.push(self.parts.needs_sync.mark(partition, Why::Overflow));
-        } else {
-            return Ok(Said::Now(told));
-        }
-        Ok(Said::Once(turn.ticket, told))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,7 +109,7 @@ mod tests {
     const TARGET: StoreId = StoreId(7);
 
     #[test]
-    fn a_note_outlives_a_start_until_the_target_was_told() {
+    fn a_note_survives_restarts_until_the_target_is_notified() {
         let engine = MemoryDisk::new().open();
         let missed = Missed::open(&engine).unwrap();
         let changes: Vec<Change> = [3, 3, 4].iter().filter_map(|p| missed.note(TARGET, Partition(*p))).collect();
@@ -150,8 +120,9 @@ mod tests {
         let again = Missed::open(&engine).unwrap();
         assert_eq!(again.targets(), BTreeMap::from([(TARGET, 2)]));
         assert!(again.note(TARGET, Partition(3)).is_none());
-        assert!(again.told(TARGET, Partition(3), 0).is_none(), "one more was refused meanwhile");
-        let changes = vec![again.told(TARGET, Partition(3), 1).unwrap(), again.told(TARGET, Partition(4), 0).unwrap()];
+        assert!(again.clear(TARGET, Partition(3), 0).is_none(), "one more was refused meanwhile");
+        let changes =
+            vec![again.clear(TARGET, Partition(3), 1).unwrap(), again.clear(TARGET, Partition(4), 0).unwrap()];
         engine.apply(Batch { changes }).unwrap();
         assert!(again.targets().is_empty());
         assert!(Missed::open(&engine).unwrap().targets().is_empty());

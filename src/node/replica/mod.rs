@@ -1,53 +1,54 @@
-//! The Replica: what this store holds.
+//! The replica actor, which serves reads and writes of this node's store.
 //!
-//! One per arbiter, for the partitions pinned to it. It reads inline, decides with [`crate::core::version`], and hands what
-//! all messages in its mailbox want written to the [`super::disk`] as one batch. An acknowledgement leaves only when the batch that it speaks of is
-//! durable; a read sees only what is durable, so that nothing is ever shown that a power loss could take back. Minting goes on
-//! from the newest version, durable or not: `keys` keeps both.
+//! A node runs one replica per event-loop thread (arbiter), and each partition is pinned to one of them. A replica
+//! reads from the engine inline and merges versions with [`crate::core::version`]. It collects the writes of all
+//! requests in its mailbox into one batch for the [disk writer](super::disk). Three rules hold:
 //!
-//! Every reply says whether the store holds a [`Lease`] at that moment, after everything that it speaks of was read or made durable.
+//! - A write is acknowledged only once its batch is durable.
+//! - A read returns only durable data, which a power loss cannot take back. A write builds on the newest version,
+//!   durable or not.
+//! - A reply counts towards PR and PW only if the store holds its [lease](super::lease::Lease) when the reply is sent,
+//!   and the partition [needs no repair](needs_sync).
 //!
-//! Before it does anything it looks at the age by which it is asked (`parking`): what comes by an older ring may have moved, what
-//! comes by a newer one may have to wait for it. A partition of which this store may miss something is marked in [`needs_sync`] and counts in
-//! no pr and pw.
+//! This file holds the actor's event loop and timers, and `requests.rs` holds the request handlers. The state belongs
+//! to these components, listed in the order in which a request meets them:
 //!
-//! Of partitions that other stores compare with their own it keeps Merkle leaves (`tree`), and tells what they hold
-//! ([`crate::wire::exchange`]). What cannot be read marks its partition and is replaced by what another owner holds (`damage`).
-//!
-//! What was deleted it keeps in a queue until all stores agree that it may be forgotten (`reaping`).
-//!
-//! Whatever is not for an application waits until applications do not (`yielding`).
-//!
-//! When it leaves the cluster, and owns nothing any more, it takes nothing either (`farewell`).
-//!
-//! Its memory of a key may break (a failed write, a restart): then a new [`Life`] begins and no earlier mark is continued.
+//! | Type | File | Responsibility |
+//! |---|---|---|
+//! | `BackgroundQueue` | `background.rs` | defers maintenance requests while clients are active |
+//! | `Placement` | `placement.rs` | this store's role for a partition in the current ring |
+//! | `ParkedRequests` | `parking.rs` | holds requests that were routed by a newer ring |
+//! | `Admission` | `admission.rs` | rejects requests that are late or cannot be written |
+//! | `HintStore` | `hints.rs` | hints for unreachable primaries |
+//! | `RecordStore` | `records.rs` | records, with their cache, Merkle trees and corruption tracking |
+//! | `Acceptor` | `acceptor.rs` | per-key Paxos state for atomic read-modify-write |
+//! | `ReapParticipant` | `reaping.rs` | purges tombstones |
+//! | `CommitQueue` | `commit.rs` | batches writes and holds replies until they are durable |
 
-mod claims;
+mod acceptor;
+mod admission;
+mod background;
+mod cache;
+mod commit;
 mod damage;
 mod exchange;
-mod exchange_drop;
-mod exchange_walk;
-mod farewell;
 mod hints;
-#[cfg(test)]
-mod hints_tests;
-mod keys;
-mod living;
+mod listing;
+mod merkle;
 pub mod messages;
 mod missed;
 pub mod needs_sync;
 mod parking;
+mod parts;
+mod placement;
 pub mod reaping;
-mod scanning;
-mod settling;
-mod stopping;
-mod storing;
-mod tree;
-mod tree_kept;
-mod tree_making;
-mod yielding;
+mod records;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod turn;
+mod walk;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,356 +56,183 @@ use actix::prelude::*;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use self::claims::BallotCeiling;
-use self::damage::Damage;
-use self::messages::{Envelope, Flushed, OwnAnswer, OwnQuestion, Question, ReplicaBatch, ReplicaSink, Unwritten};
-use self::needs_sync::NeedsSync;
-use self::parking::Parking;
-use self::reaping::Past;
-use self::settling::Settling;
-use self::tree::Trees;
-use self::tree_making::Size;
-use self::yielding::Background;
-use super::disk::{Disk, Gate, Ticket};
-use super::env::{Env, Moment, Purpose, now};
-use super::lease::Lease;
-use super::stats::{Counter, Stats};
-use super::stores::arbiter_of;
-use super::view::SharedRing;
-use crate::config::{NodeConfig, NodeLimits};
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::merkle::leaf_count;
-use crate::core::reap::Grace;
-use crate::core::version::fence::Fence;
+use self::acceptor::Acceptor;
+use self::admission::Admission;
+use self::background::BackgroundQueue;
+use self::commit::CommitQueue;
+use self::hints::HintStore;
+use self::messages::{Envelope, Flushed, Halt, ReplicaBatch, ReplicaSink, Settle, Unwritten};
+use self::parking::ParkedRequests;
+use self::placement::Placement;
+use self::reaping::ReapParticipant;
+use self::records::RecordStore;
+use self::turn::{Outcome, Reply, Turn};
+use super::env::{Moment, Purpose, now};
+use super::ring_manager::RingChanged;
+use super::stats::Counter;
+use crate::core::quorum::age::Judgement;
 use crate::core::version::mint::Life;
+use crate::core::yielding::{self, PAUSE, STEP, Shown};
 use crate::mutant;
-use crate::storage::{Batch, Engine};
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use crate::storage::Batch;
+use crate::wire::message::{ReplicaError, ToCoordinator};
 
+pub(in crate::node) use cache::KeyCache as Keys;
 pub(in crate::node) use exchange::put;
-pub(in crate::node) use exchange_walk::{Budget, Visited, Walk};
 pub use hints::HintGauge;
-pub(in crate::node) use keys::Keys;
+pub use merkle::SavedTrees;
+#[doc(hidden)]
+pub use merkle::SavedTrees as KeptTrees;
 pub use missed::Missed;
-pub use tree_kept::KeptTrees;
+pub use parts::{ReapTimes, ReplicaParts};
+pub(in crate::node) use walk::{Budget, Visited, Walk};
 
-/// What a Replica is made of.
-#[derive(Clone)]
-pub struct ReplicaParts {
-    /// This store.
-    pub store: StoreId,
-    /// Where it keeps things.
-    pub engine: Arc<dyn Engine>,
-    /// The way to write to it.
-    pub disk: Disk,
-    /// Whether it takes writes.
-    pub gate: Arc<Gate>,
-    /// The ring.
-    pub ring: SharedRing,
-    /// Limits, of keys and of what waits for the disk.
-    pub limits: NodeLimits,
-    /// How long a request may take.
-    pub request_timeout: Duration,
-    /// Bytes of records that it remembers.
-    pub recent_bytes_max: usize,
-    /// How many hints it holds.
-    pub hints: Arc<HintGauge>,
-    /// What it could not hold for others.
-    pub missed: Arc<Missed>,
-    /// When what was deleted may be forgotten.
-    pub reap: ReapTimes,
-    /// The partitions of which it may miss something.
-    pub needs_sync: Arc<NeedsSync>,
-    /// The Merkle trees that were kept over the last stop.
-    pub kept_trees: Arc<KeptTrees>,
-    /// Whether this store counts in pr and pw.
-    pub lease: Lease,
-    /// What it counts.
-    pub stats: Arc<Stats>,
-    /// Its surroundings.
-    pub env: Env,
-}
-
-/// What a Replica tells of, and holds to, when something is to be reaped.
-#[derive(Clone, Copy, Debug)]
-pub struct ReapTimes {
-    /// How long a tombstone is kept at least.
-    pub grace: Grace,
-    /// How long a version that was read here may be under way.
-    pub version_lasts: Duration,
-}
-
-impl ReapTimes {
-    /// As a node is told.
-    pub fn of(config: &NodeConfig) -> ReapTimes {
-        ReapTimes { grace: config.reap.grace(), version_lasts: config.reap.version_lasts(&config.timing) }
-    }
-}
-
-/// What is to be said, and to whom, once a ticket is durable.
-type Acknowledgements = Vec<(Arc<dyn ReplicaSink>, Vec<ToCoordinator>)>;
-
-/// What a question comes to.
-type Outcome = Result<Said, ReplicaError>;
-
-/// What is answered, and when.
-enum Said {
-    /// Nothing, or it was said already.
-    Nothing,
-    /// This, at once.
-    Now(ToCoordinator),
-    /// This, when that is durable.
-    Once(Ticket, ToCoordinator),
-}
-
-impl Said {
-    fn after(ticket: Option<Ticket>, answer: ToCoordinator) -> Said {
-        match ticket {
-            Some(ticket) => Said::Once(ticket, answer),
-            None => Said::Now(answer),
-        }
-    }
-}
-
-/// The actor.
+/// Serves the partitions that are pinned to one event-loop thread.
 pub struct Replica {
     parts: ReplicaParts,
-    arbiter: usize,
-    rng: StdRng,
+    background: BackgroundQueue,
+    placement: Placement,
+    parked: ParkedRequests,
+    admission: Admission,
+    hints: HintStore,
+    records: RecordStore,
+    acceptor: Acceptor,
+    reaping: ReapParticipant,
+    commits: CommitQueue,
+    /// Issues the version vector actors for new writes. It is replaced, with a number from `rng`, after a failed write.
     life: Life,
-    began: Moment,
-    fence: Fence,
-    ceiling: BallotCeiling,
-    keys: Keys,
-    /// Changes of hints on their way to the disk.
-    hints_in_flight: Keys,
-    /// Room for a key's stored form.
-    stored: Vec<u8>,
-    trees: Trees,
-    /// Whether a page for a tree was read a moment ago: the next one waits.
-    trees_rest: bool,
-    /// Of the last batch that the disk was given.
-    ticket: Ticket,
-    /// What the next one will be.
-    batch: Batch,
-    /// Whether it is about to leave.
-    is_submitting: bool,
-    waiting: BTreeMap<Ticket, Acknowledgements>,
-    parking: Parking,
-    settling: Settling,
-    past: Past,
-    damage: Damage,
-    background: Background,
-    /// The ring by which it took nothing any more, if it ever left.
-    farewell: Option<Epoch>,
-    /// Whether it stops: nothing is begun any more.
+    rng: StdRng,
+    /// Whether the pause after a Merkle tree page is still running.
+    is_tree_build_paused: bool,
     is_halting: bool,
 }
 
 impl Replica {
-    /// A replica for one arbiter.
+    /// Creates the replica for the event-loop thread with index `arbiter`.
     pub fn new(parts: ReplicaParts, arbiter: usize) -> Replica {
-        let mut rng = parts.env.rng(arbiter as u64, Purpose::Incarnation);
-        let life = Life::begin(incarnation(&parts, &mut rng));
-        let keys = Keys::new(parts.recent_bytes_max);
-        let past = Past::begin(life.incarnation());
-        let trees = kept(&parts, arbiter);
-        let farewell = farewell::farewell(&*parts.engine);
-        let fence = Fence::after_restart(2 * parts.request_timeout, BallotCeiling::load(&parts));
+        let ReplicaParts { engine, stats, env, .. } = &parts;
+        let mut rng = env.rng(arbiter as u64, Purpose::Incarnation);
+        let life = new_life(&parts, &mut rng);
+        let placement = Placement::new(parts.store, parts.ring.clone(), arbiter, env.arbiters());
+        let mut records =
+            RecordStore::new(engine.clone(), parts.recent_bytes_max, parts.needs_sync.clone(), stats.clone());
+        let is_pinned_here = |partition| placement.is_pinned_here(partition);
+        records.merkle().update(|trees| parts.kept_trees.give(trees, placement.leaf_count(), is_pinned_here));
         Replica {
-            parts,
-            arbiter,
-            rng,
+            background: BackgroundQueue::default(),
+            placement,
+            parked: ParkedRequests::default(),
+            admission: Admission::open(&parts),
+            hints: HintStore::new(
+                engine.clone(),
+                parts.hints.clone(),
+                parts.missed.clone(),
+                stats.clone(),
+                env.clone(),
+            ),
+            records,
+            acceptor: Acceptor::open(&parts, arbiter),
+            reaping: ReapParticipant::new(&parts, life.incarnation()),
+            commits: CommitQueue::default(),
             life,
-            began: now(),
-            fence,
-            ceiling: BallotCeiling::default(),
-            keys,
-            hints_in_flight: Keys::new(0),
-            stored: vec![],
-            trees,
-            trees_rest: false,
-            ticket: 0,
-            batch: Batch::default(),
-            is_submitting: false,
-            waiting: BTreeMap::new(),
-            parking: Parking::default(),
-            settling: Settling::default(),
-            past,
-            damage: Damage::default(),
-            background: Background::default(),
-            farewell,
+            rng,
+            is_tree_build_paused: false,
             is_halting: false,
+            parts,
         }
     }
 
-    /// Everything that one message asks, as one batch to the disk.
-    fn execute(&mut self, batch: ReplicaBatch, ctx: &mut Context<Self>) {
+    /// Runs a batch of requests as one turn.
+    fn execute(&mut self, ReplicaBatch { questions, sink }: ReplicaBatch, ctx: &mut Context<Self>) {
         if self.is_halting {
-            // Whoever asks hears no more than of a node that is gone.
+            // No reply, as if the node were already down.
             return;
         }
-        let ReplicaBatch { questions, sink } = batch;
         let mut turn = Turn {
-            ticket: self.ticket + 1,
+            ticket: self.commits.next_ticket(),
             now: now(),
             wall_ms: self.parts.env.wall_ms(),
             asker: sink.asker(),
             batch: Batch::default(),
             own: vec![],
         };
-        let (mut answers, mut later) = (vec![], Vec::with_capacity(questions.len()));
+        let (mut immediate, mut deferred) = (vec![], Vec::with_capacity(questions.len()));
         for envelope in questions {
             let id = envelope.id();
-            let outcome = match self.admit(envelope, &sink, ctx) {
-                Ok(Some(Envelope { partition, expires, question: Question::Any(question) })) => {
-                    self.answer(&mut turn, partition, expires, question, ctx)
-                }
-                Ok(Some(Envelope { partition, expires, question: Question::Own(question) })) => {
-                    self.answer_own(&mut turn, partition, expires, question, ctx)
-                }
-                Ok(None) => Ok(Said::Nothing),
-                Err(error) => Err(error),
-            };
-            match outcome {
-                Ok(Said::Nothing) => {}
-                Ok(Said::Now(answer)) => answers.push(answer),
-                Ok(Said::Once(ticket, answer)) if ticket == turn.ticket => later.push(answer),
-                Ok(Said::Once(ticket, answer)) => {
-                    self.waiting.entry(ticket).or_default().push((sink.clone(), vec![answer]));
-                }
-                Err(error) => answers.push(ToCoordinator::Failed { id, error }),
+            match self.serve_or_park(&mut turn, envelope, &sink, ctx) {
+                Ok(Reply::None) => {}
+                Ok(Reply::Now(answer)) => immediate.push(answer),
+                Ok(Reply::WhenDurable(ticket, answer)) if ticket == turn.ticket => deferred.push(answer),
+                Ok(Reply::WhenDurable(ticket, answer)) => self.commits.defer(ticket, &sink, vec![answer]),
+                Err(error) => immediate.push(ToCoordinator::Failed { id, error }),
             }
         }
-        if !later.is_empty() {
-            self.waiting.entry(turn.ticket).or_default().push((sink.clone(), later));
+        if !deferred.is_empty() {
+            self.commits.defer(turn.ticket, &sink, deferred);
         }
-        self.write_marks(ctx);
-        self.write_down(turn.batch, ctx);
+        self.commit_repair_marks(ctx);
+        self.commit(turn.batch, ctx);
         if !turn.own.is_empty() {
             sink.answer_own(turn.own);
         }
-        if !answers.is_empty() {
-            self.reply(&*sink, answers);
+        if !immediate.is_empty() {
+            self.reply(&*sink, immediate);
         }
     }
 
-    fn answer(
+    fn serve_or_park(
         &mut self,
         turn: &mut Turn,
-        partition: Partition,
-        expires: Moment,
-        question: ToReplica,
+        envelope: Envelope,
+        sink: &Arc<dyn ReplicaSink>,
         ctx: &mut Context<Self>,
     ) -> Outcome {
-        match question {
-            ToReplica::Store { id, key, object, hint, .. } => {
-                self.store(turn, id, (partition, key), object, hint, expires)
+        match parking::judge(&envelope, &self.placement) {
+            Judgement::Serve => self.dispatch(turn, envelope, ctx),
+            Judgement::Moved(since) => {
+                self.parts.stats.count(Counter::ReplicaMoved);
+                Err(ReplicaError::Moved(since))
             }
-            ToReplica::Fetch { id, key, .. } => self.fetch(turn, id, (partition, &key), expires),
-            ToReplica::Claim { id, key, ballot, .. } => self.claim(turn, id, (partition, &key), ballot, expires),
-            ToReplica::Propose { id, key, object, ballot, .. } => {
-                self.propose(turn, id, (partition, key), (object, ballot), expires)
+            Judgement::Park => {
+                let deadline = envelope.expires;
+                self.parked.push(envelope, sink, &self.parts.limits, &self.parts.stats)?;
+                self.parked.set_timer(deadline, ctx, |this, ctx| {
+                    this.parked.clear_timer();
+                    this.retry_parked(ctx);
+                });
+                Ok(Reply::None)
             }
-            ToReplica::Release { key, ballot } => self.release_claim(turn, partition, &key, ballot),
-            ToReplica::Examine { id, key } => self.examine(id, partition, &key),
-            ToReplica::Count { id, bucket, .. } => self.living(id, partition, &bucket, ctx),
-            ToReplica::Scan { id, scan, .. } => self.scan(turn, id, &scan, expires),
-            ToReplica::Missed { id, of, .. } => self.missed(turn, id, of, partition),
-            ToReplica::Leaves { id, .. } => self.leaves(id, partition, ctx),
-            ToReplica::Sums { id, depth, nodes, .. } => self.sums(id, (partition, depth, &nodes), ctx),
-            ToReplica::Clocks { id, leaves, after, limit, .. } => {
-                self.clocks(id, partition, &leaves, after, limit as usize)
-            }
-            ToReplica::Pull { id, after, bytes_max, .. } => self.pull(id, partition, after, bytes_max as usize),
-            ToReplica::Objects { id, keys, .. } => self.objects(id, partition, keys),
-            ToReplica::Reap { id, epoch, question, .. } => self.reap(turn, id, epoch, partition, question),
-            ToReplica::Forward { .. }
-            | ToReplica::ForwardOrdered { .. }
-            | ToReplica::DrainedAck
-            | ToReplica::Script { .. }
-            | ToReplica::Ping(_) => Err(ReplicaError::Malformed("a question that is not for a replica".into())),
         }
     }
 
-    fn answer_own(
-        &mut self,
-        turn: &mut Turn,
-        partition: Partition,
-        expires: Moment,
-        question: OwnQuestion,
-        ctx: &mut Context<Self>,
-    ) -> Outcome {
-        match question {
-            OwnQuestion::Mint { id, key, write, hint, .. } => {
-                return self.mint(turn, id, (partition, key), *write, hint, expires);
-            }
-            OwnQuestion::Drop { id, key, clock } => return self.drop_key(turn, id, (partition, &key), clock),
-            OwnQuestion::ScanHints { id, target, after, limit } => {
-                return self.scan_hints(turn, id, target, after, limit);
-            }
-            OwnQuestion::HandedOff { key, target, clock } => {
-                return self.handed_off(turn, (partition, &key), target, clock);
-            }
-            OwnQuestion::Note { target } => self.note_missed(turn, target, partition),
-            OwnQuestion::Told { target, count } => self.told_missed(turn, target, partition, count),
-            OwnQuestion::Verify => self.verify(partition, ctx)?,
+    /// Each parked request is served, fails as late, or is parked again.
+    fn retry_parked(&mut self, ctx: &mut Context<Self>) {
+        for batch in self.parked.take_all() {
+            self.execute(batch, ctx);
         }
-        Ok(Said::Nothing)
     }
 
-    /// Adds this to the batch that leaves when the mailbox is empty.
-    fn write_down(&mut self, mut batch: Batch, ctx: &mut Context<Self>) {
-        match self.batch.changes.is_empty() {
-            true => self.batch = batch,
-            false => self.batch.changes.append(&mut batch.changes),
-        }
-        if !self.batch.changes.is_empty() && !std::mem::replace(&mut self.is_submitting, true) {
+    /// Adds changes to the next batch, which is submitted after the messages that are already in the mailbox.
+    fn commit(&mut self, batch: Batch, ctx: &mut Context<Self>) {
+        if self.commits.append(batch) {
             ctx.notify(Submit);
         }
     }
 
+    fn commit_repair_marks(&mut self, ctx: &mut Context<Self>) {
+        let marks = self.records.take_repair_marks();
+        self.commit(marks, ctx);
+    }
+
     fn submit(&mut self, ctx: &Context<Self>) {
-        self.is_submitting = false;
-        if !self.batch.changes.is_empty() {
-            self.ticket += 1;
-            self.parts.disk.submit(ctx.address().recipient(), self.ticket, std::mem::take(&mut self.batch));
+        if let Some((ticket, batch)) = self.commits.take_batch() {
+            self.parts.disk.submit(ctx.address().recipient(), ticket, batch);
         }
     }
 
-    fn flushed(&mut self, flushed: Flushed) {
-        self.settling.flushed(flushed.ticket);
-        self.ceiling.on_flushed(flushed.ticket, flushed.result.is_ok());
-        if let Err(Unwritten { reason, engine_shows_it }) = &flushed.result {
-            // A dot may have left that nobody here remembers: no actor may be continued.
-            self.life = Life::begin(incarnation(&self.parts, &mut self.rng));
-            self.keys.failed(flushed.ticket, *engine_shows_it, |_, _| {});
-            self.hints_failed(flushed.ticket, *engine_shows_it);
-            self.distrust_trees();
-            self.release(flushed.ticket, |answer| {
-                *answer = ToCoordinator::Failed { id: answer.id(), error: ReplicaError::ReadOnly(reason.clone()) };
-            });
-            return;
-        }
-        let trees = &mut self.trees;
-        self.keys.flushed(flushed.ticket, |key, before, after| trees.flushed(key, before, after));
-        self.hints_in_flight.flushed(flushed.ticket, |_, _, _| {});
-        self.release(flushed.ticket, |_| {});
-    }
-
-    /// Sends what waits for this ticket, or an earlier one.
-    fn release(&mut self, ticket: Ticket, finish: impl Fn(&mut ToCoordinator)) {
-        let later = self.waiting.split_off(&(ticket + 1));
-        for (sink, mut answers) in std::mem::replace(&mut self.waiting, later).into_values().flatten() {
-            answers.iter_mut().for_each(&finish);
-            self.reply(&*sink, answers);
-        }
-    }
-
-    /// Sends answers as they leave: without a lease they count in no pr and pw.
+    /// Sends replies. The lease is checked here, after their data was read or became durable.
     fn reply(&self, sink: &dyn ReplicaSink, mut answers: Vec<ToCoordinator>) {
-        let with_lease = self.parts.lease.is_held(self.parts.env.boot_time());
-        if !with_lease {
+        if !self.parts.lease.is_held(self.parts.env.boot_time()) {
             for answer in &mut answers {
                 if let ToCoordinator::Stored { leased, .. } | ToCoordinator::Fetched { leased, .. } = answer {
                     *leased = false;
@@ -415,35 +243,67 @@ impl Replica {
         }
         sink.answer(answers);
     }
-}
 
-/// The trees of the partitions that are pinned to an arbiter, as far as they were kept.
-fn kept(parts: &ReplicaParts, arbiter: usize) -> Trees {
-    let (mut trees, arbiters) = (Trees::default(), parts.env.arbiters());
-    let leaf_count = leaf_count(parts.ring.load().ring.partitions());
-    parts.kept_trees.give(&mut trees, leaf_count, |partition| arbiter_of(partition, arbiters) == arbiter);
-    Size::of(&trees).note(&parts.stats, Size::default());
-    trees
-}
-
-/// A number for a new life.
-fn incarnation(parts: &ReplicaParts, rng: &mut StdRng) -> u64 {
-    if mutant!(ContinueAfterWipe) {
-        return parts.store.0 as u64;
+    fn schedule_background(&mut self, batch: ReplicaBatch, ctx: &mut Context<Self>) {
+        if self.background.may_bypass() {
+            return self.execute(batch, ctx);
+        }
+        if self.background.is_empty() {
+            when_quiet(ctx, PAUSE, now(), Replica::run_background_step);
+        }
+        self.background.push(batch);
     }
-    rng.random()
+
+    fn run_background_step(&mut self, ctx: &mut Context<Self>) {
+        let started = now();
+        while let Some(batch) = self.background.pop() {
+            self.execute(batch, ctx);
+            if started.elapsed() >= STEP {
+                break;
+            }
+        }
+        if !self.background.is_empty() {
+            when_quiet(ctx, started.elapsed().max(PAUSE), now(), Replica::run_background_step);
+        }
+    }
+
+    /// Scans a page if a Merkle tree is incomplete and no pause is running, and returns whether it did. The next page
+    /// follows after a pause at least as long, so building takes at most half of the thread's time.
+    fn start_building_trees(&mut self, ctx: &mut Context<Self>) -> bool {
+        if self.is_tree_build_paused || !self.records.merkle().trees().is_unfinished() {
+            return false;
+        }
+        let started = now();
+        self.records.scan_tree_page(exchange::BUDGET);
+        self.commit_repair_marks(ctx);
+        self.is_tree_build_paused = true;
+        when_quiet(ctx, started.elapsed().max(PAUSE), now(), |this, ctx| {
+            this.is_tree_build_paused = false;
+            this.start_building_trees(ctx);
+        });
+        true
+    }
 }
 
-/// What one message leads to.
-struct Turn {
-    ticket: Ticket,
-    now: Moment,
-    /// Milliseconds since 1970.
-    wall_ms: u64,
-    /// The node that asks.
-    asker: StoreId,
-    batch: Batch,
-    own: Vec<OwnAnswer>,
+/// Calls `then` after `pause`, or later if the thread is busy. The work has been waiting since `since`.
+fn when_quiet(
+    ctx: &mut Context<Replica>,
+    pause: Duration,
+    since: Moment,
+    then: fn(&mut Replica, &mut Context<Replica>),
+) {
+    let due = now() + pause;
+    ctx.run_later(pause, move |this, ctx| match yielding::judge(due.elapsed(), since.elapsed()) {
+        Shown::Busy(pause) => when_quiet(ctx, pause, since, then),
+        load => {
+            this.background.on_pause_ended(load);
+            then(this, ctx);
+        }
+    });
+}
+
+fn new_life(parts: &ReplicaParts, rng: &mut StdRng) -> Life {
+    Life::begin(if mutant!(ContinueAfterWipe) { parts.store.0 as u64 } else { rng.random() })
 }
 
 impl Actor for Replica {
@@ -453,12 +313,21 @@ impl Actor for Replica {
 impl Handler<ReplicaBatch> for Replica {
     type Result = ();
 
-    fn handle(&mut self, batch: ReplicaBatch, ctx: &mut Context<Self>) {
-        self.take_in(batch, ctx);
+    fn handle(&mut self, mut batch: ReplicaBatch, ctx: &mut Context<Self>) {
+        if batch.questions.iter().any(Envelope::is_background) {
+            let (background, foreground) = batch.questions.into_iter().partition(Envelope::is_background);
+            self.schedule_background(ReplicaBatch { questions: background, sink: batch.sink.clone() }, ctx);
+            batch.questions = foreground;
+        }
+        if !batch.questions.is_empty() {
+            self.background.on_foreground_request();
+            self.parts.stats.add(Counter::ReplicaRequests, batch.questions.len() as u64);
+            self.execute(batch, ctx);
+        }
     }
 }
 
-/// From itself, behind whatever is in the mailbox: give the disk what was gathered.
+/// The replica sends this to itself to submit the next batch to the disk writer.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Submit;
@@ -474,13 +343,61 @@ impl Handler<Submit> for Replica {
 impl Handler<Flushed> for Replica {
     type Result = ();
 
-    fn handle(&mut self, flushed: Flushed, _: &mut Context<Self>) {
-        self.flushed(flushed);
+    fn handle(&mut self, Flushed { ticket, result }: Flushed, _: &mut Context<Self>) {
+        let replies = self.commits.on_flushed(ticket);
+        self.acceptor.on_flushed(ticket, result.is_ok());
+        if let Err(Unwritten { engine_shows_it, .. }) = &result {
+            // Other replicas may hold a dot that was lost here, so no existing actor may mint again.
+            self.life = new_life(&self.parts, &mut self.rng);
+            self.records.on_failed(ticket, *engine_shows_it);
+            self.hints.on_failed(ticket, *engine_shows_it);
+        } else {
+            self.records.on_flushed(ticket);
+            self.hints.on_flushed(ticket);
+        }
+        for (sink, mut answers) in replies {
+            if let Err(Unwritten { reason, .. }) = &result {
+                for answer in &mut answers {
+                    *answer = ToCoordinator::Failed { id: answer.id(), error: ReplicaError::ReadOnly(reason.clone()) };
+                }
+            }
+            self.reply(&*sink, answers);
+        }
     }
 }
 
-impl Replica {
-    fn count(&self, counter: Counter) {
-        self.parts.stats.count(counter);
+impl Handler<RingChanged> for Replica {
+    type Result = ();
+
+    fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
+        if let Some(departure) = self.admission.on_ring_changed() {
+            self.commit(departure, ctx);
+        }
+        self.retry_parked(ctx);
+    }
+}
+
+impl Handler<Settle> for Replica {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: Settle, _: &mut Context<Self>) -> ResponseFuture<()> {
+        Box::pin(self.commits.settled())
+    }
+}
+
+/// Stops serving, waits for the writes in flight, and saves the Merkle trees as the replica's last write. Resolves once
+/// the trees have been submitted to the disk writer.
+impl Handler<Halt> for Replica {
+    type Result = ResponseActFuture<Self, ()>;
+
+    fn handle(&mut self, _: Halt, _: &mut Context<Self>) -> Self::Result {
+        self.is_halting = true;
+        Box::pin(actix::fut::wrap_future(self.commits.settled()).map(|(), this: &mut Self, ctx: &mut Context<Self>| {
+            for batch in this.parts.kept_trees.keep(this.records.merkle().trees()) {
+                this.commit(batch, ctx);
+                this.submit(ctx);
+            }
+            ctx.stop();
+        }))
     }
 }

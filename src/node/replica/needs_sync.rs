@@ -1,14 +1,14 @@
-//! Partitions of which this store may miss something.
+//! Marks the partitions that need repair, because this store may be missing some of their data.
 //!
-//! What a store has lost (to damage, to a full hint budget, to a restored backup) it does not know by itself: it would answer *not
-//! found* in good faith. So a partition in doubt is marked. Until it has exchanged with all other owners the store counts in no pr and
-//! pw for it, and nobody copies it from here. It goes on serving sloppy requests, and every merge makes it better.
+//! A store that has lost data (to corruption, an exhausted hint budget or a restored backup) would answer "not found"
+//! for it. So until anti-entropy has compared a marked partition with all other primaries, the store does not count
+//! towards PR and PW for it and is not used as a transfer source. It still serves sloppy-quorum requests.
 //!
-//! Each mark has a number, so that an exchange that began before the mark was set again does not take it away.
+//! Each mark has a number, so that a repair that began before the partition was marked again does not clear it.
 //!
-//! The marks are kept in memory for all arbiters and beside the data for the next start. Whoever sets or takes away one writes the
-//! change that [`NeedsSync::mark`] and [`NeedsSync::clear`] return with its next batch. A mark that a power loss took away is one whose
-//! cause must be found again; one that came back is one exchange too many.
+//! Marks are shared in memory and persisted with the data: the caller adds the change returned by [`NeedsSync::mark`]
+//! or [`NeedsSync::clear`] to its next batch. If a power loss undoes a mark, its cause must be detected again. If it
+//! undoes a removal, the cost is one redundant repair.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -22,20 +22,20 @@ use crate::core::anti_entropy::Mark;
 use crate::core::id::Partition;
 use crate::storage::{Engine, Space, StorageError};
 
-/// What every mark's key begins with; the partition follows, in two bytes.
+/// Followed by the partition number in two big-endian bytes.
 const PREFIX: &[u8] = b"needs-sync/";
 
-/// Marks read at once: more than there can be partitions.
+/// Enough to read the marks of all partitions in one scan.
 const MARKS_MAX: usize = 1 << 16;
 
-/// Why a partition is in doubt.
+/// Why a partition needs repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Why {
-    /// Storage found damage, or lost something.
+    /// Storage found corrupt or missing data.
     Damage,
-    /// A bound was reached and something was not kept.
+    /// A write was not kept for this store because a limit was reached.
     Overflow,
-    /// Somebody knows more of this store's own writes than itself.
+    /// Another store has seen writes by this store that this store does not have.
     Doubt,
 }
 
@@ -50,7 +50,7 @@ impl Why {
         }
     }
 
-    /// What a newer version wrote is some doubt.
+    /// An unknown reason, written by a newer version, reads as [`Why::Doubt`].
     fn from_stored(word: &[u8]) -> Why {
         Why::ALL.into_iter().find(|why| why.word().as_bytes() == word).unwrap_or(Why::Doubt)
     }
@@ -62,19 +62,17 @@ impl Display for Why {
     }
 }
 
-/// A change to be written: where, under which key, and the new value if there is one.
+/// A storage change: key space, key, and the new value or `None` for a removal.
 pub type Change = (Space, Bytes, Option<Bytes>);
 
-/// A mark as it is now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Marked {
-    /// Why the partition is in doubt.
     pub why: Why,
-    /// Tells the mark from those before and after it.
+    /// Distinguishes this mark from earlier and later marks of the partition.
     pub number: Mark,
 }
 
-/// The marked partitions. Shared by all arbiters; asked for each reply.
+/// The marked partitions. Shared by a node's replicas and read for every reply.
 #[derive(Debug, Default)]
 pub struct NeedsSync {
     marks: ArcSwap<BTreeMap<Partition, Marked>>,
@@ -82,7 +80,7 @@ pub struct NeedsSync {
 }
 
 impl NeedsSync {
-    /// Reads the marks that a store keeps.
+    /// Loads the marks from the engine.
     ///
     /// # Errors
     /// Those of the engine.
@@ -92,15 +90,17 @@ impl NeedsSync {
         for (key, word) in &stored {
             if let Some(partition) = partition_of(key) {
                 let why = Why::from_stored(word);
-                log::warn!("partition {partition} needs sync: {why}");
-                // It is written already.
+                log::warn!(
+                    "partition {partition} needs repair ({why}); anti-entropy will compare it with its other primaries"
+                );
+                // The mark is already persisted.
                 let _ = needs_sync.mark(partition, why);
             }
         }
         Ok(needs_sync)
     }
 
-    /// Marks a partition from now on. The change is to be written.
+    /// Marks a partition with immediate effect. Returns the change to persist.
     pub fn mark(&self, partition: Partition, why: Why) -> Change {
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         self.change(|marks| {
@@ -109,8 +109,7 @@ impl NeedsSync {
         (Space::Meta, stored(partition), Some(Bytes::from_static(why.word().as_bytes())))
     }
 
-    /// Takes this mark away, if the partition was not marked again since: it has exchanged with all other owners. The change is to be
-    /// written.
+    /// Clears a mark after a repair, unless the partition has been marked again. Returns the change to persist.
     pub fn clear(&self, partition: Partition, number: Mark) -> Option<Change> {
         let is_this = |marks: &BTreeMap<Partition, Marked>| marks.get(&partition).is_some_and(|m| m.number == number);
         let before = self.change(|marks| {
@@ -121,12 +120,10 @@ impl NeedsSync {
         is_this(&before).then(|| (Space::Meta, stored(partition), None))
     }
 
-    /// Whether a partition is marked.
     pub fn contains(&self, partition: Partition) -> bool {
         self.marks.load().contains_key(&partition)
     }
 
-    /// All marks.
     pub fn list(&self) -> Arc<BTreeMap<Partition, Marked>> {
         self.marks.load_full()
     }
@@ -157,7 +154,7 @@ mod tests {
     use crate::storage::memory::MemoryDisk;
 
     #[test]
-    fn marks_outlive_a_start() {
+    fn marks_survive_a_restart() {
         let engine = MemoryDisk::new().open();
         let needs_sync = NeedsSync::open(&engine).unwrap();
         let (first, last) = (Partition(0), Partition(u16::MAX));
@@ -186,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_version_wrote_is_a_mark() {
+    fn an_unknown_reason_still_marks_the_partition() {
         let engine = MemoryDisk::new().open();
         let mut batch = Batch::default();
         batch.put(Space::Meta, stored(Partition(7)), &b"flood"[..]);

@@ -1,155 +1,110 @@
-//! Questions by a ring of another age: refused, or parked until the own ring is as new.
+//! Holds requests that were routed by a newer ring than this node has.
 //!
-//! What may be served is decided by [`crate::core::quorum::age`]; here it is asked for each question. A parked one waits until the ring is
-//! published or its own time is over. How many wait is bounded as calls and bytes are elsewhere: beyond, one is refused at once.
+//! [`crate::core::quorum::age`] decides whether a request is served, rejected or parked. A parked request waits until
+//! the ring arrives or its deadline passes. The queue is bounded in requests and in bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use actix::prelude::*;
 
-use super::Replica;
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
-use crate::core::id::{Epoch, Partition};
-use crate::core::quorum::age::{Asked, Judgement, Known, Reading, Role};
-use crate::core::ring::Ring;
+use super::placement::Placement;
+use super::turn::Check;
+use crate::config::NodeLimits;
+use crate::core::quorum::age::{Asked, Judgement, Reading};
 use crate::node::env::{Moment, now};
-use crate::node::ring_manager::RingChanged;
-use crate::node::stats::Counter;
+use crate::node::stats::{Counter, Stats};
 use crate::wire::message::{ReplicaError, ToReplica};
 
-/// Questions that wait for a newer ring.
+/// Checks a request's ring epoch against this node's ring. Requests without an epoch are valid under any ring.
+pub(super) fn judge(envelope: &Envelope, placement: &Placement) -> Judgement {
+    let (epoch, asked) = match &envelope.question {
+        Question::Own(OwnQuestion::Mint { epoch, .. }) => (epoch, Asked::Mint),
+        Question::Any(ToReplica::Store { epoch, hint: None, .. } | ToReplica::Propose { epoch, .. }) => {
+            (epoch, Asked::Store)
+        }
+        Question::Any(ToReplica::Store { epoch, hint: Some(_), .. }) => (epoch, Asked::Hint),
+        Question::Any(ToReplica::Fetch { epoch, reading, .. }) => (epoch, Asked::Fetch(*reading)),
+        Question::Any(ToReplica::Claim { epoch, .. }) => (epoch, Asked::Fetch(Reading::Strict)),
+        _ => return Judgement::Serve,
+    };
+    placement.state_of(envelope.partition).judge(*epoch, asked)
+}
+
 #[derive(Default)]
-pub(super) struct Parking {
-    questions: VecDeque<(Arc<dyn ReplicaSink>, Envelope)>,
+pub(super) struct ParkedRequests {
+    requests: VecDeque<(Arc<dyn ReplicaSink>, Envelope)>,
     bytes: usize,
-    /// When it is looked for those whose time is over.
+    /// Fires at the earliest deadline.
     timer: Option<(Moment, SpawnHandle)>,
 }
 
-/// By which age of the partition something is asked, and what for; `None` for what is right by any ring.
-fn aged(question: &Question) -> Option<(Epoch, Asked)> {
-    match question {
-        Question::Own(OwnQuestion::Mint { epoch, .. }) => Some((*epoch, Asked::Mint)),
-        Question::Any(ToReplica::Store { epoch, hint: None, .. } | ToReplica::Propose { epoch, .. }) => {
-            Some((*epoch, Asked::Store))
-        }
-        Question::Any(ToReplica::Store { epoch, hint: Some(_), .. }) => Some((*epoch, Asked::Hint)),
-        Question::Any(ToReplica::Fetch { epoch, reading, .. }) => Some((*epoch, Asked::Fetch(*reading))),
-        Question::Any(ToReplica::Claim { epoch, .. }) => Some((*epoch, Asked::Fetch(Reading::Strict))),
-        _ => None,
-    }
-}
-
-fn weight(question: &Question) -> usize {
-    match question {
-        Question::Any(ToReplica::Store { object, .. } | ToReplica::Propose { object, .. }) => object.len(),
-        _ => 0,
-    }
-}
-
-impl Replica {
-    /// The question, if it is to be answered now.
-    pub(super) fn admit(
+impl ParkedRequests {
+    pub fn push(
         &mut self,
         envelope: Envelope,
         sink: &Arc<dyn ReplicaSink>,
-        ctx: &mut Context<Self>,
-    ) -> Result<Option<Envelope>, ReplicaError> {
-        match self.judge(&envelope) {
-            Judgement::Serve => Ok(Some(envelope)),
-            Judgement::Moved(since) => {
-                self.count(Counter::ReplicaMoved);
-                Err(ReplicaError::Moved(since))
-            }
-            Judgement::Park => self.park(envelope, sink, ctx).map(|()| None),
-        }
-    }
-
-    fn judge(&self, envelope: &Envelope) -> Judgement {
-        let Some((epoch, asked)) = aged(&envelope.question) else { return Judgement::Serve };
-        self.known(&self.parts.ring.load().ring, envelope.partition).judge(epoch, asked)
-    }
-
-    fn known(&self, ring: &Ring, partition: Partition) -> Known {
-        let slice = &ring.slices()[partition.0 as usize];
-        let number = ring.members().binary_search_by_key(&self.parts.store, |member| member.store);
-        let names = |members: &[u16]| number.is_ok_and(|number| members.contains(&(number as u16)));
-        let role = if names(&slice.owners) || names(slice.others()) {
-            Role::Owner
-        } else if names(&slice.draining) {
-            Role::Draining
-        } else {
-            Role::Stranger
-        };
-        Known { since: slice.since, in_motion: slice.motion.is_some(), role }
-    }
-
-    fn park(
-        &mut self,
-        envelope: Envelope,
-        sink: &Arc<dyn ReplicaSink>,
-        ctx: &mut Context<Self>,
-    ) -> Result<(), ReplicaError> {
-        let limits = &self.parts.limits;
-        let bytes = self.parking.bytes + weight(&envelope.question);
-        if self.parking.questions.len() >= limits.calls_in_flight_max as usize {
+        limits: &NodeLimits,
+        stats: &Stats,
+    ) -> Check {
+        let bytes = self.bytes + payload_bytes(&envelope.question);
+        if self.requests.len() >= limits.calls_in_flight_max as usize {
             return Err(ReplicaError::Overloaded("limits.calls_in_flight_max".into()));
         }
         if bytes as u64 > limits.disk_queue_bytes_max {
             return Err(ReplicaError::Overloaded("limits.disk_queue_bytes_max".into()));
         }
-        let expires = envelope.expires;
-        // In its last moment already: the timer rings then.
-        if now() >= expires {
-            self.count(Counter::Late);
+        // The timer fires exactly at the deadline, and the request must not be parked again then.
+        if now() >= envelope.expires {
+            stats.count(Counter::Late);
             return Err(ReplicaError::Late);
         }
-        self.count(Counter::ReplicaParked);
-        self.parking.bytes = bytes;
-        self.parking.questions.push_back((sink.clone(), envelope));
-        self.wind(expires, ctx);
+        stats.count(Counter::ReplicaParked);
+        self.bytes = bytes;
+        self.requests.push_back((sink.clone(), envelope));
         Ok(())
     }
 
-    /// Sets the timer to when a parked question is late, if it is not set to ring before.
-    fn wind(&mut self, expires: Moment, ctx: &mut Context<Self>) {
-        if self.parking.timer.as_ref().is_some_and(|(at, _)| *at <= expires) {
+    /// Calls `on_timer` at `deadline`, unless the timer is set to fire by then. `on_timer` must call
+    /// [`ParkedRequests::clear_timer`].
+    pub fn set_timer<A: Actor<Context = Context<A>>>(
+        &mut self,
+        deadline: Moment,
+        ctx: &mut Context<A>,
+        on_timer: impl FnOnce(&mut A, &mut Context<A>) + 'static,
+    ) {
+        if self.timer.as_ref().is_some_and(|(at, _)| *at <= deadline) {
             return;
         }
-        if let Some((_, later)) = self.parking.timer.take() {
+        if let Some((_, later)) = self.timer.take() {
             ctx.cancel_future(later);
         }
-        let handle = ctx.run_later(expires.saturating_duration_since(now()), |this, ctx| {
-            this.parking.timer = None;
-            this.replay(ctx);
-        });
-        self.parking.timer = Some((expires, handle));
+        self.timer = Some((deadline, ctx.run_later(deadline.saturating_duration_since(now()), on_timer)));
     }
 
-    /// Executes what is parked: what is served by the ring that is there now, or late, leaves; the rest is parked again.
-    fn replay(&mut self, ctx: &mut Context<Self>) {
-        let mut parked = std::mem::take(&mut self.parking.questions).into_iter().peekable();
-        self.parking.bytes = 0;
-        while let Some((sink, first)) = parked.next() {
+    pub fn clear_timer(&mut self) {
+        self.timer = None;
+    }
+
+    /// Empties the queue. Consecutive requests from one sink form one batch.
+    pub fn take_all(&mut self) -> impl Iterator<Item = ReplicaBatch> + use<> {
+        let mut parked = std::mem::take(&mut self.requests).into_iter().peekable();
+        self.bytes = 0;
+        std::iter::from_fn(move || {
+            let (sink, first) = parked.next()?;
             let mut questions = vec![first];
             while let Some((_, next)) = parked.next_if(|(next, _)| Arc::ptr_eq(next, &sink)) {
                 questions.push(next);
             }
-            self.execute(ReplicaBatch { questions, sink }, ctx);
-        }
+            Some(ReplicaBatch { questions, sink })
+        })
     }
 }
 
-impl Handler<RingChanged> for Replica {
-    type Result = ();
-
-    fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
-        self.keep_farewell(ctx);
-        self.replay(ctx);
+fn payload_bytes(question: &Question) -> usize {
+    match question {
+        Question::Any(ToReplica::Store { object, .. } | ToReplica::Propose { object, .. }) => object.len(),
+        _ => 0,
     }
 }
-
-#[cfg(test)]
-#[path = "parking_tests.rs"]
-mod tests;

@@ -1,4 +1,4 @@
-//! A store without its actor: writes go to `keys` and a queue, the disk applies them later, and is heard of later still.
+//! Runs the trees against a model of a replica, in which writes are submitted, applied and flushed in separate steps.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::core::version::{Actor, Context, Dot, Object, Payload, Record, Sibling};
 use crate::node::disk::Ticket;
-use crate::node::replica::keys::Stored;
+use crate::node::replica::cache::Stored;
 use crate::storage::memory::{MemoryDisk, MemoryEngine};
 use crate::storage::{Batch, Space};
 
@@ -34,7 +34,7 @@ fn stored(partition: u8, key: u8) -> Bytes {
 
 struct Store {
     engine: MemoryEngine,
-    keys: Keys,
+    keys: KeyCache,
     trees: Trees,
     last: Ticket,
     submitted: VecDeque<(Ticket, Batch)>,
@@ -47,13 +47,13 @@ struct Store {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Batches of one write each, and of two.
+    /// A batch of one or two writes.
     Write(Vec<(u8, u8, Option<u64>)>),
     Apply,
     Flush,
     /// A batch is not applied.
     Refuse,
-    /// A sync fails: what was applied and not flushed never is.
+    /// An fsync fails: batches that were applied but not flushed never become durable.
     Break,
     Ask(u8),
     Read(usize),
@@ -81,7 +81,7 @@ impl Store {
     fn new() -> Store {
         Store {
             engine: MemoryDisk::new().open(),
-            keys: Keys::new(1000),
+            keys: KeyCache::new(1000),
             trees: Trees::default(),
             last: 0,
             submitted: VecDeque::new(),
@@ -100,7 +100,7 @@ impl Store {
             Step::Refuse if !self.broken => self.refuse(),
             Step::Break => self.sync_fails(),
             Step::Ask(partition) => drop(self.ask(partition)),
-            Step::Read(keys) => self.read_on(keys),
+            Step::Read(keys) => self.scan_page(keys),
             Step::Write(_) | Step::Apply | Step::Refuse => {}
         }
     }
@@ -137,7 +137,7 @@ impl Store {
         self.keys.flushed(ticket, |key, before, after| trees.flushed(key, before, after));
     }
 
-    /// The Replica hears of batches in their order.
+    /// Flushes earlier batches first, since a replica receives results in ticket order.
     fn refuse(&mut self) {
         while !self.applied.is_empty() {
             self.flush();
@@ -157,18 +157,17 @@ impl Store {
     fn fail(&mut self, ticket: Ticket, engine_shows_it: bool) {
         self.writing.retain(|(t, ..)| *t > ticket);
         self.keys.failed(ticket, engine_shows_it, |_, _| {});
-        self.trees.distrust();
+        self.trees.invalidate_all();
     }
 
-    fn read_on(&mut self, keys: usize) {
-        self.trees.read_on(&self.engine, &self.keys, Budget { keys, bytes: 1 << 20, time: Duration::MAX });
+    fn scan_page(&mut self, keys: usize) {
+        self.trees.scan_page(&self.engine, &self.keys, Budget { keys, bytes: 1 << 20, time: Duration::MAX });
     }
 
     fn ask(&mut self, partition: u8) -> LeavesAnswer {
-        self.trees.ask(Partition(partition.into()), LEAVES).expect("the engine reads")
+        self.trees.leaves(Partition(partition.into()), LEAVES).expect("the engine reads")
     }
 
-    /// What a tree must be.
     fn expected(&self, partition: u8) -> LeavesAnswer {
         let (mut leaves, mut keys, mut bytes) = (Leaves::new(LEAVES), 0, 0);
         for (key, record) in self.durable.iter().filter(|(key, _)| key[1] == partition) {
@@ -181,11 +180,11 @@ impl Store {
 
 proptest! {
     #[test]
-    fn whole_trees_are_what_is_durable_at_every_step(steps in steps()) {
+    fn complete_trees_match_the_durable_records_at_every_step(steps in steps()) {
         let mut store = Store::new();
         for step in steps {
             store.take(step);
-            let whole = |(partition, tree): (&Partition, &Tree)| matches!(tree.reach, Reach::Whole).then_some(partition.0 as u8);
+            let whole = |(partition, tree): (&Partition, &Tree)| matches!(tree.coverage, Coverage::Complete).then_some(partition.0 as u8);
             let whole: Vec<u8> = store.trees.trees.iter().filter_map(whole).collect();
             for partition in whole {
                 prop_assert_eq!(store.ask(partition), store.expected(partition));
@@ -194,14 +193,14 @@ proptest! {
         for partition in 0..2 {
             store.ask(partition);
             while store.trees.is_unfinished() {
-                store.read_on(3);
+                store.scan_page(3);
             }
             prop_assert_eq!(store.ask(partition), store.expected(partition));
         }
     }
 
     #[test]
-    fn walking_in_any_pages_shows_what_is_durable_once(steps in steps(), keys in 1..20usize, bytes in 1..200usize) {
+    fn a_walk_visits_each_durable_record_once_for_any_page_size(steps in steps(), keys in 1..20usize, bytes in 1..200usize) {
         let mut store = Store::new();
         steps.into_iter().for_each(|step| store.take(step));
         let walk = Walk::new(&store.engine, &store.keys, Partition(1));
@@ -226,7 +225,7 @@ proptest! {
 }
 
 #[test]
-fn partitions_that_nobody_asked_about_have_no_tree() {
+fn trees_are_built_on_first_use() {
     let mut store = Store::new();
     assert_eq!(store.trees.bytes(), 0);
     assert_eq!(store.ask(1), LeavesAnswer::Building { done_keys: 0 });
@@ -238,16 +237,16 @@ fn partitions_that_nobody_asked_about_have_no_tree() {
 }
 
 #[test]
-fn a_tree_that_cannot_be_made_says_so_once_and_is_begun_anew() {
+fn a_failed_build_is_reported_once_and_restarted() {
     let disk = MemoryDisk::new();
     let mut store = Store::new();
     store.engine = disk.open();
     let reopened = disk.open();
     store.ask(1);
-    store.read_on(10);
-    assert!(store.trees.ask(Partition(1), LEAVES).is_err());
+    store.scan_page(10);
+    assert!(store.trees.leaves(Partition(1), LEAVES).is_err());
     store.engine = reopened;
     assert_eq!(store.ask(1), LeavesAnswer::Building { done_keys: 0 });
-    store.read_on(10);
+    store.scan_page(10);
     assert_eq!(store.ask(1), store.expected(1));
 }

@@ -1,68 +1,60 @@
-//! Reading a partition in key order, a little at a time, as it is durable.
+//! Scans a partition's durable records in key order, within a budget.
 //!
-//! The engine shows what was applied. What of that is not durable yet, or is durable and not shown any more, [`Keys`] know; both
-//! are read in the same turn of the only Replica that writes these keys, so nothing comes between.
-//!
-//! Damage stops nothing: what lies behind it is shown, and that there is a gap is [remembered](Walk::met_damage).
+//! The engine returns everything that was applied, and the [`KeyCache`] corrects that to the durable state. Both are
+//! read in one turn of the only replica that writes these keys, so they are consistent. A corrupt range is skipped and
+//! [reported](Walk::met_damage).
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::keys::Keys;
+use super::cache::KeyCache;
 use crate::core::id::Partition;
 use crate::node::env::now;
 use crate::storage::{self, Ranges, Space, StorageError};
 
-/// Entries read from the engine at once. It reads values whatever their size: this bounds what is in memory for a moment.
+/// Entries per engine scan. The engine loads values of any size, so this bounds peak memory.
 const CHUNK_MAX: usize = 64;
-/// As long as it is not known how large the records are.
+/// Entries in the first scan, when the record size is still unknown.
 const CHUNK_FIRST: usize = 8;
 
-/// A partition's durable records.
 pub struct Walk<'a> {
-    /// What was applied.
-    held: &'a dyn Ranges,
-    /// What is not durable of it.
-    keys: &'a Keys,
+    source: &'a dyn Ranges,
+    cache: &'a KeyCache,
     partition: Partition,
     met_damage: Cell<bool>,
 }
 
-/// How much one turn reads.
+/// Limits for one call of [`Walk::on`], which always visits at least one record.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// Keys, at least one.
     pub keys: usize,
-    /// Bytes of keys and records; the first record may have more.
+    /// The total size of keys and records.
     pub bytes: usize,
-    /// How long it may take, roughly: looked at between chunks.
+    /// Checked between engine scans only.
     pub time: Duration,
 }
 
-/// Whether a visitor has enough.
+/// Whether a visitor wants more records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Visited {
-    /// The next one.
     GoOn,
-    /// The rest another time.
     Enough,
 }
 
 impl<'a> Walk<'a> {
-    /// Through `partition`. `keys` know what of the engine's records is not durable.
-    pub fn new(held: &'a dyn Ranges, keys: &'a Keys, partition: Partition) -> Walk<'a> {
-        Walk { held, keys, partition, met_damage: Cell::new(false) }
+    pub fn new(source: &'a dyn Ranges, cache: &'a KeyCache, partition: Partition) -> Walk<'a> {
+        Walk { source, cache, partition, met_damage: Cell::new(false) }
     }
 
-    /// Whether something was passed over that cannot be read, not even its key.
+    /// Whether the walk has skipped an unreadable range.
     pub fn met_damage(&self) -> bool {
         self.met_damage.get()
     }
 
-    /// Shows `visit` each record after `after`, in key order, with its stored key, until the budget is used up or it has enough.
-    /// Returns the last key that was shown; `None` if there are no more.
+    /// Calls `visit` with each stored key and record after `after`, until the budget is spent or the visitor stops.
+    /// Returns the key to resume after, or `None` at the end of the partition.
     pub fn on(
         &self,
         mut after: Option<Bytes>,
@@ -76,15 +68,15 @@ impl<'a> Walk<'a> {
                 return Ok(after);
             }
             let wanted = if is_careful { 1 } else { chunk(budget, keys, bytes) };
-            let shown = match self.held.scan(Space::Objects, &prefix, after.as_deref(), wanted) {
+            let shown = match self.source.scan(Space::Objects, &prefix, after.as_deref(), wanted) {
                 Err(StorageError::Corrupt { .. }) if !is_careful => {
-                    // What comes before the damage is shown first.
+                    // Read one entry at a time, to return everything before the damage.
                     is_careful = true;
                     continue;
                 }
                 Err(StorageError::Corrupt { .. }) => {
                     self.met_damage.set(true);
-                    let behind = storage::behind_damage(self.held, Space::Objects, &prefix, after.as_deref());
+                    let behind = storage::behind_damage(self.source, Space::Objects, &prefix, after.as_deref());
                     let Some(behind) = behind else { return Ok(None) };
                     (after, is_careful) = (Some(behind), false);
                     continue;
@@ -92,7 +84,7 @@ impl<'a> Walk<'a> {
                 shown => shown?,
             };
             let last = shown.last().filter(|_| shown.len() == wanted).map(|(key, _)| key.clone());
-            for (key, record) in self.keys.durable_among(shown, &prefix, after.as_deref(), last.as_deref()) {
+            for (key, record) in self.cache.durable_among(shown, &prefix, after.as_deref(), last.as_deref()) {
                 let weight = key.len() + record.len();
                 if keys > 0 && (keys >= budget.keys || bytes + weight > budget.bytes) {
                     return Ok(after);
@@ -111,7 +103,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// How many entries to read next: as many as will probably be shown.
+/// How many entries to read next: as many as will probably fit the budget.
 fn chunk(budget: Budget, keys: usize, bytes: usize) -> usize {
     let Some(mean) = bytes.checked_div(keys) else { return CHUNK_FIRST };
     let fitting = budget.bytes.saturating_sub(bytes) / mean.max(1) + 1;

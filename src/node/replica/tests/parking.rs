@@ -1,45 +1,45 @@
-//! One replica, rings of another age than the calls, under virtual time.
+//! Requests that were routed by an older or newer ring, in virtual time.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use actix::prelude::*;
 use arc_swap::ArcSwap;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use super::super::messages::{ReplicaBatch, Settle};
-use super::super::needs_sync::{NeedsSync, Why};
-use super::super::{HintGauge, ReapTimes, ReplicaParts};
-use super::*;
 use crate::config::{NodeConfig, NodeLimits, StorageConfig};
 use crate::core::bucket::Buckets;
 use crate::core::hint::Budget;
-use crate::core::id::{NodeId, StoreId};
+use crate::core::id::{Epoch, NodeId, Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::quorum::age::Reading;
-use crate::core::ring::{Member, Motion, Slice};
+use crate::core::ring::{Member, Motion, Ring, Slice};
 use crate::core::version::{Dot, Object};
 use crate::node::disk::Disk;
-use crate::node::env::{Env, Observer, Simulated};
+use crate::node::env::{Env, Observer, Simulated, now};
 use crate::node::lease::Lease;
+use crate::node::replica::messages::{Envelope, ReplicaBatch, ReplicaSink, Settle};
+use crate::node::replica::needs_sync::{NeedsSync, Why};
+use crate::node::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
+use crate::node::ring_manager::RingChanged;
 use crate::node::stats::Stats;
 use crate::node::stores::millis;
 use crate::node::view::{RingView, SharedRing};
 use crate::storage::memory::MemoryDisk;
-use crate::wire::message::ToCoordinator;
+use crate::wire::message::{ToCoordinator, ToReplica};
 
 const OWN: StoreId = StoreId(3);
 const SYNC: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(1);
 
-struct Nobody;
+struct NoObserver;
 
-impl Observer for Nobody {
+impl Observer for NoObserver {
     fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
 }
 
-/// What was answered, in order.
 #[derive(Default)]
 struct Answers(Mutex<Vec<ToCoordinator>>);
 
@@ -54,7 +54,7 @@ impl ReplicaSink for Answers {
 }
 
 impl Answers {
-    /// In few words.
+    /// Takes the replies, each as a short description.
     fn told(&self) -> Vec<(u64, String)> {
         let told = |answer: ToCoordinator| match answer {
             ToCoordinator::Stored { id, leased, result: Ok(()), .. } => (id, format!("stored, leased {leased}")),
@@ -97,9 +97,9 @@ struct Stage {
 }
 
 impl Stage {
-    /// Store 3 is a stranger in the ring of epoch 5. It holds a lease.
+    /// Store 3 holds a lease and is not a primary in the ring of epoch 5.
     fn set(calls_in_flight_max: u32) -> Stage {
-        let observer = Arc::new(Nobody);
+        let observer = Arc::new(NoObserver);
         let sync_us_max = Arc::new(AtomicU64::new(SYNC.as_micros() as u64));
         let env = Env::simulated(1, Simulated { seed: 1, skew_ms: Arc::default(), sync_us_max, observer });
         let (engine, stats) = (Arc::new(MemoryDisk::new().open()), Arc::new(Stats::default()));
@@ -136,7 +136,7 @@ impl Stage {
         self.replica.do_send(ReplicaBatch { questions, sink: self.answers.clone() });
     }
 
-    /// From 100 on it is a hint.
+    /// Requests with IDs from 100 on carry a hint.
     fn store(&self, id: u64, counter: u64) {
         let (epoch, key, object) = (epoch(counter), key(), Object::default().encode());
         let hint = (id >= 100).then_some(StoreId(1));
@@ -153,7 +153,7 @@ impl Stage {
         self.replica.do_send(RingChanged);
     }
 
-    /// What was answered until now, once everything is on the disk.
+    /// The replies so far, once all writes are durable.
     async fn told(&self) -> Vec<(u64, String)> {
         sleep(SYNC * 4).await;
         self.answers.told()
@@ -169,13 +169,13 @@ async fn on_stage<F: Future<Output = ()>>(calls_in_flight_max: u32, case: impl F
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_ahead_of_the_ring_waits_for_it() {
+async fn a_request_from_a_newer_ring_waits_for_that_ring() {
     on_stage(100, async |stage: Stage| {
         stage.store(1, 7);
         stage.read(2, 7, Reading::Strict);
         stage.read(3, 7, Reading::Sloppy);
         assert_eq!(stage.told().await, [said(3, "fetched, leased true")]);
-        // Not yet the ring that they wait for.
+        // Still older than the ring that they wait for.
         stage.publish(view(6, &[0, 1], None));
         assert_eq!(stage.told().await, []);
         stage.publish(view(7, &[0, 1], Some(Motion::Pending(vec![0, 2]))));
@@ -187,7 +187,7 @@ async fn what_is_ahead_of_the_ring_waits_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_waits_in_vain_is_late() {
+async fn a_parked_request_times_out() {
     on_stage(100, async |stage: Stage| {
         stage.store(1, 7);
         sleep(PATIENCE / 2).await;
@@ -203,7 +203,7 @@ async fn what_waits_in_vain_is_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_so_many_wait() {
+async fn the_parking_queue_is_bounded() {
     on_stage(2, async |stage: Stage| {
         (1..=3).for_each(|id| stage.store(id, 7));
         assert_eq!(stage.told().await, [said(3, "overloaded: limits.calls_in_flight_max")]);
@@ -216,7 +216,7 @@ async fn only_so_many_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_behind_has_moved() {
+async fn a_request_from_an_older_ring_is_redirected() {
     on_stage(100, async |stage: Stage| {
         stage.store(1, 4);
         stage.read(2, 4, Reading::Sloppy);
@@ -228,7 +228,7 @@ async fn what_is_behind_has_moved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn is_settled_when_what_was_accepted_is_durable() {
+async fn settle_waits_for_accepted_writes() {
     on_stage(100, async |stage: Stage| {
         stage.replica.send(Settle).await.unwrap();
         stage.store(1, 7);
@@ -241,7 +241,7 @@ async fn is_settled_when_what_was_accepted_is_durable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_that_needs_sync_counts_in_no_pr_and_pw() {
+async fn a_partition_that_needs_repair_does_not_count_towards_pr_or_pw() {
     on_stage(100, async |stage: Stage| {
         let marked = stage.ring.load().ring.partition_of(&key());
         let _ = stage.needs_sync.mark(Partition(1 - marked.0), Why::Damage);

@@ -1,29 +1,31 @@
-//! A Replica that is asked what its store still holds of deleted keys, and told to drop it.
+//! Tombstone reaping requests.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Addr, System};
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::super::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
-use super::super::needs_sync::NeedsSync;
-use super::super::{HintGauge, ReapTimes, ReplicaParts};
-use super::*;
 use crate::config::{NodeLimits, StorageConfig};
 use crate::core::bucket::Buckets;
 use crate::core::hint::Budget;
-use crate::core::id::{NodeId, StoreId};
-use crate::core::reap::Grace;
-use crate::core::ring::Member;
-use crate::core::version::{Actor, Dot, Object, Payload, Sibling};
+use crate::core::id::{Epoch, NodeId, Partition, StoreId};
+use crate::core::reap::{Grace, ReapAnswer, ReapQuestion, Removal, Standing, Stray, Vouched, queue};
+use crate::core::ring::{Member, Ring};
+use crate::core::version::{Actor, Clock, Dot, Object, Payload, Sibling};
 use crate::node::disk::Disk;
-use crate::node::env::Env;
+use crate::node::env::{Env, now};
 use crate::node::lease::Lease;
+use crate::node::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::node::replica::needs_sync::NeedsSync;
+use crate::node::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
+use crate::node::stats::{Gauge, Stats};
 use crate::node::view::{RingView, SharedRing};
 use crate::storage::memory::MemoryDisk;
-use crate::wire::message::ToReplica;
+use crate::storage::{Engine, Space};
+use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 const OWNER: u128 = 1;
 const STRANGER: u128 = 2;
@@ -33,7 +35,7 @@ struct Sink(UnboundedSender<ToCoordinator>);
 
 impl ReplicaSink for Sink {
     fn answer(&self, answers: Vec<ToCoordinator>) {
-        // A test may have heard enough.
+        // The test may have dropped its receiver.
         answers.into_iter().for_each(|answer| drop(self.0.send(answer)));
     }
 
@@ -42,7 +44,7 @@ impl ReplicaSink for Sink {
     }
 }
 
-/// The stranger has no weight: it owns nothing.
+/// The stranger has zero weight, so it owns no partition.
 fn ring() -> SharedRing {
     let member = |store: u128| Member {
         store: StoreId(store),
@@ -56,7 +58,7 @@ fn ring() -> SharedRing {
     Arc::new(ArcSwap::from_pointee(RingView::new(ring, Buckets::default())))
 }
 
-/// A store without patience: the grace is over at once.
+/// A store whose grace period is zero.
 struct Machine {
     replica: Addr<Replica>,
     engine: Arc<dyn Engine>,
@@ -127,7 +129,7 @@ impl Machine {
         }
     }
 
-    /// How many keys there are, how many entries in the queue of what fades, and what is counted.
+    /// The number of keys, the number of reap queue entries, and the gauge.
     fn held(&self) -> (usize, usize, u64) {
         let count = |space, prefix: &[u8]| self.engine.scan(space, prefix, None, 10).expect("it reads").len();
         let gauges = self.stats.gauges();
@@ -140,7 +142,7 @@ fn key() -> crate::core::key::Key {
     crate::core::key::Key::bare("key")
 }
 
-/// The key after so many writes, of which the last wrote this.
+/// The object after the given number of writes, with this as the last payload.
 fn object(counter: u64, payload: Payload) -> Object {
     let dot = Dot { actor: Actor { incarnation: 7, birth: 1 }, counter };
     let mut object = Object::default();
@@ -154,7 +156,7 @@ fn value() -> Payload {
 }
 
 #[test]
-fn a_tombstone_is_queued_and_dropped_at_its_version_alone() {
+fn a_tombstone_is_queued_and_purged_only_at_its_version() {
     System::new().block_on(async {
         let machine = Machine::start(OWNER);
         machine.store(&object(1, value()), None).await;
@@ -191,7 +193,7 @@ fn a_value_is_not_dropped_and_takes_the_tombstone_out_of_the_queue() {
 }
 
 #[test]
-fn who_keeps_a_copy_says_so_and_counts_what_it_took() {
+fn a_fallback_reports_its_copies_and_hinted_writes() {
     System::new().block_on(async {
         let machine = Machine::start(STRANGER);
         let before = machine.vouched().await;
@@ -217,7 +219,7 @@ fn who_keeps_a_copy_says_so_and_counts_what_it_took() {
 }
 
 #[test]
-fn who_goes_by_another_ring_or_owns_nothing_refuses() {
+fn reaping_is_rejected_on_another_ring_or_by_a_non_primary() {
     System::new().block_on(async {
         let owner = Machine::start(OWNER);
         let newer = Epoch { counter: 1, ..EPOCH };

@@ -1,42 +1,45 @@
-//! Whole Replicas on engines in memory, and what one asks another.
+//! Anti-entropy and transfer requests.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Addr, System};
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::super::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
-use super::super::needs_sync::NeedsSync;
-use super::super::{HintGauge, ReapTimes, ReplicaParts};
-use super::*;
 use crate::config::{NodeConfig, NodeLimits, StorageConfig};
 use crate::core::bucket::Buckets;
 use crate::core::hint::Budget;
-use crate::core::id::{Epoch, NodeId, StoreId};
+use crate::core::id::{Epoch, NodeId, Partition, StoreId};
+use crate::core::key::Key;
+use crate::core::merkle::{Leaves, leaf_count};
 use crate::core::ring::{Member, Ring};
-use crate::core::transfer::Holding;
-use crate::core::version::{Actor, Clock, Dot, Payload, Sibling};
+use crate::core::transfer::{Holding, Objects};
+use crate::core::version::{Actor, Clock, Dot, Object, Payload, Sibling};
 use crate::node::disk::Disk;
 use crate::node::env::{Env, now};
 use crate::node::lease::Lease;
+use crate::node::replica::exchange::BUDGET;
+use crate::node::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::node::replica::needs_sync::NeedsSync;
+use crate::node::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
 use crate::node::stats::Stats;
 use crate::node::view::{RingView, SharedRing};
 use crate::storage::memory::MemoryDisk;
-use crate::storage::{Batch, Engine};
+use crate::storage::{Batch, Engine, Space};
 use crate::wire::exchange::LeavesAnswer;
-use crate::wire::message::ToReplica;
+use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 const PARTITION: Partition = Partition(3);
-/// Stores 1 and 2 own everything; this one is none of them.
+/// A store that is not a primary; stores 1 and 2 own all partitions.
 const STRANGER: u128 = 9;
 
 struct Sink(UnboundedSender<ToCoordinator>);
 
 impl ReplicaSink for Sink {
     fn answer(&self, answers: Vec<ToCoordinator>) {
-        // A test may have heard enough.
+        // The test may have dropped its receiver.
         answers.into_iter().for_each(|answer| drop(self.0.send(answer)));
     }
 
@@ -58,7 +61,7 @@ fn ring() -> SharedRing {
     Arc::new(ArcSwap::from_pointee(RingView::new(ring, Buckets::default())))
 }
 
-/// A Replica of this store, on what the disk holds.
+/// Starts a replica on the disk's current contents.
 fn replica(store: u128, disk: &MemoryDisk) -> Addr<Replica> {
     let (env, stats, engine) = (Env::real(1), Arc::new(Stats::default()), Arc::new(disk.open()));
     let storage = StorageConfig::default();
@@ -84,7 +87,7 @@ fn replica(store: u128, disk: &MemoryDisk) -> Addr<Replica> {
     env.start(0, move |_| Replica::new(parts, 0))
 }
 
-/// The answers to questions that are asked together, in the order of their numbers.
+/// Sends requests as one batch and returns the replies in ID order.
 async fn ask_all(replica: &Addr<Replica>, questions: Vec<Envelope>) -> Vec<ToCoordinator> {
     let (sink, mut heard) = unbounded_channel();
     let count = questions.len();
@@ -105,7 +108,7 @@ async fn ask(replica: &Addr<Replica>, question: ToReplica) -> ToCoordinator {
     ask_all(replica, vec![about(PARTITION, question)]).await.remove(0)
 }
 
-/// The leaves, however often they must be asked for, and how often it was.
+/// Polls until the tree is built. Returns the leaves and the number of polls.
 async fn leaves(replica: &Addr<Replica>) -> (Leaves, u64, usize) {
     for asked in 1.. {
         match ask(replica, ToReplica::Leaves { id: 1, epoch: Epoch::default(), partition: PARTITION }).await {
@@ -159,7 +162,7 @@ fn keys(count: usize) -> Vec<Key> {
     (0..).map(|i: u32| Key::bare(i.to_string())).filter(|key| partition(key) == PARTITION).take(count).collect()
 }
 
-/// An object of so many events, the last of which wrote so many bytes.
+/// An object after the given number of writes, with a value of the given size.
 fn object(events: u64, bytes: usize) -> Object {
     let dot = |counter| Dot { actor: Actor { incarnation: 1, birth: 1 }, counter };
     let mut object = Object::default();
@@ -178,7 +181,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn two_stores_find_what_they_hold_differently_and_become_equal() {
+fn two_stores_find_their_differences_and_converge() {
     run(async {
         let (a, b) = (replica(1, &MemoryDisk::new()), replica(2, &MemoryDisk::new()));
         let keys = keys(400);
@@ -211,7 +214,7 @@ fn two_stores_find_what_they_hold_differently_and_become_equal() {
 }
 
 #[test]
-fn a_large_partition_takes_some_time_and_writes_meanwhile_are_in_it() {
+fn a_tree_includes_writes_made_during_its_build() {
     run(async {
         let (slow, at_once) = (replica(1, &MemoryDisk::new()), replica(2, &MemoryDisk::new()));
         let keys = keys(3 * BUDGET.keys);
@@ -232,7 +235,7 @@ fn a_large_partition_takes_some_time_and_writes_meanwhile_are_in_it() {
 }
 
 #[test]
-fn a_partition_is_pulled_in_pages_past_what_cannot_be_read() {
+fn a_pull_continues_past_corrupt_records() {
     run(async {
         let (disk, keys) = (MemoryDisk::new(), keys(40));
         let damaged = keys[20].stored(PARTITION);
@@ -289,7 +292,7 @@ fn objects_that_do_not_fit_are_left_over() {
 }
 
 #[test]
-fn no_other_partition_is_told_of() {
+fn requests_for_other_partitions_are_rejected() {
     run(async {
         let a = replica(1, &MemoryDisk::new());
         let (epoch, foreign) = (Epoch::default(), keys(1)[0].stored(Partition(4)));
@@ -319,9 +322,9 @@ async fn drop_key(replica: &Addr<Replica>, key: &Key, clock: Clock) -> bool {
 }
 
 #[test]
-fn a_copy_is_dropped_only_at_its_version_and_when_nobody_needs_it() {
+fn a_copy_is_dropped_only_if_unchanged_and_unneeded() {
     run(async {
-        // It had a place when it stored the copy, and has none when it starts again.
+        // The store is a primary when it stores the copy, and no longer after the restart.
         let disk = MemoryDisk::new();
         let owner = replica(1, &disk);
         let (key, clock) = (keys(1).remove(0), object(1, 100).clock());

@@ -1,4 +1,4 @@
-//! One replica that keeps copies for others, on a disk that is full at times, under virtual time.
+//! Hint accounting on a disk that fills up, in virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -9,8 +9,6 @@ use arc_swap::ArcSwap;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use super::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
-use super::{HintGauge, ReapTimes, Replica, ReplicaParts};
 use crate::config::{NodeConfig, NodeLimits, StorageConfig};
 use crate::core::bucket::Buckets;
 use crate::core::hint::Budget;
@@ -21,6 +19,8 @@ use crate::core::version::{Dot, Object};
 use crate::node::disk::Disk;
 use crate::node::env::{Env, Observer, Simulated, now};
 use crate::node::lease::Lease;
+use crate::node::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::node::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
 use crate::node::stats::Stats;
 use crate::node::view::RingView;
 use crate::storage::memory::MemoryDisk;
@@ -36,7 +36,7 @@ impl Observer for Nobody {
     fn minted(&self, _: StoreId, _: &Key, _: Dot, _: &Object) {}
 }
 
-/// Who asks does not wait for answers.
+/// A sink that discards replies.
 struct Unheard;
 
 impl ReplicaSink for Unheard {
@@ -54,7 +54,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// Store 3 stands in for stores 1 and 2.
+    /// Store 3 is a fallback for stores 1 and 2.
     fn set() -> Stage {
         let sync_us_max = Arc::new(AtomicU64::new(1000));
         let env =
@@ -95,7 +95,7 @@ impl Stage {
         Stage { replica: env.start(0, move |_| Replica::new(parts, 0)), disk: memory, hints }
     }
 
-    /// Calls, and answers how many hints are counted once the disk is done with it.
+    /// Sends a request and returns the hint count once its write has finished.
     async fn counted_after(&self, question: Envelope) -> u64 {
         self.replica.do_send(ReplicaBatch { questions: vec![question], sink: Arc::new(Unheard) });
         sleep(PATIENCE / 2).await;
@@ -115,7 +115,7 @@ fn handed_off(key: &'static str) -> Envelope {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_full_disk_refused_changes_no_count() {
+async fn rejected_writes_leave_the_hint_count_unchanged() {
     let case = async {
         let stage = Stage::set();
         stage.disk.set_full(true);

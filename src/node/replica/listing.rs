@@ -1,73 +1,50 @@
-//! A range of keys, for a listing.
+//! Reads one page of a key listing.
 //!
-//! The engine is read in steps, because it counts entries and knows nothing of their size: the next step is as long as what is
-//! left of the page's bytes allows, going by the average so far. Only the Replica's own writes change the engine meanwhile, and
-//! of keys in flight it is `keys` that counts; so the steps together show one moment.
+//! The engine limits a scan by entry count, not by size, so a page is read in steps that are sized from the average
+//! record so far. The steps form a consistent snapshot: only this replica writes these keys, and the cache supplies the
+//! durable record of any key with a write in flight.
 
 use bytes::Bytes;
 
-use super::storing::{malformed, unreadable};
-use super::{Outcome, Replica, Said, Turn};
-use crate::core::id::Partition;
+use super::records::RecordStore;
+use super::turn::{malformed, unreadable};
 use crate::core::listing::{PAGE_BYTES_MAX, PAGE_KEYS_MAX, outline};
 use crate::core::version::{Object, Record};
-use crate::node::env::Moment;
 use crate::storage::Space;
 use crate::wire::list::{Scan, Scanned, ScannedKey};
-use crate::wire::message::{self, ReplicaError, ToCoordinator};
+use crate::wire::message::{self, ReplicaError};
 
-/// Entries of the first step: few, since they may be large.
+/// Entries in the first step: few, since they may be large.
 const FIRST_STEP: usize = 8;
 
-impl Replica {
-    pub(super) fn scan(&self, turn: &Turn, id: u64, scan: &Scan, expires: Moment) -> Outcome {
-        self.check_time(turn, expires)?;
-        self.check_owner(scan.partition)?;
-        Ok(Said::Now(ToCoordinator::Scanned { id, scanned: self.scanned(scan)? }))
-    }
-
-    /// A store that is not read from for the partition may hold nothing of it, or some: its page would be a gap that nobody sees.
-    pub(super) fn check_owner(&self, partition: Partition) -> Result<(), ReplicaError> {
-        let view = self.parts.ring.load();
-        let ring = &view.ring;
-        let is_known = u32::from(partition.0) < ring.partitions();
-        if is_known && ring.owners(partition).any(|owner| owner.store == self.parts.store) {
-            return Ok(());
+pub(super) fn read_page(records: &RecordStore, scan: &Scan) -> Result<Scanned, ReplicaError> {
+    let prefix = scan.stored(&scan.prefix);
+    let name_at = prefix.len() - scan.prefix.len();
+    let mut page = Page::new(scan);
+    let mut after = scan.after.as_ref().map(|after| scan.stored(after));
+    loop {
+        let step = page.step();
+        let found = records.engine().scan(Space::Objects, &prefix, after.as_deref(), step).map_err(unreadable)?;
+        let until = found.last().filter(|_| found.len() == step).map(|(key, _)| key.clone());
+        let durable = records.cache().durable_among(found, &prefix, after.as_deref(), until.as_deref());
+        for (key, record) in durable {
+            if page.is_full() {
+                return Ok(page.end());
+            }
+            page.add(key.slice(name_at..), record)?;
         }
-        Err(ReplicaError::Moved(ring.epoch))
-    }
-
-    fn scanned(&self, scan: &Scan) -> Result<Scanned, ReplicaError> {
-        let prefix = scan.stored(&scan.prefix);
-        let name_at = prefix.len() - scan.prefix.len();
-        let mut page = Page::new(scan);
-        let mut after = scan.after.as_ref().map(|after| scan.stored(after));
-        loop {
-            let step = page.step();
-            let found = self.parts.engine.scan(Space::Objects, &prefix, after.as_deref(), step).map_err(unreadable)?;
-            let until = found.last().filter(|_| found.len() == step).map(|(key, _)| key.clone());
-            let durable = self.keys.durable_among(found, &prefix, after.as_deref(), until.as_deref());
-            for (key, record) in durable {
-                if page.is_full() {
-                    return Ok(page.end());
-                }
-                page.add(key.slice(name_at..), record)?;
-            }
-            match until {
-                None => return Ok(Scanned { entries: page.entries, end: None }),
-                Some(_) if page.is_full() => return Ok(page.end()),
-                until => after = until,
-            }
+        match until {
+            None => return Ok(Scanned { entries: page.entries, end: None }),
+            Some(_) if page.is_full() => return Ok(page.end()),
+            until => after = until,
         }
     }
 }
 
-/// A page that fills.
 struct Page {
     entries: Vec<ScannedKey>,
     values: bool,
     keys_max: usize,
-    /// Keys looked at, the last of them, and the bytes of their records.
     keys: usize,
     last: Option<Bytes>,
     bytes: usize,
@@ -113,19 +90,19 @@ impl Page {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::id::Partition;
 
     fn page(keys_max: u32) -> Page {
         let (bucket, prefix) = (Bytes::from_static(b"b"), Bytes::new());
         Page::new(&Scan { partition: Partition(0), bucket, prefix, after: None, keys_max, values: true })
     }
 
-    /// A record of so many bytes.
     fn record(bytes: usize) -> Bytes {
         vec![0; bytes].into()
     }
 
     #[test]
-    fn steps_follow_the_size_of_what_was_read() {
+    fn steps_follow_the_average_record_size() {
         let mut small = page(1000);
         assert_eq!(small.step(), FIRST_STEP);
         (0..8).for_each(|_| small.add(Bytes::from_static(b"k"), record(99)).unwrap());
@@ -137,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_with_what_fills_it() {
+    fn a_page_ends_at_its_byte_or_key_limit() {
         let mut by_bytes = page(1000);
         by_bytes.add(Bytes::from_static(b"a"), record(PAGE_BYTES_MAX * 3)).unwrap();
         assert!(by_bytes.is_full());

@@ -1,0 +1,84 @@
+//! This replica's role for a partition or key, according to the current ring.
+
+use super::turn::Check;
+use crate::core::id::{Partition, StoreId};
+use crate::core::key::Key;
+use crate::core::merkle::leaf_count;
+use crate::core::quorum::age::{Known, Role};
+use crate::node::stores::arbiter_of;
+use crate::node::view::SharedRing;
+use crate::wire::message::ReplicaError;
+
+pub(super) struct Placement {
+    store: StoreId,
+    ring: SharedRing,
+    arbiter: usize,
+    arbiters: usize,
+}
+
+impl Placement {
+    pub fn new(store: StoreId, ring: SharedRing, arbiter: usize, arbiters: usize) -> Placement {
+        Placement { store, ring, arbiter, arbiters }
+    }
+
+    /// Whether this replica, of all the node's replicas, serves the partition.
+    pub fn is_pinned_here(&self, partition: Partition) -> bool {
+        arbiter_of(partition, self.arbiters) == self.arbiter
+    }
+
+    /// Rejects a partition that does not exist, or whose writes in flight another replica tracks.
+    pub fn check_partition(&self, partition: Partition) -> Check {
+        let partitions = self.ring.load().ring.partitions();
+        if partition.0 as u32 >= partitions {
+            return Err(ReplicaError::Malformed(format!("partition {partition} of {partitions}")));
+        }
+        if !self.is_pinned_here(partition) {
+            return Err(ReplicaError::Malformed(format!("partition {partition} is pinned to another thread")));
+        }
+        Ok(())
+    }
+
+    /// Rejects a partition for which this store is not a primary, since it may hold only part of the data.
+    pub fn check_primary(&self, partition: Partition) -> Check {
+        let view = self.ring.load();
+        let ring = &view.ring;
+        let exists = u32::from(partition.0) < ring.partitions();
+        if exists && ring.owners(partition).any(|owner| owner.store == self.store) {
+            return Ok(());
+        }
+        Err(ReplicaError::Moved(ring.epoch))
+    }
+
+    /// Whether this store is a primary of the key, given the replication factor of its bucket.
+    pub fn is_primary_of(&self, partition: Partition, key: &Key) -> bool {
+        let view = self.ring.load();
+        let n = view.buckets.get(&key.bucket).n.unwrap_or(view.ring.replication);
+        view.ring.owns(self.store, partition, n)
+    }
+
+    /// Whether a rebalance, completed or rolled back, has left this store with data that it must hand over.
+    pub fn is_draining(&self, partition: Partition) -> bool {
+        self.ring.load().ring.slice(partition).draining.contains(&self.store)
+    }
+
+    /// The partition's state in this node's ring, against which a request's ring epoch is checked.
+    pub fn state_of(&self, partition: Partition) -> Known {
+        let view = self.ring.load();
+        let slice = &view.ring.slices()[partition.0 as usize];
+        let index = view.ring.members().binary_search_by_key(&self.store, |member| member.store);
+        let is_among = |members: &[u16]| index.is_ok_and(|index| members.contains(&(index as u16)));
+        let role = if is_among(&slice.owners) || is_among(slice.others()) {
+            Role::Owner
+        } else if is_among(&slice.draining) {
+            Role::Draining
+        } else {
+            Role::Stranger
+        };
+        Known { since: slice.since, in_motion: slice.motion.is_some(), role }
+    }
+
+    /// The number of Merkle leaves per partition.
+    pub fn leaf_count(&self) -> usize {
+        leaf_count(self.ring.load().ring.partitions())
+    }
+}

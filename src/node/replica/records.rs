@@ -1,0 +1,238 @@
+//! Reads and writes a replica's records, and keeps the cache, the Merkle trees and the reap queue consistent with them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::cache::{CachedRecord, KeyCache, Slot};
+use super::damage::DamageTracker;
+use super::merkle::MerkleIndex;
+use super::needs_sync::NeedsSync;
+use super::turn::{Turn, malformed, unreadable};
+use super::walk::{Budget, Walk};
+use crate::core::id::Partition;
+use crate::core::key::Key;
+use crate::core::reap::queue;
+use crate::core::version::{Record, Summary};
+use crate::node::disk::Ticket;
+use crate::node::stats::{Counter, Gauge, Stats};
+use crate::storage::{Batch, Engine, Space, StorageError};
+use crate::wire::message::ReplicaError;
+
+/// Any method that finds a corrupt record reports it, which marks the partition for repair.
+pub(super) struct RecordStore {
+    engine: Arc<dyn Engine>,
+    stats: Arc<Stats>,
+    cache: KeyCache,
+    merkle: MerkleIndex,
+    damage: DamageTracker,
+    /// Reused for encoding keys, so that a cache hit allocates nothing.
+    key_buffer: Vec<u8>,
+}
+
+/// The record that an incoming object is merged into.
+pub(super) struct MergeBase {
+    pub slot: Slot,
+    pub record: Record,
+    /// The stored record is unreadable, and `record` is empty.
+    pub is_corrupt: bool,
+}
+
+impl RecordStore {
+    pub fn new(engine: Arc<dyn Engine>, cache_bytes: usize, needs_sync: Arc<NeedsSync>, stats: Arc<Stats>) -> Self {
+        let (merkle, damage) = (MerkleIndex::new(stats.clone()), DamageTracker::new(needs_sync, stats.clone()));
+        RecordStore { engine, stats, cache: KeyCache::new(cache_bytes), merkle, damage, key_buffer: vec![] }
+    }
+
+    /// The engine's view includes writes that are not durable yet; [`RecordStore::cache`] corrects it.
+    pub fn engine(&self) -> &dyn Engine {
+        &*self.engine
+    }
+
+    pub fn cache(&self) -> &KeyCache {
+        &self.cache
+    }
+
+    pub fn merkle(&mut self) -> &mut MerkleIndex {
+        &mut self.merkle
+    }
+
+    /// The stored form of a slot's key.
+    pub fn key(&self, slot: Slot) -> &Bytes {
+        self.cache.key(slot)
+    }
+
+    pub fn walk(&self, partition: Partition) -> Walk<'_> {
+        Walk::new(&*self.engine, &self.cache, partition)
+    }
+
+    /// Calls `then` with a key's stored form, without allocating.
+    pub fn with_stored_key<T>(
+        &mut self,
+        partition: Partition,
+        key: &Key,
+        then: impl FnOnce(&mut Self, &[u8]) -> T,
+    ) -> T {
+        let mut stored = std::mem::take(&mut self.key_buffer);
+        stored.clear();
+        key.store_in(partition, &mut stored);
+        let result = then(self, &stored);
+        self.key_buffer = stored;
+        result
+    }
+
+    /// Loads a key into the cache. Fails if its newest record is unreadable or has a bad header.
+    pub fn load(&mut self, partition: Partition, key: &Key) -> Result<Slot, ReplicaError> {
+        self.with_stored_key(partition, key, Self::load_stored)
+    }
+
+    pub fn load_stored(&mut self, stored: &[u8]) -> Result<Slot, ReplicaError> {
+        let slot = match self.cache.look_up(&*self.engine, stored) {
+            Err(error @ StorageError::Corrupt { .. }) => {
+                self.report_corrupt(stored);
+                return Err(unreadable(error));
+            }
+            slot => slot.map_err(unreadable)?,
+        };
+        if let Some(Err(error)) = self.cache.newest(slot).record.as_ref().map(Record::split) {
+            self.report_corrupt(stored);
+            return Err(malformed(error));
+        }
+        Ok(slot)
+    }
+
+    /// Loads and decodes a key's newest record. A corrupt record is not an error here, since the merge replaces it.
+    pub fn load_for_merge(&mut self, partition: Partition, key: &Key) -> Result<MergeBase, ReplicaError> {
+        self.with_stored_key(partition, key, |this, stored| {
+            match this.cache.look_up(&*this.engine, stored) {
+                Ok(slot) => {
+                    let newest = this.cache.newest(slot).record.as_ref();
+                    if let Ok(record) = newest.map_or(Ok(Record::default()), Record::decode) {
+                        this.cache.cache_summary(slot, &record);
+                        return Ok(MergeBase { slot, record, is_corrupt: false });
+                    }
+                }
+                Err(StorageError::Corrupt { .. }) => {}
+                Err(error) => return Err(unreadable(error)),
+            }
+            this.report_corrupt(stored);
+            let slot = this.cache.look_up(&*this.engine, stored);
+            let slot =
+                slot.unwrap_or_else(|_| this.cache.insert(Bytes::copy_from_slice(stored), CachedRecord::default()));
+            Ok(MergeBase { slot, record: Record::default(), is_corrupt: true })
+        })
+    }
+
+    pub fn evict(&mut self, partition: Partition, key: &Key) {
+        self.with_stored_key(partition, key, |this, stored| this.cache.evict(stored));
+    }
+
+    /// Decodes a key's newest record, durable or not. A key without one has the empty record.
+    pub fn decode_newest(&mut self, slot: Slot) -> Result<Record, ReplicaError> {
+        match self.cache.newest(slot).record.as_ref().map_or(Ok(Record::default()), Record::decode) {
+            Ok(record) => {
+                self.cache.cache_summary(slot, &record);
+                Ok(record)
+            }
+            Err(error) => {
+                let stored = self.key(slot).clone();
+                self.report_corrupt(&stored);
+                Err(malformed(error))
+            }
+        }
+    }
+
+    /// The summary of a key's newest record, after checking that the record decodes.
+    pub fn checked_summary(&mut self, slot: Slot) -> Result<Option<Summary>, ReplicaError> {
+        self.decode_newest(slot)?;
+        Ok(self.cache.newest(slot).summary())
+    }
+
+    /// Adds a key's new record, or its removal, to the turn's batch, and moves its entry in the reap queue. The
+    /// previous record may never have reached the disk, so nothing relies on its queue entry existing.
+    pub fn write(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord) {
+        let stored = self.key(slot).clone();
+        let queue_entry = |summary: Summary| queue::Entry::of(&stored, &summary);
+        if let Some(old) = self.cache.newest(slot).summary().and_then(queue_entry) {
+            self.stats.shift(reap_gauge(&old), -1);
+            turn.batch.remove(Space::Meta, old.encode().0);
+        }
+        if let Some(entry) = new.summary().and_then(queue_entry) {
+            self.stats.shift(reap_gauge(&entry), 1);
+            let (key, value) = entry.encode();
+            turn.batch.put(Space::Meta, key, value);
+        }
+        turn.batch.changes.push((Space::Objects, stored, new.record.clone()));
+        self.cache.write(turn.ticket, slot, new);
+    }
+
+    pub fn on_flushed(&mut self, ticket: Ticket) {
+        self.cache.flushed(ticket, |key, before, after| self.merkle.on_flushed(key, before, after));
+    }
+
+    /// Also drops all trees, because the failed writes may or may not be on the disk.
+    pub fn on_failed(&mut self, ticket: Ticket, engine_shows_it: bool) {
+        self.cache.failed(ticket, engine_shows_it, |_, _| {});
+        self.merkle.update(|trees| trees.invalidate_all());
+    }
+
+    /// The number of a bucket's keys that have a value; `None` until the partition's tree is built. Writes in flight
+    /// are included, so that a client sees its own writes.
+    pub fn count_keys(&mut self, partition: Partition, leaf_count: usize, bucket: &[u8]) -> Option<u64> {
+        let durable = self.merkle.update(|trees| trees.key_count(partition, leaf_count, bucket))?;
+        let prefix = Key::new(Bytes::copy_from_slice(bucket), "").stored(partition);
+        let has_value = |cached: &CachedRecord| i64::from(cached.summary().is_some_and(|summary| summary.has_value));
+        let added = self.cache.all_unsettled(&prefix).map(|(_, before, after)| has_value(after) - has_value(before));
+        Some(durable.saturating_add_signed(added.sum()))
+    }
+
+    /// Scans one page for the oldest incomplete tree. Damage found this way is already reflected in that tree.
+    pub fn scan_tree_page(&mut self, budget: Budget) {
+        let findings = self.merkle.update(|trees| trees.scan_page(&*self.engine, &self.cache, budget));
+        for stored in &findings.damaged {
+            self.damage.report_record(&mut self.cache, stored);
+        }
+        if let Some(partition) = findings.gap {
+            self.damage.report_gap(&mut self.cache, partition);
+        }
+        if let Some((partition, wrong_leaves)) = findings.verified {
+            self.stats.count(Counter::MerkleVerified);
+            if wrong_leaves > 0 {
+                self.damage.report_mismatch(&mut self.cache, partition, wrong_leaves);
+            }
+        }
+    }
+
+    /// Also drops the partition's tree, which still contains the record as it was written.
+    pub fn report_corrupt(&mut self, stored: &[u8]) {
+        if let Some(partition) = self.damage.report_record(&mut self.cache, stored) {
+            self.merkle.update(|trees| trees.invalidate(partition));
+        }
+    }
+
+    /// Like [`RecordStore::report_corrupt`], for an unreadable range.
+    pub fn report_gap(&mut self, partition: Partition) {
+        if self.damage.report_gap(&mut self.cache, partition) {
+            self.merkle.update(|trees| trees.invalidate(partition));
+        }
+    }
+
+    pub fn on_repaired(&mut self, slot: Slot) {
+        self.damage.on_repaired(self.cache.key(slot));
+    }
+
+    pub fn take_repair_marks(&mut self) -> Batch {
+        self.damage.take_marks()
+    }
+}
+
+/// The gauge that counts an entry of the reap queue.
+pub(super) fn reap_gauge(entry: &queue::Entry) -> Gauge {
+    if entry.expires { Gauge::ExpiringValues } else { Gauge::Tombstones }
+}
+
+/// The encoded object within a record.
+pub(super) fn object_of(cached: &CachedRecord) -> Result<Option<Bytes>, ReplicaError> {
+    let split = |record| Record::split(record).map(|(_, object)| object);
+    cached.record.as_ref().map(split).transpose().map_err(malformed)
+}

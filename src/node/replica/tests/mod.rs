@@ -1,0 +1,6 @@
+//! Tests of whole replicas on in-memory engines.
+
+mod exchange;
+mod hints;
+mod parking;
+mod reaping;
