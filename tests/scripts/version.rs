@@ -1,20 +1,21 @@
 //! Commands of the version scripts: one key on several replicas.
 //!
-//! - `life A a1`: replica A begins, or begins again after its memory may have broken, with this random number
-//! - `put A TEXT`, `delete A`: a write that A coordinates, by somebody who has just read there. `context=c` gives back what the writer
-//!   had read, `blind=sibling` covers nothing, `as=c` keeps the writer's new context, `expires=MS` is when the value dies
-//! - `set A TEXT`: the same as a plain write, without a context
-//! - `read A as=c`: the values that A holds, and their context
-//! - `send A B`: B merges A's whole object
-//! - `hold A as=o`, `deliver o B`: the same, late
-//! - `show A`: siblings with their dots, what was seen, and which actor is A's own; `times` adds the hybrid clock
-//! - `context c`: what it covers
-//! - `lose A`: A's last change never reached its disk
-//! - `forget A`: A's record is dropped, as after a handoff; `keep=mark` keeps the mark, which no replica may do
-//! - `now MS`, `now MS A`: wall clocks, of all or of one
+//! - `life A a1`: starts or restarts replica A with this incarnation
+//! - `put A TEXT`, `delete A`: a write minted at A by a client that has just read there. `context=c` uses a saved
+//!   causal context instead, `blind=sibling` supersedes nothing, `as=c` saves the new context, `expires=MS` sets the
+//!   expiry
+//! - `set A TEXT`: a plain write, without a context
+//! - `read A as=c`: prints A's values and saves their context
+//! - `send A B`: merges A's object into B
+//! - `hold A as=o`, `deliver o B`: the same with a delayed message
+//! - `show A`: prints the siblings with their dots, the context and A's own actor; `times` adds the timestamps
+//! - `context c`: prints a saved context
+//! - `lose A`: undoes A's last change, as if it had never reached the disk
+//! - `forget A`: drops A's record, as after a handoff; `keep=mark` keeps its actor, which would be a bug
+//! - `now MS`, `now MS A`: sets the wall clock of all replicas or of one
 //! - `bucket conflict=lww blind=sibling`, `limits siblings=3`
 //!
-//! A dot is `life.birth:counter`.
+//! A dot is printed as `incarnation.birth:counter`.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ use kv::core::version::{Context, Merged, Object, Payload, Record, Sibling, Times
 
 use crate::{Command, Interpreter};
 
-/// What is known of one key, and what the bucket says.
+/// One key's replicas, saved contexts and bucket settings.
 #[derive(Default)]
 pub struct Version {
     replicas: BTreeMap<String, Replica>,
@@ -40,9 +41,9 @@ pub struct Version {
 struct Replica {
     life: Life,
     record: Record,
-    /// Before the last change.
+    /// The record before the last change.
     previous: Record,
-    /// Where its wall clock goes wrong.
+    /// Overrides the shared wall clock.
     now_ms: Option<u64>,
 }
 
@@ -206,12 +207,12 @@ fn text(sibling: &Sibling) -> String {
     sibling.expires_ms.map_or(text.clone(), |at| format!("{text} until {at}"))
 }
 
-/// Milliseconds, and behind a plus the events within one.
+/// Milliseconds, then `+` and the logical counter.
 fn time(time: Timestamp) -> String {
     format!("{}+{}", time >> 16, time & 0xffff)
 }
 
-/// `a1.1:3` is the first three events of `a1.1`; behind an `and`, single ones beyond.
+/// `a1.1:3` is a vector entry: the first three writes of `a1.1`. Single dots follow `and singly`.
 fn covered(context: &Context) -> String {
     let vector: Vec<String> = context.vector.iter().map(|(actor, counter)| format!("{actor}:{counter}")).collect();
     let dots: Vec<String> = context.dots.iter().map(ToString::to_string).collect();

@@ -4,18 +4,17 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// One store's unbroken memory of one key. Unique for ever: the incarnation is drawn at random at each start, and each
-/// birth number is used once in it.
+/// The ID of a version vector entry (not an actix actor). It belongs to one key on one replica, and is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Actor {
-    /// The random number of the replica's present life.
+    /// The random number of the replica's [`Life`](super::mint::Life).
     pub incarnation: u64,
-    /// Which key's memory, in the order of beginning.
+    /// Numbers the actors of one incarnation.
     pub birth: u64,
 }
 
-/// No store's. Its counter in a vector is the timestamp of the newest *command* that was seen: of plain writes and edits only the newest
-/// counts, also where another write has covered it since.
+/// A reserved actor whose counter is the timestamp of the newest command seen. It lets a merge drop an older command
+/// even after the newer one has been superseded.
 pub(super) const COMMANDS: Actor = Actor { incarnation: 0, birth: 0 };
 
 impl fmt::Display for Actor {
@@ -30,12 +29,10 @@ impl fmt::Debug for Actor {
     }
 }
 
-/// One event: the `counter`-th of `actor`, counted from one.
+/// Identifies one write: the `counter`-th of `actor`, starting at one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
-    /// Whose event.
     pub actor: Actor,
-    /// Its number.
     pub counter: u64,
 }
 

@@ -1,56 +1,53 @@
-//! Hybrid logical clock: wall time that never runs backwards along causality (Kulkarni et al., 2014).
+//! Hybrid logical clock: wall time that never decreases along causal order (Kulkarni et al., 2014).
 
-/// From the top: 48 bits of milliseconds since 1970, 8 bits for the fraction of one, and 8 bits that count events and tell *commands*
-/// from other writes.
-///
-/// A new timestamp exceeds what the writer had read and what the replica holds of the key.
+/// From the most significant bit: 48 bits of Unix milliseconds, 8 bits of fraction, and 8 bits that count events or tag
+/// the write as a command. A write's timestamp exceeds those that its writer has read and its replica holds.
 pub type Timestamp = u64;
 
 const MS_BITS: u32 = 16;
-/// What the last bits of a plain write's timestamp are.
+/// The low byte of a plain write's timestamp.
 const PLAIN: Timestamp = 0xff;
-/// What those of an edit's are.
+/// The low byte of an edit's timestamp.
 const EDIT: Timestamp = 0xf0;
 
-/// The timestamp of a moment by the wall clock, in microseconds since 1970.
+/// Converts Unix microseconds.
 pub fn from_wall_us(now_us: u64) -> Timestamp {
     (now_us / 1000) << MS_BITS | (now_us % 1000 * 256 / 1000) << 8
 }
 
-/// The milliseconds of a timestamp.
 pub(super) fn wall_ms(time: Timestamp) -> u64 {
     time >> MS_BITS
 }
 
-/// For an event now that knows of everything up to `seen`.
+/// The timestamp for a write with a causal context: at least `now`, and greater than `seen`.
 pub(super) fn next(now: Timestamp, seen: Timestamp) -> Timestamp {
     let time = now.max(seen.saturating_add(1));
-    // The next is never taken for a command.
+    // Skip the low bytes that tag commands.
     if time & 0xff >= EDIT { (time | 0xff).saturating_add(1) } else { time }
 }
 
-/// The same for a plain write: one without a context, that supersedes what is there.
+/// The timestamp for a plain write.
 pub(super) fn next_plain(now: Timestamp, seen: Timestamp) -> Timestamp {
     now.max(seen.saturating_add(1)) | PLAIN
 }
 
-/// The same for the edits of one round.
+/// The timestamp, and Paxos ballot, for a round of edits.
 pub fn next_edit(now: Timestamp, seen: Timestamp) -> Timestamp {
     let time = now.max(seen.saturating_add(1));
     (if time & 0xff > EDIT { (time | 0xff).saturating_add(1) } else { time }) & !0xff | EDIT
 }
 
-/// What is seen with an event: no release before the commands continues it with a timestamp that looks like one.
+/// The time that a context records for a write. It is rounded up for commands, so that a release that predates them
+/// cannot increment it into a timestamp that looks like one.
 pub(super) fn seen(time: Timestamp) -> Timestamp {
     if is_command(time) { time | 0xff } else { time }
 }
 
-/// Whether it is of a write that knows no siblings, and gives way to a newer one of its kind: a plain one or an edit.
+/// Whether the timestamp is that of a plain write or an edit.
 pub(super) fn is_command(time: Timestamp) -> bool {
     is_edit(time) || time & 0xff == PLAIN
 }
 
-/// Whether it is of an edit.
 pub fn is_edit(time: Timestamp) -> bool {
     time & 0xff == EDIT
 }

@@ -219,7 +219,7 @@ impl Fence {
     pub fn admits(&mut self, key: &Bytes, time: Timestamp, now: Duration) -> bool {
         match self.claims.get_mut(key) {
             Some(claim) if claim.ballot == time => {
-                // For any other claim the write is a repair that has overtaken the proposal, which still needs the lock.
+                // For any other claim the write is a repair that overtook the proposal, which still needs the lock.
                 if claim.is_legacy {
                     claim.locked_until = Duration::ZERO;
                 }

@@ -1,19 +1,18 @@
-//! The form in which objects and contexts are stored and sent, written and read by hand.
+//! A hand-written MessagePack codec for objects and contexts.
 //!
-//! It is the MessagePack that serde makes of them. Each write of an application reads and writes objects a dozen times in all its replicas,
-//! and most of the time that took went into finding out what is known here. What is read and is not of this shape, or in other words of
-//! MessagePack than serde chooses, is left to serde.
+//! It produces the same bytes as serde, but faster: one client write encodes and decodes objects about a dozen times
+//! across its replicas. Input that is not in exactly the form that serde writes falls back to serde.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Actor, Context, Dot, Object, Payload, Sibling, VersionVector};
 
 const NIL: u8 = 0xc0;
-/// A map of one entry, and its key.
+/// The header of a one-entry map, and its key.
 const VALUE: &[u8] = b"\x81\xa5Value";
 const TOMBSTONE: &[u8] = b"\xa9Tombstone";
 
-/// Where something is written to; or only measured, so that the room for it is exact.
+/// An output buffer, or a counter that measures the encoding so that it can be allocated exactly.
 pub(super) trait Out {
     fn put(&mut self, bytes: &[u8]);
 }
@@ -30,7 +29,7 @@ impl Out for BytesMut {
     }
 }
 
-/// A place that was measured.
+/// A buffer of the measured size.
 impl Out for &mut [u8] {
     fn put(&mut self, bytes: &[u8]) {
         let (first, rest) = std::mem::take(self).split_at_mut(bytes.len());
@@ -39,26 +38,25 @@ impl Out for &mut [u8] {
     }
 }
 
-/// Something that has a form.
+/// A type with a hand-written encoding.
 pub(super) trait Form: Sized {
     fn write(&self, to: &mut impl Out);
 
     fn read(from: &mut Reader) -> Option<Self>;
 
-    /// How many bytes it takes.
+    /// The encoded size in bytes.
     fn length(&self) -> usize {
         let mut length = 0;
         self.write(&mut length);
         length
     }
 
-    /// What `bytes` begin with; `None` if it is nothing that is written here. What was written as bytes is a slice of them.
+    /// Decodes a prefix of `bytes`; `None` if it is not in the expected form. Byte strings are slices of the input.
     fn begins(bytes: &Bytes) -> Option<Self> {
         Self::read(&mut Reader { bytes, at: 0 })
     }
 }
 
-/// A place in a byte string.
 pub(super) struct Reader<'a> {
     bytes: &'a Bytes,
     at: usize,
@@ -77,14 +75,13 @@ impl Reader<'_> {
         Some(byte)
     }
 
-    /// Goes on behind these bytes, if they are next.
-    fn passes(&mut self, expected: &[u8]) -> bool {
+    /// Consumes `expected` if it comes next.
+    fn consume(&mut self, expected: &[u8]) -> bool {
         let is_next = self.bytes[self.at..].starts_with(expected);
         self.at += if is_next { expected.len() } else { 0 };
         is_next
     }
 
-    /// A big-endian number of so many bytes.
     fn big_endian(&mut self, count: usize) -> Option<u64> {
         Some(self.take(count)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
@@ -149,7 +146,7 @@ impl<T: Form> Form for Vec<T> {
             head @ (0xdc | 0xdd) => from.big_endian(if head == 0xdc { 2 } else { 4 })? as usize,
             _ => return None,
         };
-        // Each takes a byte at least: no more room is made than was paid for.
+        // Each element takes at least one byte, so the input's length bounds the allocation.
         let mut elements = Vec::with_capacity(length.min(from.bytes.len() - from.at));
         for _ in 0..length {
             elements.push(T::read(from)?);
@@ -184,7 +181,6 @@ impl Form for Actor {
     }
 }
 
-/// An entry of a vector.
 impl Form for (Actor, u64) {
     fn write(&self, to: &mut impl Out) {
         to.put(&[0x92]);
@@ -248,13 +244,13 @@ impl Form for Sibling {
     fn read(from: &mut Reader) -> Option<Sibling> {
         from.tuple(5)?;
         let (dot, time) = (Dot::read(from)?, u64::read(from)?);
-        let payload = if from.passes(VALUE) {
+        let payload = if from.consume(VALUE) {
             Payload::Value(from.blob()?)
         } else {
-            from.passes(TOMBSTONE).then_some(Payload::Tombstone)?
+            from.consume(TOMBSTONE).then_some(Payload::Tombstone)?
         };
-        let metadata = if from.passes(&[NIL]) { None } else { Some(from.blob()?) };
-        let expires_ms = if from.passes(&[NIL]) { None } else { Some(u64::read(from)?) };
+        let metadata = if from.consume(&[NIL]) { None } else { Some(from.blob()?) };
+        let expires_ms = if from.consume(&[NIL]) { None } else { Some(u64::read(from)?) };
         Some(Sibling { dot, time, payload, metadata, expires_ms })
     }
 }
@@ -280,7 +276,7 @@ mod tests {
 
     use super::*;
 
-    /// Numbers of all lengths.
+    /// Numbers of all encoded lengths.
     fn number() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..64u32).prop_map(|(number, shift)| number >> shift)
     }
@@ -308,7 +304,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_form_is_that_of_serde(object in object()) {
+        fn the_encoding_matches_serde(object in object()) {
             let mut written = BytesMut::with_capacity(object.length());
             object.write(&mut written);
             let by_serde = rmp_serde::to_vec(&object).unwrap();
@@ -318,7 +314,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_cut_or_damaged_is_read_as_serde_reads_it(object in object(), at in any::<prop::sample::Index>(), with: u8) {
+        fn truncated_or_corrupt_input_decodes_as_with_serde(object in object(), at in any::<prop::sample::Index>(), with: u8) {
             let mut bytes = rmp_serde::to_vec(&object).unwrap();
             let at = at.index(bytes.len());
             prop_assert_eq!(Object::begins(&Bytes::copy_from_slice(&bytes[..at])), None);

@@ -1,4 +1,4 @@
-//! Contexts that clients give back and objects that others send, for [`crate::fuzzing`]: a byte that says how, then up to three objects.
+//! The [`crate::fuzzing`] target for contexts and objects. The input is a mode byte followed by up to three objects.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,7 +8,7 @@ use crate::core::bucket::{BlindWrite, Conflict};
 use crate::core::key::Key;
 use crate::core::limits::Limits;
 
-/// Reads contexts and objects, and does with them what a replica does.
+/// Decodes contexts and objects, and merges and mints with them as a replica would.
 pub fn check(input: &[u8]) {
     let [how, rest @ ..] = input else { return };
     let conflict = if how & 1 == 0 { Conflict::Siblings } else { Conflict::Lww };
@@ -30,14 +30,14 @@ pub fn check(input: &[u8]) {
     }
 }
 
-/// Whatever passes for a record is written and read as the same.
+/// Anything that decodes as a record must round-trip.
 fn stored(bytes: &Bytes) {
     if let Ok(record) = Record::decode(bytes) {
         assert_eq!(Record::decode(&record.encode().0).as_ref(), Ok(&record));
     }
 }
 
-/// Only who knows the format can make up a context, and even then it must be one.
+/// A forged context with a valid checksum must still be validated.
 fn forged(body: &[u8]) {
     let key = Key::bare("key");
     assert!(Context::decode(body, &key).is_err());
@@ -52,7 +52,7 @@ fn forged(body: &[u8]) {
     }
 }
 
-/// The objects that stand one after the other.
+/// Decodes consecutive objects.
 fn objects(mut rest: &[u8]) -> Vec<Object> {
     let next = || {
         let before = rest;
@@ -63,7 +63,7 @@ fn objects(mut rest: &[u8]) -> Vec<Object> {
         Object::decode(&encoded.freeze()).ok()
     };
     let mut objects: Vec<Object> = std::iter::from_fn(next).take(3).collect();
-    // Whoever has seen the same knows the same time. Only a forger says otherwise.
+    // Contexts that cover the same writes have the same time, unless one is forged.
     let time = objects.iter().map(|object| object.context.time).max().unwrap_or(0);
     for object in &mut objects {
         object.context.time = time;
@@ -72,7 +72,7 @@ fn objects(mut rest: &[u8]) -> Vec<Object> {
     objects
 }
 
-/// The form that clients get comes back from them, and only so.
+/// An encoded context must round-trip, and be rejected if altered.
 fn opaque(context: &Context, damage: u8) {
     let (key, other) = (Key::bare("key"), Key::bare("other"));
     let opaque = context.encode(&key);
@@ -103,9 +103,9 @@ fn joined(one: &Object, other: &Object, conflict: Conflict) -> Object {
     joined
 }
 
-/// Two replicas that have told each other what they held hold the same.
+/// Two replicas must converge after exchanging their objects.
 fn replicas_meet(one: &Object, other: &Object, conflict: Conflict) {
-    // One dot is one write. Only a forger has two for it.
+    // A dot identifies one write, unless it is forged.
     let differs = |s: &Sibling| other.siblings.iter().any(|t| t.dot == s.dot && t != s);
     if one.siblings.iter().any(differs) {
         return;
@@ -114,7 +114,7 @@ fn replicas_meet(one: &Object, other: &Object, conflict: Conflict) {
     let (left, right) = (joined(&left, &right, conflict), joined(&right, &left, conflict));
     assert_eq!(left, right);
     assert_eq!(left.clock(), right.clock());
-    // Of commands only the newest stays.
+    // Only the newest command survives.
     let gives_way = |s: &Sibling| clock::is_command(s.time) && s.time <= left.context.newest_command();
     let is_kept = |s: &Sibling| left.holds(s.dot) || gives_way(s);
     let is_wanted = |s: &Sibling| s.payload != Payload::Tombstone && conflict == Conflict::Siblings;
@@ -122,9 +122,9 @@ fn replicas_meet(one: &Object, other: &Object, conflict: Conflict) {
     assert!(one.siblings.iter().filter(unseen).all(is_kept), "a value disappeared that nobody covered");
 }
 
-/// A write by who has seen `seen`, whatever that is, at a replica that holds `object`.
+/// Mints a write with the arbitrary context `seen` at a replica that holds `object`.
 fn mint(object: &Object, seen: &Context, conflict: Conflict, how: u8) {
-    // No store has had so many events.
+    // No real counter is this high.
     let own = object.context.vector.iter().find(|(_, counter)| *counter < u64::MAX).map(|(actor, _)| actor);
     let mut life = Life::begin(own.map_or(1, |own| own.incarnation));
     let record = Record { mark: own, since_ms: 0, object: object.clone() };
@@ -149,7 +149,7 @@ fn mint(object: &Object, seen: &Context, conflict: Conflict, how: u8) {
     }
 }
 
-/// Histories of a key: alone, with siblings, and as another replica has it.
+/// Seed inputs: a single value, siblings, and another replica's version.
 pub fn seeds() -> Vec<Vec<u8>> {
     let write = |value: &'static [u8], context, blind| Write {
         payload: Payload::Value(Bytes::from_static(value)),

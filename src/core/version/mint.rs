@@ -1,4 +1,4 @@
-//! Making new versions: the only place where dots come from.
+//! Minting: assigning a dot to a new write. No other code creates dots.
 
 use bytes::Bytes;
 
@@ -8,10 +8,9 @@ use crate::core::limits::Limits;
 use crate::core::request::Failure;
 use crate::mutant;
 
-/// A replica's present life, from one doubt about its memory to the next.
+/// An incarnation of a replica: a period in which it cannot have lost a write.
 ///
-/// A new one is drawn at every start, and after every failed write or sync: only what was minted in the present life may be
-/// continued, because only of that is it certain that nothing was forgotten.
+/// A new one begins at every start and after every failed write or fsync. Only its own actors may mint further dots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Life {
     incarnation: u64,
@@ -19,26 +18,25 @@ pub struct Life {
 }
 
 impl Life {
-    /// Begins with a random number that no life has had before.
+    /// `incarnation` must be random, so that it is never reused.
     pub fn begin(incarnation: u64) -> Life {
         Life { incarnation, births: 0 }
     }
 
-    /// The random number that it began with.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// Continues the actor of `mark` if it is of this life; else gives birth to a new one.
+    /// Returns the actor of `mark` if it belongs to this incarnation, or else a new actor.
     fn actor(&mut self, mark: Option<Actor>, seen: &Context) -> Actor {
         match mark {
             Some(own) if own.incarnation == self.incarnation || mutant!(ContinueForeignMark) => own,
-            // The store itself as the actor, as it is in many a Dynamo clone.
+            // The injected bug uses the store itself as the actor.
             _ if mutant!(ContinueAfterWipe) => Actor { incarnation: self.incarnation, birth: 1 },
             _ => loop {
                 self.births += 1;
                 let born = Actor { incarnation: self.incarnation, birth: self.births };
-                // Only a forger can have seen events of an actor before its birth.
+                // Only a forged context can mention an actor that does not exist yet.
                 if seen.highest(born) == 0 {
                     return born;
                 }
@@ -47,72 +45,65 @@ impl Life {
     }
 }
 
-/// A write as its coordinating replica sees it.
+/// A client's write, before it has a dot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
-    /// The value or tombstone.
     pub payload: Payload,
-    /// What is kept with a value.
     pub metadata: Option<Bytes>,
-    /// What the writer had read.
+    /// The causal context that the writer had read.
     pub context: Option<Context>,
-    /// What is covered without a context.
+    /// Whether a write without a context supersedes the existing siblings.
     pub blind: BlindWrite,
     /// How the bucket treats concurrent writes.
     pub conflict: Conflict,
-    /// When the value expires, in milliseconds since 1970.
+    /// When the value expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,
-    /// The wall clock, in milliseconds since 1970.
+    /// The wall clock, in Unix milliseconds.
     pub now_ms: u64,
-    /// When it is written, by the hybrid clock.
     pub time: Time,
 }
 
-/// The time of a write.
+/// How a write's timestamp is chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Time {
-    /// Now, or later if the replica knows of later writes.
+    /// This timestamp, or a later one if the replica has seen later writes.
     Now(Timestamp),
-    /// Exactly then: it is an edit whose round has [claimed](super::fence) the key with this timestamp.
+    /// Exactly this timestamp: the ballot with which an edit has [claimed](super::fence) the key.
     Claimed(Timestamp),
 }
 
 impl Time {
-    /// Now, by a wall clock alone.
+    /// [`Time::Now`] from a wall clock reading.
     pub fn at_ms(now_ms: u64) -> Time {
         Time::Now(clock::from_wall_us(now_ms * 1000))
     }
 }
 
-/// A write that got its dot.
+/// The result of [`Record::mint`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Minted {
-    /// What to store.
     pub record: Record,
-    /// The new event.
     pub dot: Dot,
-    /// What the writer has seen now: its write and what that covered.
+    /// The writer's new causal context: its write and everything that the write superseded.
     pub context: Context,
-    /// Somebody knew more of this replica's own actor than itself. See [`Doubt`].
     pub doubt: Option<Doubt>,
 }
 
-/// An alarm: a vector or a context claims more events of this replica's own actor than the replica remembers. Either it
-/// has lost some, or the claim is forged. The mark is dropped, so the next write starts a new actor.
+/// A version counter regression: an incoming context has a higher counter for this replica's own actor than the replica
+/// does. Either the replica has lost writes or the context is forged. The next write starts a new actor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Doubt {
-    /// The actor in question.
     pub actor: Actor,
-    /// Events remembered.
+    /// The local counter.
     pub remembered: u64,
-    /// Events claimed.
+    /// The counter in the incoming context.
     pub claimed: u64,
 }
 
 impl Record {
-    /// Applies a write: covers what its writer had seen, adds the new sibling under a new dot.
+    /// Applies a write: removes the siblings that its context covers, and adds a sibling with a new dot.
     ///
-    /// Refused only by a limit, and never when it lowers what is over the limit.
+    /// Fails only if the result exceeds a limit. A write that reduces the excess is allowed.
     pub fn mint(mut self, write: Write, life: &mut Life, limits: &Limits) -> Result<Minted, Failure> {
         let doubt = self.doubt(life, |own| write.context.as_ref().map_or(0, |c| c.highest(own)));
         let before = Size::of(&self.object);
@@ -126,7 +117,7 @@ impl Record {
         object.siblings.retain(|s| !seen.covers(s.dot));
         object.context.join(&seen);
         if write.payload != Payload::Tombstone {
-            // What has expired is a tombstone, and goes like one beside a value. Its dot stays in the context.
+            // An expired value counts as a tombstone, which a value displaces. Its dot stays in the context.
             object.siblings.retain(|s| s.payload == Payload::Tombstone || !s.is_deleted(write.now_ms));
         }
 
@@ -151,7 +142,7 @@ impl Record {
         }
         check(limits, before, Size::of(object))?;
 
-        // What is left is the writer's own: the next write may cover all that led to it.
+        // With no concurrent sibling left, the writer's next write may supersede the key's whole history.
         if object.siblings.iter().all(|s| s.dot == dot) {
             seen.join(&object.context);
         }
@@ -160,11 +151,11 @@ impl Record {
         Ok(Minted { record: self, dot, context: seen, doubt })
     }
 
-    /// Merges what another replica sent.
+    /// Merges an object from another replica.
     pub fn merge(&mut self, other: Object, conflict: Conflict, life: &Life) -> (Merged, Option<Doubt>) {
         let doubt = self.doubt(life, |own| other.context.highest(own));
-        // Mostly a write simply follows the one before it.
-        let merged = if !self.object.has_all_of(&other) && self.object.gives_way_to(&other) {
+        // Fast path: the incoming object usually descends from the local one.
+        let merged = if !self.object.has_all_of(&other) && self.object.is_superseded_by(&other) {
             let siblings = other.siblings.len();
             self.object = other;
             self.object.settle(conflict);
@@ -172,12 +163,12 @@ impl Record {
         } else {
             self.object.merge(&other, conflict)
         };
-        // A mark that was dropped must be dropped on disk as well.
+        // Dropping the mark is a change that must be persisted.
         (if doubt.is_some() && merged == Merged::Unchanged { Merged::Changed } else { merged }, doubt)
     }
 
-    /// Drops the mark if `claimed` knows more events of its actor than this object does. That a mark of an earlier life is
-    /// behind is to be expected: its last write may have reached others and been lost here.
+    /// Drops the mark if `claimed` has a higher counter for its actor. A mark from an earlier incarnation is ignored:
+    /// its last write may have reached other replicas and been lost here.
     fn doubt(&mut self, life: &Life, claimed: impl Fn(Actor) -> u64) -> Option<Doubt> {
         let actor = self.mark.filter(|own| own.incarnation == life.incarnation)?;
         let (remembered, claimed) = (self.object.context.vector.get(actor), claimed(actor));
@@ -188,7 +179,7 @@ impl Record {
     }
 }
 
-/// What limits bind.
+/// The quantities that [`Limits`] bounds.
 #[derive(Clone, Copy)]
 struct Size {
     siblings: usize,
@@ -207,17 +198,17 @@ impl Size {
 }
 
 fn check(limits: &Limits, before: Size, after: Size) -> Result<(), Failure> {
-    let passes = |old: usize, new: usize, limit: u32| new > limit as usize && new >= old;
+    let exceeds = |old: usize, new: usize, limit: u32| new > limit as usize && new >= old;
     let too_many =
         |what: &str, have: usize, limit: u32| Err(Failure::TooMany { what: what.into(), have: have as u32, limit });
-    if passes(before.siblings, after.siblings, limits.siblings_max) {
+    if exceeds(before.siblings, after.siblings, limits.siblings_max) {
         return too_many("siblings", after.siblings, limits.siblings_max);
     }
-    if passes(before.value_bytes, after.value_bytes, limits.object_bytes_max) {
+    if exceeds(before.value_bytes, after.value_bytes, limits.object_bytes_max) {
         let (bytes, limit) = (after.value_bytes as u64, limits.object_bytes_max as u64);
         return Err(Failure::TooLarge { what: "object".into(), bytes, limit });
     }
-    if passes(before.context_entries, after.context_entries, limits.context_entries_max) {
+    if exceeds(before.context_entries, after.context_entries, limits.context_entries_max) {
         return too_many("context entries", after.context_entries, limits.context_entries_max);
     }
     Ok(())

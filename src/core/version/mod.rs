@@ -1,21 +1,22 @@
-//! Causal versions: which write knew of which.
+//! Causality tracking with dotted version vectors (Almeida, Baquero, Gonçalves, Preguiça, Fonte, "Scalable and accurate
+//! causality tracking for eventually consistent stores", 2014).
 //!
-//! Every write gets a [`Dot`], an event number of an [`Actor`]. A key's [`Object`] is its live siblings, each with its dot, and
-//! a [`VersionVector`] of all events that the object has seen. Two objects [merge](Object::merge) by one rule: a
-//! sibling stays if both hold it, or if the other has not seen its dot (dotted version vectors: Almeida,
-//! Baquero, Gonçalves, Preguiça, Fonte, "Scalable and accurate causality tracking for eventually consistent stores", 2014).
+//! Every write gets a [`Dot`]: an [`Actor`] ID and that actor's next counter value. A key's [`Object`] consists of its
+//! siblings, each with its dot, and a causal [`Context`]: a [`VersionVector`] plus single dots, covering all writes
+//! that the object has seen. In a [merge](Object::merge), a sibling survives if both objects hold it or the other
+//! object's context does not cover its dot. Replicas always exchange whole objects, never a context without its
+//! siblings.
 //!
-//! The rule is right only while a vector tells the truth: `(actor, n)` claims that all n events of the actor were seen. So
-//! whoever [mints](mint) the next dot of an actor must remember all of its dots. An actor is therefore *one store's unbroken
-//! memory of one key*: beside the object a replica keeps a *mark*, the actor that is its own for this key, never
-//! replicated, and good only while the incarnation that it names is the present one. Whatever may have broken the memory
-//! (a restart, a failed sync, a copy handed off and dropped) breaks the mark too, and the next write starts a new actor.
+//! A vector entry `(actor, n)` asserts that the actor's first n writes were all seen, so a replica may [mint] an
+//! actor's next dot only if it remembers all earlier ones. An actor therefore belongs to one key on one store, and only
+//! for as long as that store cannot have lost a write. The replica stores its current actor next to the object as the
+//! [`Record::mark`], which is never replicated. A restart, a failed fsync or dropping a copy after handoff invalidates
+//! the mark, and the next write starts a new actor.
 //!
-//! Two kinds of writes know nothing of siblings: plain ones, which have no context, and edits, which were applied to one value. They are
-//! *commands*: of those that have not seen each other the newest remains, by a hybrid clock. Whoever writes with a context keeps
-//! what he has not seen, commands included, and they keep his.
-//!
-//! What travels between replicas is always a whole object, never a vector without its siblings.
+//! Two kinds of write do not create siblings among themselves: *plain writes*, which have no causal context, and
+//! *edits*, which are atomic read-modify-writes ([`fence`]). Together they are called *commands*. Of concurrent
+//! commands, the last one by [hybrid logical clock](Timestamp) wins. A write with a causal context and a concurrent
+//! command are kept as siblings.
 
 mod actor;
 mod clock;

@@ -1,4 +1,4 @@
-//! A key's state: its live siblings and everything it has seen.
+//! A key's replicated state: its siblings and its causal context.
 
 use std::fmt;
 
@@ -13,36 +13,30 @@ use crate::core::bucket::Conflict;
 use crate::core::hash::Pieces;
 use crate::mutant;
 
-/// First byte of an encoded object; the next format gets another.
+/// The format version, and first byte, of an encoded object.
 pub(super) const FORMAT: u8 = 2;
 
-/// What a write wrote.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Payload {
-    /// A value.
     Value(#[serde(with = "crate::core::blob")] Bytes),
-    /// A delete.
     Tombstone,
 }
 
-/// One write that no other write has covered.
+/// A write that no other write has superseded.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sibling {
-    /// The event that made it.
     pub dot: Dot,
-    /// When, by the hybrid clock.
     pub time: Timestamp,
-    /// What it wrote.
     pub payload: Payload,
-    /// What the writer's interface keeps with the value, such as its content type. Nobody else looks into it.
+    /// Opaque data that the writer's API stores with the value, such as its content type.
     #[serde(with = "crate::core::blob::option")]
     pub metadata: Option<Bytes>,
-    /// When the value turns into a tombstone, in milliseconds since 1970. Judged by whoever reads.
+    /// The Unix time in milliseconds from which readers treat the value as a tombstone.
     pub expires_ms: Option<u64>,
 }
 
 impl Sibling {
-    /// Whether a reader at this time finds no value here: a tombstone, or a value that has expired.
+    /// Whether this is a tombstone or an expired value.
     pub fn is_deleted(&self, now_ms: u64) -> bool {
         self.payload == Payload::Tombstone || self.expires_ms.is_some_and(|at| at <= now_ms)
     }
@@ -52,12 +46,12 @@ impl Sibling {
         clock::is_command(self.time)
     }
 
-    /// When it was written, in milliseconds since 1970 by the hybrid clock.
+    /// The Unix time of the write in milliseconds, by the hybrid clock.
     pub fn written_ms(&self) -> u64 {
         clock::wall_ms(self.time)
     }
 
-    /// Bytes of the value and of what is kept with it.
+    /// The size of the value and its metadata.
     pub fn value_bytes(&self) -> usize {
         let value = match &self.payload {
             Payload::Value(bytes) => bytes.len(),
@@ -67,27 +61,25 @@ impl Sibling {
     }
 }
 
-/// A key's live siblings, and all events seen of it.
+/// A key's siblings and causal context.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Object {
-    /// Every event seen: those of the siblings and those they covered.
+    /// Covers the siblings and all writes that they superseded.
     pub context: Context,
     /// Sorted by dot.
     pub siblings: Vec<Sibling>,
 }
 
-/// What a merge changed, on the left side.
+/// The effect of a merge on the local object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Merged {
-    /// The other side brought nothing new.
     Unchanged,
-    /// Nothing is left of the left side: it is what the other one was.
+    /// The result equals the other object.
     Replaced,
-    /// The left side has grown.
     Changed,
 }
 
-/// Which version of a key this is: equal for equal contexts and equal live dots, whatever the route to them.
+/// A hash that identifies an object's version: equal for equal contexts and sibling dots, in any merge order.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Clock(pub u128);
@@ -98,15 +90,15 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// Why bytes are no object.
+/// Why an object or record could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub String);
 
 impl Object {
-    /// Takes in what another replica holds. Commutative, idempotent, never refused; associative in what was seen and
-    /// what can be read. (A tombstone that was dropped beside a value on one route may be left over on another, and so
-    /// may one of two commands of the very same time: it goes when the two meet.)
+    /// Merges another replica's object. Commutative, idempotent and infallible; associative in the context and in the
+    /// readable values. (One merge order may leave a tombstone, or one of two commands with equal timestamps, that
+    /// another order drops. It disappears when the two results are merged.)
     pub fn merge(&mut self, other: &Object, conflict: Conflict) -> Merged {
         if self.has_all_of(other) {
             return Merged::Unchanged;
@@ -122,7 +114,7 @@ impl Object {
         Merged::Changed
     }
 
-    /// Whether a sibling of another object stays in a merge with this one.
+    /// Whether another object's sibling survives a merge with this one.
     fn keeps(&self, sibling: &Sibling) -> bool {
         self.holds(sibling.dot) || !self.context.covers(sibling.dot)
     }
@@ -132,20 +124,20 @@ impl Object {
         self.context.dominates(&other.context) && self.siblings.iter().all(|s| other.keeps(s))
     }
 
-    /// Whether a merge with `other` comes to what that is, settled.
-    pub(super) fn gives_way_to(&self, other: &Object) -> bool {
+    /// Whether a merge with `other` yields `other`, apart from [`Object::settle`].
+    pub(super) fn is_superseded_by(&self, other: &Object) -> bool {
         let is_later = other.context.time >= self.context.time && other.context.dominates(&self.context);
         is_later && other.siblings.iter().all(|s| self.keeps(s))
     }
 
-    /// Adds a sibling in its place.
+    /// Inserts a sibling in dot order.
     pub(super) fn insert(&mut self, sibling: Sibling) {
         let position = self.siblings.partition_point(|s| s.dot < sibling.dot);
         self.siblings.insert(position, sibling);
     }
 
-    /// Drops what need not be kept: commands that are older than another one, tombstones beside a value, and in an `lww` bucket all but
-    /// the newest. Their dots stay in the context, so nothing comes back.
+    /// Drops all commands but the newest, tombstones that are concurrent with a value, and in an `lww` bucket all
+    /// siblings but the newest. Their dots stay in the context, so they cannot reappear.
     pub fn settle(&mut self, conflict: Conflict) {
         let newest = self.newest_command().map(|s| (s.time, s.dot));
         let seen = self.context.newest_command();
@@ -162,12 +154,12 @@ impl Object {
         }
     }
 
-    /// What claims a key for an edit, instead of an object: it names no write, only a time.
+    /// The legacy encoding of a Paxos claim: an empty object that carries only the ballot.
     pub fn claim(time: Timestamp) -> Object {
         Object { context: Context { time, ..Context::default() }, siblings: vec![] }
     }
 
-    /// The time of a claim, if it is one.
+    /// The ballot, if this object is a [claim](Object::claim).
     pub fn claimed(&self) -> Option<Timestamp> {
         let names_nothing = self.context.vector.is_empty() && self.context.dots.is_empty() && self.siblings.is_empty();
         Some(self.context.time).filter(|time| names_nothing && *time > 0)
@@ -178,7 +170,7 @@ impl Object {
         self.newest_command().filter(|s| clock::seen(s.time) == self.context.time)
     }
 
-    /// The newest plain write or edit that is live here.
+    /// The newest sibling that is a plain write or an edit.
     pub fn newest_command(&self) -> Option<&Sibling> {
         self.siblings.iter().filter(|s| s.is_command()).max_by_key(|s| (s.time, s.dot))
     }
@@ -190,70 +182,67 @@ impl Object {
         clock::wall_ms(if is_only_edit { self.context.time } else { sibling.time })
     }
 
-    /// Whether a sibling with this dot is live.
+    /// Whether a sibling has this dot.
     pub fn holds(&self, dot: Dot) -> bool {
         self.siblings.binary_search_by_key(&dot, |s| s.dot).is_ok()
     }
 
-    /// Whether something is live here, be it a tombstone, that this context does not cover.
+    /// Whether `seen` fails to cover some sibling, tombstones included.
     pub fn has_more_than(&self, seen: &Context) -> bool {
         self.siblings.iter().any(|s| !seen.covers(s.dot))
     }
 
-    /// The siblings that a reader at this time gets, newest first.
+    /// The siblings that have an unexpired value, newest first.
     pub fn values(&self, now_ms: u64) -> Vec<&Sibling> {
         let mut values: Vec<_> = self.siblings.iter().filter(|s| !s.is_deleted(now_ms)).collect();
         values.sort_by_key(|s| std::cmp::Reverse((s.time, s.dot)));
         values
     }
 
-    /// How many they are.
     pub fn values_count(&self, now_ms: u64) -> u32 {
         self.siblings.iter().filter(|s| !s.is_deleted(now_ms)).count() as u32
     }
 
-    /// Whether nothing here stays for ever: every sibling is a tombstone or a value that expires.
+    /// Whether every sibling is a tombstone or has a TTL, so that the key can eventually be reaped.
     pub fn fades(&self) -> bool {
         self.siblings.iter().all(|s| s.payload == Payload::Tombstone || s.expires_ms.is_some())
     }
 
-    /// Whether a reader at this time finds nothing.
     pub fn is_deleted(&self, now_ms: u64) -> bool {
         self.values_count(now_ms) == 0
     }
 
-    /// When the last of the values that expire does, in milliseconds since 1970.
+    /// The latest expiry among the siblings, in Unix milliseconds.
     pub fn expires_last_ms(&self) -> Option<u64> {
         self.siblings.iter().filter_map(|s| s.expires_ms).max()
     }
 
-    /// How many entries and single dots the context has of actors without a live sibling.
+    /// The number of context entries and dots whose actors have no sibling.
     pub fn idle_entries(&self) -> usize {
         let is_idle = |actor| !self.needs(actor);
         let entries = self.context.vector.iter().filter(|(actor, _)| is_idle(*actor)).count();
         entries + self.context.dots.iter().filter(|dot| is_idle(dot.actor)).count()
     }
 
-    /// Forgets those. Right only where no store holds, and no message carries, what they cover: see [`crate::core::reap`].
+    /// Removes the idle entries. Safe only if no store or message has a write that they cover; see
+    /// [`crate::core::reap`].
     pub fn prune(&mut self) {
         let mut context = std::mem::take(&mut self.context);
         context.retain(|actor| self.needs(actor));
         self.context = context;
     }
 
-    /// Whether what is live here is of this actor.
+    /// Whether a sibling depends on this actor's entry.
     fn needs(&self, actor: Actor) -> bool {
         self.siblings.iter().any(|s| s.dot.actor == actor || actor == COMMANDS && s.is_command())
     }
 
-    /// Bytes of all values.
     pub fn value_bytes(&self) -> usize {
         self.siblings.iter().map(Sibling::value_bytes).sum()
     }
 
-    /// Which version this is.
     pub fn clock(&self) -> Clock {
-        /// No event has this dot.
+        /// A separator: no write has this dot.
         const END: Dot = Dot { actor: Actor { incarnation: 0, birth: 0 }, counter: 0 };
         let mut hash = Pieces::new();
         let mut event = |dot: Dot| {
@@ -273,12 +262,11 @@ impl Object {
         Clock(hash.digest128())
     }
 
-    /// The form that is stored and sent.
+    /// The encoding used on disk and on the wire.
     pub fn encode(&self) -> Bytes {
         blob::compact(self.encoded_bytes(), |mut room| self.encode_into(&mut room))
     }
 
-    /// How many bytes that is.
     pub fn encoded_bytes(&self) -> usize {
         1 + self.length()
     }
@@ -288,11 +276,11 @@ impl Object {
         self.write(room);
     }
 
-    /// Reads the stored form; values are slices of `bytes`.
+    /// Decodes and validates an object. Its values are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Object, Malformed> {
         match bytes.first() {
             Some(&FORMAT) => {}
-            Some(other) => return Err(Malformed(format!("object format {other} is unknown here"))),
+            Some(other) => return Err(Malformed(format!("object format {other} is not supported by this version"))),
             None => return Err(Malformed("empty object".into())),
         }
         let body = bytes.slice(1..);

@@ -1,4 +1,4 @@
-//! What one replica keeps of a key: the object, and beside it what is its own.
+//! A key's stored record: the replicated object, preceded by a header that is local to the replica.
 
 use bytes::Bytes;
 
@@ -6,42 +6,39 @@ use super::form::Out;
 use super::{Actor, Clock, Malformed, Object, Payload, Sibling};
 use crate::core::blob;
 
-/// In the first byte: a mark follows.
+/// Header flag: a mark follows.
 const MARKED: u8 = 1;
-/// In the first byte: nothing in the object stays for ever, so its grace counts ([`Object::fades`]).
+/// Header flag: the object will become reapable ([`Object::fades`]).
 const FADING: u8 = 2;
-/// Bytes of the header without a mark: flags, since when.
+/// One byte of flags, then `since_ms` in big-endian order.
 const HEADER_BYTES: usize = 9;
-/// Bytes of a mark: incarnation, birth.
+/// The mark's incarnation and birth number, both big-endian.
 const MARK_BYTES: usize = 16;
 
 /// An object as a replica stores it. Only the object is ever sent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record {
-    /// The actor that is this replica's own for the key, if its memory is unbroken.
+    /// The actor under which this replica last minted a dot for the key. Valid only within its incarnation.
     pub mark: Option<Actor>,
-    /// From when on the grace of this version counts, in milliseconds since 1970 by this replica's clock: since it came to hold it, or
-    /// since its last value expires, if that is later.
+    /// The start of this version's grace period, in Unix milliseconds by the local clock: when the replica stored it or
+    /// when its last value expires, whichever is later.
     pub since_ms: u64,
-    /// The key's state.
     pub object: Object,
 }
 
-/// What is asked of a record most often, to be kept beside it.
+/// The properties of a record that are cached to avoid decoding it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Summary {
-    /// Which version it is.
     pub clock: Clock,
-    /// As in the record.
+    /// See [`Record::since_ms`].
     pub since_ms: u64,
-    /// Whether nothing in it stays for ever.
+    /// See [`Object::fades`].
     pub fades: bool,
-    /// Whether it has a value. One that has expired counts until it is reaped.
+    /// An expired value counts until it is reaped.
     pub has_value: bool,
 }
 
 impl Record {
-    /// What it says, in short.
     pub fn summary(&self) -> Summary {
         let Record { since_ms, object, .. } = self;
         let is_value = |sibling: &Sibling| sibling.payload != Payload::Tombstone;
@@ -49,19 +46,19 @@ impl Record {
         Summary { clock: object.clock(), since_ms: *since_ms, fades: object.fades(), has_value }
     }
 
-    /// It holds another version, from now on.
+    /// Restarts the grace period after the object has changed.
     pub fn renew(&mut self, now_ms: u64) {
         self.since_ms = now_ms.max(self.object.expires_last_ms().unwrap_or(0));
     }
 
-    /// The stored form, and the object's form within it.
+    /// Returns the encoded record, and the encoded object as a slice of it.
     pub fn encode(&self) -> (Bytes, Bytes) {
         let record = self.encode_with(self.object.encoded_bytes(), |object| self.object.encode_into(object));
         let object = record.slice(self.header_bytes()..);
         (record, object)
     }
 
-    /// The stored form around that of the object, which is at hand.
+    /// Encodes the record, reusing an existing encoding of its object.
     pub fn encode_around(&self, object: &[u8]) -> Bytes {
         self.encode_with(object.len(), |room| room.put(object))
     }
@@ -83,18 +80,17 @@ impl Record {
         })
     }
 
-    /// Reads the stored form.
     pub fn decode(stored: &Bytes) -> Result<Record, Malformed> {
         let (header, object) = header(stored)?;
         Ok(Record { mark: header.mark, since_ms: header.since_ms, object: Object::decode(&object)? })
     }
 
-    /// Takes the stored form apart without reading the object.
+    /// Returns the mark and the encoded object, without decoding the object.
     pub fn split(stored: &Bytes) -> Result<(Option<Actor>, Bytes), Malformed> {
         header(stored).map(|(header, object)| (header.mark, object))
     }
 
-    /// From when on the grace of a stored record counts, if nothing in it stays for ever. Does not read the object.
+    /// The start of an encoded record's grace period, if its object [fades](Object::fades). Reads only the header.
     pub fn fading_since_ms(stored: &Bytes) -> Option<u64> {
         header(stored).ok().filter(|(header, _)| header.is_fading).map(|(header, _)| header.since_ms)
     }
@@ -106,9 +102,9 @@ struct Header {
     is_fading: bool,
 }
 
-/// The header, and the object's bytes.
+/// Returns the header and the encoded object.
 fn header(stored: &Bytes) -> Result<(Header, Bytes), Malformed> {
-    let bad = || Malformed("no record header".into());
+    let bad = || Malformed("invalid record header".into());
     let flags = *stored.first().filter(|flags| **flags <= MARKED | FADING).ok_or_else(bad)?;
     let has_mark = flags & MARKED != 0;
     let length = HEADER_BYTES + if has_mark { MARK_BYTES } else { 0 };

@@ -1,4 +1,4 @@
-//! Histories that nobody thought of: [`world`] runs them beside a reference model, [`coding`] damages what they leave.
+//! Property tests: [`world`] runs random histories against a reference model, and [`coding`] corrupts their results.
 
 mod coding;
 mod laws;

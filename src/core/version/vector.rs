@@ -5,26 +5,25 @@ use serde::{Deserialize, Serialize};
 use super::actor::COMMANDS;
 use super::{Actor, Dot};
 
-/// For each actor, how many of its events were seen: all from the first to that number.
+/// For each actor, the counter up to which all of its writes have been seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VersionVector {
-    /// Sorted by actor, no counter zero.
+    /// Sorted by actor; no counter is zero.
     pub(super) entries: Vec<(Actor, u64)>,
 }
 
 impl VersionVector {
-    /// How many events of `actor` were seen.
+    /// The counter of `actor`; zero if it has no entry.
     pub fn get(&self, actor: Actor) -> u64 {
         self.position(actor).map_or(0, |i| self.entries[i].1)
     }
 
-    /// Whether the event was seen.
     pub fn covers(&self, dot: Dot) -> bool {
         dot.counter <= self.get(dot.actor)
     }
 
-    /// Sees all events of `actor` up to `counter`.
+    /// Raises the counter of `actor` to at least `counter`.
     pub fn advance(&mut self, actor: Actor, counter: u64) {
         match self.position(actor) {
             Ok(i) => self.entries[i].1 = self.entries[i].1.max(counter),
@@ -33,37 +32,35 @@ impl VersionVector {
         }
     }
 
-    /// Sees all that `other` has seen.
+    /// Takes the pointwise maximum.
     pub fn join(&mut self, other: &VersionVector) {
         other.entries.iter().for_each(|&(actor, counter)| self.advance(actor, counter));
     }
 
-    /// Whether everything that `other` has seen was seen here.
+    /// Whether every counter is at least as high as in `other`.
     pub fn dominates(&self, other: &VersionVector) -> bool {
         other.entries.iter().all(|&(actor, counter)| counter <= self.get(actor))
     }
 
-    /// Forgets the actors that `keeps` does not keep.
     pub(super) fn retain(&mut self, keeps: impl Fn(Actor) -> bool) {
         self.entries.retain(|(actor, _)| keeps(*actor));
     }
 
-    /// The entries, by actor.
+    /// The entries in actor order, without the reserved entry for commands.
     pub fn iter(&self) -> impl Iterator<Item = (Actor, u64)> {
         self.entries.iter().copied().filter(|(actor, _)| *actor != COMMANDS)
     }
 
-    /// How many actors it names.
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Whether nothing was seen.
+    /// Unlike [`VersionVector::len`], this counts the reserved entry for commands.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Whether the entries are in order: a vector that was decoded may claim to be one and not be.
+    /// Checks the invariant of `entries`, which decoded input may violate.
     pub(super) fn is_well_formed(&self) -> bool {
         self.entries.windows(2).all(|w| w[0].0 < w[1].0) && self.entries.iter().all(|e| e.1 > 0)
     }

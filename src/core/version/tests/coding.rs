@@ -1,4 +1,4 @@
-//! Stored and sent forms: what comes back, and what is made of damage.
+//! Encoding round trips, and decoding of corrupt or forged input.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use crate::core::limits::Limits;
 use crate::core::version::mint::{Life, Time, Write};
 use crate::core::version::{Actor, BadContext, Context, Dot, Object, Payload, Record};
 
-/// Bytes that begin like the real thing half of the time.
+/// Random bytes, half of which start with a valid format byte.
 fn noise() -> impl Strategy<Value = Vec<u8>> {
     let body = || proptest::collection::vec(any::<u8>(), 0..120);
     prop_oneof![body(), (1u8..=2, body()).prop_map(|(format, body)| [vec![format], body].concat())]
@@ -34,7 +34,7 @@ proptest! {
     #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(200) })]
 
     #[test]
-    fn all_forms_come_back_as_they_were(steps in steps(), key: Vec<u8>, other: Vec<u8>) {
+    fn all_encodings_round_trip(steps in steps(), key: Vec<u8>, other: Vec<u8>) {
         let world = World::run(Conflict::Siblings, &steps);
         let (key, other) = (Key::bare(key), Key::bare(other));
         for object in world.objects() {
@@ -72,8 +72,8 @@ proptest! {
         }
     }
 
-    /// A context carries a checksum: damage is always found. An object does not; what passes for one is still harmless
-    /// to work with.
+    /// A context has a checksum, so corruption is always detected. An object has none, but whatever decodes must be
+    /// safe to use.
     #[test]
     fn damage_never_panics(steps in steps(), position: usize, damage in 1u8..) {
         let world = World::run(Conflict::Siblings, &steps);
@@ -122,15 +122,15 @@ fn bad_contexts_say_why() {
     let dot = Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: 3 };
     let unordered = Context { dots: vec![dot, dot], ..Context::default() };
     assert_eq!(Context::decode(&unordered.encode(&key), &key), Err(BadContext::Malformed));
-    // The same events have one form: what follows directly on the vector belongs into it.
+    // The encoding is canonical: a dot that directly follows the vector must be part of it.
     let following = Context { dots: vec![Dot { counter: 1, ..dot }], ..Context::default() };
     assert_eq!(Context::decode(&following.encode(&key), &key), Err(BadContext::Malformed));
 }
 
-/// The checksum keeps accidents out, not forgers: whoever knows the format can claim any number of events, also of an
-/// actor that is yet to be born. No claim may lead to a dot that is counted as seen already.
+/// The checksum does not stop forgery: a client can claim any counter, even for a future actor. No claim may cause a
+/// new dot to be already covered.
 #[test]
-fn a_forged_claim_of_all_events_harms_nobody() {
+fn a_forged_maximum_counter_is_harmless() {
     let (own, stranger) = (Actor { incarnation: 7, birth: 1 }, Actor { incarnation: 8, birth: 1 });
     let everything = [own, stranger].map(|actor| (actor, u64::MAX)).into_iter().collect();
     let forged = Context { vector: everything, ..Context::default() };
@@ -142,9 +142,9 @@ fn a_forged_claim_of_all_events_harms_nobody() {
     assert!(minted.record.object.holds(minted.dot));
 }
 
-/// Takes no time either: a claim is looked up, not searched for.
+/// This must also be fast, which requires binary search in the context.
 #[test]
-fn a_forged_claim_of_many_births_harms_nobody() {
+fn a_forged_context_with_many_actors_is_harmless() {
     const CLAIMS: u64 = 300_000;
     let dot = |birth| Dot { actor: Actor { incarnation: 7, birth }, counter: 2 };
     let forged = Context { dots: (1..=CLAIMS).map(dot).collect(), ..Context::default() };
@@ -153,7 +153,7 @@ fn a_forged_claim_of_many_births_harms_nobody() {
     assert_eq!(minted.dot, Dot { actor: Actor { incarnation: 7, birth: CLAIMS + 1 }, counter: 1 });
 }
 
-/// An object whose sibling its own context has not seen would be kept by nobody who merges it.
+/// An object's context must cover its own siblings.
 #[test]
 fn objects_that_contradict_themselves_are_refused() {
     let minted = Record::default().mint(write(None), &mut Life::begin(1), &Limits::default()).expect("no limit");

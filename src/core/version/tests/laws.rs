@@ -1,4 +1,4 @@
-//! What holds after every history.
+//! The invariants that hold after every history.
 
 use proptest::prelude::*;
 use proptest::test_runner::Config;
@@ -21,8 +21,8 @@ fn live(object: &Object) -> Vec<Dot> {
     object.siblings.iter().map(|sibling| sibling.dot).collect()
 }
 
-/// The dots that a reader gets a value of, without those of commands that were as new as the newest: there may be two
-/// of them, and the context says no more than their time.
+/// The dots of the readable values, except commands with the newest timestamp: two can tie, and the context records
+/// only their time.
 fn readable(object: &Object) -> Vec<Dot> {
     let values = object.values(0).into_iter().filter(|sibling| sibling.time != object.context.newest_command());
     values.map(|sibling| sibling.dot).collect()
@@ -31,8 +31,7 @@ fn readable(object: &Object) -> Vec<Dot> {
 proptest! {
     #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(400) })]
 
-    /// Vectors tell the truth, dots are unique, nothing disappears uncovered, and replicas that have merged all are
-    /// equal.
+    /// Version vectors are accurate, dots are unique, no value disappears unless superseded, and replicas converge.
     #[test]
     fn histories_keep_their_promises(conflict in conflict(), steps in steps()) {
         World::run(conflict, &steps).converge();
@@ -50,8 +49,8 @@ proptest! {
         }
     }
 
-    /// Whatever the grouping, the same was seen and the same can be read. A tombstone may be left over in one of them,
-    /// or one of two commands of the same time; then the two are one after they have met.
+    /// Any grouping gives the same context and readable values. One may keep an extra tombstone or a tied command,
+    /// which disappears when the results are merged.
     #[test]
     fn merging_is_associative_for_readers(conflict in conflict(), steps in steps()) {
         let objects = World::run(conflict, &steps).objects();
@@ -76,7 +75,7 @@ proptest! {
     }
 }
 
-/// Each planted fault of this folder makes [`histories_keep_their_promises`] fail.
+/// Each injected bug in this module makes [`histories_keep_their_promises`] fail.
 #[cfg(feature = "mutants")]
 #[test]
 fn planted_faults_are_caught() {

@@ -1,4 +1,4 @@
-//! Random histories of one key on three replicas, each beside a model that keeps sets of events instead of vectors.
+//! Random histories of one key on three replicas, checked against a model that uses explicit sets of writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ const REPLICAS: usize = 3;
 
 type Events = BTreeSet<Dot>;
 
-/// One thing that happens. Replicas, contexts and objects are picked by a number.
+/// One step of a history. Replicas, contexts and objects are selected by index.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// A write; without a context it is blind.
@@ -51,7 +51,7 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 0..50)
 }
 
-/// What is known of a write for ever.
+/// The model's permanent record of a write.
 struct Event {
     time: Timestamp,
     /// It had no context and superseded what was there.
@@ -61,7 +61,7 @@ struct Event {
     covers: Events,
 }
 
-/// An object in the words of the model.
+/// The model of an object.
 #[derive(Clone, PartialEq, Default)]
 struct Model {
     seen: Events,
@@ -77,7 +77,7 @@ struct Replica {
     previous: (Record, Model),
 }
 
-/// All replicas, all that is under way, and all that ever happened.
+/// The replicas, the messages in transit and the full history.
 pub struct World {
     conflict: Conflict,
     replicas: Vec<Replica>,
@@ -89,7 +89,7 @@ pub struct World {
 }
 
 impl World {
-    /// Runs a history; panics where an object says what the model does not.
+    /// Runs a history and panics if an object differs from its model.
     pub fn run(conflict: Conflict, steps: &[Step]) -> World {
         let replica = |life| Replica {
             life: Life::begin(life),
@@ -129,7 +129,7 @@ impl World {
         self.contexts.iter().map(|(context, _)| context.clone()).collect()
     }
 
-    /// Everybody tells everybody, and all late objects arrive; then all are equal and nothing is missing.
+    /// Delivers all delayed objects and merges all replicas, then checks that they are equal and complete.
     pub fn converge(mut self) {
         for object in 0..self.posted.len() {
             self.arrive(self.posted[object].clone(), 0);
@@ -270,8 +270,8 @@ impl World {
         }
     }
 
-    /// Every vector tells the truth, every context covers what its client has seen, and nothing that was covered lives
-    /// again.
+    /// Every version vector is accurate, every context covers what its client has seen, and no superseded write
+    /// reappears.
     fn check(&self) {
         for Replica { record, model, .. } in &self.replicas {
             let Object { context, siblings } = &record.object;
