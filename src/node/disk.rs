@@ -1,13 +1,13 @@
-//! The queue before the disk.
+//! The disk writer: one thread that performs all of a node's storage writes, with group commit.
 //!
-//! Storage may block for as long as a disk likes, so no arbiter calls it to write: replicas submit batches, one thread applies all
-//! that gathered as one, syncs once for everybody who waits (group commit), and tells each replica how far it got. Under
-//! `sync = "interval"` it tells them after applying, and syncs at the interval; under `"never"` it leaves syncing to the operating
-//! system. In a simulation a task with random virtual latencies takes the thread's place.
+//! A write can block indefinitely, so no event loop makes one. Replicas submit batches; the thread applies all queued
+//! batches as one, fsyncs once, and sends each replica a [`Flushed`] message. With `sync = "interval"` it replies after
+//! applying and fsyncs periodically. With `"never"` it leaves flushing to the operating system. In simulation, a task
+//! with random virtual latencies replaces the thread.
 //!
-//! The [`Gate`] tells everybody whether this store takes writes. For as long as the disk is nearly full it lets only through what makes
-//! room, such as deletes. It closes for good at the first failed write or sync: what the disk then holds is not known until it is read
-//! again, at a restart. If that failed for want of room, the node begins again by itself when there is some.
+//! The [`Gate`] says whether the store accepts writes. While the disk is nearly full it accepts only those that free
+//! space, such as deletes. After a failed write or fsync it accepts none, because the disk's contents are unknown until
+//! a restart reads them. If the cause was a full disk, the node restarts itself once there is space.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -26,41 +26,42 @@ use crate::config::{StorageConfig, SyncPolicy};
 use crate::mutant;
 use crate::storage::{Batch, Engine, Space, StorageError};
 
-/// Numbers the batches of one replica, in order.
+/// The sequence number of a batch, counted per replica.
 pub type Ticket = u64;
 
-/// How often the engine and the free space are looked at.
-const CHECK: Duration = Duration::from_secs(1);
+/// How often the engine's health and the free space are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether a store takes writes.
+/// Whether a store accepts writes.
 #[derive(Debug, Default)]
 pub struct Gate {
     failed: OnceLock<String>,
     full: AtomicBool,
-    /// Whether there was no room when it failed.
-    starved: AtomicBool,
-    /// Told when there is room again after that.
+    /// Whether the disk was full when the write failed.
+    was_full: AtomicBool,
+    /// Notified when such a disk has space again.
     room: Notify,
 }
 
 impl Gate {
-    /// Why no values are taken, if none are.
+    /// The reason why writes other than deletes are rejected, if they are.
     pub fn closed(&self) -> Option<String> {
-        let full = || "its disk is nearly full, so it takes deletes and nothing else until there is room (storage.disk_free_bytes_min)";
+        let full =
+            || "its disk is nearly full, so it accepts only deletes until space is freed (storage.disk_free_bytes_min)";
         self.failure().or_else(|| self.is_full().then(full).map(str::to_string))
     }
 
-    /// Why nothing is written any more, not even what makes room.
+    /// The reason why all writes are rejected, if they are.
     pub fn failure(&self) -> Option<String> {
         self.failed.get().cloned()
     }
 
-    /// Resolves when the store has to be opened again, and can be: it failed for want of room, and there is some.
+    /// Resolves when the store has failed because its disk was full, and the disk has space again.
     pub async fn can_be_reopened(&self) {
         self.room.notified().await;
     }
 
-    /// Whether writes are taken.
+    /// Whether all writes are accepted.
     pub fn is_open(&self) -> bool {
         !self.has_failed() && !self.is_full()
     }
@@ -69,63 +70,63 @@ impl Gate {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Whether a write or sync has failed: what the disk holds is not known then.
+    /// Whether a write or fsync has failed, leaving the disk's contents unknown.
     pub fn has_failed(&self) -> bool {
         self.failed.get().is_some()
     }
 
-    fn fail(&self, reason: String, starved: bool) {
-        let way_on = if starved { "the node does so by itself once its disk has room" } else { "restart the node" };
-        if self.failed.set(format!("{reason}: {way_on}")).is_ok() {
-            self.starved.store(starved, Ordering::Relaxed);
-            log::error!("this replica takes no writes: {}", self.failed.get().map_or("", String::as_str));
+    fn fail(&self, reason: String, was_full: bool) {
+        let advice = match was_full {
+            true => "the disk is full; the node restarts itself once space is freed",
+            false => "check the disk, then restart the node",
+        };
+        if self.failed.set(format!("{reason}: {advice}")).is_ok() {
+            self.was_full.store(was_full, Ordering::Relaxed);
+            log::error!("this replica rejects all writes: {}", self.failed.get().map_or("", String::as_str));
         }
     }
 
-    /// What was found when the disk was looked at: how much is free, and how much should be.
-    fn found(&self, bytes_free: u64, bytes_wanted: u64) {
+    fn update_free_space(&self, bytes_free: u64, bytes_wanted: u64) {
         let full = bytes_free < bytes_wanted;
         if self.full.swap(full, Ordering::Relaxed) != full {
             let [free, wanted] = [bytes_free, bytes_wanted].map(|bytes| bytes >> 20);
             if full {
                 log::warn!(
-                    "the disk is nearly full, {free} MiB are free: only deletes are taken until it is more than {wanted} MiB"
+                    "the disk is nearly full ({free} MiB free): only deletes are accepted until {wanted} MiB are free"
                 );
             } else {
-                log::warn!("the disk has room again, {free} MiB: all writes are taken");
+                log::warn!("the disk has free space again ({free} MiB)");
             }
         }
-        if !full && self.has_failed() && self.starved.load(Ordering::Relaxed) {
+        if !full && self.has_failed() && self.was_full.load(Ordering::Relaxed) {
             self.room.notify_one();
         }
     }
 }
 
-/// What reaches the thread.
 enum ToThread {
     Write(Job),
-    /// Sync what is there and end.
+    /// Write what is queued, fsync and exit.
     Finish,
 }
 
-/// A batch on its way to the disk.
 struct Job {
     replica: Recipient<Flushed>,
     ticket: Ticket,
-    /// Taken when it is applied.
+    /// Emptied when it is applied.
     batch: Batch,
     bytes: usize,
     since: Moment,
 }
 
-/// What waits for the disk, and how long.
+/// The queue's size and latency, for admission control.
 #[derive(Debug)]
 struct Backlog {
-    /// Submitted and not told of yet.
+    /// Submitted and not yet reported to the replicas.
     bytes: AtomicUsize,
-    /// What the oldest of the last batch waited.
+    /// The longest wait in the last group commit.
     waited_us: AtomicU64,
-    /// When the batch that is being written was begun, in microseconds since `made` plus one; zero for none.
+    /// When the current group commit began, in microseconds since `made` plus one; zero if none is running.
     begun_us: AtomicU64,
     made: Moment,
 }
@@ -145,7 +146,7 @@ impl Backlog {
         self.begun_us.store(0, Ordering::Relaxed);
     }
 
-    /// As long as the last ones, or as the present one takes already.
+    /// The latency of the last group commit or the age of the current one, whichever is greater.
     fn delay(&self) -> Duration {
         let begun = self.begun_us.load(Ordering::Relaxed);
         if begun == 0 && self.bytes.load(Ordering::Relaxed) == 0 {
@@ -156,7 +157,7 @@ impl Backlog {
     }
 }
 
-/// A replica's end of the queue. What waits in it is bounded: a replica that finds too much of it waiting refuses.
+/// A handle to the disk writer. The queue has no limit of its own: replicas reject writes while it is too long.
 #[derive(Clone)]
 pub struct Disk {
     queue: Queue,
@@ -175,11 +176,12 @@ fn bytes(batch: &Batch) -> usize {
     batch.changes.iter().map(bytes).sum()
 }
 
-/// How a disk's free bytes are found out; `None` where there is no disk.
+/// Returns a disk's free bytes, or `None` if there is no disk.
 pub type FreeSpace = Box<dyn Fn() -> Option<u64> + Send>;
 
 impl Disk {
-    /// Starts the thread, or the simulated task, that writes to `engine`. It ends when all ends of the queue are dropped.
+    /// Starts the thread, or the simulated task, that writes to `engine`. The thread exits when all handles are
+    /// dropped.
     pub fn start(
         env: &Env,
         engine: Arc<dyn Engine>,
@@ -211,12 +213,12 @@ impl Disk {
         (Disk { queue: Queue::Task(queue), backlog, thread: Arc::default() }, gate)
     }
 
-    /// Submits a batch. `replica` is told once everything up to `ticket` is as durable as the policy makes it.
+    /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
     pub fn submit(&self, replica: Recipient<Flushed>, ticket: Ticket, batch: Batch) {
         let job = Job { replica, ticket, bytes: bytes(&batch), batch, since: now() };
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         match &self.queue {
-            // After the end nobody waits for an answer.
+            // Sending fails only after `finish`, when no replica waits for a result.
             Queue::Thread(sender) => drop(sender.send(ToThread::Write(job))),
             Queue::Task(queue) => {
                 queue.0.lock().expect("no panic while the queue is locked").push(job);
@@ -225,17 +227,17 @@ impl Disk {
         }
     }
 
-    /// Bytes submitted and not told of yet.
+    /// Bytes submitted and not yet reported as flushed.
     pub fn waiting_bytes(&self) -> usize {
         self.backlog.bytes.load(Ordering::Relaxed)
     }
 
-    /// How long what is submitted now will wait at least, judging by what others wait for.
+    /// An estimate of the minimum latency of a batch submitted now.
     pub fn delay(&self) -> Duration {
         self.backlog.delay()
     }
 
-    /// Waits until everything submitted is written, and synced unless the policy is never to. Blocks; the last thing a node does.
+    /// Blocks until all submitted batches are written, and fsynced unless the policy is `never`. Call it last.
     pub fn finish(&self) {
         if let Queue::Thread(sender) = &self.queue {
             drop(sender.send(ToThread::Finish));
@@ -259,10 +261,10 @@ struct Writer {
 
 impl Writer {
     fn run(self, queue: Receiver<ToThread>) {
-        let (mut synced, mut looked, mut dirty, mut finished) = (now(), now(), false, false);
-        self.look();
+        let (mut synced, mut checked, mut dirty, mut finished) = (now(), now(), false, false);
+        self.check_health();
         while !finished {
-            let wait = if dirty { self.interval.saturating_sub(synced.elapsed()) } else { CHECK };
+            let wait = if dirty { self.interval.saturating_sub(synced.elapsed()) } else { CHECK_INTERVAL };
             let received: Vec<ToThread> = match queue.recv_timeout(wait) {
                 Ok(first) => std::iter::once(first).chain(queue.try_iter()).collect(),
                 Err(RecvTimeoutError::Timeout) => vec![],
@@ -278,19 +280,19 @@ impl Writer {
             dirty |= self.policy == SyncPolicy::Interval && !batch.is_empty();
             if !batch.is_empty() {
                 let applied = self.apply(&mut batch);
-                self.tell(&batch, applied.and_then(|()| self.sync_if_always()));
+                self.report(&batch, applied.and_then(|()| self.sync_if_always()));
             }
             if dirty && synced.elapsed() >= self.interval {
-                self.sync_for_all();
+                self.sync_unawaited();
                 (dirty, synced) = (false, now());
             }
-            if looked.elapsed() >= CHECK {
-                self.look();
-                looked = now();
+            if checked.elapsed() >= CHECK_INTERVAL {
+                self.check_health();
+                checked = now();
             }
         }
         if self.policy != SyncPolicy::Never {
-            self.sync_for_all();
+            self.sync_unawaited();
         }
     }
 
@@ -304,13 +306,13 @@ impl Writer {
             }
             let result = self.apply(&mut jobs);
             if mutant!(AnswerBeforeDurable) {
-                self.tell(&jobs, result);
+                self.report(&jobs, result);
                 tokio::time::sleep(self.interval).await;
-                self.sync_for_all();
+                self.sync_unawaited();
                 continue;
             }
             tokio::time::sleep(env.sync_latency(&mut rng)).await;
-            self.tell(&jobs, result.and_then(|()| self.sync_if_always()));
+            self.report(&jobs, result.and_then(|()| self.sync_if_always()));
         }
     }
 
@@ -318,7 +320,7 @@ impl Writer {
         self.backlog.begin();
         let mut all = Batch::default();
         for Job { batch, .. } in jobs {
-            // Mostly there is one.
+            // There is usually only one job.
             match all.changes.is_empty() {
                 true => std::mem::swap(&mut all, batch),
                 false => all.changes.append(&mut batch.changes),
@@ -335,21 +337,21 @@ impl Writer {
         self.engine.sync()
     }
 
-    /// Nobody waits for this one, but its failure is everybody's.
-    fn sync_for_all(&self) {
+    /// An fsync that no batch waits for. If it fails, the store fails.
+    fn sync_unawaited(&self) {
         self.stats.count(Counter::Syncs);
         if let Err(error) = self.engine.sync() {
             self.failed(error);
         }
     }
 
-    /// A batch that was surely not applied fails alone; after any other failure nothing is certain, so all that comes later
-    /// fails with it.
-    fn tell(&self, jobs: &[Job], result: Result<(), StorageError>) {
+    /// Sends the result to the replicas. A batch that was certainly not applied fails alone. Any other error leaves the
+    /// disk's contents unknown, so all later batches fail too.
+    fn report(&self, jobs: &[Job], result: Result<(), StorageError>) {
         let unwritten = match result {
             Err(error) if error.is_surely_unapplied() => {
                 self.stats.count(Counter::StorageErrors);
-                log::warn!("a batch was refused: {error}");
+                log::warn!("storage rejected a batch and wrote none of it: {error}");
                 Some(Unwritten { reason: error.to_string(), engine_shows_it: false })
             }
             Err(error) => {
@@ -371,19 +373,19 @@ impl Writer {
 
     fn failed(&self, error: StorageError) {
         self.stats.count(Counter::StorageErrors);
-        // What failed in the background is noticed later, perhaps when there is room again.
-        let starved = self.gate.is_full() || (self.space.0)().is_some_and(|free| free < self.bytes_wanted());
-        self.gate.fail(error.to_string(), starved);
+        // A background failure is noticed late, possibly when there is space again.
+        let was_full = self.gate.is_full() || (self.space.0)().is_some_and(|free| free < self.bytes_wanted());
+        self.gate.fail(error.to_string(), was_full);
     }
 
-    fn look(&self) {
+    fn check_health(&self) {
         if let Err(error) = self.engine.check()
             && !self.gate.has_failed()
         {
             self.failed(error);
         }
         if let Some(free) = (self.space.0)() {
-            self.gate.found(free, self.bytes_wanted());
+            self.gate.update_free_space(free, self.bytes_wanted());
         }
     }
 

@@ -1,41 +1,40 @@
-//! Why this process may not use a file, and what to type so that it may.
+//! Explains permission errors and suggests the command that fixes them.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Says so of `path`, which the system refused with `source`.
 pub(super) fn explain(path: &Path, source: &io::Error) -> String {
     if source.kind() == io::ErrorKind::ReadOnlyFilesystem {
         return "its file system is mounted read-only".into();
     }
     let own = rustix::process::geteuid().as_raw();
     if own == 0 {
-        return "not even root may use it: something confines this process, or the file cannot be changed (lsattr)"
-            .into();
+        return "even root is denied; check for a sandbox, a security policy or an immutable flag (lsattr)".into();
     }
     let quoted = quote(path);
     match fs::metadata(path) {
         Ok(_) => match owned_by_another(path, own) {
             Some(owner) => format!(
-                "something in it belongs to user {owner}, and this process runs as user {own}. As root: chown -R {own} {quoted}"
+                "it contains files of user {owner}, but this process runs as user {own}. As root: \
+                 chown -R {own} {quoted}"
             ),
-            None => format!("its mode keeps out its own user {own}: chmod -R u+rwX {quoted}"),
+            None => format!("its permissions deny access to its owner, user {own}. Run: chmod -R u+rwX {quoted}"),
         },
         Err(_) => {
             let reached = path.ancestors().skip(1).find_map(|above| Some((above, fs::metadata(above).ok()?)));
             let (above, owner) = reached.map_or((path, 0), |(above, found)| (above, found.uid()));
             format!(
-                "user {own} gets no further than {}, which belongs to user {owner}. As root: mkdir -p {quoted} && chown -R {own} \
-                 {quoted}; or choose another place",
+                "user {own} lacks permission in {}, which belongs to user {owner}. As root: mkdir -p {quoted} && \
+                 chown -R {own} {quoted}; or choose another directory",
                 above.display()
             )
         }
     }
 }
 
-/// Who owns the first thing at or below `path` that does not belong to `own`.
+/// The owner of the first entry at or below `path` that does not belong to `own`.
 fn owned_by_another(path: &Path, own: u32) -> Option<u32> {
     let found = fs::symlink_metadata(path).ok()?;
     if found.uid() != own {
@@ -45,7 +44,7 @@ fn owned_by_another(path: &Path, own: u32) -> Option<u32> {
     entries.into_iter().flatten().flatten().find_map(|entry| owned_by_another(&entry.path(), own))
 }
 
-/// A path as a shell takes it.
+/// Quotes a path for a shell, if necessary.
 pub(super) fn quote(path: &Path) -> String {
     let path = path.display().to_string();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+,:@%=".contains(c);
@@ -57,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_takes_what_is_quoted() {
+    fn paths_are_quoted_for_a_shell() {
         for (path, quoted) in
             [("/var/lib/kv", "/var/lib/kv"), ("/my data", "'/my data'"), ("/it's", r"'/it'\''s'"), ("/a;b", "'/a;b'")]
         {

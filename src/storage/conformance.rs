@@ -1,4 +1,4 @@
-//! What every engine must do. Each engine's tests instantiate the suite with [`suite!`] and an [`Opener`].
+//! The engine conformance suite. Each engine's tests instantiate it with [`suite!`] and an [`Opener`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::{Batch, Engine, KEY_BYTES_MAX, Space, StorageError};
 
-/// Opens one engine again and again. The earlier handle was dropped each time.
+/// Reopens one engine. The previous handle has been dropped each time.
 pub(super) trait Opener {
     /// An engine that holds nothing yet.
     fn fresh() -> Self;
@@ -196,7 +196,7 @@ pub(super) fn refuses_what_it_cannot_store(opener: &impl Opener) {
     assert_eq!(engine.get(Space::Objects, &[1; KEY_BYTES_MAX]).unwrap().unwrap(), "longest");
 }
 
-/// A reader beside the writer never finds a batch half applied.
+/// A concurrent reader never sees part of a batch.
 pub(super) fn scans_see_whole_batches(opener: &impl Opener) {
     const KEYS: u8 = 20;
     let engine = opener.open();
@@ -219,7 +219,7 @@ pub(super) fn scans_see_whole_batches(opener: &impl Opener) {
     });
 }
 
-/// Whatever is written, and written out, after it was taken.
+/// A snapshot is unaffected by later writes and flushes.
 pub(super) fn a_snapshot_stays_as_it_was(opener: &impl Opener) {
     const KEYS: u16 = 300;
     let engine = opener.open();
@@ -268,7 +268,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// Random steps on one engine, which is never emptied between the cases: the model goes along.
+/// Compares random operations with a model. The engine and the model persist across cases.
 pub(super) fn behaves_like_a_map(opener: &impl Opener) {
     let model = std::cell::RefCell::new(BTreeMap::<(Space, Vec<u8>), Vec<u8>>::new());
     let mut runner =

@@ -1,25 +1,24 @@
 //! The data directory of a store.
 //!
 //! ```text
-//! lock                held while a process works here; names that process
-//! store.toml          format, engine, store id, start number, and once it joined: cluster, node, generation
-//! clean               the engine's files with their lengths, as the last orderly stop left them
-//! engine/             the engine's own
-//! coordination.redb   the coordination service's log, vote and snapshots
+//! lock                locked by the running process; contains its PID
+//! store.toml          format, engine, store ID, start number and, after joining: cluster, node, generation
+//! clean               the engine's files and their lengths at the last clean shutdown
+//! engine/             the storage engine's files
+//! coordination.redb   the coordination service's Raft log, vote and snapshots
 //! ring                the last known ring
-//! spare               room for a start on a full disk
-//! set-aside-…/        a store that was here before (see `aside`)
+//! spare               reserved space for starting on a full disk
+//! set-aside-…/        a quarantined store (see `aside.rs`)
 //! ```
 //!
-//! and beside it a note of what belongs here (see `beside`).
+//! A file next to the directory records which store belongs in it (see `beside.rs`).
 //!
-//! The directory is made when its path is absent or empty. Anything else that is not ours is refused before a byte in it
-//! changes. A new one holds a *fresh* store with a random id, which belongs nowhere until it is adopted. Each opening raises the
-//! *start number* and makes it durable before anything else is touched, so that whoever keeps the highest number seen can
-//! tell a directory that was rolled back to an older copy.
+//! A missing or empty directory is initialized with a *fresh* store, which has a random ID and no cluster yet. A
+//! directory with other contents is rejected unchanged. Each open durably increments the *start number* before touching
+//! anything else, so the cluster can detect a directory that was rolled back to an older copy.
 //!
-//! A disk may be mounted on the directory while a process holds it. From then on its path leads to another one, of which nothing is
-//! changed ([`DataDir::is_in_place`]).
+//! If a disk is mounted over the directory while it is open, nothing on that disk is changed
+//! ([`DataDir::is_in_place`]).
 
 mod aside;
 mod beside;
@@ -42,40 +41,36 @@ use crate::core::id::{NodeId, StoreId};
 const ENGINE: &str = "engine";
 const COORDINATION: &str = "coordination.redb";
 
-/// Who is opening a data directory. Whatever in it belongs to someone else is refused.
+/// What an existing data directory must match.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expected {
-    /// The cluster's name; `None`: whichever it is, for a node that joins learns it later.
+    /// The cluster's name. `None` matches any, since a joining node learns the name later.
     pub cluster: Option<String>,
-    /// The node; `None`: whichever it is.
+    /// `None` matches any node.
     pub node: Option<NodeId>,
-    /// The engine's name.
     pub engine: String,
 }
 
-/// A data directory that this process holds. Dropping it releases it, as a crash would.
+/// A locked data directory. Dropping it releases the lock without a clean shutdown.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     identity: Identity,
     was_clean: bool,
-    /// Who belongs here, if the directory was found without it.
+    /// The store that should have been in this directory and was not.
     missing: Option<Note>,
-    /// Which directory this is, wherever its path may lead later.
+    /// The device and inode at the time of opening.
     place: Option<(u64, u64)>,
-    /// Held by being open.
     _lock: File,
 }
 
 impl DataDir {
-    /// Opens the directory and raises its start number. If it is absent or empty it is made, for a store whose id is
-    /// `fresh`, which must be drawn at random.
-    ///
-    /// A setting aside that was interrupted is finished first, and the store that was begun then is found.
+    /// Opens the directory and increments its start number, first completing any interrupted quarantine. A missing or
+    /// empty directory gets a new store with the ID `fresh`, which must be random.
     pub fn open(path: &Path, expected: &Expected, fresh: StoreId) -> Result<DataDir, StorageError> {
         let at_path = |source| StorageError::io(path, source);
         if !path.is_dir() {
-            // Nothing can be mounted there: somebody took it away.
+            // An unmounted disk would leave its mount point, so the directory was removed on purpose.
             beside::forget(path);
         }
         take::make_directory(path).map_err(at_path)?;
@@ -87,7 +82,7 @@ impl DataDir {
         let before = match fs::read(&identity_path) {
             Ok(content) => Some(
                 Identity::decode(&identity_path, &content)
-                    .map_err(|error| error.at_stake(path, "a store that cannot say whose it is"))?,
+                    .map_err(|error| error.at_stake(path, "a store whose identity is unknown"))?,
             ),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(StorageError::io(&identity_path, error)),
@@ -106,7 +101,7 @@ impl DataDir {
             }
         };
         write_identity(path, &identity)?;
-        // The raised start number already made it stale; this only spares the reader a riddle.
+        // The new start number has already invalidated the marker; removing it only avoids confusion.
         let _ = fs::remove_file(path.join(clean::FILE));
         spare::keep(path);
         let missing = beside::read(path).filter(|note| identity.joined.is_none() && note.store != identity.store);
@@ -114,64 +109,55 @@ impl DataDir {
         Ok(DataDir { path: path.into(), identity, was_clean, missing, place, _lock: lock })
     }
 
-    /// The store that belongs here, if the directory was found without it, and the file that says so.
+    /// The store that should be in this directory and is not, and the file that records it.
     pub fn missing(&self) -> Option<(&Note, PathBuf)> {
         self.missing.as_ref().zip(beside::file(&self.path)).filter(|(_, file)| file.exists())
     }
 
-    /// Whether a store is missing for sure: it was on a disk of its own, and none is mounted now.
+    /// Whether the missing store was on its own disk, which is not mounted.
     pub fn is_unmounted(&self) -> bool {
         self.missing().is_some_and(|(note, _)| note.is_mounted) && !take::is_mounted(&self.path)
     }
 
-    /// Whether a store was set aside here.
+    /// Whether the directory contains a quarantined store.
     pub fn has_set_aside(&self) -> bool {
         aside::is_in(&self.path)
     }
 
-    /// Notes beside the directory who belongs here, as far as that can be written.
+    /// Records next to the directory which store belongs in it. Best effort.
     pub fn note_beside(&self) {
         beside::note(&self.path, &self.identity);
     }
 
-    /// Whether the path leads to no other directory than this one, such as one that was mounted on it.
+    /// False if the path leads to another directory than the one that was opened, for example after a mount.
     pub fn is_in_place(&self) -> bool {
         take::place(&self.path).is_none_or(|there| Some(there) == self.place)
     }
 
-    /// The directory itself.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What the store knows of itself.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Whether the last stop was an orderly one. `false` for a new directory.
+    /// Whether the last shutdown was clean; `false` for a new directory.
     pub fn was_clean(&self) -> bool {
         self.was_clean
     }
 
-    /// Makes the store a member: of `joined`, under the id `store`, its own or one that the cluster reserved for it.
-    /// Durable at the return. Doing it again changes nothing.
-    ///
-    /// # Errors
-    /// [`StorageError::Belongs`] if it is a member already, elsewhere or under another id.
+    /// See [`Home::adopt`](super::home::Home::adopt).
     pub fn adopt(&mut self, joined: Joined, store: StoreId) -> Result<(), StorageError> {
         self.change(|identity, path| identity.adopt(path, joined, store))
     }
 
-    /// Notes that the store takes part in this generation of the coordination service. Durable at the return.
-    ///
-    /// # Errors
-    /// [`StorageError::OlderGeneration`] if it took part in a later one.
+    /// See [`Home::set_generation`](super::home::Home::set_generation).
     pub fn set_generation(&mut self, generation: u32) -> Result<(), StorageError> {
         self.change(|identity, path| identity.raise(path, generation))
     }
 
-    /// Takes back that the store was started. Durable at the return; the next opening gives the same number again.
+    /// Durably decrements the start number, so that the next open uses the same number again.
     pub fn withdraw_start(&mut self) -> Result<(), StorageError> {
         self.change(|identity, _| {
             identity.withdraw_start();
@@ -179,9 +165,9 @@ impl DataDir {
         })
     }
 
-    /// Moves all that the store has into `set-aside-<start>-<store>/` inside the directory, and starts again as the store
-    /// `fresh`, drawn at random, which belongs nowhere. The engine and the coordination file must be closed. A crash at any
-    /// moment leaves either the old store untouched or the rest to the next opening.
+    /// Quarantines the store in `set-aside-<start>-<store>/` and starts a new one with the random ID `fresh`. The
+    /// engine and the coordination database must be closed. After a crash, either the old store is unchanged or the
+    /// next open completes the move.
     pub fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError> {
         self.change(|identity, _| {
             identity.successor = Some(fresh);
@@ -192,8 +178,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Opens the engine with `open`, which gets the engine's directory: an absent one that it must make, or one that it once
-    /// made completely. One whose making was interrupted is thrown away first; nothing in it was ever acknowledged.
+    /// Calls `open` with the engine's directory, which is either absent or complete. A partly created one is deleted
+    /// first; it never held an acknowledged write.
     pub fn open_engine<T>(&mut self, open: impl FnOnce(&Path) -> Result<T, StorageError>) -> Result<T, StorageError> {
         self.check_place()?;
         let path = self.path.join(ENGINE);
@@ -201,7 +187,7 @@ impl DataDir {
             return match holds_anything(&path) {
                 Ok(true) => open(&path),
                 Ok(false) => {
-                    Err(StorageError::corrupt(&path, "it is empty, though this store was in use: is its disk mounted?"))
+                    Err(StorageError::corrupt(&path, "it is empty, but this store was in use; is its disk mounted?"))
                 }
                 Err(error) => Err(StorageError::missing_or_io(&path, error)),
             }
@@ -221,13 +207,13 @@ impl DataDir {
         Ok(engine)
     }
 
-    /// Where the coordination service keeps its log, vote and snapshots.
+    /// The coordination service's Raft log, vote and snapshots.
     pub fn coordination_file(&self) -> PathBuf {
         self.path.join(COORDINATION)
     }
 
-    /// Opens the coordination service's file with `open`, which makes it if it is not there. One that was made once and is
-    /// gone is refused, for a store must not vote again that forgot how it voted; [`DataDir::set_aside`] is the way on.
+    /// Calls `open` with the coordination file, which it must create if absent. Fails if the file once existed and is
+    /// missing, because a Raft member that has lost its vote must not vote again. Recover with [`DataDir::set_aside`].
     pub fn open_coordination<T>(
         &mut self,
         open: impl FnOnce(&Path) -> Result<T, StorageError>,
@@ -250,9 +236,9 @@ impl DataDir {
         Ok(opened)
     }
 
-    /// Deletes the coordination service's file, so that the next opening makes an empty one: after a forced recovery
-    /// elsewhere. The file must be closed, and the store must first have got another name in the service
-    /// ([`DataDir::set_generation`]).
+    /// Deletes the coordination file after a forced recovery on another node, so that the next open creates an empty
+    /// one. The file must be closed, and [`DataDir::set_generation`] must first have given the store a new Raft
+    /// identity.
     pub fn drop_coordination(&mut self) -> Result<(), StorageError> {
         self.change(|identity, _| {
             identity.coordination_made = false;
@@ -261,30 +247,30 @@ impl DataDir {
         remove_file(&self.coordination_file())
     }
 
-    /// Keeps `ring` as the last known one, in the place of the one before. Durable at the return.
+    /// Durably replaces the last known ring.
     pub fn save_ring(&self, ring: &[u8]) -> Result<(), StorageError> {
         self.check_place()?;
         ring::save(&self.path, ring).map_err(|error| StorageError::io(&self.path.join(ring::FILE), error))
     }
 
-    /// The last known ring; `None`, with a line in the log, if it is damaged.
+    /// The last known ring. A corrupt one is logged and ignored.
     pub fn load_ring(&self) -> Option<Vec<u8>> {
         ring::load(&self.path)
     }
 
-    /// Releases the directory after an orderly stop. The engine must be closed: its files are listed as they are now, and
-    /// the next opening refuses a directory in which they are not the same.
+    /// Marks a clean shutdown and releases the directory. The engine must be closed: the next open rejects the
+    /// directory if the engine's files have changed.
     pub fn close(self) -> Result<(), StorageError> {
         self.check_place()?;
         clean::mark(&self.path, self.identity.start)
     }
 
-    /// An error that keeps the store from being opened says what it holds.
+    /// Adds recovery advice to an error that prevents opening the store.
     fn at_stake(&self, error: StorageError) -> StorageError {
         error.at_stake(&self.path, &self.identity.describe())
     }
 
-    /// Changes the identity; in memory only once it is durable.
+    /// Changes the identity on disk, and then in memory.
     fn change(
         &mut self,
         change: impl FnOnce(&mut Identity, &Path) -> Result<(), StorageError>,
@@ -299,7 +285,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Whatever is reached by the path must be this store's: what was mounted there is another one's, and unharmed.
+    /// Prevents writes to another directory that has been mounted at this path.
     fn check_place(&self) -> Result<(), StorageError> {
         if self.is_in_place() { Ok(()) } else { Err(StorageError::Covered { path: self.path.clone() }) }
     }
@@ -311,7 +297,7 @@ fn write_identity(directory: &Path, identity: &Identity) -> Result<(), StorageEr
     disk::replace_file(directory, identity::FILE, content.as_bytes()).map_err(at_file)
 }
 
-/// Whether there is anything in a directory but what others leave in any.
+/// Whether a directory has entries other than `lost+found`, hidden files and editor backups.
 fn holds_anything(directory: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
@@ -322,7 +308,7 @@ fn holds_anything(directory: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Makes durable what a file shows, unless somebody works with it.
+/// Makes a file's visible contents durable, unless it is locked.
 fn make_durable(path: &Path) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     match file.try_lock() {
@@ -332,7 +318,7 @@ fn make_durable(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes what may be there.
+/// Removes a file if it exists.
 fn remove_file(path: &Path) -> Result<(), StorageError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StorageError::io(path, error)),

@@ -1,4 +1,4 @@
-//! The disk under a directory: what is free, what is used, and files that survive a power loss.
+//! File system helpers: free and used space, atomic file replacement and fsync.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -14,8 +14,7 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Bytes that the files under `path` occupy. Preallocated files count what was written of them; files that vanish
-/// meanwhile count nothing.
+/// Bytes allocated to the files under `path`. Holes, and files that disappear during the walk, do not count.
 pub fn used_bytes(path: &Path) -> u64 {
     const STAT_BLOCK_BYTES: u64 = 512;
     let mut bytes = 0;
@@ -23,7 +22,7 @@ pub fn used_bytes(path: &Path) -> u64 {
     bytes
 }
 
-/// Calls `file` for every file under `path`, at any depth and in no order. What cannot be read is passed over.
+/// Calls `file` for every file under `path`, recursively and in no order. Skips unreadable entries.
 pub(super) fn visit(path: &Path, file: &mut impl FnMut(&Path, &fs::Metadata)) {
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         match entry.metadata() {
@@ -34,7 +33,7 @@ pub(super) fn visit(path: &Path, file: &mut impl FnMut(&Path, &fs::Metadata)) {
     }
 }
 
-/// The same for files that must all be there and readable.
+/// Like [`visit`], but fails on an unreadable entry.
 pub(super) fn visit_all(path: &Path, file: &mut impl FnMut(&Path, &fs::Metadata)) -> Result<(), StorageError> {
     let at_path = |error| StorageError::io(path, error);
     for entry in fs::read_dir(path).map_err(at_path)? {
@@ -47,14 +46,13 @@ pub(super) fn visit_all(path: &Path, file: &mut impl FnMut(&Path, &fs::Metadata)
     Ok(())
 }
 
-/// Whether a file by this name is what editors, desktops and network file systems leave behind: hidden, or a backup.
+/// Whether this names a hidden or backup file, as left by editors, desktops and network file systems.
 pub(super) fn is_litter(name: &OsStr) -> bool {
     let name = name.as_encoded_bytes();
     name.starts_with(b".") || name.ends_with(b"~")
 }
 
-/// Puts `content` in the place of the file `name` in `directory`: after a crash there is the old file or the new one, whole,
-/// and after the return the new one for good.
+/// Replaces a file atomically and durably.
 pub(super) fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let written = directory.join(format!("{name}{UNFINISHED}"));
     let mut file = File::create(&written)?;
@@ -64,19 +62,19 @@ pub(super) fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::
     sync_directory(directory)
 }
 
-/// How the name of a file ends that [`replace_file`] has not finished.
+/// The suffix of the temporary file that [`replace_file`] writes.
 pub(super) const UNFINISHED: &str = ".new";
 
-/// Makes the names in a directory durable.
+/// Makes a directory's entries durable.
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Makes the names durable by which a directory is found, whoever has made them.
+/// Fsyncs all ancestors of a directory, since any of them may be new.
 pub(super) fn sync_parents(directory: &Path) -> io::Result<()> {
     for parent in directory.canonicalize()?.ancestors().skip(1) {
         match sync_directory(parent) {
-            // Who may not look into it made nothing there; and some system's folders cannot be synced.
+            // This process created nothing in a directory that it cannot read, and some directories cannot be fsynced.
             Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput) => {}
             result => result?,
         }
@@ -84,7 +82,7 @@ pub(super) fn sync_parents(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the names in a directory durable, and those in all directories below it.
+/// Fsyncs a directory and all directories below it.
 pub(super) fn sync_directories(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -95,12 +93,12 @@ pub(super) fn sync_directories(directory: &Path) -> io::Result<()> {
     sync_directory(directory)
 }
 
-/// Makes durable what the first `bytes` of a file show, by writing them again in their place.
+/// Makes the first `bytes` of a file durable by rewriting them in place.
 ///
-/// A sync would not do after one that failed: Linux then takes for written what is not. It shows it for as long as it has it in memory, and
-/// no later sync writes it. The file must be open for reading and writing, and nobody else may write it.
+/// An fsync alone is not enough after a failed one: Linux marks the unwritten pages clean, keeps serving them from the
+/// page cache and never writes them. The file must be open for reading and writing, with no other writer.
 pub(super) fn write_again(file: &File, bytes: u64) -> io::Result<()> {
-    /// Pages of zeros are left alone: they may be holes, for which there may be no room.
+    /// Zero pages are skipped: they may be holes, and filling those needs space.
     const PAGE: usize = 4096;
     let mut chunk = vec![0; 256 * PAGE];
     let mut at = 0;
@@ -125,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_again_is_as_it_was() {
+    fn rewriting_preserves_contents_and_holes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let content: Vec<u8> = (0..3 << 20).map(|at| if at / 5000 % 3 == 0 { 0 } else { at as u8 }).collect();

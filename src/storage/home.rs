@@ -1,16 +1,15 @@
-//! Where a store lives: its identity, its bytes, the coordination service's file, the last known ring.
+//! A store's persistent state: its identity, its engine, the coordination database and the last known ring.
 //!
-//! A node asks its [`Home`] in this order:
+//! A node uses its [`Home`] in this order:
 //!
-//! 1. [`Home::identity`] tells who it is. A fresh store belongs nowhere; once it founded or joined a cluster, [`Home::adopt`]
-//!    says so for good.
-//! 2. [`Home::open_coordination`] is for the coordination service, which judges the start: a store that was rolled back, or that
-//!    has a living copy, is [set aside](Home::set_aside) before its bytes are served, and a fresh one begins.
-//! 3. [`Home::open_engine`] gives the bytes.
-//! 4. While it runs, each newer ring is [kept](Home::save_ring), for a start at which nobody can be asked.
-//! 5. [`Home::close`] ends it in order. A home that is dropped was left as by a crash.
+//! 1. [`Home::identity`] identifies the store. [`Home::adopt`] records the cluster that a fresh store founds or joins.
+//! 2. [`Home::open_coordination`] opens the database of the coordination service, which validates the start. A store
+//!    that was rolled back, or of which a copy is running, is [quarantined](Home::set_aside) before it serves data.
+//! 3. [`Home::open_engine`] opens the data.
+//! 4. Each new ring is [saved](Home::save_ring), for a start without the coordination service.
+//! 5. [`Home::close`] shuts down cleanly. Dropping a home is equivalent to a crash.
 //!
-//! [`disk`] is a data directory. [`memory`] forgets all with the process, or with the simulated disk that it is on.
+//! [`disk`] implements it with a data directory, and [`memory`] in memory or on a simulated disk.
 
 pub mod disk;
 pub mod memory;
@@ -24,97 +23,93 @@ use crate::core::id::StoreId;
 
 pub use super::identity::{Identity, Joined};
 
-/// Tells how many bytes are free on a home's disk; `None` if there is no saying.
+/// Returns the free bytes on a home's disk, if known.
 pub type FreeSpace = Box<dyn Fn() -> Option<u64> + Send>;
 
-/// A store's home, held by this process. Its methods may block on a disk.
+/// Exclusive access to a store's persistent state. Its methods may block on the disk.
 pub trait Home: Send {
-    /// What the store knows of itself.
     fn identity(&self) -> &Identity;
 
-    /// Whether the last stop was an orderly one; `false` if there was none.
+    /// Whether the last shutdown was clean; `false` at the first start.
     fn was_clean(&self) -> bool;
 
-    /// Who belongs in this home, if it was found without it, in words: its disk may not be mounted.
+    /// Describes the store that should be here and is not, possibly because its disk is not mounted.
     fn missing(&self) -> Option<String> {
         None
     }
 
-    /// Whether that is sure: it had a disk of its own, and none is mounted.
+    /// Whether the missing store was on its own disk, which is not mounted.
     fn is_unmounted(&self) -> bool {
         false
     }
 
-    /// Whether a store was set aside here, so that no other is missing.
+    /// Whether a store was quarantined here, which explains its absence.
     fn has_set_aside(&self) -> bool {
         false
     }
 
-    /// Notes where it can be read without this home's disk that the store belongs here.
+    /// Records outside this home's disk that the store belongs here.
     fn note_beside(&self) {}
 
-    /// Whether this is still the home that is found at its path: a disk may have been mounted there since.
+    /// False if the home's path leads elsewhere by now, for example after a mount.
     fn is_in_place(&self) -> bool {
         true
     }
 
-    /// What the store holds, in words, for who is to decide what becomes of it. May take seconds.
+    /// Describes the store's contents for an operator. May take seconds.
     fn holdings(&mut self) -> String;
 
-    /// Makes the store a member: of `joined`, under the id `store`, its own or one that the cluster reserved for it.
-    /// Durable at the return. Doing it again changes nothing.
+    /// Durably makes the store a member of `joined` under the ID `store`, which is its own or one that the cluster
+    /// reserved for it. Idempotent.
     ///
     /// # Errors
-    /// [`StorageError::Belongs`] if it is a member already, elsewhere or under another id.
+    /// [`StorageError::Belongs`] if it already belongs to another cluster or node, or has another ID.
     fn adopt(&mut self, joined: Joined, store: StoreId) -> Result<(), StorageError>;
 
-    /// Notes that the store takes part in this generation of the coordination service. Durable at the return.
+    /// Durably records that the store takes part in this generation of the coordination service.
     ///
     /// # Errors
     /// [`StorageError::OlderGeneration`] if it took part in a later one.
     fn set_generation(&mut self, generation: u32) -> Result<(), StorageError>;
 
-    /// Takes back that the store was started: the others took it for a copy, and it has served nothing. Otherwise a copy that is
-    /// started again and again would get ahead of its original, which would then pass for the copy. Durable at the return.
+    /// Durably undoes this start, after the cluster has rejected the store as a copy and before it has served.
+    /// Otherwise a copy that keeps restarting would overtake the original's start number, and the original would be
+    /// rejected.
     fn withdraw_start(&mut self) -> Result<(), StorageError>;
 
-    /// Keeps all that the store has where an operator finds it, and starts again as the store `fresh`, drawn at random, which
-    /// belongs nowhere. The coordination service's database must be closed.
+    /// Quarantines the store and starts a new one with the random ID `fresh`. The coordination database must be closed.
     ///
     /// # Errors
-    /// [`StorageError::StillOpen`] while somebody holds the engine.
+    /// [`StorageError::StillOpen`] while another handle on the engine exists.
     fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError>;
 
-    /// The store's engine; the same one to all who ask.
+    /// Opens the engine. Later calls return the same one.
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError>;
 
-    /// How to find out how many bytes are free.
+    /// A function that reports the disk's free space.
     fn free_space(&self) -> FreeSpace;
 
-    /// The coordination service's database, an empty one if there was none. One at a time.
+    /// Opens or creates the coordination database. Only one may be open at a time.
     ///
     /// # Errors
-    /// [`StorageError::Corrupt`] if the store once had one and it is gone: a store must not vote again that forgot how it voted.
+    /// [`StorageError::Corrupt`] if it once existed and is missing: a Raft member that lost its vote must not vote.
     fn open_coordination(&mut self) -> Result<redb::Database, StorageError>;
 
-    /// Throws the coordination service's database away: after a forced recovery elsewhere. It must be closed, and the store
-    /// must first have got another name in the service ([`Home::set_generation`]).
+    /// Deletes the coordination database after a forced recovery on another node. It must be closed, and
+    /// [`Home::set_generation`] must first have given the store a new Raft identity.
     fn drop_coordination(&mut self) -> Result<(), StorageError>;
 
-    /// Keeps `ring` as the last known one, in the place of the one before. Durable at the return.
+    /// Durably replaces the last known ring.
     fn save_ring(&self, ring: &[u8]) -> Result<(), StorageError>;
 
-    /// The last known ring, if it is there and whole.
+    /// The last known ring, unless it is missing or corrupt.
     fn load_ring(&self) -> Option<Vec<u8>>;
 
-    /// An orderly stop. All handles on the engine should be gone, and the coordination service's database closed.
+    /// Shuts down cleanly. Drop all engine handles and close the coordination database first.
     fn close(self: Box<Self>) -> Result<(), StorageError>;
 }
 
-/// Drops the handle on the engine that a home keeps.
-///
-/// # Errors
-/// How many others there are.
+/// Drops a home's engine handle if it is the last one. Otherwise returns the number of other handles.
 fn release(engine: &mut Option<Arc<dyn Engine>>) -> Result<(), usize> {
     match engine.as_ref().map_or(0, |engine| Arc::strong_count(engine) - 1) {
         0 => {
@@ -125,10 +120,8 @@ fn release(engine: &mut Option<Arc<dyn Engine>>) -> Result<(), usize> {
     }
 }
 
-/// Keys that are counted at most: more are said to be more.
 const COUNTED_MAX: usize = 1_000_000;
 
-/// What a store holds, in words.
 fn holdings(identity: &Identity, engine: Result<&dyn Engine, &StorageError>) -> String {
     let whose = match &identity.joined {
         Some(Joined { cluster, name, node }) => format!("of node {node} in cluster '{name}' ({cluster})"),
@@ -137,7 +130,7 @@ fn holdings(identity: &Identity, engine: Result<&dyn Engine, &StorageError>) -> 
     let keys = match engine.map_err(ToString::to_string).and_then(|engine| count(engine).map_err(|e| e.to_string())) {
         Ok(keys) if keys >= COUNTED_MAX => format!("more than {COUNTED_MAX} keys"),
         Ok(keys) => format!("{keys} keys"),
-        Err(error) => format!("what cannot be read ({error})"),
+        Err(error) => format!("unreadable data ({error})"),
     };
     format!("store {} {whose}, with {keys}", identity.store)
 }

@@ -1,8 +1,7 @@
-//! Whose bytes a data directory holds: `store.toml`.
+//! `store.toml`: the identity of the store in a data directory.
 //!
-//! It is small, readable, and ends in a checksum of what stands before, because a directory that is taken for another one
-//! costs more than a start that is refused. The format number is read before anything else, so that a newer file is called
-//! newer and an older one older, not damaged.
+//! The file is readable text and ends in a checksum, because mistaking one store for another is worse than refusing to
+//! start. The format number is read first, so that another format is not reported as corruption.
 
 use std::path::Path;
 
@@ -12,50 +11,45 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::StorageError;
 use crate::core::id::{ClusterId, NodeId, StoreId};
 
-/// Its name in the data directory.
 pub(super) const FILE: &str = "store.toml";
 
-/// The format of the data directory that this program writes, and the only one that it reads. In format 1 a store's id
-/// followed from its node's number, so that a wiped store could not be told from the one it replaced.
+/// The only data directory format that this program reads and writes. Format 1 derived the store ID from the node ID,
+/// so a wiped store was indistinguishable from its predecessor.
 pub(super) const FORMAT: u64 = 3;
 
 const HEADER: &str = "# What this data directory of KV holds. Written by the node; a changed file is refused.\n";
 const CHECKSUM: &str = "checksum = ";
 
-/// What a store knows of itself before anybody else is asked.
+/// The contents of `store.toml`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The engine that keeps its bytes, by name.
     pub engine: String,
-    /// The store: drawn at random when the directory was made, or taken over when it joined.
+    /// Chosen at random when the directory was created, or assigned when the store joined.
     pub store: StoreId,
-    /// How often it was opened, this time included.
+    /// How often the directory has been opened, including this time.
     pub start: u64,
-    /// Whether the engine's files were once completely made. They must be there ever after.
+    /// Whether the engine's files were completely created. If so, their absence is corruption.
     pub engine_made: bool,
-    /// Whether the coordination service's file was once completely made. It must be there ever after: a store that lost its
-    /// log and its vote must not vote under the id it had.
+    /// The same for the coordination file. A store that has lost its Raft log and vote must not vote under its old ID.
     pub coordination_made: bool,
-    /// The highest generation of the coordination service that it took part in.
+    /// The highest generation of the coordination service that the store has taken part in.
     pub generation: u32,
-    /// Where it belongs; `None`: nowhere yet, it is fresh.
+    /// `None` until the store founds or joins a cluster.
     pub joined: Option<Joined>,
-    /// The fresh store that takes this one's place; `Some` only while that is under way.
+    /// The store that replaces this one; set only during a quarantine.
     pub(super) successor: Option<StoreId>,
 }
 
-/// Which cluster a store belongs to, and to which node of it.
+/// The cluster and node that a store belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Joined {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its name.
+    /// The cluster's name.
     pub name: String,
-    /// The node.
     pub node: NodeId,
 }
 
-/// The file as it stands on disk.
+/// The file's schema.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
@@ -82,7 +76,7 @@ struct AnyFormat {
 }
 
 impl Identity {
-    /// A store that nobody knows yet, started for the first time.
+    /// A new store at its first start.
     pub(super) fn fresh(engine: &str, store: StoreId) -> Identity {
         Identity {
             engine: engine.into(),
@@ -96,7 +90,7 @@ impl Identity {
         }
     }
 
-    /// Names the store to an operator.
+    /// Describes the store for error messages.
     pub(super) fn describe(&self) -> String {
         match &self.joined {
             Some(Joined { name, node, .. }) => format!("store {} of node {node} in cluster {name:?}", self.store),
@@ -104,7 +98,6 @@ impl Identity {
         }
     }
 
-    /// The file's content.
     pub(super) fn encode(&self) -> Result<String, toml::ser::Error> {
         let Identity { engine, store, start, engine_made, coordination_made, generation, joined, successor } =
             self.clone();
@@ -127,7 +120,7 @@ impl Identity {
         Ok(format!("{body}{CHECKSUM}\"{:016x}\"\n", xxh3_64(body.as_bytes())))
     }
 
-    /// Reads the content of the file at `path`.
+    /// `path` is used only in errors.
     pub(super) fn decode(path: &Path, content: &[u8]) -> Result<Identity, StorageError> {
         let corrupt = |detail: &str| StorageError::corrupt(path, detail);
         let content = str::from_utf8(content).map_err(|_| corrupt("it is not text"))?;
@@ -140,25 +133,22 @@ impl Identity {
             }
             _ => {}
         }
-        let body_bytes = content.rfind(CHECKSUM).ok_or_else(|| corrupt("it is cut short"))?;
+        let body_bytes = content.rfind(CHECKSUM).ok_or_else(|| corrupt("it is truncated"))?;
         let (body, checksum) = content.split_at(body_bytes);
         if checksum != format!("{CHECKSUM}\"{:016x}\"\n", xxh3_64(body.as_bytes())) {
-            return Err(corrupt("its checksum does not fit: a bit has changed, or somebody has edited it"));
+            return Err(corrupt("its checksum does not match; it is corrupt or was edited"));
         }
         let stored: Stored = toml::from_str(body).map_err(|error| corrupt(error.message()))?;
         let joined = match (stored.cluster, stored.cluster_id, stored.node) {
             (Some(name), Some(cluster), Some(node)) => Some(Joined { cluster, name, node }),
             (None, None, None) => None,
-            _ => return Err(corrupt("it names a part of cluster, cluster_id and node")),
+            _ => return Err(corrupt("it must have all or none of cluster, cluster_id and node")),
         };
         let Stored { engine, store, start, engine_made, coordination_made, generation, successor, .. } = stored;
         Ok(Identity { engine, store, start, engine_made, coordination_made, generation, joined, successor })
     }
 
-    /// Makes the store the cluster's, under the id that the cluster has for it.
-    ///
-    /// # Errors
-    /// [`StorageError::Belongs`] if it is another's, or this one's under another id. `path` is named there.
+    /// See [`Home::adopt`](super::home::Home::adopt). `path` is used only in errors.
     pub(super) fn adopt(&mut self, path: &Path, joined: Joined, store: StoreId) -> Result<(), StorageError> {
         match &self.joined {
             Some(before) if *before == joined && self.store == store => Ok(()),
@@ -176,15 +166,11 @@ impl Identity {
         }
     }
 
-    /// Counts this start no more.
     pub(super) fn withdraw_start(&mut self) {
         self.start = self.start.saturating_sub(1);
     }
 
-    /// Raises the generation.
-    ///
-    /// # Errors
-    /// [`StorageError::OlderGeneration`] if it was higher before. `path` is named there.
+    /// Raises the generation; fails if it is already higher. `path` is used only in errors.
     pub(super) fn raise(&mut self, path: &Path, generation: u32) -> Result<(), StorageError> {
         if generation < self.generation {
             let known = self.generation;

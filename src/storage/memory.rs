@@ -1,11 +1,11 @@
-//! An engine that lives in memory and can lose power.
+//! An in-memory engine that can simulate crashes and power loss.
 //!
-//! A [`MemoryDisk`] outlives the engines opened on it, as a disk outlives processes. It keeps one live state and, for each
-//! batch that no sync covers yet, what the batch overwrote. A sync forgets those records; a power loss undoes them from the
-//! newest backwards and stops at a random point, because a disk may have written more than it was asked to. Batches are
-//! never torn: an engine with a checksummed journal discards a torn batch, so a torn one counts as lost.
+//! A [`MemoryDisk`] outlives the engines opened on it. It keeps the current state and an undo record for each unsynced
+//! batch. A sync discards those records. A power loss applies them from the newest backwards and stops at a random
+//! point, since a disk may have written more than was synced. Batches are never torn, because an engine with a
+//! checksummed journal discards a torn batch.
 //!
-//! Everything is deterministic: the only chance is the generator handed in.
+//! The only source of randomness is the generator that the caller passes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,16 +19,16 @@ use super::{Batch, Engine, Ranges, Space, StorageError, key_range};
 
 type Spaces = [BTreeMap<Bytes, Bytes>; Space::ALL.len()];
 
-/// What a batch overwrote, in the order in which it did.
+/// The values that a batch overwrote, in order.
 type Undo = Vec<(Space, Bytes, Option<Bytes>)>;
 
-/// The bytes of a store. Clones are the same disk.
+/// A simulated disk. Clones share its state.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
 }
 
-/// What a disk held for good at one moment, to go back to.
+/// A disk's durable contents at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot(Spaces);
 
@@ -37,7 +37,7 @@ struct State {
     live: Spaces,
     /// One record for each batch that was applied since the last sync, oldest first.
     unsynced: Vec<Undo>,
-    /// Which of the engines that were ever opened may still work.
+    /// Identifies the one engine that may still use the disk.
     opened: u64,
     poisoned: bool,
     next_sync_fails: bool,
@@ -46,12 +46,11 @@ struct State {
 }
 
 impl MemoryDisk {
-    /// An empty disk.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
 
-    /// Opens the engine. One that was opened before is closed, and what it left is durable, as [`Engine`] asks.
+    /// Opens an engine. Closes the previous one and makes its writes durable, as [`Engine`] requires.
     pub fn open(&self) -> MemoryEngine {
         let mut state = self.state();
         state.close();
@@ -60,14 +59,12 @@ impl MemoryDisk {
         MemoryEngine { disk: self.clone(), opened: state.opened }
     }
 
-    /// The process is killed; the operating system lives on and writes out what was applied. Older engines only
-    /// answer [`StorageError::Closed`].
+    /// Simulates a process crash: applied batches survive. Open engines fail with [`StorageError::Closed`].
     pub fn crash(&self) {
         self.state().close();
     }
 
-    /// The machine loses power: batches that no sync covered are lost, but for a random number of the first ones.
-    /// Older engines only answer [`StorageError::Closed`].
+    /// Simulates a power loss: a random suffix of the unsynced batches is lost. Closes open engines.
     pub fn power_loss(&self, random: &mut impl Rng) {
         let mut state = self.state();
         state.close();
@@ -78,7 +75,7 @@ impl MemoryDisk {
         state.unsynced.clear();
     }
 
-    /// The disk is replaced by an empty one; its faults stay. Older engines only answer [`StorageError::Closed`].
+    /// Empties the disk but keeps its injected faults. Closes open engines.
     pub fn wipe(&self) {
         self.restore(&Snapshot(Spaces::default()));
     }
@@ -93,7 +90,7 @@ impl MemoryDisk {
         Snapshot(durable)
     }
 
-    /// Rolls the disk back to a snapshot. Older engines only answer [`StorageError::Closed`].
+    /// Rolls the disk back to a snapshot. Closes open engines.
     pub fn restore(&self, snapshot: &Snapshot) {
         let mut state = self.state();
         state.close();
@@ -106,33 +103,32 @@ impl MemoryDisk {
         self.state().next_sync_fails = true;
     }
 
-    /// Takes every planted fault back.
+    /// Removes all injected faults.
     pub fn heal(&self) {
         let mut state = self.state();
         (state.next_sync_fails, state.full, state.sync_latency) = (false, false, Duration::ZERO);
     }
 
-    /// Whether every batch finds the disk full.
+    /// Makes every batch fail with [`StorageError::DiskFull`].
     pub fn set_full(&self, full: bool) {
         self.state().full = full;
     }
 
-    /// How long a sync is to take from now on. The engine itself never waits: whoever calls it under simulated time does.
+    /// Sets the simulated sync latency. The engine never waits; its caller does, in virtual time.
     pub fn set_sync_latency(&self, latency: Duration) {
         self.state().sync_latency = latency;
     }
 
-    /// How long a sync is to take.
     pub fn sync_latency(&self) -> Duration {
         self.state().sync_latency
     }
 
-    /// How many batches a power loss may take.
+    /// How many batches a power loss could undo.
     pub fn unsynced_batches(&self) -> usize {
         self.state().unsynced.len()
     }
 
-    /// No call panics between two changes of the state, so a lock left by a panicking test holds a whole one.
+    /// Ignores lock poisoning: no method panics between two changes, so the state is always consistent.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -150,7 +146,7 @@ fn undo_batch(spaces: &mut Spaces, undo: Undo) {
     }
 }
 
-/// Makes one change; answers what was there before.
+/// Applies one change and returns the previous value.
 fn change(spaces: &mut Spaces, space: Space, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
     match value {
         Some(value) => spaces[space as usize].insert(key, value),
@@ -173,7 +169,7 @@ impl MemoryEngine {
     fn writable(&self) -> Result<MutexGuard<'_, State>, StorageError> {
         let state = self.state()?;
         if state.poisoned {
-            return Err(StorageError::Poisoned { cause: "a planted fault of the disk".into() });
+            return Err(StorageError::Poisoned { cause: "an injected disk fault".into() });
         }
         Ok(state)
     }

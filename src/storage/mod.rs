@@ -1,26 +1,24 @@
-//! Bytes on stable storage.
+//! Durable storage for byte strings.
 //!
-//! An [`Engine`] keeps ordered byte strings in a few [`Space`]s and knows nothing of versions. It tells two moments apart:
-//! *applied* (visible to reads, survives the process, gone after a power loss) and *synced* (there for good). Who waits for
-//! which is decided above.
+//! An [`Engine`] is an ordered map with a few key [`Space`]s, and knows nothing about versions. An *applied* write is
+//! visible to reads and survives a process crash. A *synced* write also survives a power loss. The caller decides which
+//! to wait for.
 //!
-//! What happens, in order:
+//! A store's life cycle:
 //!
-//! 1. A [`home::Home`] is opened. On a real disk it takes the [`directory::DataDir`]: the lock that keeps a second process out,
-//!    and the identity that tells whose bytes these are. Whatever does not belong to this node, is of another format, or is
-//!    damaged is refused untouched.
-//! 2. It opens the engine inside. What an engine shows after it was opened is durable, whatever was synced before the stop: what may not be is
-//!    written again first.
-//! 3. One writer thread calls [`Engine::apply`] for each group of waiting writes and then, as the policy says,
-//!    [`Engine::sync`] once for all of them. Any thread reads.
-//! 4. An orderly stop closes the engine and leaves a marker that lists its files, so that the next start notices one that
-//!    was shortened or lost in between.
+//! 1. A [`home::Home`] is opened. On a real disk it locks the [`directory::DataDir`] and checks its identity. A
+//!    directory that is another node's, of another format or corrupt is rejected unchanged.
+//! 2. The home opens the engine. Everything visible after opening is durable: data that may not have been synced is
+//!    rewritten first.
+//! 3. One writer thread calls [`Engine::apply`] for each group of writes, and [`Engine::sync`] as the sync policy
+//!    requires. Any thread may read.
+//! 4. A clean shutdown closes the engine and lists its files in a marker, so that the next start detects a truncated or
+//!    missing file.
 //!
-//! Engines: [`fjall`] for real disks, [`memory`] for simulation and tests. Both pass one conformance suite.
+//! The engines are [`fjall`] for real disks and [`memory`] for simulation and tests. Both pass one conformance suite.
 //!
-//! What storage does not do: it never merges, expires or compares values, never retries a failed write (after a failed
-//! sync nobody knows what the disk holds, so the engine refuses writes until it is opened again), and never deletes what it
-//! cannot read.
+//! Storage never merges, expires or compares values, and never deletes what it cannot read. It does not retry a failed
+//! write: after a failed fsync the disk's contents are unknown, so the engine rejects writes until it is reopened.
 
 use std::ops::Bound;
 
@@ -39,29 +37,27 @@ pub mod memory;
 
 pub use error::StorageError;
 
-/// Bytes of the longest key an engine takes; the shortest has one.
+/// The maximum key length. Keys must not be empty.
 pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
-/// Bytes of the longest value an engine takes.
 pub const VALUE_BYTES_MAX: usize = u32::MAX as usize;
 
 /// A named, ordered map of byte strings in an engine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Space {
-    /// Records: [`crate::core::key::Key::stored`] to a record.
+    /// Records, keyed by [`crate::core::key::Key::stored`].
     Objects,
-    /// Hints: target store and key.
+    /// Hints, keyed by target store and key.
     Hints,
-    /// Facts about the store itself.
+    /// The store's own metadata.
     Meta,
 }
 
 impl Space {
-    /// Every space.
     pub const ALL: [Space; 3] = [Space::Objects, Space::Hints, Space::Meta];
 }
 
-/// Changes that are applied together or not at all.
+/// Changes that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Batch {
     /// In order; `None` removes the key. A later change of a key wins.
@@ -69,17 +65,14 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Stores `value` under `key`.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.changes.push((space, key.into(), Some(value.into())));
     }
 
-    /// Removes `key`, which need not be there.
     pub fn remove(&mut self, space: Space, key: impl Into<Bytes>) {
         self.changes.push((space, key.into(), None));
     }
 
-    /// Refuses keys and values that no engine takes.
     fn check(&self) -> Result<(), StorageError> {
         for (_, key, value) in &self.changes {
             if key.is_empty() || key.len() > KEY_BYTES_MAX {
@@ -94,10 +87,10 @@ impl Batch {
     }
 }
 
-/// Ordered byte strings that can be read in ranges. May block on a disk.
+/// Range scans over an engine or a snapshot. They may block on the disk.
 pub trait Ranges: Send + Sync {
-    /// Up to `limit` entries with keys that begin with `prefix` and are greater than `after`, in order; all as of one
-    /// moment. The caller bounds the memory by `limit`: nothing here looks at the size of values.
+    /// Returns up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order and from one
+    /// snapshot. The size of values is not limited, so the caller must bound memory with `limit`.
     fn scan(
         &self,
         space: Space,
@@ -107,51 +100,49 @@ pub trait Ranges: Send + Sync {
     ) -> Result<Vec<(Bytes, Bytes)>, StorageError>;
 }
 
-/// An ordered, durable map. All methods may block on a disk: call [`apply`](Engine::apply) and [`sync`](Engine::sync) from
-/// a thread that may wait.
+/// An ordered, durable map. All methods may block on the disk; do not call [`apply`](Engine::apply) or
+/// [`sync`](Engine::sync) from an event loop.
 ///
-/// Whatever is visible when an engine was opened is durable, so a replica that holds a version since before its start
-/// may acknowledge it without another sync.
+/// Everything visible when the engine is opened is durable, so a replica may acknowledge a version from before its
+/// start without another sync.
 pub trait Engine: Ranges + 'static {
-    /// What is applied under `key`.
+    /// Returns the last applied value, synced or not.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
-    /// Applies a batch: all of it is visible afterwards, and after a crash all of it is there or nothing.
+    /// Applies a batch atomically, with respect to both readers and crashes.
     ///
-    /// After [`StorageError::DiskFull`] and [`StorageError::OutOfBounds`] nothing was applied. After any other error the
-    /// outcome is unknown: the batch may be there when the engine is opened again.
+    /// After [`StorageError::DiskFull`] or [`StorageError::OutOfBounds`] nothing was applied. After any other error the
+    /// outcome is unknown: the batch may be present when the engine is reopened.
     fn apply(&self, batch: Batch) -> Result<(), StorageError>;
 
-    /// Makes everything that was applied before the call durable. An error poisons the engine: reads go on, and nothing more
-    /// is written until it is opened again.
+    /// Makes all applied batches durable. An error poisons the engine: it is read-only until it is reopened.
     fn sync(&self) -> Result<(), StorageError>;
 
-    /// All that is applied now, to be read in peace while writes go on. What is overwritten or removed meanwhile keeps its space on
-    /// disk until the snapshot is dropped.
+    /// A consistent view of the applied data. Overwritten data keeps its disk space until the snapshot is dropped.
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError>;
 
-    /// Whether it can still write. What it does in the background may have failed without anybody being told.
+    /// Fails if the engine cannot write, for example after a background error that no call has reported.
     fn check(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Bytes that must be free on its disk, where an operator wants `reserve_bytes` to be: it may need more to write out and merge what it
-    /// has taken, or have used some for that. With less free it is to be given only what makes room.
+    /// The free space that the engine needs, given the configured `reserve_bytes`. Flushes and compactions may need
+    /// more, or may have used part of the reserve. With less free space, apply only writes that free some.
     fn bytes_wanted(&self, reserve_bytes: u64) -> u64 {
         reserve_bytes
     }
 
-    /// Bytes on disk, as far as the engine knows. May walk a directory: a gauge, not for the hot path.
+    /// Approximate disk usage. May walk a directory, so keep it off the request path.
     fn disk_bytes(&self) -> u64;
 }
 
-/// Where reading goes on when [`Ranges::scan`] finds [damage](StorageError::Corrupt) right behind `after`: a string, seldom a key, such
-/// that what follows it can be read. `None` if nothing can to the end of the prefix.
+/// Finds where to resume after [`Ranges::scan`] has hit [corruption](StorageError::Corrupt) directly after `after`.
+/// Returns a position, usually not a key, after which scanning works, or `None` if the rest of the prefix is
+/// unreadable.
 ///
-/// Nobody knows which keys were in what is damaged. So the place is searched by halving the strings between, each of which costs a scan
-/// of one entry; what is told apart are strings a good deal longer than the key before the damage.
+/// The keys in the corrupt range are unknown, so this bisects the key space with one-entry scans.
 pub fn behind_damage(held: &dyn Ranges, space: Space, prefix: &[u8], after: Option<&[u8]>) -> Option<Bytes> {
-    /// Bytes beyond the length of the last key that was read.
+    /// The search's resolution, in bytes beyond the length of the last readable key.
     const FINER: usize = 64;
     let from = after.unwrap_or(prefix);
     let length = from.len().max(prefix.len()) + FINER;
@@ -169,7 +160,7 @@ pub fn behind_damage(held: &dyn Ranges, space: Space, prefix: &[u8], after: Opti
     Some(readable.into())
 }
 
-/// The string in the middle of two of one length; `None` if there is none between them.
+/// The midpoint of two equally long strings; `None` if they are adjacent.
 fn halfway(low: &[u8], high: &[u8]) -> Option<Vec<u8>> {
     let mut sum = vec![0u16; low.len()];
     let mut carry = 0;
@@ -186,17 +177,16 @@ fn halfway(low: &[u8], high: &[u8]) -> Option<Vec<u8>> {
     (middle != low).then_some(middle)
 }
 
-/// Both ends of a range of keys.
 type KeyRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
-/// The keys that begin with `prefix` and are greater than `after`, as bounds of an ordered map; `None` if there can be none
-/// (ordered maps panic on a range that ends before it begins).
+/// The bounds of the keys that start with `prefix` and are greater than `after`. `None` if the range is empty, since
+/// ordered maps panic on an inverted range.
 fn key_range(prefix: &[u8], after: Option<&[u8]>) -> Option<KeyRange> {
     let start = match after {
         Some(after) if after >= prefix => Bound::Excluded(after.to_vec()),
         _ => Bound::Included(prefix.to_vec()),
     };
-    // The first key after all those with the prefix: its last byte that can be raised, raised, the rest dropped.
+    // The end is the prefix up to its last byte below 255, with that byte incremented.
     let Some(raised) = prefix.iter().rposition(|byte| *byte < u8::MAX) else {
         return Some((start, Bound::Unbounded));
     };
@@ -214,12 +204,11 @@ mod tests {
     use proptest::prelude::*;
     use std::ops::RangeBounds;
 
-    /// Short strings of extreme bytes, so that prefixes, neighbours and carries are met often.
+    /// Short strings of extreme bytes, which often produce prefixes, neighbors and carries.
     fn edgy() -> impl Strategy<Value = Vec<u8>> {
         proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(254), Just(255)], 0..4)
     }
 
-    /// Some of what it holds cannot be read.
     struct Damaged {
         keys: Vec<Bytes>,
         damaged: std::ops::Range<usize>,
@@ -245,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_follows_damage_is_found(
+        fn scanning_resumes_after_damage(
             names in proptest::collection::btree_set("[a-c]{1,6}", 3..40), at in any::<proptest::sample::Index>(), rotten in 1..6usize,
         ) {
             let keys: Vec<Bytes> = names.into_iter().map(|name| Bytes::from(format!("p/{name}"))).collect();

@@ -1,22 +1,21 @@
-//! Putting a store aside to begin anew in the same directory.
+//! Quarantines a store and starts a new one in the same data directory.
 //!
-//! A store that was rolled back, or that has a living copy, must not go on under its id, and its bytes may not be merged
-//! without an operator. So all of it moves into a folder of its own:
+//! A store that was rolled back, or of which a copy is running, must not keep its ID, and its data must not be merged
+//! without an operator. So all of it moves into a subdirectory:
 //!
 //! ```text
-//! set-aside-<start>-<store>/   store.toml, engine/, coordination.redb, ring, clean: as they were
+//! set-aside-<start>-<store>/   store.toml, engine/, coordination.redb, ring, clean: unchanged
 //! ```
 //!
-//! and the directory starts again as a fresh store. Nothing is deleted; the folder is itself a whole data directory, which can
-//! be looked into with a node of its own, or deleted once its bytes are surely not needed.
+//! Nothing is deleted. The subdirectory is a complete data directory, which an operator can inspect with a separate
+//! node or delete.
 //!
-//! The identity with its *successor* named is the point of no return. All that follows can be done again, so an opening that
-//! finds a successor does it again:
+//! The first step is the commit point. The others are idempotent, and are repeated at startup if they were interrupted:
 //!
-//! 1. `store.toml` names the successor;
-//! 2. the folder gets a `store.toml` without it;
-//! 3. everything else is renamed into the folder;
-//! 4. `store.toml` is the successor's.
+//! 1. Record the successor's ID in `store.toml`.
+//! 2. Write a `store.toml` without the successor into the subdirectory.
+//! 3. Move everything else into the subdirectory.
+//! 4. Replace `store.toml` with the successor's.
 
 use std::fs;
 use std::io;
@@ -24,24 +23,22 @@ use std::path::{Path, PathBuf};
 
 use super::{COORDINATION, ENGINE, Identity, StorageError, beside, clean, disk, ring, write_identity};
 
-/// What moves, beside the identity.
+/// The entries that move, besides `store.toml`.
 pub(super) const CONTENT: [&str; 4] = [ENGINE, COORDINATION, ring::FILE, clean::FILE];
 
-/// How the names of their folders begin.
-const FOLDERS: &str = "set-aside-";
+const FOLDER_PREFIX: &str = "set-aside-";
 
-/// The folder of a store that was put aside after start number `identity.start`.
 fn folder(path: &Path, identity: &Identity) -> PathBuf {
-    path.join(format!("{FOLDERS}{}-{}", identity.start, identity.store))
+    path.join(format!("{FOLDER_PREFIX}{}-{}", identity.start, identity.store))
 }
 
-/// Whether the directory at `path` has such a folder.
+/// Whether the directory at `path` contains a quarantined store.
 pub(super) fn is_in(path: &Path) -> bool {
     let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(FOLDERS))
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(FOLDER_PREFIX))
 }
 
-/// Finishes what the `identity` in the directory at `path` says was begun, if anything; the identity to go on with.
+/// Completes the quarantine that `identity` records, if any. Returns the identity to continue with.
 pub(super) fn finish(path: &Path, identity: Identity) -> Result<Identity, StorageError> {
     let Some(successor) = identity.successor else { return Ok(identity) };
     let aside = folder(path, &identity);
@@ -64,7 +61,7 @@ pub(super) fn finish(path: &Path, identity: Identity) -> Result<Identity, Storag
     write_identity(path, &fresh)?;
     beside::forget(path);
     log::warn!(
-        "store {} is set aside, whole, in {}; store {successor} takes its place",
+        "store {} is quarantined in {} with all its data; the new store {successor} replaces it",
         identity.store,
         aside.display()
     );

@@ -1,4 +1,4 @@
-//! The marker of an orderly stop: `clean`.
+//! The `clean` file: the clean-shutdown marker, which lists the engine's files and their lengths.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -9,10 +9,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{ENGINE, StorageError, disk};
 
-/// The marker's name in the data directory.
 pub(super) const FILE: &str = "clean";
 
-/// Lists the files of the closed engine as those that start number `start` left.
+/// Writes the marker for start number `start`. The engine must be closed.
 pub(super) fn mark(directory: &Path, start: u64) -> Result<(), StorageError> {
     let body = list_files(&directory.join(ENGINE), start)?;
     let marker = format!("{body}{:016x}\n", xxh3_64(body.as_bytes()));
@@ -20,8 +19,8 @@ pub(super) fn mark(directory: &Path, start: u64) -> Result<(), StorageError> {
         .map_err(|error| StorageError::io(&directory.join(FILE), error))
 }
 
-/// Whether start number `start` ended in an orderly stop. An error if it did and the engine's files are not as they were
-/// left. A marker that is of another start, damaged, or not there says nothing; nor do files that others left among the engine's.
+/// Whether start number `start` shut down cleanly. Fails if it did and the engine's files have changed since. A marker
+/// that is missing, corrupt or from another start gives `false`. Files that the engine would ignore are ignored.
 pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> {
     const CHECKSUM_BYTES: usize = 17;
     let Ok(marker) = fs::read(directory.join(FILE)) else { return Ok(false) };
@@ -38,7 +37,8 @@ pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> 
     let (then, now) = (String::from_utf8_lossy(body), list_files(&engine, start)?);
     let (then, now): (BTreeSet<&str>, BTreeSet<&str>) = (then.lines().collect(), now.lines().collect());
     if let Some(gone) = then.difference(&now).find(|line| !disk::is_litter(name(line))) {
-        let detail = format!("the last orderly stop left a file and length {gone:?}, which is not there now");
+        let detail =
+            format!("a file has been removed or resized since the last clean shutdown (name and length: {gone:?})");
         return Err(StorageError::corrupt(&engine, detail));
     }
     match now.difference(&then).map(|line| path(line)).find(|path| is_numbered(path)) {
@@ -47,7 +47,7 @@ pub(super) fn check(directory: &Path, start: u64) -> Result<bool, StorageError> 
     }
 }
 
-/// The marker without its checksum: the start that it ends, then every file with its length.
+/// The marker without its checksum: the start number, then one line per file.
 fn list_files(engine: &Path, start: u64) -> Result<String, StorageError> {
     let mut files = Vec::new();
     if engine.exists() {
@@ -60,7 +60,6 @@ fn list_files(engine: &Path, start: u64) -> Result<String, StorageError> {
     Ok(format!("start {start}\n{}", files.concat()))
 }
 
-/// The path that a line tells of.
 fn path(line: &str) -> &Path {
     Path::new(line.rsplit_once(' ').map_or(line, |(path, _)| path))
 }
@@ -69,7 +68,7 @@ fn name(line: &str) -> &OsStr {
     path(line).file_name().unwrap_or_default()
 }
 
-/// Whether an engine takes a file for its own: it numbers them.
+/// Whether the engine would take a file for one of its own, which are numbered.
 fn is_numbered(path: &Path) -> bool {
     let stem = path.file_stem().and_then(OsStr::to_str).unwrap_or_default();
     stem.strip_prefix('v').unwrap_or(stem).parse::<u64>().is_ok()

@@ -1,7 +1,6 @@
-//! The last known ring: `ring`.
+//! The `ring` file: the last known ring, with which a node can serve when it starts without the coordination service.
 //!
-//! It lets a node serve that starts while nobody can tell it who is in the cluster. Only a memory, so one that cannot be
-//! read is none, and the log says so.
+//! It is only a cache, so an unreadable file is logged and ignored.
 
 use std::fs;
 use std::io;
@@ -11,25 +10,23 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::disk;
 
-/// Its name in the data directory.
 pub(super) const FILE: &str = "ring";
 
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 
-/// Replaces it: after a crash there is the old or the new one.
+/// Replaces the file atomically.
 pub(super) fn save(directory: &Path, ring: &[u8]) -> io::Result<()> {
     let content = [&xxh3_64(ring).to_be_bytes()[..], ring].concat();
     disk::replace_file(directory, FILE, &content)
 }
 
-/// What was saved last, if it is there and whole.
 pub(super) fn load(directory: &Path) -> Option<Vec<u8>> {
     let path = directory.join(FILE);
     let mut content = match fs::read(&path) {
         Ok(content) => content,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         Err(error) => {
-            log::warn!("{}: {error}; the last known ring is forgotten", path.display());
+            log::warn!("{}: {error}; ignoring the last known ring", path.display());
             return None;
         }
     };
@@ -39,7 +36,7 @@ pub(super) fn load(directory: &Path) -> Option<Vec<u8>> {
             Some(content)
         }
         _ => {
-            log::warn!("{} is damaged; the last known ring is forgotten", path.display());
+            log::warn!("{} is damaged; ignoring the last known ring", path.display());
             None
         }
     }

@@ -1,4 +1,4 @@
-//! Taking a directory for this process: what is made, what is refused.
+//! Creates, validates and locks a data directory.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -9,10 +9,9 @@ use super::{Expected, Identity, StorageError, aside, disk, identity};
 
 pub(super) const LOCK: &str = "lock";
 
-/// What a file system puts in its root directory by itself; a data directory may be a mount point.
+/// Created by the file system if the data directory is a mount point.
 pub(super) const MOUNT_POINT: &str = "lost+found";
 
-/// Makes the directory, unless it is there.
 pub(super) fn make_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -23,7 +22,7 @@ pub(super) fn make_directory(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)
 }
 
-/// Refuses a directory that has no identity but holds something that an interrupted making does not leave.
+/// Rejects a directory without `store.toml`, unless it holds only what an interrupted creation leaves.
 pub(super) fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
     let at_path = |source| StorageError::io(path, source);
     if path.join(identity::FILE).try_exists().map_err(at_path)? {
@@ -33,8 +32,11 @@ pub(super) fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
     for entry in fs::read_dir(path).map_err(at_path)? {
         let name = entry.map_err(at_path)?.file_name();
         if aside::CONTENT.iter().any(|own| name == *own) {
-            let gone = StorageError::corrupt(&path.join(identity::FILE), "it is gone, though a store is there");
-            return Err(gone.at_stake(path, "a store that cannot say whose it is"));
+            let gone = StorageError::corrupt(
+                &path.join(identity::FILE),
+                "it is missing, but the directory contains a store's files",
+            );
+            return Err(gone.at_stake(path, "a store whose identity is unknown"));
         }
         if name != LOCK && name != MOUNT_POINT && *name != *unfinished && !disk::is_litter(&name) {
             return Err(StorageError::Foreign { path: path.into(), found: name.to_string_lossy().into() });
@@ -65,18 +67,18 @@ pub(super) fn take_lock(path: &Path) -> Result<File, StorageError> {
     Ok(lock)
 }
 
-/// Which directory is found at `path`, whatever it holds; `None` if there is none.
+/// The device and inode of the directory at `path`.
 pub(super) fn place(path: &Path) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|there| (there.dev(), there.ino()))
 }
 
-/// Whether a disk of its own is mounted at `path`.
+/// Whether `path` is a mount point.
 pub(super) fn is_mounted(path: &Path) -> bool {
     let above = path.canonicalize().ok().and_then(|path| place(path.parent()?));
     place(path).zip(above).is_some_and(|((disk, _), (above, _))| disk != above)
 }
 
-/// Refuses a store that is known to be another's.
+/// Rejects a store of another cluster, node or engine.
 pub(super) fn refuse_other(path: &Path, identity: &Identity, expected: &Expected) -> Result<(), StorageError> {
     let path = path.to_path_buf();
     if let Some(joined) = &identity.joined {

@@ -1,4 +1,4 @@
-//! Every way to be handed the wrong directory, and that a refused one is left as it was.
+//! Opening, validating and quarantining data directories. A rejected directory must stay unchanged.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -37,7 +37,7 @@ fn open_engine(directory: &mut DataDir) -> Result<PathBuf, StorageError> {
     })
 }
 
-/// Makes a directory of a member and stops in an orderly way.
+/// Creates a cluster member's directory and shuts it down cleanly.
 fn made(path: &Path) {
     let mut directory = open(path).unwrap();
     directory.adopt(joined(), StoreId(42)).unwrap();
@@ -56,7 +56,7 @@ fn start_rises_with_every_opening_and_survives() {
 }
 
 #[test]
-fn only_an_orderly_stop_is_clean() {
+fn only_close_marks_a_clean_shutdown() {
     let root = tempfile::tempdir().unwrap();
     assert!(!open(root.path()).unwrap().was_clean());
     assert!(!open(root.path()).unwrap().was_clean());
@@ -87,7 +87,7 @@ fn a_foreign_directory_is_not_touched() {
 }
 
 #[test]
-fn a_mount_point_and_an_interrupted_making_are_empty() {
+fn a_mount_point_and_an_interrupted_creation_count_as_empty() {
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join(take::MOUNT_POINT)).unwrap();
     fs::write(root.path().join(take::LOCK), "").unwrap();
@@ -103,7 +103,7 @@ fn a_file_is_no_directory() {
 }
 
 #[test]
-fn what_belongs_to_another_is_refused() {
+fn another_cluster_node_or_engine_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     made(root.path());
     let refused = |expected: Expected| DataDir::open(root.path(), &expected, StoreId(1)).unwrap_err();
@@ -113,7 +113,7 @@ fn what_belongs_to_another_is_refused() {
     assert!(matches!(error, StorageError::OtherNode { .. }), "{error}");
     let error = refused(Expected { engine: "cask".into(), ..expected() });
     assert!(matches!(error, StorageError::OtherEngine { .. }), "{error}");
-    // Whoever joins does not know yet whose it is.
+    // A joining node does not know its cluster or ID yet.
     let directory =
         DataDir::open(root.path(), &Expected { cluster: None, node: None, ..expected() }, StoreId(1)).unwrap();
     assert_eq!((directory.identity().start, directory.was_clean()), (2, true), "a refused opening left a trace");
@@ -155,7 +155,7 @@ fn a_file_shortened_after_an_orderly_stop_is_noticed_until_it_is_restored() {
 }
 
 #[test]
-fn a_lost_engine_is_not_made_anew() {
+fn a_lost_engine_is_not_recreated() {
     let root = tempfile::tempdir().unwrap();
     open_engine(&mut open(root.path()).unwrap()).unwrap();
     fs::remove_dir_all(root.path().join(ENGINE)).unwrap();
@@ -164,7 +164,7 @@ fn a_lost_engine_is_not_made_anew() {
 }
 
 #[test]
-fn a_half_made_engine_is_made_anew() {
+fn a_partly_created_engine_is_recreated() {
     let root = tempfile::tempdir().unwrap();
     let broken = open(root.path()).unwrap().open_engine(|path| {
         fs::create_dir_all(path).unwrap();
@@ -177,7 +177,7 @@ fn a_half_made_engine_is_made_anew() {
 }
 
 #[test]
-fn a_lost_vote_is_not_made_anew() {
+fn a_lost_coordination_file_is_not_recreated() {
     let root = tempfile::tempdir().unwrap();
     let file = open_coordination(&mut open(root.path()).unwrap()).unwrap();
     fs::remove_file(&file).unwrap();
@@ -189,7 +189,7 @@ fn a_lost_vote_is_not_made_anew() {
 }
 
 #[test]
-fn a_half_made_or_half_dropped_vote_is_made_anew() {
+fn a_partly_created_or_dropped_coordination_file_is_recreated() {
     let root = tempfile::tempdir().unwrap();
     let broken = open(root.path()).unwrap().open_coordination(|path| {
         fs::write(path, "half").unwrap();
@@ -206,7 +206,7 @@ fn a_half_made_or_half_dropped_vote_is_made_anew() {
 }
 
 #[test]
-fn a_damaged_ring_is_none() {
+fn a_corrupt_ring_is_ignored() {
     let root = tempfile::tempdir().unwrap();
     let directory = open(root.path()).unwrap();
     assert_eq!(directory.load_ring(), None);
@@ -228,7 +228,7 @@ fn a_damaged_ring_is_none() {
     }
 }
 
-/// A store with everything that one can have, stopped in order and opened again.
+/// A store with all possible files, reopened after a clean shutdown.
 fn full(path: &Path) -> DataDir {
     let mut directory = open(path).unwrap();
     directory.adopt(joined(), StoreId(42)).unwrap();
@@ -239,10 +239,10 @@ fn full(path: &Path) -> DataDir {
     open(path).unwrap()
 }
 
-/// Every state that a crash can leave: all that was done, from the last step backwards, is undone, and the next opening
-/// must find the successor, and all of the old store put aside.
+/// Undoes the quarantine step by step to produce every state that a crash can leave. From each, the next open must
+/// complete it.
 #[test]
-fn an_interrupted_setting_aside_is_finished() {
+fn an_interrupted_quarantine_is_completed() {
     let steps = aside::CONTENT.len() + 3;
     for undone in 0..=steps {
         let root = tempfile::tempdir().unwrap();
@@ -256,7 +256,7 @@ fn an_interrupted_setting_aside_is_finished() {
             write_identity(path, &Identity { successor: Some(StoreId(43)), ..old.clone() }).unwrap();
         }
         for name in aside::CONTENT.iter().rev().take(undone.saturating_sub(1)) {
-            // The marker of the last orderly stop was gone before.
+            // The clean-shutdown marker had already been removed.
             let _ = fs::rename(aside.join(name), path.join(name));
         }
         if undone > steps - 2 {
@@ -309,9 +309,9 @@ fn fresh(path: &Path) -> DataDir {
     DataDir::open(path, &expected(), StoreId(99)).unwrap()
 }
 
-/// Machines may start before their disks are mounted: the directory is there, and empty.
+/// A machine may start before its disks are mounted, leaving an empty mount point.
 #[test]
-fn an_empty_directory_tells_whose_disk_is_missing() {
+fn an_empty_directory_reports_the_missing_store() {
     let root = tempfile::tempdir().unwrap();
     let (path, disk) = (root.path().join("node1"), root.path().join("disk"));
     made(&path);
@@ -324,19 +324,19 @@ fn an_empty_directory_tells_whose_disk_is_missing() {
         assert_eq!((note.store, note.node, note.cluster.as_str()), (StoreId(42), NodeId(1), "demo"));
         assert_eq!((file, directory.is_unmounted()), (root.path().join("node1.store.toml"), false));
     }
-    // It was a disk of its own, and here none is mounted.
+    // The store was on its own disk, which is not mounted.
     let note = fs::read_to_string(root.path().join("node1.store.toml")).unwrap();
     fs::write(root.path().join("node1.store.toml"), note.replace("is_mounted = false", "is_mounted = true")).unwrap();
     assert!(fresh(&path).is_unmounted());
-    // Whoever takes the directory away means it.
+    // Removing the directory is deliberate.
     fs::remove_dir_all(&path).unwrap();
     assert!(fresh(&path).missing().is_none());
     assert_eq!(names(root.path()), ["disk", "node1"]);
 }
 
-/// The disk is mounted on the directory in which its node has just begun anew.
+/// The disk is mounted after the node has created a new store at the mount point.
 #[test]
-fn what_is_mounted_on_a_directory_is_left_alone() {
+fn a_disk_mounted_over_the_directory_is_not_modified() {
     let root = tempfile::tempdir().unwrap();
     let (path, disk) = (root.path().join("node1"), root.path().join("disk"));
     made(&disk);

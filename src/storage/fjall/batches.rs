@@ -1,14 +1,13 @@
-//! The batches of a journal, as fjall 3 writes them (`journal/writer.rs`): a head with the count of entries and the sequence number, the
-//! entries, and an end with their checksum.
+//! Parses journal batches as fjall 3 writes them (`journal/writer.rs`): a header with the entry count and the sequence
+//! number, the entries, and a trailer with their checksum.
 
 use std::io::{self, BufRead};
 
 use xxhash_rust::xxh3::Xxh3;
 
-/// The last bytes of a whole batch.
+/// The last bytes of a complete batch.
 pub(super) const TRAILER: [u8; 4] = *b"FJL\x03";
 
-/// The batches from some place on.
 pub(super) struct Batches<R> {
     bytes: R,
     at: u64,
@@ -17,17 +16,16 @@ pub(super) struct Batches<R> {
 }
 
 impl<R: BufRead> Batches<R> {
-    /// Those that begin with the next byte.
     pub fn new(bytes: R) -> Batches<R> {
         Batches { bytes, at: 0, end: 0, checksum: Xxh3::new() }
     }
 
-    /// How many bytes the batches have that were read.
+    /// The total length of the complete batches read so far.
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// The sequence number of the next batch; `None` if there is none that is whole.
+    /// The sequence number of the next batch; `None` if there is no complete one.
     pub fn next_number(&mut self) -> io::Result<Option<u64>> {
         match self.read_batch() {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
@@ -85,14 +83,14 @@ impl<R: BufRead> Batches<R> {
         Ok(bytes)
     }
 
-    /// The same of an entry, which the checksum covers.
+    /// Reads bytes of an entry and adds them to the checksum.
     fn read_entry<const BYTES: usize>(&mut self) -> io::Result<[u8; BYTES]> {
         let bytes = self.read()?;
         self.checksum.update(&bytes);
         Ok(bytes)
     }
 
-    /// Goes on behind the next bytes of an entry.
+    /// Skips bytes of an entry.
     fn pass(&mut self, mut bytes: u64) -> io::Result<()> {
         self.at += bytes;
         while bytes > 0 {
@@ -117,7 +115,7 @@ pub(super) mod examples {
     use super::super::{Batch, Engine, FjallEngine, Settings, Space};
     use super::{Batches, TRAILER};
 
-    /// The content of the journal that fjall writes for three batches: a short value, one that it compresses, a removal.
+    /// A journal of three batches: a short value, a compressed value and a removal.
     pub fn written(directory: &Path) -> Vec<u8> {
         let engine = FjallEngine::open(directory, &Settings { reserve_bytes: 0, ..Settings::default() }).unwrap();
         for value in [Some(vec![1; 10]), Some(vec![2; 100_000]), None] {
@@ -132,7 +130,7 @@ pub(super) mod examples {
         content
     }
 
-    /// Where the batches begin.
+    /// The offsets of the batches.
     pub fn heads(content: &[u8]) -> Vec<usize> {
         let ends = content.windows(TRAILER.len()).enumerate().filter(|(_, bytes)| *bytes == TRAILER);
         let behind = ends.map(|(at, _)| at + TRAILER.len()).filter(|at| *at < content.len());

@@ -1,7 +1,7 @@
-//! Every file of a database damaged in many places, one at a time: never a wrong value, never a silent loss.
+//! Corrupts each file of a database in many places, one at a time. No value may be wrong and no loss silent.
 //!
-//! Fjall's debug assertions stumble over some flipped lengths in a journal before its checksums are compared. Release builds
-//! have no such assertions, so here such a panic counts as a refusal, and only there.
+//! Some flipped lengths in a journal trip fjall's debug assertions before the checksum is compared. Release builds lack
+//! those assertions, so such a panic counts as a rejection, for journals only.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -10,11 +10,11 @@ use crate::storage::behind_damage;
 
 const BATCHES: u32 = 60;
 
-/// What a damaged database made of itself.
+/// The result of opening and reading a corrupt database.
 #[derive(Debug)]
 enum Outcome {
     Refused,
-    /// It opened. How many of the first batches are there, whether a read failed, and what recovery said that it dropped.
+    /// The number of leading batches present, whether a read failed, and how many bytes recovery reported as dropped.
     Opened {
         batches: u32,
         read_failed: bool,
@@ -48,8 +48,7 @@ fn make(path: &Path) {
     remove_old_manifests(path);
 }
 
-/// Removes the manifests that `current` no longer names. Fjall does so when it next opens, or in the background, so that
-/// whether there are any is chance; damage to them harms nobody.
+/// Removes obsolete manifests, whose corruption is harmless. Fjall removes them at an unpredictable time.
 fn remove_old_manifests(database: &Path) {
     disk::visit(database, &mut |path, _| {
         if let Some(number) = manifest_number(path) {
@@ -101,11 +100,10 @@ fn attempt(path: &Path, in_journal: bool) -> Outcome {
     Outcome::Opened { batches, read_failed, discarded_bytes: engine.discarded_bytes() }
 }
 
-/// What is done to a file's content, at some byte of it.
+/// Corrupts a file's content at an offset.
 type Damage = fn(&mut Vec<u8>, usize);
 
-/// Damages each file of which `chosen` wants it, at every `step`th byte; calls `check` with what came of it, the damaged file and
-/// the place.
+/// Corrupts each `chosen` file at every `step`th byte, and calls `check` with the outcome, the file and the offset.
 fn damage_each(chosen: fn(&str) -> bool, step: usize, damage: Damage, check: impl Fn(Outcome, &Path, usize)) {
     let root = tempfile::tempdir().unwrap();
     let whole = root.path().join("whole");
@@ -139,7 +137,7 @@ fn is_manifest(file: &str) -> bool {
 const FLIP: Damage = |content, at| content[at] ^= 0x81;
 const CUT: Damage = Vec::truncate;
 
-/// Recovery keeps the batches before the cut and says how much of the one that was hit it dropped.
+/// Recovery keeps the batches before the cut and reports how many bytes it dropped.
 #[test]
 fn a_cut_journal_keeps_a_prefix() {
     damage_each(is_journal, 97, CUT, |outcome, journal, at| {
@@ -203,7 +201,7 @@ fn a_damaged_manifest_is_refused() {
 
 /// Fjall may be stopped before it deletes the manifest that it replaced.
 #[test]
-fn a_damaged_manifest_that_was_replaced_harms_nobody() {
+fn a_corrupt_obsolete_manifest_is_harmless() {
     let dir = tempfile::tempdir().unwrap();
     make(dir.path());
     fs::write(dir.path().join("keyspaces/1/v999"), b"rubbish").unwrap();
@@ -235,7 +233,7 @@ fn a_lost_file_or_space_is_refused() {
     }
 }
 
-/// Everything that a walk reads which goes on behind damage, and whether it met any.
+/// Scans everything, skipping corrupt ranges. Also returns whether there were any.
 fn walk(engine: &FjallEngine) -> (Vec<u32>, bool) {
     let (mut read, mut after, mut met) = (vec![], None::<bytes::Bytes>, false);
     loop {
@@ -259,9 +257,9 @@ fn walk(engine: &FjallEngine) -> (Vec<u32>, bool) {
     }
 }
 
-/// What is in the journal is in no table, so no damage to a table hides it.
+/// Data in the journal is unaffected by a corrupt table.
 #[test]
-fn what_lies_behind_a_damaged_block_is_read() {
+fn data_after_a_corrupt_block_is_readable() {
     let root = tempfile::tempdir().unwrap();
     let whole = root.path().join("whole");
     make(&whole);

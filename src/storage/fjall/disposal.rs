@@ -1,8 +1,8 @@
-//! Gives the space of deleted files back to the disk little by little.
+//! Frees the space of deleted files gradually, like RocksDB's `bytes_max_delete_chunk`.
 //!
-//! Many systems tell the disk at once what has become free (`mount -o discard`), and no sync ends meanwhile: 60 MB at once held up
-//! all syncs for 50 ms, where that was measured, and merged tables are deleted several at a time. A deleted file stays as long as
-//! somebody has it open, so whoever does can shorten it first. RocksDB does the same (`bytes_max_delete_chunk`).
+//! With `mount -o discard`, freeing blocks stalls every fsync: 60 MB was measured to take 50 ms, and a compaction
+//! deletes several tables at once. A deleted file keeps its blocks while it is open, so this module keeps it open and
+//! truncates it in steps.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -10,22 +10,22 @@ use std::mem;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Files beyond that are deleted at once: each takes a descriptor.
+/// Limits the open descriptors. Further files are freed at once.
 const HELD_MAX: usize = 64;
-/// A look gives back this part of what is deleted, so that much does not take long, and at least so many bytes.
+/// Each poll frees the backlog divided by this, and at least [`BYTES_MIN`].
 const PART: u64 = 128;
 const BYTES_MIN: u64 = 256 << 10;
 
-/// Files that fjall deletes, or soon will.
+/// Files that fjall has deleted or will delete.
 #[derive(Default)]
 pub(super) struct Disposal {
     held: Vec<(PathBuf, File)>,
-    /// With what is left of them.
+    /// Each with its remaining length.
     deleted: VecDeque<(File, u64)>,
 }
 
 impl Disposal {
-    /// Takes hold of a file before it is deleted. One that cannot be opened is deleted as ever.
+    /// Opens a file before fjall deletes it. One that cannot be opened is freed at once.
     pub fn hold(&mut self, path: PathBuf) {
         if self.held.len() + self.deleted.len() < HELD_MAX
             && let Ok(file) = OpenOptions::new().write(true).open(&path)
@@ -34,14 +34,14 @@ impl Disposal {
         }
     }
 
-    /// Gives back a little of what is deleted. To be called every few milliseconds.
-    pub fn look(&mut self) {
+    /// Truncates the oldest deleted file by one step. Call it every few milliseconds.
+    pub fn poll(&mut self) {
         for (path, file) in mem::take(&mut self.held) {
             let is_named = path.exists();
             match file.metadata() {
                 Ok(found) if found.nlink() == 0 => self.deleted.push_back((file, found.len())),
                 Ok(_) if is_named => self.held.push((path, file)),
-                // It goes on by another name, in a backup made of links.
+                // The file has another hard link, such as in a backup, and must not be truncated.
                 _ => {}
             }
         }
@@ -54,7 +54,6 @@ impl Disposal {
         }
     }
 
-    /// Whether anything deleted is left.
     pub fn is_busy(&self) -> bool {
         !self.deleted.is_empty()
     }
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deleted_file_goes_little_by_little_and_a_linked_one_stays() {
+    fn deleted_files_are_truncated_in_steps_unless_hard_linked() {
         let dir = tempfile::tempdir().unwrap();
         let [deleted, linked, backup] = ["1.jnl", "2", "backup"].map(|name| dir.path().join(name));
         let bytes = 3 * BYTES_MIN + 1;
@@ -78,12 +77,12 @@ mod tests {
 
         let mut disposal = Disposal::default();
         [&deleted, &linked].into_iter().for_each(|path| disposal.hold(path.clone()));
-        disposal.look();
+        disposal.poll();
         assert_eq!((len(), disposal.held.len(), disposal.is_busy()), (bytes, 2, false), "nothing is deleted yet");
 
         [&deleted, &linked].into_iter().for_each(|path| fs::remove_file(path).unwrap());
         for left in [2 * BYTES_MIN + 1, BYTES_MIN + 1, 1, 0] {
-            disposal.look();
+            disposal.poll();
             assert_eq!((len(), disposal.held.len(), disposal.is_busy()), (left, 0, left > 0));
         }
         assert_eq!(fs::metadata(&backup).unwrap().len(), bytes);

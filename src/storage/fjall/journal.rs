@@ -1,18 +1,18 @@
-//! The journals of a database, before fjall reads them and after.
+//! Checks and repairs the journals before fjall recovers from them.
 //!
-//! A loss of power leaves of the last journal's end what happened to reach the disk: some pages and not others, in no order. Fjall
-//! cuts a journal behind the last batch that it can read if what follows is no batch at all, and refuses it if it is one with
-//! another checksum. Here the torn end is told from damage to what was synced, which is refused, whatever it looks like:
+//! A power loss leaves an arbitrary subset of the last journal's unsynced pages. Fjall truncates a journal after the
+//! last readable batch if what follows is not a batch, but fails if it is a batch with a wrong checksum. This module
+//! distinguishes a torn tail, which is truncated, from corruption of synced data, which is an error:
 //!
-//! - of the last journal, what no whole batch follows is a torn end;
-//! - so is what has a page of zeros in it: nobody has written any (a value with so many is compressed), so that page was never on the disk,
-//!   nor was anything that follows it ever synced;
-//! - the journals before it were synced when the next one was begun.
+//! - In the last journal, unreadable data that no complete batch follows is a torn tail.
+//! - So is data that contains a zero page. Fjall never writes one, since it compresses such values, so that page never
+//!   reached the disk and nothing after it was synced.
+//! - Earlier journals were synced when the next one was started, so they have no torn tail.
 //!
-//! What is left is written again, for it may be shown and not be on the disk ([`disk::write_again`]).
+//! The remainder is rewritten, because it may exist only in the page cache ([`disk::write_again`]).
 //!
-//! Recovery says only at the log's lowest levels what it cuts. Here the ends are compared: every whole batch ends in a byte that is not zero,
-//! and an unwritten journal is all zeros, so the last such byte before the opening is where the data ended.
+//! Fjall logs what it truncates only at its lowest levels, so this module compares lengths. Every batch ends in a
+//! nonzero byte and unwritten space is zero, so the last nonzero byte marks the end of the data.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -24,23 +24,23 @@ use super::batches::{Batches, TRAILER};
 use super::numbered::number;
 use super::sequence::Sequence;
 
-/// What the system writes at once, or not at all.
+/// The unit in which the kernel writes back.
 const PAGE_BYTES: usize = 4096;
 
-/// The journals of a database that is about to be opened, from the oldest on.
+/// The journals of a database that is about to be opened, oldest first.
 pub(super) struct Journals(Vec<Journal>);
 
-/// Kept open, because a journal that was recovered may be deleted before its length is read again.
+/// Kept open, because recovery may delete the file before its length is read again.
 struct Journal {
     path: PathBuf,
     file: File,
-    /// Behind its data.
+    /// The offset after the last nonzero byte.
     end: u64,
 }
 
 impl Journals {
-    /// Notes where the data ends in each journal in `directory`, which need not be there.
-    pub fn look(directory: &Path) -> Result<Journals, StorageError> {
+    /// Finds the end of the data in each journal in `directory`, which need not exist.
+    pub fn open(directory: &Path) -> Result<Journals, StorageError> {
         let entries = match fs::read_dir(directory) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Journals(Vec::new())),
@@ -61,11 +61,11 @@ impl Journals {
         Ok(Journals(journals))
     }
 
-    /// Cuts a torn end off, and makes durable what is left. Refuses a database whose journals are gone or damaged, and one with a batch
-    /// that recovery would take for newer or older than it is. Nobody else may have the database open.
-    pub fn mend(&self, directory: &Path) -> Result<(), StorageError> {
+    /// Truncates a torn tail and makes the rest durable. Fails if the journals are missing or corrupt, or have a
+    /// corrupt sequence number. The database must not be open.
+    pub fn repair(&self, directory: &Path) -> Result<(), StorageError> {
         let Some((last, sealed)) = self.0.split_last() else {
-            return Err(StorageError::corrupt(directory, "its journal is gone"));
+            return Err(StorageError::corrupt(directory, "its journal is missing"));
         };
         let mut sequence = Sequence::default();
         for journal in sealed {
@@ -85,7 +85,7 @@ impl Journals {
         disk::write_again(&last.file, whole).map_err(at_path)
     }
 
-    /// Bytes of data that are gone since [`Journals::look`].
+    /// Bytes of data truncated since [`Journals::open`].
     pub fn discarded_bytes(&self) -> Result<u64, StorageError> {
         let mut discarded = 0;
         for Journal { path, file, end } in &self.0 {
@@ -104,7 +104,7 @@ impl Journals {
 }
 
 impl Journal {
-    /// How many bytes of whole batches it begins with.
+    /// The length of the prefix that consists of complete batches.
     fn whole_bytes(&self, sequence: &mut Sequence) -> Result<u64, StorageError> {
         let mut batches = Batches::new(BufReader::with_capacity(1 << 16, &self.file));
         while let Some(number) = batches.next_number().map_err(|error| StorageError::io(&self.path, error))? {
@@ -113,7 +113,7 @@ impl Journal {
         Ok(batches.end())
     }
 
-    /// Whether what begins at `at`, and is no whole batch, was never synced.
+    /// Whether the unreadable data at `at` was never synced.
     fn is_torn_from(&self, at: u64) -> io::Result<bool> {
         let mut rest = vec![0; (self.end - at) as usize];
         self.file.read_exact_at(&mut rest, at)?;
@@ -126,11 +126,11 @@ impl Journal {
     }
 
     fn damaged(&self, at: u64) -> StorageError {
-        StorageError::corrupt(&self.path, format!("what was written at byte {at} cannot be read, and more follows it"))
+        StorageError::corrupt(&self.path, format!("the batch at byte {at} cannot be read, and later batches follow it"))
     }
 }
 
-/// The offset behind the last byte that is not zero.
+/// The offset after the last nonzero byte.
 fn data_end(file: &File) -> io::Result<u64> {
     const CHUNK_BYTES: usize = 1 << 16;
     let zeros = vec![0; CHUNK_BYTES];
@@ -159,7 +159,7 @@ mod tests {
 
     const BATCHES: usize = 5;
 
-    /// A journal of batches that are several pages long each, and where they begin.
+    /// Returns a journal of multi-page batches, and their offsets.
     fn make(directory: &Path) -> (Vec<u8>, Vec<usize>) {
         let engine = FjallEngine::open(directory, &Settings::default()).unwrap();
         let journal = directory.join("0.jnl");
@@ -167,7 +167,7 @@ mod tests {
         for number in 0..BATCHES {
             begins.push(data_end(&File::open(&journal).unwrap()).unwrap() as usize);
             let mut batch = Batch::default();
-            // Nothing that can be compressed.
+            // Incompressible data.
             let value: Vec<u8> = (0..5000u32).flat_map(|i| i.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
             batch.put(Space::Objects, number.to_be_bytes().to_vec(), value);
             engine.apply(batch).unwrap();
@@ -176,11 +176,11 @@ mod tests {
         (fs::read(journal).unwrap(), begins)
     }
 
-    /// How many batches are left of the last journal after it was mended.
-    fn mend(directory: &Path, last: &Path, content: &[u8]) -> Result<usize, StorageError> {
+    /// Repairs the journals and returns the number of batches left in the last one.
+    fn repair(directory: &Path, last: &Path, content: &[u8]) -> Result<usize, StorageError> {
         fs::write(last, content).unwrap();
-        let journals = Journals::look(directory)?;
-        journals.mend(directory)?;
+        let journals = Journals::open(directory)?;
+        journals.repair(directory)?;
         let left = fs::read(last).unwrap();
         let mut batches = Batches::new(&left[..]);
         let count = std::iter::from_fn(|| batches.next_number().unwrap()).count();
@@ -199,7 +199,7 @@ mod tests {
                 let mut torn = whole[..end].to_vec();
                 torn[page..page + PAGE_BYTES].fill(0);
                 assert_eq!(
-                    mend(dir.path(), &dir.path().join("0.jnl"), &torn).unwrap(),
+                    repair(dir.path(), &dir.path().join("0.jnl"), &torn).unwrap(),
                     batch,
                     "the page at {page} is missing"
                 );
@@ -215,7 +215,7 @@ mod tests {
         for at in (0..begins[BATCHES - 1]).step_by(997) {
             let mut damaged = whole[..end].to_vec();
             damaged[at] ^= 0x81;
-            let outcome = mend(dir.path(), &dir.path().join("0.jnl"), &damaged);
+            let outcome = repair(dir.path(), &dir.path().join("0.jnl"), &damaged);
             assert!(matches!(outcome, Err(StorageError::Corrupt { .. })), "at {at}: {outcome:?}");
         }
     }
@@ -225,9 +225,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (whole, begins) = make(dir.path());
         let next = dir.path().join("1.jnl");
-        assert_eq!(mend(dir.path(), &next, &[]).unwrap(), 0);
+        assert_eq!(repair(dir.path(), &next, &[]).unwrap(), 0);
         fs::write(dir.path().join("0.jnl"), &whole[..begins[BATCHES - 1] + 1]).unwrap();
-        let outcome = mend(dir.path(), &next, &[]);
+        let outcome = repair(dir.path(), &next, &[]);
         assert!(matches!(outcome, Err(StorageError::Corrupt { .. })), "{outcome:?}");
     }
 

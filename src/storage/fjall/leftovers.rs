@@ -1,12 +1,11 @@
-//! Frees what fjall has done with while nobody waits for it.
+//! Frees obsolete memtables and tables off the read path.
 //!
-//! Fjall lets go of a memtable that was written out, and of tables that were merged, while it holds a lock that every read takes. Whoever
-//! lets go last has to free them: tens of megabytes in small pieces, and files to be deleted. Reads waited for that, and all that their
-//! arbiter serves with them: 20 to 200 ms each time, where that was measured. So somebody else holds on to these things as well, and lets
-//! go of them after fjall.
+//! Fjall drops flushed memtables and compacted tables under a lock that every read takes. The last reference frees tens
+//! of megabytes in small allocations and deletes files, which was measured to stall reads, and their event loops, for
+//! 20 to 200 ms. So this module keeps an extra reference and drops it after fjall.
 //!
-//! And fjall lets go of replaced tables only when the next memtable is full. Whoever has deleted much to make room, and now writes little, would wait
-//! for it: so it is told to look earlier.
+//! Fjall also releases replaced tables only when the next memtable fills, so a store that deletes much and then writes
+//! little would not regain the space. This module triggers that cleanup earlier.
 
 use std::any::Any;
 use std::collections::{BTreeSet, VecDeque};
@@ -17,38 +16,37 @@ use ::fjall::{AbstractTree, Database, Keyspace};
 
 use super::disposal::Disposal;
 use super::numbered::number;
-use super::room::Needs;
 use super::snapshots::Snapshots;
+use super::space_budget::Needs;
 use super::{MEMTABLE_BYTES_MAX, tables_folder};
 
-/// For so many looks tables are held on to that are not in use any more. Fjall lets go of them as soon as others have taken their place,
-/// unless there is an old snapshot: then it has to delete them itself.
-const LOOKS_HELD: u64 = 100;
-/// Every so many looks fjall is told to let go of tables, and those are counted that are not in use.
-const LOOKS_BETWEEN: u64 = 50;
-/// Beyond this size of the last level fjall begins a new one above it.
+/// For how many polls a replaced set of tables is retained. Fjall releases it at once, unless an old snapshot is open;
+/// then fjall deletes the tables itself.
+const RETAIN_POLLS: u64 = 100;
+/// Polls between two cleanups, and between two measurements of the unused tables.
+const CLEANUP_POLLS: u64 = 50;
+/// Above this size of the last level, fjall starts a new level above it.
 const FIRST_LEVEL_BYTES: u64 = 256 << 20;
 
-/// What fjall holds of one space, and will have done with one day.
-pub(super) struct Leftovers {
+/// Extra references to one space's memtables and tables.
+pub(super) struct DeferredCleanup {
     space: Keyspace,
-    looks: u64,
+    polls: u64,
     memtables: Vec<Arc<dyn Any + Send + Sync>>,
-    /// Those in use.
+    /// The IDs of the tables in use.
     tables: BTreeSet<u64>,
-    /// The sets of tables that were in use, by their numbers, and when they were first seen.
+    /// Recent sets of tables: version ID, the poll at which it was first seen, and the reference.
     versions: VecDeque<(u64, u64, Box<dyn Any + Send>)>,
     merge_bytes: u64,
-    /// Of tables that are not in use, or not yet.
+    /// The size of the table files that are being written or have been replaced.
     passing_bytes: u64,
 }
 
-impl Leftovers {
-    /// Those that a space will have.
-    pub fn new(space: Keyspace) -> Leftovers {
-        Leftovers {
+impl DeferredCleanup {
+    pub fn new(space: Keyspace) -> DeferredCleanup {
+        DeferredCleanup {
             space,
-            looks: 0,
+            polls: 0,
             memtables: vec![],
             tables: BTreeSet::new(),
             versions: VecDeque::new(),
@@ -57,9 +55,9 @@ impl Leftovers {
         }
     }
 
-    /// Takes hold of what is new, and frees what fjall has done with. To be called every few milliseconds.
-    pub fn look(&mut self, disposal: &mut Disposal) {
-        self.looks += 1;
+    /// References new memtables and tables, and frees obsolete ones. Call it every few milliseconds.
+    pub fn poll(&mut self, disposal: &mut Disposal) {
+        self.polls += 1;
         let memtable: Arc<dyn Any + Send + Sync> = self.space.tree.active_memtable();
         if !self.memtables.iter().any(|held| Arc::ptr_eq(held, &memtable)) {
             self.memtables.push(memtable);
@@ -73,30 +71,29 @@ impl Leftovers {
             self.tables.difference(&tables).for_each(|replaced| disposal.hold(folder.join(replaced.to_string())));
             self.tables = tables;
             self.merge_bytes = merge_bytes(&version.iter_levels().map(|level| level.size()).collect::<Vec<_>>());
-            self.versions.push_back((version.id(), self.looks, Box::new(version)));
+            self.versions.push_back((version.id(), self.polls, Box::new(version)));
         }
-        while self.versions.get(1).is_some_and(|(_, replaced_at, _)| replaced_at + LOOKS_HELD < self.looks) {
+        while self.versions.get(1).is_some_and(|(_, replaced_at, _)| replaced_at + RETAIN_POLLS < self.polls) {
             self.versions.pop_front();
         }
-        if self.looks.is_multiple_of(LOOKS_BETWEEN) {
+        if self.polls.is_multiple_of(CLEANUP_POLLS) {
             let files = fs::read_dir(tables_folder(&self.space)).into_iter().flatten().flatten();
             let passing = files.filter(|file| number(&file.path()).is_some_and(|table| !self.tables.contains(&table)));
             self.passing_bytes = passing.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         }
     }
 
-    /// Lets fjall delete the tables that were replaced, if it holds any and nobody reads them.
-    pub fn tell_to_let_go(&self, database: &Database, snapshots: &Snapshots) {
-        if self.looks.is_multiple_of(LOOKS_BETWEEN)
+    /// Makes fjall delete its replaced tables, unless a snapshot may read them.
+    pub fn delete_replaced_tables(&self, database: &Database, snapshots: &Snapshots) {
+        if self.polls.is_multiple_of(CLEANUP_POLLS)
             && self.space.tree.version_free_list_len() > 0
             && let Some(unread) = snapshots.unread_before(database)
             && let Err(error) = self.space.tree.get_version_history_lock().maintenance(self.space.path(), unread)
         {
-            log::warn!("replaced tables are not deleted yet: {error}");
+            log::warn!("cannot delete compacted tables yet; will retry: {error}");
         }
     }
 
-    /// What is yet to be written, and what is about to go.
     pub fn needs(&self) -> Needs {
         let full = self.space.tree.sealed_memtable_count() as u64;
         Needs {
@@ -107,7 +104,7 @@ impl Leftovers {
     }
 }
 
-/// All new tables are merged with all of the first level that has any, given the sizes of the levels.
+/// The size of the next compaction, given the level sizes: all of level 0 plus the first non-empty level.
 fn merge_bytes(levels: &[u64]) -> u64 {
     let Some((new, older)) = levels.split_first() else { return 0 };
     let first = older.iter().position(|bytes| *bytes > 0).filter(|first| {
@@ -125,24 +122,23 @@ mod tests {
 
     use super::*;
 
-    /// A space, and whoever looks after it.
-    struct World {
+    struct Fixture {
         space: Keyspace,
-        leftovers: Leftovers,
+        leftovers: DeferredCleanup,
         disposal: Disposal,
         database: Database,
         _dir: tempfile::TempDir,
     }
 
-    impl World {
-        fn new() -> World {
+    impl Fixture {
+        fn new() -> Fixture {
             let dir = tempfile::tempdir().unwrap();
             let database = Database::builder(dir.path()).open().unwrap();
             let space = database.keyspace("objects", KeyspaceCreateOptions::default).unwrap();
-            let leftovers = Leftovers::new(space.clone());
-            let mut world = World { space, leftovers, disposal: Disposal::default(), database, _dir: dir };
-            world.look(1);
-            world
+            let leftovers = DeferredCleanup::new(space.clone());
+            let mut fixture = Fixture { space, leftovers, disposal: Disposal::default(), database, _dir: dir };
+            fixture.poll(1);
+            fixture
         }
 
         fn write_out(&self) {
@@ -150,56 +146,56 @@ mod tests {
             self.space.rotate_memtable_and_wait().unwrap();
         }
 
-        fn look(&mut self, times: u64) {
+        fn poll(&mut self, times: u64) {
             for _ in 0..times {
-                self.leftovers.look(&mut self.disposal);
-                self.disposal.look();
+                self.leftovers.poll(&mut self.disposal);
+                self.disposal.poll();
             }
         }
 
-        /// Fjall lets go when it writes out the next memtables.
-        fn go_on_until(&mut self, is_over: impl Fn(&Leftovers) -> bool) {
+        /// Flushes until `is_over`, since fjall releases old data only on a flush.
+        fn go_on_until(&mut self, is_over: impl Fn(&DeferredCleanup) -> bool) {
             for _ in 0..20 {
                 if is_over(&self.leftovers) {
                     return;
                 }
                 self.write_out();
-                self.look(LOOKS_HELD + 2);
+                self.poll(RETAIN_POLLS + 2);
             }
             panic!("still held");
         }
     }
 
     #[test]
-    fn what_fjall_has_done_with_is_held_until_then_and_no_longer() {
-        let mut world = World::new();
-        let first = Arc::downgrade(&world.leftovers.memtables[0]);
-        world.write_out();
+    fn obsolete_data_is_freed_after_fjall_releases_it() {
+        let mut fixture = Fixture::new();
+        let first = Arc::downgrade(&fixture.leftovers.memtables[0]);
+        fixture.write_out();
         assert!(first.upgrade().is_some(), "freed by fjall");
-        world.look(1);
-        assert_eq!(world.leftovers.versions.len(), 2, "with a table, and without");
-        world.go_on_until(|leftovers| first.upgrade().is_none() && leftovers.versions.len() == 1);
+        fixture.poll(1);
+        assert_eq!(fixture.leftovers.versions.len(), 2, "with a table, and without");
+        fixture.go_on_until(|leftovers| first.upgrade().is_none() && leftovers.versions.len() == 1);
     }
 
     #[test]
     fn merged_tables_are_deleted_though_nothing_is_written_any_more() {
-        let mut world = World::new();
-        world.write_out();
-        world.look(1);
-        let replaced = fs::read_dir(tables_folder(&world.space)).unwrap().next().unwrap().unwrap().path();
-        world.space.major_compact().unwrap();
+        let mut fixture = Fixture::new();
+        fixture.write_out();
+        fixture.poll(1);
+        let replaced = fs::read_dir(tables_folder(&fixture.space)).unwrap().next().unwrap().unwrap().path();
+        fixture.space.major_compact().unwrap();
         let snapshots = Snapshots::default();
         let reading = snapshots.begin();
-        let mut look = |times: u64| {
+        let mut poll = |times: u64| {
             for _ in 0..times {
-                world.look(1);
-                world.leftovers.tell_to_let_go(&world.database, &snapshots);
+                fixture.poll(1);
+                fixture.leftovers.delete_replaced_tables(&fixture.database, &snapshots);
             }
         };
-        look(2 * (LOOKS_HELD + LOOKS_BETWEEN));
+        poll(2 * (RETAIN_POLLS + CLEANUP_POLLS));
         assert!(replaced.exists(), "somebody may read it");
         drop(reading);
-        look(2 * (LOOKS_HELD + LOOKS_BETWEEN));
+        poll(2 * (RETAIN_POLLS + CLEANUP_POLLS));
         assert!(!replaced.exists());
     }
 
@@ -220,12 +216,12 @@ mod tests {
 
     #[test]
     fn merged_tables_are_shortened_when_they_are_deleted() {
-        let mut world = World::new();
-        world.write_out();
-        world.look(1);
-        let table = fs::read_dir(tables_folder(&world.space)).unwrap().next().unwrap().unwrap();
+        let mut fixture = Fixture::new();
+        fixture.write_out();
+        fixture.poll(1);
+        let table = fs::read_dir(tables_folder(&fixture.space)).unwrap().next().unwrap().unwrap();
         let table = File::open(table.path()).unwrap();
-        world.space.major_compact().unwrap();
-        world.go_on_until(|_| table.metadata().unwrap().len() == 0);
+        fixture.space.major_compact().unwrap();
+        fixture.go_on_until(|_| table.metadata().unwrap().len() == 0);
     }
 }

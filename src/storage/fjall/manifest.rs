@@ -1,8 +1,8 @@
-//! What fjall does not check before it trusts it.
+//! Verifies the table manifests before fjall reads them.
 //!
-//! Every tree keeps a manifest of its tables, and in a file `current` the manifest's number and checksum. Fjall reads the number
-//! and not the checksum (lsm-tree 3.1, `version/recovery.rs`), so a flipped bit in a manifest hides tables or panics; and a tree
-//! without a `current` it takes for one whose making was interrupted, and deletes it. Both are refused here, before it looks.
+//! Each tree has a manifest of its tables, and a `current` file with that manifest's number and checksum. Fjall ignores
+//! the checksum (lsm-tree 3.1, `version/recovery.rs`), so a flipped bit can hide tables or cause a panic. It also
+//! deletes a tree that has no `current` file, as an interrupted creation. Both cases are errors here.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::super::StorageError;
 const TREES: &str = "keyspaces";
 const CURRENT: &str = "current";
 
-/// Checks the manifest of every tree of a database that was once completely made.
+/// Checks every tree of a database whose creation was completed.
 pub(super) fn verify(database: &Path) -> Result<(), StorageError> {
     let trees = database.join(TREES);
     let at_trees = |error| StorageError::missing_or_io(&trees, error);
@@ -31,17 +31,17 @@ fn verify_tree(tree: &Path) -> Result<(), StorageError> {
     let current_path = tree.join(CURRENT);
     let current = fs::read(&current_path).map_err(|error| StorageError::missing_or_io(&current_path, error))?;
     let Some((number, checksum)) = decode_current(&current) else {
-        return Err(StorageError::corrupt(&current_path, "it is not what fjall 3 writes"));
+        return Err(StorageError::corrupt(&current_path, "it is not in fjall 3 format"));
     };
     let manifest_path = tree.join(format!("v{number}"));
     let manifest = fs::read(&manifest_path).map_err(|error| StorageError::missing_or_io(&manifest_path, error))?;
     if xxh3_128(&manifest) != checksum {
-        return Err(StorageError::corrupt(&manifest_path, "its checksum does not fit"));
+        return Err(StorageError::corrupt(&manifest_path, "its checksum does not match"));
     }
     Ok(())
 }
 
-/// The manifest's number and checksum, both little-endian; then the kind of checksum, of which there is one.
+/// The manifest's number and checksum, both little-endian, then one byte for the checksum type.
 fn decode_current(current: &[u8]) -> Option<(u64, u128)> {
     const XXH3: u8 = 0;
     let (number, rest) = current.split_first_chunk()?;

@@ -1,50 +1,50 @@
-//! The durable engine: fjall, a log-structured merge tree with one journal for all spaces.
+//! The durable engine, built on fjall: a log-structured merge tree with one journal for all spaces.
 //!
-//! A batch is one checksummed entry of the journal. [`Engine::apply`] hands it to the operating system, so it survives the
-//! process; [`Engine::sync`] fsyncs the journal. Applying never fsyncs, so with `sync = "never"` no write waits for the disk.
-//! Fjall by itself fsyncs the journal at four moments that no write waits for: when it is opened (what was recovered is
-//! durable before it is shown), when a full memtable begins to be written out as a table, when a journal of 64 MB is
-//! replaced by the next, and when it is closed. So "never" loses at a power failure at most what came since the last of
-//! these, not everything.
+//! A batch is one checksummed journal entry. [`Engine::apply`] writes it to the operating system, so it survives a
+//! process crash, and [`Engine::sync`] fsyncs the journal. Applying never fsyncs. Fjall also fsyncs the journal by
+//! itself, without blocking writes: on open, when it starts flushing a memtable, when it rotates a 64 MB journal, and
+//! on close. So with `sync = "never"`, a power loss takes at most the writes since the last of those.
 //!
-//! Facts that shape this file:
+//! This module and its submodules work around these properties of fjall:
 //!
-//! - A journal is made 64 MiB long, not configurably, but as a hole: a fresh store occupies a few kilobytes.
-//! - A write that fails half-way poisons fjall, and so does one in the background. The usual cause is a full disk, so room is kept for all
-//!   of them: `room.rs` says how much, below the last of it [`Engine::apply`] refuses everything (`reserve.rs`), and `squeezing.rs` makes more
-//!   of what was deleted.
-//! - A batch whose write failed may still reach the journal from fjall's buffer when it is closed: its outcome is unknown.
-//! - When work in the background fails, fjall's writers wait for it for ever: [`Engine::apply`] waits by itself, and looks.
-//! - After a loss of power a journal may end in any state, and after a failed sync it may show what the disk lacks: `journal.rs` mends both
-//!   before fjall reads it.
-//! - A sync that waits for one that fails in the background answers that all is well: `syncs.rs` does without fjall's.
-//! - Sequence numbers in a journal are not covered by its checksums, and a damaged one ends in a panic: `sequence.rs`.
-//! - Tables are fsynced when they are whole, and syncs of the journal queue behind that: `trickle.rs` begins earlier.
-//! - What it has done with it frees while reads wait, and only when the next memtable is full: `leftovers.rs` does that instead.
-//! - Journals and tables are deleted as a whole, and syncs wait while the disk is told of it: `disposal.rs` shortens them first.
-//! - Its merges would take a processor and the disk for seconds, and all the room there is: `merging.rs` has them pause.
-//! - Its workers take whole processors from whoever serves requests: `workers.rs` lets them give way.
-//! - Manifests and lost files are not checked by fjall, or are taken for an interrupted making and deleted: `manifest.rs`.
-//! - Fjall keeps a space's newest data in one memtable each, and a journal until all that is in it was written out, so the
-//!   sizes below bound memory (the memtables and one being written out each) and the time of a restart (the journals).
+//! - A journal is preallocated at 64 MiB, but sparsely, so a new store occupies a few kilobytes.
+//! - A failed write, also in the background, poisons the database. The usual cause is a full disk, so `space_budget.rs`
+//!   computes the space to keep free, `reserve.rs` rejects writes below a minimum, and `reclaim.rs` reclaims the
+//!   space of deleted data.
+//! - A failed batch may still reach the journal from fjall's buffer on close, so its outcome is unknown.
+//! - If background work fails, fjall's write stall never ends. [`Engine::apply`] stalls earlier and checks for errors.
+//! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
+//!   `journal.rs` repairs both before fjall reads it.
+//! - An fsync that waits behind a failing background fsync reports success. `syncs.rs` uses its own file handle.
+//! - Journal checksums do not cover sequence numbers, and a corrupt one causes a panic: `sequence.rs`.
+//! - A table is fsynced only when complete, which delays journal fsyncs. `writeback.rs` starts its writeback earlier.
+//! - Obsolete data is freed only when the next memtable fills, while reads wait. `leftovers.rs` frees it instead.
+//! - Deleting a large file delays fsyncs. `disposal.rs` truncates it in steps first.
+//! - A compaction would occupy a core and the disk for seconds, and could fill the disk. `pacing.rs` paces it.
+//! - Worker threads compete with request threads. `workers.rs` lowers their priority.
+//! - Corrupt manifests and missing files go undetected, or are taken for an interrupted creation and deleted:
+//!   `manifest.rs`.
+//!
+//! Each space has its own memtables, and a journal is kept until all its data is flushed. The constants below therefore
+//! bound memory use and restart time.
 
-mod attendant;
 mod batches;
 mod disposal;
 mod journal;
 mod leftovers;
+mod maintenance;
 mod manifest;
-mod merging;
 mod numbered;
+mod pacing;
+mod reclaim;
 mod reserve;
-mod room;
 mod sequence;
 mod snapshots;
-mod squeezing;
+mod space_budget;
 mod strays;
 mod syncs;
-mod trickle;
 mod workers;
+mod writeback;
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -62,47 +62,44 @@ use bytes::Bytes;
 use rand::rngs::OsRng;
 use rand::{Rng, TryRngCore};
 
-use self::attendant::{Attendant, Charge};
 use self::journal::Journals;
-use self::merging::Merging;
+use self::maintenance::{Maintenance, MaintenanceParts};
+use self::pacing::CompactionPacer;
 use self::reserve::Reserve;
-use self::room::Room;
-use self::snapshots::{Reading, Snapshots};
+use self::snapshots::{ReadGuard, Snapshots};
+use self::space_budget::SpaceBudget;
 use self::syncs::Syncs;
-use self::workers::{WORKERS, giving_way};
+use self::workers::{WORKERS, with_low_priority};
 use super::{Batch, Engine, KeyRange, Ranges, Space, StorageError, disk, key_range};
 
 /// The engine's name in configuration and in the data directory.
 pub const NAME: &str = "fjall";
 
-/// The file that fjall makes last: with it a database is whole, without it none.
+/// Fjall creates this file last, so it marks a complete database.
 const VERSION_FILE: &str = "version";
 
 /// Locked while a database is open.
 const LOCK_FILE: &str = "lock";
 
-/// Journals that are kept before old data is written out to free them. A restart reads at most these again.
+/// Above this total journal size, memtables are flushed to free old journals. It bounds what a restart replays.
 const JOURNALS_BYTES_MAX: u64 = 256 << 20;
 
-/// No space gathers more than that in memory before it writes a table.
 const MEMTABLE_BYTES_MAX: u64 = 48 << 20;
 
-/// Full memtables of a space that wait to be written out while the next one fills. Fjall's own limit is 4; a batch that was let
-/// through can add two at most.
+/// Writes stall at this many full memtables per space. Fjall stalls at 4, and an admitted batch adds at most two.
 const SEALED_MEMTABLES_MAX: usize = 2;
 
-/// Runs of tables that wait for their first compaction, which every read has to look through. Fjall's own limit is 30.
+/// Writes stall at this many level-0 runs, all of which a read must search. Fjall stalls at 30.
 const YOUNG_RUNS_MAX: usize = 20;
 
-/// How long to wait before looking again whether background work has caught up.
+/// The polling interval during a write stall.
 const CATCH_UP_POLL: Duration = Duration::from_millis(2);
 
-/// What can be chosen about the engine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Memory for blocks that were read from disk, in bytes.
+    /// The size of the block cache.
     pub cache_bytes: u64,
-    /// What should be free on the disk. Nothing at all is written when a quarter of it is left.
+    /// The disk space to keep free. All writes are rejected when only a quarter of it is left.
     pub reserve_bytes: u64,
 }
 
@@ -112,19 +109,18 @@ impl Default for Settings {
     }
 }
 
-/// An open database.
 pub struct FjallEngine {
-    /// Dropped first: it holds on to the database.
-    _attendant: Attendant,
+    /// Dropped first, because it holds a handle on the database.
+    _maintenance: Maintenance,
     path: PathBuf,
     reserve: Reserve,
-    room: Arc<Room>,
+    budget: Arc<SpaceBudget>,
     snapshots: Snapshots,
     syncs: Mutex<Syncs>,
-    /// Batches that were applied.
-    given: Arc<AtomicU64>,
+    /// The number of batches applied.
+    applied: Arc<AtomicU64>,
     discarded_bytes: u64,
-    /// The first failure of a write, which all later ones repeat.
+    /// The first write failure, which all later writes repeat.
     poison: OnceLock<String>,
     /// In the order of [`Space::ALL`].
     spaces: [Keyspace; Space::ALL.len()],
@@ -132,56 +128,56 @@ pub struct FjallEngine {
 }
 
 impl FjallEngine {
-    /// Opens the database in the directory `path`, or makes one if `path` is absent or empty.
+    /// Opens the database in the directory `path`, or creates one if that is absent or empty.
     pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
         let exists = refuse_incomplete(path)?;
         strays::refuse(path)?;
         let held = if exists { Some(hold(path)?) } else { None };
-        let journals = Journals::look(path)?;
+        let journals = Journals::open(path)?;
         if exists {
             manifest::verify(path)?;
-            journals.mend(path)?;
+            journals.repair(path)?;
         }
         // Fjall takes the lock itself.
         drop(held);
         let failed = |error| opening_failed(path, error);
-        let room = Arc::new(Room::new(path.into(), settings.reserve_bytes));
-        let merging = Merging::new(room.clone());
-        let paced: Arc<dyn Factory> = Arc::new(merging.clone());
+        let budget = Arc::new(SpaceBudget::new(path.into(), settings.reserve_bytes));
+        let pacer = CompactionPacer::new(budget.clone());
+        let paced: Arc<dyn Factory> = Arc::new(pacer.clone());
         let builder = Database::builder(path)
             .with_compaction_filter_factories(Arc::new(move |_| Some(paced.clone())))
             .cache_size(settings.cache_bytes)
             .max_journaling_size(JOURNALS_BYTES_MAX)
             .worker_threads(WORKERS);
-        let database = giving_way(|| builder.open()).map_err(failed)?;
+        let database = with_low_priority(|| builder.open()).map_err(failed)?;
         let discarded_bytes = journals.discarded_bytes()?;
         let space = |space| {
             if exists && !database.keyspace_exists(name(space)) {
-                return Err(StorageError::corrupt(path, format!("its space {:?} is gone", name(space))));
+                return Err(StorageError::corrupt(path, format!("its key space {:?} is missing", name(space))));
             }
             database.keyspace(name(space), || options(space)).map_err(failed)
         };
         let spaces = [space(Space::Objects)?, space(Space::Hints)?, space(Space::Meta)?];
         let at_path = |error| StorageError::io(path, error);
         let syncs = Syncs::new(path.into()).map_err(at_path)?;
-        let (snapshots, given) = (Snapshots::default(), Arc::new(AtomicU64::new(0)));
-        let charge = Charge {
+        let (snapshots, applied) = (Snapshots::default(), Arc::new(AtomicU64::new(0)));
+        let parts = MaintenanceParts {
             database: database.clone(),
             spaces: spaces.to_vec(),
-            merging,
-            room: room.clone(),
+            pacer,
+            budget: budget.clone(),
             snapshots: snapshots.clone(),
-            given: given.clone(),
+            applied: applied.clone(),
         };
-        let attendant = giving_way(|| Attendant::start(path, charge)).map_err(at_path)?;
+        let maintenance = with_low_priority(|| Maintenance::start(path, parts)).map_err(at_path)?;
         Ok(FjallEngine {
-            _attendant: attendant,
+            _maintenance: maintenance,
             path: path.into(),
             reserve: Reserve::new(settings.reserve_bytes / 4),
-            room,
+            budget,
             snapshots,
             syncs: Mutex::new(syncs),
-            given,
+            applied,
             discarded_bytes,
             poison: OnceLock::new(),
             spaces,
@@ -189,15 +185,14 @@ impl FjallEngine {
         })
     }
 
-    /// Bytes at the ends of journals that recovery could not read and dropped (without zeros behind them, so at least so
-    /// many). After a power failure they are batches that no sync covered; damage to synced ones looks the same. Zero after an
-    /// orderly stop of a sound disk.
+    /// A lower bound on the unreadable journal bytes that recovery dropped. After a power loss these are unsynced
+    /// batches, but corruption of the last synced ones looks the same. Zero after a clean shutdown on a healthy disk.
     pub fn discarded_bytes(&self) -> u64 {
         self.discarded_bytes
     }
 
-    /// Waits until the background work has caught up. Fjall itself waits further on and without end: when its workers died meanwhile, or
-    /// wait for room on the disk, the writer would never return.
+    /// Stalls until flushes and compactions have caught up. Fjall's own stall begins later, and never ends if its
+    /// workers have died or are waiting for disk space.
     fn catch_up(&self) -> Result<(), StorageError> {
         loop {
             self.check()?;
@@ -207,8 +202,8 @@ impl FjallEngine {
             if !self.spaces.iter().any(is_behind) {
                 return Ok(());
             }
-            if self.room.bytes_for_merges() == 0 {
-                return Err(StorageError::DiskFull { path: self.path.clone(), bytes_free: self.room.bytes_free() });
+            if self.budget.bytes_for_merges() == 0 {
+                return Err(StorageError::DiskFull { path: self.path.clone(), bytes_free: self.budget.bytes_free() });
             }
             thread::sleep(CATCH_UP_POLL);
         }
@@ -216,7 +211,7 @@ impl FjallEngine {
 
     fn write_failed(&self, error: Error) -> StorageError {
         let cause = match error {
-            Error::Poisoned => "in the background; the log tells how".into(),
+            Error::Poisoned => "in the background; see the log for the cause".into(),
             Error::Io(error) => error.to_string(),
             other => other.to_string(),
         };
@@ -234,8 +229,8 @@ impl Engine for FjallEngine {
         batch.check()?;
         self.reserve.admit(&self.path, &batch)?;
         self.catch_up()?;
-        self.given.fetch_add(1, Ordering::Relaxed);
-        // All changes of a batch get one sequence number, and of two with the same key and number the later one stays.
+        self.applied.fetch_add(1, Ordering::Relaxed);
+        // All changes of a batch share a sequence number; of two changes to one key, the later wins.
         let mut changes = self.database.batch();
         for (space, key, value) in batch.changes {
             let keyspace = &self.spaces[space as usize];
@@ -255,20 +250,20 @@ impl Engine for FjallEngine {
 
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError> {
         let (path, spaces, reading) = (self.path.clone(), self.spaces.clone(), self.snapshots.begin());
-        Ok(Box::new(Held { path, spaces, snapshot: self.database.snapshot(), _reading: reading }))
+        Ok(Box::new(EngineSnapshot { path, spaces, snapshot: self.database.snapshot(), _reading: reading }))
     }
 
     fn check(&self) -> Result<(), StorageError> {
         if let Some(cause) = self.poison.get() {
             return Err(StorageError::Poisoned { cause: cause.clone() });
         }
-        // Writes nothing, as every batch is flushed when it is applied: it is the way to ask whether fjall is poisoned.
+        // This writes nothing, since each batch is flushed when applied. It only detects whether fjall is poisoned.
         self.database.persist(PersistMode::Buffer).map_err(|error| self.write_failed(error))
     }
 
-    /// The reserve is the one that it was opened with.
+    /// Uses the reserve that the engine was opened with.
     fn bytes_wanted(&self, _: u64) -> u64 {
-        self.room.bytes_wanted()
+        self.budget.bytes_wanted()
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -285,21 +280,21 @@ impl Ranges for FjallEngine {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
         let _reading = self.snapshots.begin();
-        // Through a snapshot, because an iterator of the keyspace itself sees parts of batches that are being applied.
+        // An iterator over the keyspace itself could see part of a batch, so use a snapshot.
         scan(&self.database.snapshot(), &self.path, &self.spaces[space as usize], key_range(prefix, after), limit)
     }
 }
 
-/// A snapshot that outlives a call. Fjall keeps the tables that it needs.
-struct Held {
+/// A long-lived snapshot. Fjall keeps the tables that it needs.
+struct EngineSnapshot {
     path: PathBuf,
     spaces: [Keyspace; Space::ALL.len()],
-    /// Dropped before its counting.
+    /// Must be dropped before `_reading`.
     snapshot: Snapshot,
-    _reading: Reading,
+    _reading: ReadGuard,
 }
 
-impl Ranges for Held {
+impl Ranges for EngineSnapshot {
     fn scan(
         &self,
         space: Space,
@@ -342,8 +337,8 @@ fn options(space: Space) -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default().max_memtable_size(draw_memtable_bytes(space))
 }
 
-/// How much a new space gathers in memory. It is drawn, because the owners of a partition store the same writes: with the same size they
-/// would all write out tables, and merge them, in the same moment, and a quorum could not do without whoever is slow just then.
+/// A random memtable size for a new space. A partition's replicas receive the same writes, so with equal sizes they
+/// would flush and compact at the same time, and no quorum could avoid the slow ones.
 fn draw_memtable_bytes(space: Space) -> u64 {
     let bytes = match space {
         Space::Objects => 16 << 20..MEMTABLE_BYTES_MAX,
@@ -352,8 +347,7 @@ fn draw_memtable_bytes(space: Space) -> u64 {
     OsRng.unwrap_err().random_range(bytes)
 }
 
-/// Whether there is a database. Refuses a directory that holds something but no version file: fjall would make a new
-/// database over the old one.
+/// Whether a database exists. Rejects a non-empty directory without a version file, which fjall would overwrite.
 fn refuse_incomplete(path: &Path) -> Result<bool, StorageError> {
     let is_empty = match fs::read_dir(path) {
         Ok(entries) => entries.flatten().all(|entry| disk::is_litter(&entry.file_name())),
@@ -363,17 +357,17 @@ fn refuse_incomplete(path: &Path) -> Result<bool, StorageError> {
     let version_file = path.join(VERSION_FILE);
     match version_file.try_exists() {
         Ok(exists) if exists || is_empty => Ok(exists),
-        Ok(_) => Err(StorageError::corrupt(&version_file, "it is gone")),
+        Ok(_) => Err(StorageError::corrupt(&version_file, "it is missing")),
         Err(error) => Err(StorageError::io(&version_file, error)),
     }
 }
 
-/// Keeps others from a database that is there, while something in it is changed.
+/// Locks an existing database while its files are repaired.
 fn hold(path: &Path) -> Result<File, StorageError> {
     let lock_path = path.join(LOCK_FILE);
     let at_lock = |error| StorageError::missing_or_io(&lock_path, error);
     let lock = File::options().read(true).write(true).open(&lock_path).map_err(at_lock)?;
-    // The last handles on a database that was open here may live a moment longer; fjall waits for them as well.
+    // Handles from a previous open in this process may linger briefly. Fjall retries too.
     for _ in 0..3 {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
@@ -388,7 +382,7 @@ fn opening_failed(path: &Path, error: Error) -> StorageError {
     match error {
         Error::Locked => StorageError::Held { path: path.into(), pid: None },
         Error::InvalidVersion(_) => version_failed(&path.join(VERSION_FILE)),
-        Error::JournalRecovery(error) => StorageError::corrupt(path, format!("a journal: {error}")),
+        Error::JournalRecovery(error) => StorageError::corrupt(path, format!("journal recovery failed: {error}")),
         other => reading_failed(path, other),
     }
 }
@@ -398,7 +392,7 @@ fn reading_failed(path: &Path, error: Error) -> StorageError {
         return StorageError::corrupt(path, error.to_string());
     };
     match error.kind() {
-        // A file is gone; it ends too early; it points behind its end, or before its beginning.
+        // A file is missing or truncated, or contains an offset outside itself.
         io::ErrorKind::NotFound
         | io::ErrorKind::UnexpectedEof
         | io::ErrorKind::InvalidData
@@ -407,14 +401,14 @@ fn reading_failed(path: &Path, error: Error) -> StorageError {
     }
 }
 
-/// Tells a newer version of fjall from a damaged version file: three bytes of name, one of version.
+/// Distinguishes a newer fjall format from a corrupt version file, which holds three magic bytes and a version.
 fn version_failed(version_file: &Path) -> StorageError {
     const KNOWN: u64 = 3;
     match fs::read(version_file).as_deref() {
         Ok([b'F', b'J', b'L', found]) if u64::from(*found) > KNOWN => {
             StorageError::NewerFormat { path: version_file.into(), found: u64::from(*found), known: KNOWN }
         }
-        _ => StorageError::corrupt(version_file, "it is not what fjall 3 writes"),
+        _ => StorageError::corrupt(version_file, "it is not in fjall 3 format"),
     }
 }
 

@@ -1,13 +1,13 @@
-//! Which files fjall has begun: it numbers its tables, and its journals, and numbers rise.
+//! Detects the tables and journals that fjall creates, which it numbers in ascending order.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// For so long a folder may change again without telling another time.
+/// The resolution of a directory's modification time: changes within this interval may get the same time.
 const SAME_TIME: Duration = Duration::from_millis(50);
 
-/// The numbered files of one folder. What cannot be read here is left alone: fjall will see it, too.
+/// Watches one directory. Read errors are ignored, since fjall will report them too.
 pub(super) struct Numbered {
     folder: PathBuf,
     changed: Option<SystemTime>,
@@ -15,12 +15,11 @@ pub(super) struct Numbered {
 }
 
 impl Numbered {
-    /// Those of a folder, all of them new.
     pub fn new(folder: PathBuf) -> Numbered {
         Numbered { folder, changed: None, newest: None }
     }
 
-    /// Those that are new since the last call. Costs little when there are none.
+    /// The files created since the last call, or all files at the first call. Cheap if there are none.
     pub fn begun(&mut self) -> Vec<PathBuf> {
         let changed = fs::metadata(&self.folder).and_then(|folder| folder.modified()).ok();
         if changed.is_some() && changed == self.changed {
@@ -34,7 +33,6 @@ impl Numbered {
     }
 }
 
-/// A file's place among the others.
 pub(super) fn number(path: &Path) -> Option<u64> {
     path.file_stem()?.to_str()?.parse().ok()
 }
@@ -46,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_file_is_told_once() {
+    fn each_file_is_reported_once() {
         let dir = tempfile::tempdir().unwrap();
         let create = |name: &str| drop(File::create(dir.path().join(name)).unwrap());
         let mut files = Numbered::new(dir.path().into());

@@ -1,14 +1,13 @@
-//! The part of the disk that writes leave free, looked at now and then instead of at every batch.
+//! Rejects all writes when free disk space falls below a minimum.
 //!
-//! Asking the file system costs a system call, which is as much as a small batch itself. What is found is good for a share
-//! of the reserve and for a moment, whichever ends first:
+//! Querying the file system costs as much as a small batch, so a result is reused until one of two limits is reached:
 //!
-//! - [`UNSEEN_SHARE`] of the reserve may be written before the next look. The journal takes no more than that, and what the
-//!   background writes for these bytes is a few times as much, so most of the reserve is left when the next look refuses.
-//! - [`UNSEEN_TIME`] may pass, because others fill the disk too, and so does the background for batches applied long ago. At
-//!   a gigabyte a second they take 100 MB in it, less than half of the default reserve.
+//! - A fraction of the reserve has been written ([`UNCHECKED_DIVISOR`]). Background work amplifies that a few times,
+//!   which still leaves most of the reserve.
+//! - [`UNCHECKED_TIME`] has passed, since other programs and compactions fill the disk too. At 1 GB/s they write 100 MB
+//!   in that time, less than half of the default reserve.
 //!
-//! Below the reserve every batch looks, so that writes resume with the first one that finds space.
+//! Below the reserve every batch checks, so that writes resume as soon as there is space.
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -16,63 +15,61 @@ use std::time::{Duration, Instant};
 
 use super::super::{Batch, StorageError, disk};
 
-/// How much of the reserve may be written between two looks: one part in so many.
-const UNSEEN_SHARE: u64 = 16;
+/// The reserve divided by this may be written between two checks.
+const UNCHECKED_DIVISOR: u64 = 16;
 
-/// How long a look is good for.
-const UNSEEN_TIME: Duration = Duration::from_millis(100);
+const UNCHECKED_TIME: Duration = Duration::from_millis(100);
 
 pub(super) struct Reserve {
     bytes: u64,
-    /// The last look that found space.
-    last: Mutex<Option<Look>>,
+    /// The last check, if it found enough space.
+    last: Mutex<Option<SpaceCheck>>,
 }
 
-struct Look {
+struct SpaceCheck {
     at: Instant,
     bytes_since: u64,
 }
 
 impl Reserve {
-    /// Keeps `bytes` free.
     pub fn new(bytes: u64) -> Reserve {
         Reserve { bytes, last: Mutex::new(None) }
     }
 
-    /// Refuses `batch` if the disk of `path` had less than the reserve free when it was last looked at.
+    /// Rejects `batch` if the disk of `path` has less than the reserve free.
     pub fn admit(&self, path: &Path, batch: &Batch) -> Result<(), StorageError> {
         let bytes =
             batch.changes.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |value| value.len()));
-        let look = || disk::free_bytes(path).map_err(|error| StorageError::io(path, error));
-        match self.free_bytes_if_short(bytes.sum::<usize>() as u64, Instant::now(), look)? {
+        let query = || disk::free_bytes(path).map_err(|error| StorageError::io(path, error));
+        match self.free_bytes_if_short(bytes.sum::<usize>() as u64, Instant::now(), query)? {
             Some(bytes_free) => Err(StorageError::DiskFull { path: path.into(), bytes_free }),
             None => Ok(()),
         }
     }
 
-    /// What `look` finds, if it is due for `bytes` more and finds less than the reserve.
+    /// Queries the free space if a check is due, and returns it if it is below the reserve.
     fn free_bytes_if_short(
         &self,
         bytes: u64,
         now: Instant,
-        look: impl FnOnce() -> Result<u64, StorageError>,
+        query: impl FnOnce() -> Result<u64, StorageError>,
     ) -> Result<Option<u64>, StorageError> {
-        // Held while looking: whoever comes meanwhile wants the answer. A panic cannot leave half of it.
+        // Hold the lock during the query, so that concurrent callers share its result.
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(last) = last.as_mut()
-            && now.saturating_duration_since(last.at) < UNSEEN_TIME
-            && last.bytes_since.saturating_add(bytes) <= self.bytes / UNSEEN_SHARE
+            && now.saturating_duration_since(last.at) < UNCHECKED_TIME
+            && last.bytes_since.saturating_add(bytes) <= self.bytes / UNCHECKED_DIVISOR
         {
             last.bytes_since += bytes;
             return Ok(None);
         }
-        // Nothing is known if the look fails.
+        // A failed query must not leave the previous result in place.
         *last = None;
-        let bytes_free = look()?;
+        let bytes_free = query()?;
         if bytes_free < self.bytes {
             return Ok(Some(bytes_free));
         }
-        *last = Some(Look { at: now, bytes_since: bytes });
+        *last = Some(SpaceCheck { at: now, bytes_since: bytes });
         Ok(None)
     }
 }
@@ -82,31 +79,35 @@ mod tests {
     use super::*;
 
     const RESERVE: u64 = 1600;
-    const SHARE: u64 = RESERVE / UNSEEN_SHARE;
+    const SHARE: u64 = RESERVE / UNCHECKED_DIVISOR;
 
-    /// Whether a batch of `bytes` at `now` looked, and whether it was refused, on a disk with `free` bytes.
+    /// Returns whether the batch queried the free space, and whether it was rejected.
     fn attempt(reserve: &Reserve, bytes: u64, now: Instant, free: u64) -> (bool, bool) {
-        let mut looked = false;
+        let mut checked = false;
         let short = reserve.free_bytes_if_short(bytes, now, || {
-            looked = true;
+            checked = true;
             Ok(free)
         });
-        (looked, short.unwrap().is_some())
+        (checked, short.unwrap().is_some())
     }
 
     #[test]
-    fn looks_after_a_share_of_the_reserve_or_a_moment() {
+    fn checks_again_after_the_byte_or_time_limit() {
         let (reserve, start) = (Reserve::new(RESERVE), Instant::now());
         assert_eq!(attempt(&reserve, SHARE / 2, start, RESERVE), (true, false), "the first");
         assert_eq!(attempt(&reserve, SHARE / 2, start, 0), (false, false), "the share is not exceeded");
         assert_eq!(attempt(&reserve, 1, start, RESERVE), (true, false), "now it is");
-        assert_eq!(attempt(&reserve, 1, start + UNSEEN_TIME / 2, 0), (false, false), "at once");
-        assert_eq!(attempt(&reserve, 1, start + UNSEEN_TIME, RESERVE), (true, false), "later");
-        assert_eq!(attempt(&reserve, SHARE + 1, start + UNSEEN_TIME, 0), (true, true), "a large one looks for itself");
+        assert_eq!(attempt(&reserve, 1, start + UNCHECKED_TIME / 2, 0), (false, false), "at once");
+        assert_eq!(attempt(&reserve, 1, start + UNCHECKED_TIME, RESERVE), (true, false), "later");
+        assert_eq!(
+            attempt(&reserve, SHARE + 1, start + UNCHECKED_TIME, 0),
+            (true, true),
+            "a large one looks for itself"
+        );
     }
 
     #[test]
-    fn looks_for_every_batch_while_the_disk_is_full() {
+    fn checks_every_batch_while_the_disk_is_full() {
         let (reserve, start) = (Reserve::new(RESERVE), Instant::now());
         for _ in 0..3 {
             assert_eq!(attempt(&reserve, 1, start, RESERVE - 1), (true, true));
@@ -116,11 +117,11 @@ mod tests {
     }
 
     #[test]
-    fn a_look_that_fails_is_not_remembered_as_space() {
+    fn a_failed_check_discards_the_previous_result() {
         let (reserve, start) = (Reserve::new(RESERVE), Instant::now());
         assert_eq!(attempt(&reserve, 1, start, RESERVE), (true, false));
         let failing = || Err(StorageError::Closed);
-        assert!(reserve.free_bytes_if_short(1, start + UNSEEN_TIME, failing).is_err());
+        assert!(reserve.free_bytes_if_short(1, start + UNCHECKED_TIME, failing).is_err());
         assert_eq!(attempt(&reserve, 1, start, 0), (true, true));
     }
 }

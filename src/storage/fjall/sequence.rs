@@ -1,31 +1,26 @@
-//! The order of the batches in the journals.
+//! Validates the sequence numbers in the journals.
 //!
-//! Every batch has a sequence number, by which fjall tells newer from older. It stands in the head of the batch, where no
-//! checksum covers it (fjall 3.1, `journal/writer.rs`), and recovery believes it: with one too high the counter runs out and
-//! every start panics, and a batch whose number is too low is skipped as one that the tables hold already.
+//! Fjall orders batches by a sequence number in the batch header, which no checksum covers (fjall 3.1,
+//! `journal/writer.rs`). If one is too high, the counter overflows and every start panics. If one is too low, recovery
+//! skips the batch as already flushed.
 //!
-//! Numbers ascend within a journal and from one to the next, and journals are deleted from the oldest on. So a number that is
-//! not above the one before it is damage, and so is one that no counting reaches. What this does not see: a number that
-//! stays between its neighbours, which changes nothing, and the very first one lowered.
+//! Numbers ascend within and across journals, so one that does not is corrupt, and so is one that is implausibly high.
+//! This misses a number that stays between its neighbors, which is harmless, and a lowered first number.
 
-/// Above every number that counting reaches: at a million batches a second that takes two thousand years. Fjall panics at 2^63.
+/// Reaching this takes two thousand years at a million batches per second. Fjall panics at 2^63.
 const SEQUENCE_NUMBER_MAX: u64 = 1 << 56;
 
-/// The numbers as they are read, from the oldest journal on.
 #[derive(Default)]
 pub(super) struct Sequence {
     last: Option<u64>,
 }
 
 impl Sequence {
-    /// Takes the next one.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Checks the next number, starting with the oldest journal. The error describes the corruption.
     pub fn take(&mut self, number: u64) -> Result<(), String> {
         if number > SEQUENCE_NUMBER_MAX || self.last.is_some_and(|last| number <= last) {
             let before = self.last.map_or("none".into(), |last| last.to_string());
-            return Err(format!("a batch has the sequence number {number}, the one before it {before}"));
+            return Err(format!("a batch has the invalid sequence number {number} (previous: {before})"));
         }
         self.last = Some(number);
         Ok(())
@@ -41,7 +36,7 @@ mod tests {
 
     const SEQUENCE_NUMBER_AT: usize = 5;
 
-    /// Without the refusal fjall opens, and panics at the first batch or in the background.
+    /// Without this check fjall opens, then panics at the first batch or in the background.
     #[test]
     fn a_sequence_number_out_of_order_or_out_of_reach_is_refused() {
         let dir = tempfile::tempdir().unwrap();

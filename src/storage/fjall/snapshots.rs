@@ -1,30 +1,28 @@
-//! Who reads what is older than the newest.
+//! Counts open snapshots.
 //!
-//! Fjall forgets old versions when the next memtable is full: until then the files of merged tables stay, on a store that nobody writes to for
-//! ever. To forget them earlier one has to know that nobody reads them.
+//! Fjall drops old versions only when the next memtable fills, so an idle store would keep compacted tables for ever.
+//! Dropping them earlier is safe only while no snapshot is open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 
 use ::fjall::{Database, SeqNo};
 
-/// The snapshots of one database that are open.
 #[derive(Clone, Default)]
 pub(super) struct Snapshots(Arc<AtomicUsize>);
 
-/// One of them, from before it is opened until it is closed.
-pub(super) struct Reading(Arc<AtomicUsize>);
+/// Must be created before a snapshot is opened and dropped after it is closed.
+pub(super) struct ReadGuard(Arc<AtomicUsize>);
 
 impl Snapshots {
-    /// To be called before a snapshot is opened.
-    pub fn begin(&self) -> Reading {
+    pub fn begin(&self) -> ReadGuard {
         self.0.fetch_add(1, Ordering::SeqCst);
-        // Either this one is counted below, or it sees all that was published by then.
+        // Either `unread_before` counts this snapshot, or the snapshot sees everything published before that call.
         fence(Ordering::SeqCst);
-        Reading(self.0.clone())
+        ReadGuard(self.0.clone())
     }
 
-    /// What was replaced before this sequence number nobody reads any more. `None` while somebody may.
+    /// A sequence number below which no replaced data can be read any more; `None` while a snapshot is open.
     pub fn unread_before(&self, database: &Database) -> Option<SeqNo> {
         let published = database.visible_seqno();
         fence(Ordering::SeqCst);
@@ -32,7 +30,7 @@ impl Snapshots {
     }
 }
 
-impl Drop for Reading {
+impl Drop for ReadGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }

@@ -1,27 +1,27 @@
-//! Files of others among fjall's.
+//! Detects unrelated files in fjall's directories.
 //!
-//! Editors, file managers and operators leave some. Most it passes over; beside others it does not start, and says no more than that it
-//! cannot be recovered, or panics. Those are named here before it looks.
+//! Fjall ignores most files that editors, file managers and operators leave, but some make it panic or fail with an
+//! unspecific error. This module finds those first, so that the error names the file.
 
 use std::fs::{self, DirEntry};
 use std::path::Path;
 
 use super::super::StorageError;
 
-/// Refuses a database with a file that fjall would stumble over.
+/// Fails if the database contains a file that would prevent fjall from opening it.
 pub(super) fn refuse(database: &Path) -> Result<(), StorageError> {
-    // It takes each file with this ending for a journal.
-    look(database, |entry| {
+    // Fjall treats every file with this extension as a journal.
+    check(database, |entry| {
         let path = entry.path();
         let is_journal = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("jnl"));
         let is_own = entry.file_name().to_str().and_then(|name| name.strip_suffix(".jnl")).is_some_and(is_number);
         path.to_str().is_none() || is_journal && (!is_own || path.is_dir())
     })?;
     let spaces = database.join("keyspaces");
-    look(&spaces, |entry| entry.path().is_dir() && !entry.file_name().to_str().is_some_and(is_number))?;
+    check(&spaces, |entry| entry.path().is_dir() && !entry.file_name().to_str().is_some_and(is_number))?;
     for space in fs::read_dir(&spaces).into_iter().flatten().flatten() {
-        // It knows what macOS leaves.
-        look(&space.path().join("tables"), |entry| {
+        // Fjall ignores the files that macOS leaves.
+        check(&space.path().join("tables"), |entry| {
             let name = entry.file_name();
             let is_known = name == ".DS_Store" || name.as_encoded_bytes().starts_with(b"._");
             !is_known && !name.to_str().is_some_and(is_number)
@@ -34,8 +34,8 @@ fn is_number(name: &str) -> bool {
     name.parse::<u64>().is_ok()
 }
 
-/// Refuses what `is_stray` in a directory, which need not be there.
-fn look(directory: &Path, is_stray: impl Fn(&DirEntry) -> bool) -> Result<(), StorageError> {
+/// Fails on the first stray entry of a directory, which need not exist.
+fn check(directory: &Path, is_stray: impl Fn(&DirEntry) -> bool) -> Result<(), StorageError> {
     if !directory.is_dir() {
         return Ok(());
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_leave_is_passed_over_or_named() {
+    fn unrelated_files_are_ignored_or_named_in_the_error() {
         let dir = tempfile::tempdir().unwrap();
         let open = || FjallEngine::open(dir.path(), &Settings::default());
         drop(open().unwrap());

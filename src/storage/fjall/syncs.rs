@@ -1,8 +1,8 @@
-//! Syncs of the journal that cannot miss a failure.
+//! Journal fsyncs that cannot miss a failure.
 //!
-//! Fjall syncs its journal in the background, too, and notes a failure only after it has let go of the journal. A sync that has waited for that
-//! one finds nothing left to write, since Linux takes for written what could not be, and would answer that all is well. But Linux
-//! tells each open file of a failure once, so the syncs that somebody waits for go through files of their own.
+//! Fjall also fsyncs its journal in the background, and records a failure only after releasing the journal's lock. An
+//! fsync that waited for that lock would succeed, because Linux marks the unwritten pages clean. But Linux reports an
+//! error once to each open file description, so the fsyncs that writes wait for use their own.
 
 use std::fs::File;
 use std::io;
@@ -10,22 +10,20 @@ use std::path::PathBuf;
 
 use super::numbered::{Numbered, number};
 
-/// The journals of one database.
 pub(super) struct Syncs {
     files: Numbered,
-    /// From the oldest on; all but the last are complete.
+    /// Oldest first; all but the last are complete.
     unsynced: Vec<File>,
 }
 
 impl Syncs {
-    /// Those in a folder.
     pub fn new(folder: PathBuf) -> io::Result<Syncs> {
         let mut syncs = Syncs { files: Numbered::new(folder), unsynced: vec![] };
         syncs.open_new()?;
         Ok(syncs)
     }
 
-    /// Makes durable all that the journals were given.
+    /// Makes everything written to the journals durable.
     pub fn sync(&mut self) -> io::Result<()> {
         self.open_new()?;
         for journal in &self.unsynced {
@@ -41,7 +39,7 @@ impl Syncs {
         begun.sort_by_key(|path| number(path));
         for path in begun {
             match File::open(path) {
-                // It is deleted once all that is in it is in tables, which are synced.
+                // Fjall deletes a journal only when all its data is in fsynced tables.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 journal => self.unsynced.push(journal?),
             }

@@ -65,7 +65,7 @@ fn a_newer_or_unknown_version_is_refused() {
     open(dir.path());
 }
 
-/// Tables can no longer be written: the writer is told, and does not wait for ever.
+/// When flushes fail, the writer gets an error instead of stalling for ever.
 #[test]
 fn a_failure_in_the_background_poisons() {
     let dir = tempfile::tempdir().unwrap();
@@ -88,7 +88,7 @@ fn a_failure_in_the_background_poisons() {
 }
 
 #[test]
-fn stores_with_the_same_writes_do_not_write_them_out_together() {
+fn replicas_do_not_flush_at_the_same_time() {
     let mut sizes = [(); 8].map(|()| draw_memtable_bytes(Space::Objects));
     sizes.sort_unstable();
     assert!(sizes[7] - sizes[0] > 2 << 20, "{sizes:?}");

@@ -1,30 +1,29 @@
-//! How fjall's workers share the processors with whoever serves requests.
+//! The number and priority of fjall's worker threads.
 //!
-//! Writing out a memtable keeps a processor busy for a tenth of a second, and merging tables keeps one busy for seconds. Two things make
-//! that hardly felt:
+//! A flush occupies a core for a tenth of a second, and a compaction for seconds. Two settings keep requests fast:
 //!
-//! - *There are four of them*, however few processors there are. After each written-out memtable every worker is asked to merge tables, and
-//!   the first one, which is to remain free for memtables, passes that on until another one takes it. If all others are merging, it
-//!   does so without a pause: with two workers, as fjall has them on two processors, both were busy as long as one was merging. A single
-//!   one would be worse: it waits for itself when its queue is full.
-//! - *They are nicer* than the rest of the node, so that whoever serves requests interrupts them. Only a little, because writers wait
-//!   when the workers fall behind.
+//! - *Four workers*, however few cores there are. After a flush every worker is asked to compact. The first, which is
+//!   reserved for flushes, requeues the task until another takes it, and spins if all others are busy. With fjall's
+//!   default of two workers on two cores, one compaction occupied both. A single worker deadlocks on its full queue.
+//! - *Lower priority*, so that request threads preempt them. Only slightly lower, because writes stall when the workers
+//!   fall behind.
 
 use std::panic;
 use std::thread;
 
-/// How many there are.
 pub const WORKERS: usize = 4;
-/// How much nicer they are: of a processor that others want as well, a worker gets a quarter.
+/// At this niceness a worker gets a quarter of a contended core.
 const NICENESS: i32 = 5;
 
-/// Runs `open`, and lets the threads that it starts give way to all others. Linux gives a new thread the niceness of the one that starts
-/// it; elsewhere niceness belongs to the whole process, and nothing is changed.
-pub fn giving_way<T: Send>(open: impl FnOnce() -> T + Send) -> T {
+/// Runs `open` so that the threads it starts have a lower priority. On Linux a thread inherits its creator's niceness.
+/// Elsewhere niceness is per process, and is left unchanged.
+pub fn with_low_priority<T: Send>(open: impl FnOnce() -> T + Send) -> T {
     let nicely = || {
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::process::nice(NICENESS) {
-            log::warn!("the storage engine's workers have the same priority as requests: {error}");
+            log::warn!(
+                "cannot lower the priority of the storage engine's workers, so compactions may delay requests: {error}"
+            );
         }
         open()
     };
@@ -39,7 +38,7 @@ mod tests {
     fn threads_started_in_it_are_nicer_and_the_caller_is_not() {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
         let before = niceness();
-        let worker = giving_way(|| thread::spawn(niceness));
+        let worker = with_low_priority(|| thread::spawn(niceness));
         assert_eq!(worker.join().unwrap(), (before + NICENESS).min(19));
         assert_eq!(niceness(), before);
     }

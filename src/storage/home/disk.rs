@@ -1,4 +1,4 @@
-//! A data directory, and the fjall engine in it.
+//! A [`Home`] in a data directory, with the fjall engine.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,23 +10,21 @@ use crate::storage::directory::{DataDir, Expected, Note};
 use crate::storage::fjall::{self, FjallEngine, Settings};
 use crate::storage::{Engine, StorageError, disk};
 
-/// Memory for pages of the coordination service's database. What is read often is in that service's own memory.
+/// The page cache of the coordination database. The service keeps its hot data in memory itself.
 const DATABASE_CACHE_BYTES: usize = 8 << 20;
 
-/// A home on a real disk.
 pub struct DiskHome {
     directory: DataDir,
     settings: Settings,
-    /// Once it was opened.
     engine: Option<Arc<dyn Engine>>,
 }
 
 impl DiskHome {
-    /// Opens the data directory at `path` for node `node` of the cluster named `cluster`, as far as these are known yet. A new
-    /// directory gets the store id `fresh`, which must be drawn at random.
+    /// Opens the data directory at `path`, checking that it belongs to `cluster` and `node` if those are given. A new
+    /// directory gets the store ID `fresh`, which must be random.
     ///
     /// # Errors
-    /// [`StorageError`] if the directory is held, damaged, of another format, or not this node's; it is left as it was.
+    /// If the directory is locked, corrupt, of another format, or another node's. It is left unchanged.
     pub fn open(
         path: &Path,
         cluster: Option<String>,
@@ -37,12 +35,12 @@ impl DiskHome {
         let expected = Expected { cluster, node, engine: fjall::NAME.into() };
         let directory = DataDir::open(path, &expected, fresh)?;
         if !directory.was_clean() && directory.identity().start > 1 {
-            log::info!("the last stop was not orderly; recovering from the journal");
+            log::info!("the last shutdown was not clean; recovering from the journal");
         }
         Ok(DiskHome { directory, settings, engine: None })
     }
 
-    /// Where the coordination service's file is, for who works on it while no node runs.
+    /// The path of the coordination database, for offline tools.
     pub fn coordination_file(&self) -> PathBuf {
         self.directory.coordination_file()
     }
@@ -86,7 +84,7 @@ impl Home for DiskHome {
         let path = self.directory.path().to_path_buf();
         let mut last_used = None;
         disk::visit(&path, &mut |file, found| {
-            // Only what is written while a node serves: the rest was written by this start.
+            // Files outside the engine's directory were written by this start.
             if file.components().any(|part| part.as_os_str() == "engine") {
                 last_used = last_used.max(found.modified().ok());
             }
@@ -122,7 +120,7 @@ impl Home for DiskHome {
         let engine = self.directory.open_engine(|path| FjallEngine::open(path, &self.settings))?;
         if engine.discarded_bytes() > 0 {
             log::warn!(
-                "recovery dropped {} bytes of journal that no sync had confirmed, or that are damaged",
+                "recovery dropped {} bytes of journal that were never fsynced or are damaged",
                 engine.discarded_bytes()
             );
         }
@@ -151,8 +149,8 @@ impl Home for DiskHome {
         self.directory.load_ring()
     }
 
-    /// Syncs, closes the engine, and marks the directory as cleanly closed. While another handle on the engine lives the
-    /// marker would not stay true, so then it is left out, as on a full disk, and the next start is like one after a crash.
+    /// Fsyncs, closes the engine and writes the clean-shutdown marker. The marker is skipped if the disk is full, or if
+    /// another engine handle could still invalidate it; the next start then recovers as after a crash.
     fn close(mut self: Box<Self>) -> Result<(), StorageError> {
         if let Some(engine) = &self.engine {
             engine.sync()?;
@@ -161,21 +159,23 @@ impl Home for DiskHome {
         match release(&mut self.engine) {
             Ok(()) => match self.directory.close() {
                 Err(error @ StorageError::DiskFull { .. }) => {
-                    log::warn!("{} is not marked clean: {error}", path.display());
+                    log::warn!("{} is not marked clean, so the next start will run recovery: {error}", path.display());
                     Ok(())
                 }
                 closed => closed,
             },
             Err(handles) => {
                 let path = path.display();
-                log::warn!("{path} is not marked clean: {handles} handles on its engine are open");
+                log::warn!(
+                    "{path} is not marked clean, so the next start will run recovery: {handles} engine handles are open"
+                );
                 Ok(())
             }
         }
     }
 }
 
-/// A time in its largest unit.
+/// Formats a duration in a single coarse unit.
 fn rough(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
@@ -186,7 +186,7 @@ fn rough(time: Duration) -> String {
     }
 }
 
-/// Opens a database, or makes it. One that is there is read whole, so that damage shows now and not when a page is needed.
+/// Opens or creates a database. An existing one is checked in full, so that corruption shows at startup.
 fn open_database(path: &Path) -> Result<redb::Database, redb::DatabaseError> {
     let mut builder = redb::Database::builder();
     builder.set_cache_size(DATABASE_CACHE_BYTES).set_check_integrity_on_open(true);

@@ -1,9 +1,8 @@
-//! A home in memory: for nodes that keep nothing, and for simulation.
+//! An in-memory [`Home`], for nodes without persistence and for simulation.
 //!
-//! A [`MemoryDirectory`] outlives the homes opened on it, as a directory outlives processes, and can be taken back to what
-//! it was or emptied. Its parts fail on their own: the engine's bytes are on a [`MemoryDisk`], which can lose power; the
-//! coordination service's database is wherever its [`DatabaseFile`] puts it. Identity and ring are replaced
-//! whole and durably, as the real files are.
+//! A [`MemoryDirectory`] outlives the homes opened on it, and can be rolled back or emptied. Its parts fail
+//! independently: the engine is on a [`MemoryDisk`], which can lose power, and a [`DatabaseFile`] provides the
+//! coordination database. The identity and the ring are replaced atomically and durably, like the real files.
 
 use std::fmt;
 use std::path::Path;
@@ -19,22 +18,22 @@ use crate::storage::{Engine, StorageError};
 /// The name of the engine.
 pub const NAME: &str = "memory";
 
-/// What stands in errors for the path that a home in memory has not.
+/// The path shown in errors.
 const PATH: &str = "memory";
 
 /// Where a home in memory keeps the coordination service's database.
 pub trait DatabaseFile: Send + Sync {
-    /// Opens what is there; an empty database if nothing is.
+    /// Opens the database, creating an empty one if there is none.
     fn open(&self) -> Result<redb::Database, StorageError>;
 
-    /// Throws away what is there, if anything.
+    /// Deletes the database if it exists.
     fn remove(&self);
 }
 
-/// A database that is gone when it is closed, as everything is in a process that keeps nothing.
-struct Forgotten;
+/// A database that is lost when it is closed.
+struct Ephemeral;
 
-impl DatabaseFile for Forgotten {
+impl DatabaseFile for Ephemeral {
     fn open(&self) -> Result<redb::Database, StorageError> {
         let backend = InMemoryBackend::new();
         redb::Database::builder().create_with_backend(backend).map_err(|e| StorageError::database(Path::new(PATH), e))
@@ -43,17 +42,17 @@ impl DatabaseFile for Forgotten {
     fn remove(&self) {}
 }
 
-/// A data directory in memory. Clones are the same one.
+/// A data directory in memory. Clones share its state.
 #[derive(Clone)]
 pub struct MemoryDirectory {
     disk: MemoryDisk,
     database: Arc<dyn DatabaseFile>,
-    facts: Arc<Mutex<Facts>>,
+    metadata: Arc<Mutex<Metadata>>,
 }
 
-/// What is not the engine's, nor the coordination service's.
+/// The directory's state, apart from the engine and the coordination database.
 #[derive(Clone, Default)]
-struct Facts {
+struct Metadata {
     /// `None`: the directory is empty.
     identity: Option<Identity>,
     was_clean: bool,
@@ -61,105 +60,101 @@ struct Facts {
     aside: Vec<SetAside>,
 }
 
-/// A store that was set aside.
+/// A quarantined store.
 #[derive(Clone, Debug)]
 pub struct SetAside {
-    /// Who it was.
     pub identity: Identity,
-    /// What its engine held.
     pub bytes: memory::Snapshot,
 }
 
-/// What a directory held at one moment, to go back to; without the coordination service's database.
+/// A directory's contents at one moment, without the coordination database.
 #[derive(Clone)]
 pub struct Snapshot {
-    facts: Facts,
+    metadata: Metadata,
     bytes: memory::Snapshot,
 }
 
 impl Default for MemoryDirectory {
     fn default() -> Self {
-        MemoryDirectory::new(MemoryDisk::new(), Arc::new(Forgotten))
+        MemoryDirectory::new(MemoryDisk::new(), Arc::new(Ephemeral))
     }
 }
 
 impl fmt::Debug for MemoryDirectory {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.debug_struct("MemoryDirectory").field("identity", &self.facts().identity).finish_non_exhaustive()
+        f.debug_struct("MemoryDirectory").field("identity", &self.metadata().identity).finish_non_exhaustive()
     }
 }
 
 impl MemoryDirectory {
     /// An empty directory whose engine will be on `disk`.
     pub fn new(disk: MemoryDisk, database: Arc<dyn DatabaseFile>) -> MemoryDirectory {
-        MemoryDirectory { disk, database, facts: Arc::default() }
+        MemoryDirectory { disk, database, metadata: Arc::default() }
     }
 
-    /// Opens it as a process does, and raises its start number. An empty one gets a store with the id `fresh`.
+    /// Opens the directory and increments its start number. An empty one gets a store with the ID `fresh`.
     pub fn open(&self, fresh: StoreId) -> MemoryHome {
-        let mut facts = self.facts();
-        let identity = match facts.identity.take() {
+        let mut metadata = self.metadata();
+        let identity = match metadata.identity.take() {
             Some(identity) => Identity { start: identity.start + 1, ..identity },
             None => Identity::fresh(NAME, fresh),
         };
-        facts.identity = Some(identity.clone());
-        let was_clean = std::mem::take(&mut facts.was_clean);
-        drop(facts);
+        metadata.identity = Some(identity.clone());
+        let was_clean = std::mem::take(&mut metadata.was_clean);
+        drop(metadata);
         MemoryHome { directory: self.clone(), identity, was_clean, engine: None }
     }
 
-    /// Where the engine is.
     pub fn disk(&self) -> &MemoryDisk {
         &self.disk
     }
 
-    /// What the directory says of its store; `None` if it is empty.
+    /// `None` if the directory is empty.
     pub fn identity(&self) -> Option<Identity> {
-        self.facts().identity.clone()
+        self.metadata().identity.clone()
     }
 
-    /// The stores that were set aside, oldest first.
+    /// The quarantined stores, oldest first.
     pub fn aside(&self) -> Vec<SetAside> {
-        self.facts().aside.clone()
+        self.metadata().aside.clone()
     }
 
     /// A copy of what is durable now.
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot { facts: self.facts().clone(), bytes: self.disk.snapshot() }
+        Snapshot { metadata: self.metadata().clone(), bytes: self.disk.snapshot() }
     }
 
-    /// Takes the directory back to a snapshot, its own or another's. No home may be open on it. The coordination service's
-    /// database stays: it is the caller's to take back.
+    /// Restores a snapshot of this or another directory. No home may be open on it. The caller must restore the
+    /// coordination database separately.
     pub fn restore(&self, snapshot: &Snapshot) {
         self.disk.restore(&snapshot.bytes);
-        *self.facts() = snapshot.facts.clone();
+        *self.metadata() = snapshot.metadata.clone();
     }
 
     /// Empties it. No home may be open on it.
     pub fn wipe(&self) {
         self.disk.wipe();
         self.database.remove();
-        *self.facts() = Facts::default();
+        *self.metadata() = Metadata::default();
     }
 
-    /// No call panics between two changes of the state, so a lock left by a panicking test holds a whole one.
-    fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ignores lock poisoning: no method panics between two changes, so the state is always consistent.
+    fn metadata(&self) -> MutexGuard<'_, Metadata> {
+        self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A process's hold on a [`MemoryDirectory`].
+/// An open [`MemoryDirectory`].
 pub struct MemoryHome {
     directory: MemoryDirectory,
     identity: Identity,
     was_clean: bool,
-    /// Once it was opened.
     engine: Option<Arc<dyn Engine>>,
 }
 
 impl MemoryHome {
     fn keep_identity(&self) {
-        self.directory.facts().identity = Some(self.identity.clone());
+        self.directory.metadata().identity = Some(self.identity.clone());
     }
 }
 
@@ -173,7 +168,7 @@ impl Home for MemoryHome {
     }
 
     fn has_set_aside(&self) -> bool {
-        !self.directory.facts().aside.is_empty()
+        !self.directory.metadata().aside.is_empty()
     }
 
     fn holdings(&mut self) -> String {
@@ -204,9 +199,9 @@ impl Home for MemoryHome {
         let identity = std::mem::replace(&mut self.identity, Identity::fresh(NAME, fresh));
         self.was_clean = false;
         let directory = &self.directory;
-        let mut facts = directory.facts();
-        facts.aside.push(SetAside { identity, bytes: directory.disk.snapshot() });
-        (facts.identity, facts.ring) = (Some(self.identity.clone()), None);
+        let mut metadata = directory.metadata();
+        metadata.aside.push(SetAside { identity, bytes: directory.disk.snapshot() });
+        (metadata.identity, metadata.ring) = (Some(self.identity.clone()), None);
         directory.disk.wipe();
         directory.database.remove();
         Ok(())
@@ -244,19 +239,19 @@ impl Home for MemoryHome {
     }
 
     fn save_ring(&self, ring: &[u8]) -> Result<(), StorageError> {
-        self.directory.facts().ring = Some(ring.into());
+        self.directory.metadata().ring = Some(ring.into());
         Ok(())
     }
 
     fn load_ring(&self) -> Option<Vec<u8>> {
-        self.directory.facts().ring.clone()
+        self.directory.metadata().ring.clone()
     }
 
     fn close(mut self: Box<Self>) -> Result<(), StorageError> {
         if let Some(engine) = &self.engine {
             engine.sync()?;
         }
-        self.directory.facts().was_clean = release(&mut self.engine).is_ok();
+        self.directory.metadata().was_clean = release(&mut self.engine).is_ok();
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! What every home must do, on a disk and in memory, and what is a disk's alone.
+//! Tests of both [`Home`] implementations.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ fn open_at(path: &Path) -> Result<Box<dyn Home>, StorageError> {
     Ok(Box::new(DiskHome::open(path, None, None, settings, StoreId(1))?))
 }
 
-/// Runs a test on a place of each kind, which it is given a way to open.
+/// Runs a test against each kind of home, passing it a function that opens one.
 fn on_each(test: impl Fn(&dyn Fn() -> Box<dyn Home>)) {
     let memory = MemoryDirectory::new(Default::default(), Arc::new(Kept::default()));
     test(&|| Box::new(memory.open(StoreId(1))));
@@ -56,7 +56,7 @@ fn objects(engine: &dyn Engine) -> usize {
     engine.scan(Space::Objects, b"", None, 10).unwrap().len()
 }
 
-/// Counts how often it was done on this database.
+/// Increments a counter in the database.
 fn vote(database: &redb::Database) -> u64 {
     let write = database.begin_write().unwrap();
     let before = {
@@ -141,7 +141,7 @@ fn the_generation_only_rises() {
 }
 
 #[test]
-fn a_dropped_coordination_begins_anew() {
+fn a_dropped_coordination_database_is_recreated_empty() {
     on_each(|open| {
         let mut home = open();
         assert_eq!(vote(&home.open_coordination().unwrap()), 1);
@@ -180,9 +180,9 @@ fn a_store_set_aside_leaves_nothing_to_its_successor() {
     });
 }
 
-/// What was set aside is a data directory like any other.
+/// A quarantined store is a complete data directory.
 #[test]
-fn nothing_that_is_set_aside_is_lost() {
+fn a_quarantined_store_keeps_its_data() {
     let dir = tempfile::tempdir().unwrap();
     let mut home = open_at(dir.path()).unwrap();
     home.adopt(joined(), StoreId(42)).unwrap();
@@ -198,7 +198,7 @@ fn nothing_that_is_set_aside_is_lost() {
     assert_eq!(vote(&aside.open_coordination().unwrap()), 2);
 }
 
-/// Cut between two batches a journal looks whole, but not to one who knows how long it was.
+/// A journal truncated between two batches looks valid; only the recorded length reveals the loss.
 #[test]
 fn a_journal_cut_after_an_orderly_stop_is_refused() {
     let dir = tempfile::tempdir().unwrap();

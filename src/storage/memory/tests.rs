@@ -1,4 +1,4 @@
-//! The conformance suite, and what a crash, a power loss and a bad disk leave.
+//! The conformance suite, plus simulated crashes, power losses and disk faults.
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -39,7 +39,7 @@ fn a_crash_keeps_what_was_applied() {
 }
 
 #[test]
-fn a_power_loss_after_a_crash_takes_what_no_one_synced() {
+fn a_power_loss_after_a_crash_loses_unsynced_batches() {
     let disk = MemoryDisk::new();
     put(&disk.open(), 1, 1).unwrap();
     disk.crash();
@@ -53,7 +53,7 @@ fn a_power_loss_after_a_crash_takes_what_no_one_synced() {
     assert!(lost);
 }
 
-/// Over many seeds: exactly the prefixes are left, each of them sometimes, and never half a batch.
+/// Over many seeds, every prefix occurs and nothing else does.
 #[test]
 fn a_power_loss_leaves_a_prefix_of_the_unsynced_batches() {
     let mut lengths = std::collections::BTreeSet::new();
@@ -86,7 +86,7 @@ fn a_power_loss_leaves_a_prefix_of_the_unsynced_batches() {
 }
 
 #[test]
-fn the_same_seed_loses_the_same() {
+fn power_loss_is_deterministic() {
     let run = |seed| {
         let disk = MemoryDisk::new();
         let engine = disk.open();
@@ -111,7 +111,7 @@ fn what_was_recovered_is_durable() {
 }
 
 #[test]
-fn old_handles_do_nothing_more() {
+fn old_handles_are_closed() {
     let ends: [fn(&MemoryDisk); 5] = [
         MemoryDisk::crash,
         |disk| disk.power_loss(&mut SmallRng::seed_from_u64(1)),

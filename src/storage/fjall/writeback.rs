@@ -1,10 +1,8 @@
-//! Sends tables to the disk little by little while they are written.
+//! Starts the writeback of tables while they are being written, like RocksDB's `bytes_per_sync`.
 //!
-//! Fjall leaves a table to the operating system and fsyncs it when it is whole. Tens of megabytes then go to the disk at once, and
-//! the fsyncs of the journal, which writes wait for, queue behind them: behind 32 MB for 80 ms where that was measured, and for 28 ms
-//! if the system is told every few milliseconds to begin with what has come. Nobody waits for that; syncing as often makes the journal
-//! wait twice as long altogether, because each sync also commits what the file system notes about the table. RocksDB has
-//! `bytes_per_sync` for the same.
+//! Fjall fsyncs a table only when it is complete, and journal fsyncs then queue behind tens of megabytes. Behind 32 MB
+//! they were measured to wait 80 ms, or 28 ms if writeback is started every few milliseconds. Calling fsync that often
+//! would double the journal's total wait, because each call also commits the table's file system metadata.
 
 use std::fs::File;
 use std::io;
@@ -14,13 +12,13 @@ use std::path::PathBuf;
 
 use super::numbered::Numbered;
 
-/// Less than this is not worth a call.
+/// The smallest range that is worth a system call.
 const BYTES_MIN: u64 = 1 << 20;
-/// A table that has not grown for so many looks is whole.
+/// A table that has not grown for this many polls is considered complete.
 const TICKS_WHOLE: u32 = 100;
 
 /// The tables of one space that are being written.
-pub(super) struct Tables {
+pub(super) struct Writeback {
     files: Numbered,
     growing: Vec<Growing>,
 }
@@ -31,29 +29,29 @@ struct Growing {
     ticks: u32,
 }
 
-impl Tables {
-    /// Those in a folder. What is there already is whole.
-    pub fn new(folder: PathBuf) -> Tables {
+impl Writeback {
+    /// Watches a directory. The tables that are already in it are complete.
+    pub fn new(folder: PathBuf) -> Writeback {
         let mut files = Numbered::new(folder);
         files.begun();
-        Tables { files, growing: vec![] }
+        Writeback { files, growing: vec![] }
     }
 
-    /// Sends what has come since the last look. To be called every few milliseconds.
-    pub fn look(&mut self) {
+    /// Starts the writeback of new data. Call it every few milliseconds.
+    pub fn poll(&mut self) {
         let opened = self.files.begun().into_iter().filter_map(|path| File::open(path).ok());
         self.growing.extend(opened.map(|table| Growing { table, sent_bytes: 0, ticks: 0 }));
         self.growing.retain_mut(Growing::send);
     }
 
-    /// Whether any may still grow.
+    /// Whether any table may still grow.
     pub fn are_written(&self) -> bool {
         !self.growing.is_empty()
     }
 }
 
 impl Growing {
-    /// Sends what has come, if that is much. Answers whether there may come more.
+    /// Starts the writeback if enough data is new. Returns whether the table may still grow.
     fn send(&mut self) -> bool {
         let Ok(bytes) = self.table.metadata().map(|table| table.len()) else { return false };
         if bytes < self.sent_bytes + BYTES_MIN {
@@ -66,8 +64,8 @@ impl Growing {
     }
 }
 
-/// Lets the system write these bytes of a file, without waiting until it has. Linux does so when it is told that they are not needed,
-/// and keeps them in memory all the same, for they are not yet on the disk.
+/// Starts the writeback of a range without waiting. On Linux, `POSIX_FADV_DONTNEED` does that and keeps the pages
+/// cached, because they are still dirty.
 #[cfg(target_os = "linux")]
 fn begin_to_write(table: &File, from: u64, to: u64) -> io::Result<()> {
     use rustix::fs::{Advice, fadvise};
@@ -89,21 +87,21 @@ mod tests {
     fn new_tables_are_sent_while_they_grow() {
         let dir = tempfile::tempdir().unwrap();
         File::create(dir.path().join("7")).unwrap();
-        let mut tables = Tables::new(dir.path().into());
-        tables.look();
+        let mut tables = Writeback::new(dir.path().into());
+        tables.poll();
         assert!(tables.growing.is_empty(), "it was there before");
 
         let mut table = File::create(dir.path().join("8")).unwrap();
-        tables.look();
-        let sent = |tables: &Tables| tables.growing.iter().map(|growing| growing.sent_bytes).collect::<Vec<_>>();
+        tables.poll();
+        let sent = |tables: &Writeback| tables.growing.iter().map(|growing| growing.sent_bytes).collect::<Vec<_>>();
         assert_eq!(sent(&tables), [0]);
         table.write_all(&[1; 1_500_000]).unwrap();
-        tables.look();
+        tables.poll();
         assert_eq!(sent(&tables), [1_500_000]);
         table.write_all(&[1; 1000]).unwrap();
-        (0..TICKS_WHOLE - 1).for_each(|_| tables.look());
+        (0..TICKS_WHOLE - 1).for_each(|_| tables.poll());
         assert_eq!(sent(&tables), [1_500_000]);
-        tables.look();
+        tables.poll();
         assert!(tables.growing.is_empty(), "it is whole");
     }
 }
