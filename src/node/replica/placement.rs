@@ -4,7 +4,7 @@ use super::turn::Check;
 use crate::core::id::{Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::merkle::leaf_count;
-use crate::core::quorum::age::{Known, Role};
+use crate::core::quorum::age::{PartitionState, Role};
 use crate::node::stores::arbiter_of;
 use crate::node::view::SharedRing;
 use crate::wire::message::ReplicaError;
@@ -62,7 +62,7 @@ impl Placement {
     }
 
     /// The partition's state in this node's ring, against which a request's ring epoch is checked.
-    pub fn state_of(&self, partition: Partition) -> Known {
+    pub fn state_of(&self, partition: Partition) -> PartitionState {
         let view = self.ring.load();
         let slice = &view.ring.slices()[partition.0 as usize];
         let index = view.ring.members().binary_search_by_key(&self.store, |member| member.store);
@@ -74,7 +74,7 @@ impl Placement {
         } else {
             Role::Stranger
         };
-        Known { since: slice.since, in_motion: slice.motion.is_some(), role }
+        PartitionState { since: slice.since, in_motion: slice.motion.is_some(), role }
     }
 
     /// The number of Merkle leaves per partition.
