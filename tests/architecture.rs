@@ -53,7 +53,7 @@ const RULES: [Rule; 9] = [
             "std::time::Instant",
             "std::time::SystemTime",
         ],
-        packages: Packages::Only(&["bytes", "proptest", "rmp_serde", "serde", "thiserror", "xxhash_rust"]),
+        packages: Packages::Only(&["bytes", "proptest", "rmp", "rmp_serde", "serde", "thiserror", "xxhash_rust"]),
         reason: "core is pure: no runtime, clock, random source or I/O, and it knows no other part",
     },
     Rule {

@@ -1,8 +1,8 @@
 //! Frames: a length, then MessagePack.
 //!
-//! Four bytes, big-endian: the length of what follows, at most `frame_bytes_max`, and in the highest bit whether the
-//! message goes on in the next frame. An object larger than a frame travels so, in pieces. Lengths are
-//! checked before anything is allocated for them; what a connection can make a node hold is `message_bytes_max`.
+//! The header is four big-endian bytes. Its highest bit says that the message continues in the next frame, and the
+//! other bits give the length of the payload. Lengths are checked before memory is allocated, so a connection can make
+//! a node buffer at most `message_bytes_max`.
 
 use std::io;
 
@@ -11,21 +11,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::core::blob;
+use crate::core::{blob, msgpack};
 
-/// Bytes of a frame's header.
 const HEADER: usize = 4;
-/// Set in a header if the message goes on in the next frame.
+/// Set in a header if the message continues in the next frame.
 const CONTINUES: u32 = 1 << 31;
-/// How much is read from a socket at once, at most; a buffer starts at a sixteenth of it.
+/// The largest read from a socket. A buffer starts at a sixteenth of this size.
 const READ_CHUNK: usize = 64 << 10;
 
-/// How large frames and messages may get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameLimits {
-    /// Bytes of one frame without its header.
+    /// Excludes the header.
     pub frame_bytes_max: u32,
-    /// Bytes of all pieces of one message.
+    /// The sum over all frames of one message.
     pub message_bytes_max: u32,
 }
 
@@ -35,24 +33,16 @@ impl Default for FrameLimits {
     }
 }
 
-/// The first frame of a connection is a greeting, and no greeting is longer than this.
+/// The limits for the handshake, which is the first frame of a connection.
 pub const GREETING: FrameLimits = FrameLimits { frame_bytes_max: 1024, message_bytes_max: 1024 };
 
-/// What is wrong with a frame. The connection cannot be used after it.
+/// An invalid frame. The connection cannot be used afterwards.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// A length over the limit.
     #[error("a frame of {bytes} bytes, the limit is {limit}")]
-    TooLong {
-        /// Announced.
-        bytes: u64,
-        /// Allowed.
-        limit: u32,
-    },
-    /// Not the MessagePack that was expected.
+    TooLong { bytes: u64, limit: u32 },
     #[error("malformed message: {0}")]
     Malformed(String),
-    /// The connection ended inside a frame.
     #[error("the connection ended inside a frame")]
     Truncated,
 }
@@ -83,12 +73,12 @@ pub fn encode<T: Serialize + ?Sized>(message: &T, frame_bytes_max: u32, out: &mu
     }
 }
 
-/// Reads a message out of a frame; its blobs are slices of `frame`.
+/// Decodes a message. Its blobs are slices of `frame`.
 pub fn decode<T: DeserializeOwned>(frame: &Bytes) -> Result<T, FrameError> {
-    blob::within(frame, || rmp_serde::from_slice(frame)).map_err(|e| FrameError::Malformed(e.to_string()))
+    blob::within(frame, || msgpack::decode(frame)).map_err(|e| FrameError::Malformed(e.to_string()))
 }
 
-/// Cuts a byte stream into messages.
+/// Splits a byte stream into messages.
 #[derive(Debug)]
 pub struct Splitter {
     limits: FrameLimits,
@@ -96,12 +86,11 @@ pub struct Splitter {
 }
 
 impl Splitter {
-    /// For a connection with these limits.
     pub fn new(limits: FrameLimits) -> Splitter {
         Splitter { limits, pieces: BytesMut::new() }
     }
 
-    /// Takes the next whole message off the front of `input`, if there is one.
+    /// Removes the next complete message from the front of `input`, if there is one.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
         while let Some(header) = input.get(..HEADER) {
             let header = u32::from_be_bytes(header.try_into().expect("four bytes"));
@@ -139,7 +128,7 @@ impl Splitter {
     }
 }
 
-/// Reads messages from a socket: one system call, then every message that it brought.
+/// Reads messages from a socket, with one system call for all messages that have arrived.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     io: R,
@@ -148,33 +137,31 @@ pub struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// Reads from `io`.
     pub fn new(io: R, limits: FrameLimits) -> FrameReader<R> {
         FrameReader { io, buffer: BytesMut::with_capacity(READ_CHUNK / 16), splitter: Splitter::new(limits) }
     }
 
-    /// Other limits from here on: the greeting's are smaller than what follows.
+    /// Raises the limits after the handshake.
     pub fn set_limits(&mut self, limits: FrameLimits) {
         self.splitter = Splitter::new(limits);
     }
 
-    /// The socket, if nothing is buffered of it.
+    /// Returns the socket, unless input is buffered.
     pub fn into_inner(self) -> io::Result<R> {
         if self.buffer.is_empty() { Ok(self.io) } else { Err(io::Error::other("it spoke before it was welcomed")) }
     }
 
-    /// What has come and is not read yet: after an error, what it was about.
+    /// The buffered input. After an error, it starts with the invalid bytes.
     pub fn unread(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// The socket, to write to.
     pub fn get_mut(&mut self) -> &mut R {
         &mut self.io
     }
 
-    /// Waits for bytes and appends all messages that are then whole to `messages`. `false`: the connection ended, properly.
-    /// Cancel-safe.
+    /// Waits for input and appends all complete messages to `messages`. Returns `false` if the connection ended between
+    /// messages. Cancel-safe.
     pub async fn read(&mut self, messages: &mut Vec<Bytes>) -> io::Result<bool> {
         let before = messages.len();
         loop {
@@ -194,7 +181,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Waits for exactly one message and leaves what came with it for later. `None`: the connection ended.
+    /// Waits for one message and keeps any further input buffered. Returns `None` if the connection ended.
     pub async fn read_one<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         loop {
             if let Some(message) = self.splitter.next(&mut self.buffer)? {

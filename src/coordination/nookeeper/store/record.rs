@@ -1,17 +1,18 @@
-//! What a stored value looks like: a checksum, then MessagePack.
+//! The format of a stored value: a checksum, then MessagePack.
 //!
-//! The checksum covers the value's name as well, so that one value cannot pass for another. redb has checksums of its own, but
-//! looks at them only when it opens a file; a log that was read wrongly would be applied wrongly, by this replica alone.
+//! The checksum also covers the value's name, so that one value cannot be mistaken for another. redb verifies its own
+//! checksums only when it opens a file, and a corrupt log entry would make this replica diverge from the others.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::file::FileError;
+use crate::core::msgpack;
 
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 
-/// A value as it is stored under a name.
+/// Encodes a value for storage under `name`.
 pub fn seal<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, FileError> {
     let mut record = vec![0; CHECKSUM_BYTES];
     rmp_serde::encode::write(&mut record, value)
@@ -19,7 +20,7 @@ pub fn seal<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, FileError> {
     Ok(sealed(name, record))
 }
 
-/// Bytes as they are stored under a name.
+/// Adds the checksum to bytes that are stored under `name`.
 pub fn seal_bytes(name: &str, bytes: &[u8]) -> Vec<u8> {
     let mut record = Vec::with_capacity(CHECKSUM_BYTES + bytes.len());
     record.resize(CHECKSUM_BYTES, 0);
@@ -27,18 +28,18 @@ pub fn seal_bytes(name: &str, bytes: &[u8]) -> Vec<u8> {
     sealed(name, record)
 }
 
-/// The value that [`seal`] stored under the name.
+/// Verifies and decodes the output of [`seal`].
 pub fn unseal<T: DeserializeOwned>(name: &str, record: &[u8]) -> Result<T, FileError> {
     let mut rest = unseal_bytes(name, record)?;
-    let value = rmp_serde::from_read(&mut rest).map_err(|error| damaged(name, error.to_string()))?;
+    let value = msgpack::decode_prefix(&mut rest).map_err(|error| damaged(name, error.to_string()))?;
     if rest.is_empty() { Ok(value) } else { Err(damaged(name, format!("{} bytes follow its end", rest.len()))) }
 }
 
-/// The bytes that [`seal_bytes`] stored under the name.
+/// Verifies the output of [`seal_bytes`] and returns its content.
 pub fn unseal_bytes<'a>(name: &str, record: &'a [u8]) -> Result<&'a [u8], FileError> {
     match record.split_first_chunk::<CHECKSUM_BYTES>() {
         Some((stored, value)) if u64::from_be_bytes(*stored) == checksum(name, value) => Ok(value),
-        _ => Err(damaged(name, "its checksum does not fit".to_owned())),
+        _ => Err(damaged(name, "its checksum does not match".to_owned())),
     }
 }
 
