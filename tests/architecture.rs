@@ -91,6 +91,7 @@ const RULES: [Rule; 9] = [
         packages: Packages::Only(&[
             "bytes",
             "futures_core",
+            "hex",
             "log",
             "proptest",
             "rand",

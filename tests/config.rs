@@ -148,14 +148,14 @@ fn a_dev_node_says_what_it_deletes_and_warns_only_of_what_is_insecure() {
 #[test]
 fn usage_errors_exit_with_2() {
     for (arguments, message) in [
-        (vec![], "nothing says what to run: give --config FILE, or ID LISTEN SERVERS, or --join HOST:PORT, or --dev"),
-        (vec!["check"], "nothing says what to run: "),
-        (vec!["--dev", "--join", "a:1"], "--dev and --join are two ways to start a node: give one"),
+        (vec![], "no configuration given: use --config FILE, ID LISTEN SERVERS, --join HOST:PORT or --dev"),
+        (vec!["check"], "no configuration given: "),
+        (vec!["--dev", "--join", "a:1"], "--dev and --join cannot be used together"),
         (vec!["--join", "a:1", "--listen", "a:2"], "command line: data_dir: is missing; "),
-        (vec!["x", "a:1", "1|a:1"], "'x' is no id: give a number from 1 (ID LISTEN SERVERS)"),
-        (vec!["--dev", "--config", "f"], "--dev and --config are two ways to start a node: give one"),
-        (vec!["1", "a:1", "1|a:1", "--dev"], "ID LISTEN SERVERS and --dev are two ways to start a node: give one"),
-        (vec!["1", "a:1", "1|a:1", "--id", "2"], "ID LISTEN SERVERS already says what --id would: leave it out"),
+        (vec!["x", "a:1", "1|a:1"], "invalid node ID 'x' in ID LISTEN SERVERS: expected a positive integer"),
+        (vec!["--dev", "--config", "f"], "--dev and --config cannot be used together"),
+        (vec!["1", "a:1", "1|a:1", "--dev"], "ID LISTEN SERVERS and --dev cannot be used together"),
+        (vec!["1", "a:1", "1|a:1", "--id", "2"], "--id cannot be used with ID LISTEN SERVERS"),
         (vec!["--dev", "--id", "0"], "invalid value '0' for '--id <ID>'"),
     ] {
         let (code, _, err) = outcome(server().args(&arguments));
@@ -195,6 +195,6 @@ fn the_demo_does_not_overwrite_other_files() {
     std::fs::write(&file, "id = 1 # mine").unwrap();
     let ended = server().arg("demo").arg(folder.path()).output().unwrap();
     let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert!(ended.status.code() == Some(1) && said.contains("holds something else than a demo"), "{said}");
+    assert!(ended.status.code() == Some(1) && said.contains("is not empty and does not contain a demo"), "{said}");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "id = 1 # mine");
 }

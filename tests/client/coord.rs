@@ -63,7 +63,7 @@ async fn refusals_have_exit_codes_and_say_what_to_do() {
     cli(&cluster, &["coord", "set", "/a", "x"]).await;
     let refusals: [(&[&str], i32, &str, &str); 7] = [
         (&["set", "/a", "y", "--version", "0"], 2, "/a is not at version 0 but at 1", "get --stat"),
-        (&["create", "/a"], 2, "/a exists already", "coord set"),
+        (&["create", "/a"], 2, "/a already exists", "coord set"),
         (&["create", "/x/y"], 1, "no such node: /x", "parent"),
         (&["delete", "/a"], 2, "/a has children", "ls -R"),
         (&["ls", "/x"], 1, "no such node: /x", "--sync"),
@@ -195,9 +195,11 @@ async fn buckets_are_listed_set_and_shown() {
 #[tokio::test]
 async fn what_no_bucket_can_have_is_refused() {
     let cluster = connected(3).await;
-    for (property, told) in
-        [("r=many", "'many' is no r"), ("w=4", "must be from 1 to n"), ("colour=red", "no property")]
-    {
+    for (property, told) in [
+        ("r=many", "invalid value 'many' for r"),
+        ("w=4", "must be from 1 to n"),
+        ("colour=red", "unknown bucket property"),
+    ] {
         let set = cli(&cluster, &["bucket", "set", "carts", property]).await;
         assert_eq!((code(&set), stdout(&set)), (2, ""), "{set:?}");
         assert!(stderr(&set).contains(told), "{set:?}");

@@ -186,7 +186,7 @@ async fn failures_have_their_exit_codes_and_say_what_to_do() {
     let cluster = FakeCluster::start(1, 1).await;
     let answers = [
         (Failure::Invalid("w=5 is more than n=3".into()), 2, "w=5 is more than n=3"),
-        (quorum_not_met(Kind::Write, false), 3, "node 3 missing"),
+        (quorum_not_met(Kind::Write, false), 3, "node 3 is unreachable"),
         (quorum_not_met(Kind::Write, true), 4, "read the key before writing it again"),
         (Failure::OutcomeUnknown("the link broke".into()), 4, "the link broke"),
     ];

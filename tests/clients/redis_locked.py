@@ -18,7 +18,7 @@ for protocol in (2, 3):
     assert own.pipeline().set("user-py", 1).incr("user-py").execute() == [True, 2]
     with own.lock("user-lock"):
         assert all(key.startswith(b"user-") for key in own.scan_iter())
-    with refused(redis.exceptions.NoPermissionError, "no grant of read on key 'foo'"):
+    with refused(redis.exceptions.NoPermissionError, "lacks permission: read on key 'foo'"):
         own.get("foo")
     with refused(redis.AuthenticationError, "invalid username-password"):
         client(f"{user}:wrong@").get("user-py")

@@ -55,7 +55,7 @@ async fn what_was_acknowledged_before_a_backup_outlives_the_loss_of_everything()
         (before.acknowledged.len() + 3..=before.acknowledged.len() + during.acknowledged.len() + 3).contains(&keys)
     );
     let (code, _, stderr) = Cli::of(&cluster).run(&["backup", folder]);
-    assert!(code == 2 && stderr.contains("it exists already"), "{stderr}");
+    assert!(code == 2 && stderr.contains("already exists; choose another directory"), "{stderr}");
 
     // Another cluster in its place: other stores, other identity.
     let ids = cluster.ids();
@@ -65,7 +65,7 @@ async fn what_was_acknowledged_before_a_backup_outlives_the_loss_of_everything()
     let client = cluster.patient_client().await;
     client.put("new", "z").w(3).await.unwrap();
     let cli = Cli::of(&cluster);
-    assert!(cli.prints(&["restore", folder, "--check"]).starts_with(&format!("can be read: {keys} keys")));
+    assert!(cli.prints(&["restore", folder, "--check"]).starts_with(&format!("verified: {keys} keys")));
     assert_eq!(siblings(&client, "cart").await, [""; 0], "a check changes nothing");
     for _ in 0..2 {
         assert!(cli.prints(&["restore", folder]).starts_with(&format!("merged: {keys} keys")));
@@ -98,7 +98,7 @@ async fn nothing_newer_is_overwritten_and_old_values_can_be_written_anew() {
     let folder = folder.to_str().unwrap();
     let (code, stdout, stderr) = cli.run(&["backup", folder]);
     assert!(code == 0 && stdout.starts_with("backed up 3 keys"), "{stdout}{stderr}");
-    assert!(stderr.starts_with("note: node 3 is left out"), "{stderr}");
+    assert!(stderr.starts_with("note: node 3 is skipped"), "{stderr}");
     cluster.restart(3).await;
 
     client.put("changed", "new").w(3).await.unwrap();
@@ -121,7 +121,7 @@ async fn nothing_newer_is_overwritten_and_old_values_can_be_written_anew() {
     let other = cluster.path("other");
     let other = other.to_str().unwrap();
     let (code, _, stderr) = cli.run(&["backup", other]);
-    assert!(code == 3 && stderr.contains("2 of its 3 owners must answer"), "{stderr}");
+    assert!(code == 3 && stderr.contains("2 of its 3 primaries must answer"), "{stderr}");
     assert!(!fs::exists(other).unwrap() && unfinished(&cluster) == 0);
     assert!(cli.prints(&["backup", other, "--node", "1"]).starts_with("backed up 3 keys"));
 }
@@ -156,7 +156,7 @@ async fn a_backup_older_than_the_memory_of_deletes_is_refused() {
     client.delete("key").w(3).await.unwrap();
     let refused = async || {
         let (code, _, stderr) = cli.run(&["restore", folder]);
-        assert!(code == 0 || code == 2 && stderr.contains("deleted keys would come back"), "{code}: {stderr}");
+        assert!(code == 0 || code == 2 && stderr.contains("could resurrect deleted keys"), "{code}: {stderr}");
         (code == 2).then_some(stderr)
     };
     let stderr = until("the backup to be too old", refused).await;

@@ -150,22 +150,22 @@ async fn who_takes_one_port_for_another_is_told_which_it_is() {
     let own = format!("[http]\nlisten = \"{http}\"\n[resp]\nlisten = \"{redis}\"\n");
     let cluster = Cluster::start_with(Setup { nodes: 1, own, ..Setup::default() }).await;
     let native = cluster.address(1);
-    let port = |address: &str| format!("is spoken on port {}", address.rsplit(':').next().unwrap());
+    let port = |address: &str| format!("is served on port {}", address.rsplit(':').next().unwrap());
 
     for (at, first, start, right) in [
         (native, HTTP, "HTTP/1.1 400 ", port(&http)),
         (native, REDIS, "-ERR ", port(&redis)),
-        (native, TLS, "HTTP/1.1 400 ", "it speaks TLS once".into()),
+        (native, TLS, "HTTP/1.1 400 ", "TLS is disabled; set tls".into()),
         (&redis, HTTP, "HTTP/1.1 400 ", port(&http)),
         (&redis, POST, "HTTP/1.1 400 ", port(&http)),
-        (&redis, TLS, "HTTP/1.1 400 ", "it speaks TLS once".into()),
+        (&redis, TLS, "HTTP/1.1 400 ", "TLS is disabled; set tls".into()),
         (&redis, &framed(&hello()), "-ERR ", port(native)),
     ] {
         let answer = answer(at, first).await;
         assert!(answer.starts_with(start) && answer.contains(&right), "{}: {answer}", first.escape_ascii());
     }
     assert_eq!(cluster.client().await.get("smuggled").await.unwrap().value(), None);
-    for (address, protocol) in [(&http, "it speaks HTTP"), (&redis, "it speaks Redis's protocol")] {
+    for (address, protocol) in [(&http, "this port speaks HTTP"), (&redis, "this port speaks the Redis protocol")] {
         let error = Client::connect([address]).await.err().expect("it is no native port").to_string();
         assert!(error.contains(protocol) && error.contains("`listen`"), "{error}");
         // So do nodes.
@@ -214,7 +214,7 @@ async fn half_open_and_slow_connections_are_closed_in_time() {
         }
     })
     .await;
-    logged(&cluster, HALF_OPEN, &format!("no greeting in {HANDSHAKE_TIMEOUT_MS} ms")).await;
+    logged(&cluster, HALF_OPEN, &format!("no handshake in {HANDSHAKE_TIMEOUT_MS} ms")).await;
 
     // One byte at a time, for ever: within the greeting, and within a message.
     let start = Instant::now();
@@ -267,19 +267,19 @@ async fn what_cannot_be_done_is_refused_and_nothing_is_stored() {
     };
 
     let invalid = [
-        (client.put("k", "v").w(4).await, "w=4, but only n=3 replicas are asked"),
-        (client.put("k", "v").n(2).w(3).await, "w=3, but only n=2 replicas are asked"),
+        (client.put("k", "v").w(4).await, "w=4, but only n=3 replicas are used"),
+        (client.put("k", "v").n(2).w(3).await, "w=3, but only n=2 replicas are used"),
         (client.put("k", "v").n(4).await, "n=4, but the bucket keeps 3 replicas; a request may only lower n"),
         (client.put("k", "v").w(0).await, "w=0: at least one replica must answer"),
-        (client.put("k", "v").strict().sloppy(true).await, "strict and sloppy exclude each other"),
-        (client.put("", "v").await, "the key is empty; give at least one byte"),
-        (client.put("k", "v").bucket("").await, "the bucket is empty; leave it out for 'default'"),
+        (client.put("k", "v").strict().sloppy(true).await, "strict and sloppy cannot be combined"),
+        (client.put("", "v").await, "the key is empty; it must have at least one byte"),
+        (client.put("k", "v").bucket("").await, "the bucket name is empty; omit it to use 'default'"),
     ];
     for (result, reason) in invalid {
         assert_eq!(failure(result), Failure::Invalid(reason.into()));
     }
     let read = client.get("k").r(4).await.unwrap_err();
-    assert_eq!(read, ClientError::Failure(Failure::Invalid("r=4, but only n=3 replicas are asked".into())));
+    assert_eq!(read, ClientError::Failure(Failure::Invalid("r=4, but only n=3 replicas are used".into())));
 
     let limits = kv::core::limits::Limits::default();
     let over = |what: &str, limit: u32| Failure::TooLarge {

@@ -29,7 +29,10 @@ async fn refused(nodes: &mut Cluster, copy: u32, store: StoreId) {
     })
     .await;
     let shown = Cli::of(nodes).prints(&["cluster", "status", "--node", "2"]);
-    assert!(shown.contains(&format!("At {address} runs a copy of store {store:?} of node {ORIGINAL}.")), "{shown}");
+    assert!(
+        shown.contains(&format!("A copy of store {store:?} of node {ORIGINAL} is running at {address}.")),
+        "{shown}"
+    );
 
     let done = load.stop().await;
     let after = status(&client, ORIGINAL).await;

@@ -104,7 +104,7 @@ async fn each_way_to_end_has_its_exit_code() {
     cluster.wait_until_linked().await;
     let (code, stdout, stderr) = cli.run(&["write", "k", "v", "3", "--strict"]);
     assert_eq!((code, stdout.as_str()), (3, ""));
-    assert!(stderr.contains("node 3 missing") && stderr.contains("nothing was written"), "{stderr}");
+    assert!(stderr.contains("node 3 is unreachable") && stderr.contains("nothing was written"), "{stderr}");
     let (_, _, stderr) = cli.run(&["write", "k", "v", "3"]);
     assert!(stderr.contains("Down or unavailable: node 3.") && stderr.contains("with --w 2."), "{stderr}");
     assert!(!stderr.contains("--sloppy"), "sloppy quorums are the default: {stderr}");

@@ -207,7 +207,7 @@ async fn a_first_start_waits_for_room() {
     let setup = Setup { nodes: 1, disks: [(1, disk.path().into())].into(), ..Setup::default() };
     let mut cluster = Cluster::prepare(setup);
     cluster.run(1);
-    let waits = async || cluster.log(1).contains("there is no room for a start").then_some(());
+    let waits = async || cluster.log(1).contains("not enough disk space to start").then_some(());
     until("it to say what it waits for", waits).await;
     disk.empty().unwrap();
     cluster.wait_until_ready().await;

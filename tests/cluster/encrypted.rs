@@ -85,7 +85,7 @@ async fn wait_until_whole(cluster: &Cluster) -> Client {
 async fn locked() -> (Cluster, Vec<String>) {
     let (mut cluster, free) =
         (Cluster::prepare(Setup { partitions: 16, ..Setup::default() }), free_addresses(2).unwrap());
-    says(&cluster, CERTS, 0, "made certs/node3.pem");
+    says(&cluster, CERTS, 0, "created certs/node3.pem");
     let doors = format!("\n[http]\nlisten = \"{}\"\n[resp]\nlisten = \"{}\"\n", free[0], free[1]);
     fs::write(cluster.config(1), read(&cluster, "node1.toml") + &doors).unwrap();
     for id in cluster.ids() {
@@ -100,12 +100,12 @@ async fn locked() -> (Cluster, Vec<String>) {
 async fn users_come_in_and_all_others_are_told_why_not() {
     let (cluster, doors) = locked().await;
     says(&cluster, CERTS, 0, "nothing to do");
-    says(&cluster, &format!("{CERTS} --client admin"), 2, "somebody else's");
+    says(&cluster, &format!("{CERTS} --client admin"), 2, "belongs to another identity");
     says(
         &cluster,
         &format!("{CERTS} --client web --client gone && {CERTS} --dir foreign --client web"),
         0,
-        "made certs/web.pem",
+        "created certs/web.pem",
     );
     let secrets = [add(&cluster, "web", "read,write --bucket default --prefix user-"), add(&cluster, "gone", "all")];
     says(&cluster, &format!("{ADMIN} --timeout 30s user remove gone"), 0, "removed gone");
@@ -122,22 +122,22 @@ async fn users_come_in_and_all_others_are_told_why_not() {
     for (who, code, words) in [
         (web, 0, "bar"),
         ("KV_TLS=certs/web.pem", 0, "bar"),
-        ("", 6, "this port takes only TLS"),
-        ("KV_TLS=certs/ca.crt", 6, "no user is named"),
-        ("KV_TLS=certs/ca.crt KV_USER=web KV_SECRET=wrong", 6, "the name or the secret is wrong"),
-        ("KV_TLS=certs/ca.crt KV_USER=$(cat web) KV_SECRET=web", 6, "the name or the secret is wrong"),
+        ("", 6, "this port requires TLS"),
+        ("KV_TLS=certs/ca.crt", 6, "authentication required: provide a user name"),
+        ("KV_TLS=certs/ca.crt KV_USER=web KV_SECRET=wrong", 6, "wrong user name or secret"),
+        ("KV_TLS=certs/ca.crt KV_USER=$(cat web) KV_SECRET=web", 6, "wrong user name or secret"),
         ("KV_TLS=certs/ca.crt KV_USER=gone KV_SECRET=$(cat gone)", 6, "the secret was revoked"),
-        ("KV_TLS=certs/gone.pem", 6, "'gone', who is no user"),
-        ("KV_TLS=expired.pem", 5, "shown to it has expired"),
-        ("KV_TLS=foreign.pem", 5, "does not believe the authority"),
-        ("KV_TLS=foreign/admin.pem", 5, "of an authority that is not believed here"),
+        ("KV_TLS=certs/gone.pem", 6, "unknown user 'gone'"),
+        ("KV_TLS=expired.pem", 5, "rejected our certificate as expired"),
+        ("KV_TLS=foreign.pem", 5, "does not trust the CA"),
+        ("KV_TLS=foreign/admin.pem", 5, "issued by an untrusted CA"),
         ("KV_TLS=certs/none.pem", 5, "none.pem: no such file"),
-        ("KV_TLS=certs/ca.key", 5, "ca.key: no certificate stands before its key"),
+        ("KV_TLS=certs/ca.key", 5, "ca.key: no certificate precedes its key"),
     ] {
         says(&cluster, &format!("{who} kv-cli get user-1"), code, words);
     }
     for command in ["get foo", "status", "cluster status", "user list", "backup b", "repair", "keys --bucket other"] {
-        says(&cluster, &format!("{web} kv-cli {command}"), 6, "user web has no grant of");
+        says(&cluster, &format!("{web} kv-cli {command}"), 6, "user web lacks permission:");
     }
     let [http, resp] = [0, 1].map(|door| doors[door].rsplit(':').next().unwrap());
     let (curl, key) =
@@ -151,13 +151,13 @@ async fn users_come_in_and_all_others_are_told_why_not() {
         (format!("{curl} --cert expired.pem {key}"), "certificate expired"),
         (format!("{curl} --cert foreign.pem {key}"), "unknown ca"),
         (format!("{curl} --resolve other:{http}:127.0.0.1 https://other:{http}/ping"), "subject name matches"),
-        (format!("{curl} http://localhost:{http}/riak/default/user-1"), "write https://"),
+        (format!("{curl} http://localhost:{http}/riak/default/user-1"), "use https://"),
         (format!("{curl} http://localhost:{http}/health/live"), "true"),
         (format!("{redis} --user web --pass $(cat web) get user-1"), "bar\n"),
         (format!("{redis} --cert certs/web.pem --key certs/web.pem get user-1"), "bar\n"),
-        (format!("{redis} --cert certs/gone.pem --key certs/gone.pem get user-1"), "who is no user"),
+        (format!("{redis} --cert certs/gone.pem --key certs/gone.pem get user-1"), "names unknown user"),
         (format!("{redis} get user-1"), "NOAUTH"),
-        (format!("redis-cli -p {resp} get user-1"), "takes only TLS"),
+        (format!("redis-cli -p {resp} get user-1"), "requires TLS"),
     ] {
         match typed(&cluster, &line) {
             (127, said) => skip_part(&said),
@@ -180,7 +180,7 @@ async fn users_come_in_and_all_others_are_told_why_not() {
         let transport = Transport::new(Some(Tls::new(cluster.path(file))), false);
         for role in [peer.clone(), keeper.clone()] {
             let refused = dial(cluster.address(2), &Hello::new(None, role), SOON, &transport).await.unwrap_err();
-            assert!(refused.to_string().contains("not that of a node of this cluster"), "{file}: {refused}");
+            assert!(refused.to_string().contains("does not belong to a node of this cluster"), "{file}: {refused}");
         }
     }
 
@@ -210,7 +210,7 @@ async fn a_node_that_misses_a_change_is_named_and_one_alone_goes_by_what_it_knew
 
     assert!(cluster.stop(3).await.success());
     until("there is a leader", async || (typed(&cluster, &format!("{ADMIN} user list")).0 == 0).then_some(())).await;
-    says(&cluster, &format!("{ADMIN} user remove gone"), 7, "Node 3 is missing");
+    says(&cluster, &format!("{ADMIN} user remove gone"), 7, "Node 3 has not confirmed");
     cluster.run(3);
     says(&cluster, &format!("{ADMIN} --timeout 60s user wait"), 0, "");
 
@@ -225,7 +225,7 @@ async fn a_node_that_misses_a_change_is_named_and_one_alone_goes_by_what_it_knew
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
     let mut cluster = Cluster::start().await;
-    says(&cluster, &format!("{CERTS} --days 30"), 0, "made");
+    says(&cluster, &format!("{CERTS} --days 30"), 0, "created");
     let plain = Client::builder().servers(cluster.addresses.values()).name("shop").connect().await.unwrap();
     let load = Load::start(&plain, 3);
     for id in cluster.ids() {
@@ -236,10 +236,10 @@ async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
     }
     load.goes_on().await;
     let status = typed(&cluster, "KV_TLS=certs/ca.crt kv-cli status").1;
-    for (who, how) in [("shop", "plain"), ("kv-cli", "nameless")] {
+    for (who, how) in [("shop", "unencrypted"), ("kv-cli", "anonymous")] {
         assert!(status.lines().any(|line| [who, how, "127.0.0.1"].iter().all(|word| line.contains(word))), "{status}");
     }
-    says(&cluster, &format!("{ADMIN} cluster status"), 0, "Node 2: its certificate ends in 29 days");
+    says(&cluster, &format!("{ADMIN} cluster status"), 0, "Node 2: its certificate expires in 29 days");
     let secret = add(&cluster, "shop", "read,write");
     let before = load.stop().await;
     assert!(before.failures.is_empty(), "{:?}", before.failures[0]);
@@ -257,19 +257,27 @@ async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
         restart(&mut cluster, id).await;
     }
     fs::write(cluster.path("tls2.pem"), read(&cluster, "old.pem")).unwrap();
-    until("a bad file is logged", async || cluster.log(2).contains("what it held before goes on").then_some(())).await;
+    until("a bad file is logged", async || cluster.log(2).contains("keeping the previous certificates").then_some(()))
+        .await;
     for (taken, step) in ["--renew", "--new-authority", "--retire-authority"].into_iter().enumerate() {
-        says(&cluster, &format!("{CERTS} {step}"), 0, "made certs/node1.pem");
+        says(&cluster, &format!("{CERTS} {step}"), 0, "created certs/node1.pem");
         for id in cluster.ids() {
             give(&cluster, id);
-            until("it is read", async || (cluster.log(id).matches("were read again").count() > taken).then_some(()))
-                .await;
+            until("it is read", async || {
+                (cluster.log(id).matches("reloaded TLS certificates").count() > taken).then_some(())
+            })
+            .await;
             // New links, while the others have the files of the step before.
             if id == 1 {
                 restart(&mut cluster, id).await;
             }
             if (step, id) == ("--new-authority", 2) {
-                says(&cluster, &format!("{CERTS} --retire-authority"), 2, "node 3: its certificate is of an authority");
+                says(
+                    &cluster,
+                    &format!("{CERTS} --retire-authority"),
+                    2,
+                    "node 3: its certificate was issued by an untrusted CA",
+                );
             }
         }
         says(&cluster, "cp certs/ca.crt shop.crt", 0, "");
@@ -279,6 +287,6 @@ async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
     assert!(done.failures.is_empty(), "{:?}", done.failures[0]);
     done.acknowledged.extend(before.acknowledged);
     assert_eq!(lost(&shop, &done.acknowledged, 2).await, [""; 0]);
-    says(&cluster, "cat certs/ca.crt >>old.pem; KV_TLS=old.pem kv-cli status", 5, "does not believe the authority");
+    says(&cluster, "cat certs/ca.crt >>old.pem; KV_TLS=old.pem kv-cli status", 5, "does not trust the CA");
     assert!(!typed(&cluster, &format!("{ADMIN} status")).1.contains("certificate"));
 }

@@ -80,7 +80,7 @@ async fn an_object_is_written_read_and_deleted() {
     // Conditions.
     let if_none_match = format!("If-None-Match: {etag}");
     assert_eq!(http.ask("GET", key, &[&if_none_match], "").await.status, 304);
-    check(&http.put(key, &["If-None-Match: *"], "x").await, 412, "If-None-Match does not hold\n");
+    check(&http.put(key, &["If-None-Match: *"], "x").await, 412, "precondition failed: If-None-Match\n");
     assert_eq!(http.put(key, &["If-Match: \"other\""], "x").await.status, 412);
     let unless_modified = format!("X-Riak-If-Not-Modified: {vclock}");
     assert_eq!(http.put(key, &[&unless_modified], "new").await.status, 204);

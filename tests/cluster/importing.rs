@@ -73,7 +73,7 @@ async fn what_people_write_and_save_is_imported_or_named_once() {
 
     let (code, stdout, stderr) = import("table.csv", "key,value\n".repeat(1000).as_bytes());
     assert!(
-        code == 2 && stdout.is_empty() && stderr.contains("table.csv: it is a table (CSV); expected JSON"),
+        code == 2 && stdout.is_empty() && stderr.contains("table.csv: the input is CSV; expected JSON"),
         "{stderr}"
     );
     assert!(stderr.lines().count() <= 2, "{stderr}");
@@ -83,7 +83,7 @@ async fn what_people_write_and_save_is_imported_or_named_once() {
         import("people.jsonl", ("{\"name\":\"ann\"}\n".repeat(1000) + r#"{"key":"bob","value":""}"#).as_bytes());
     assert!(code == 2 && stdout.starts_with("imported 1 keys with 1 values, 1000 failed;"), "{stdout}");
     assert!(stderr.starts_with("line 1: unknown field `name`") && stderr.lines().count() <= 4, "{stderr}");
-    assert!(stderr.contains("the same as in line 1: 2, 3, ") && stderr.contains("--from-line 1"), "{stderr}");
+    assert!(stderr.contains("same error as line 1: 2, 3, ") && stderr.contains("--from-line 1"), "{stderr}");
     assert_eq!(cli.prints(&["read", "bob"]), "\n");
 }
 

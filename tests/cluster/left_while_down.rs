@@ -56,7 +56,7 @@ async fn what_it_kept_for_the_other_one_is_not_lost() {
     let (number, _) = commit(&client, &[replace]).await;
     ended(&client, number).await;
     assert!(nodes.wait_for_end(LEAVES).await.success());
-    assert!(nodes.log(LEAVES).contains("has left the cluster and may be switched off"));
+    assert!(nodes.log(LEAVES).contains("has left the cluster and can be shut down"));
     nodes.wipe(LEAVES);
     let done = load.stop().await;
     let read = client.get(&only).r(2).await.unwrap();

@@ -125,8 +125,9 @@ async fn without_a_quorum_of_owners_the_gap_is_named_and_the_listing_goes_on_lat
     let (code, stdout, stderr) = Cli::of(&cluster).run(&["keys"]);
     assert_eq!((code, stdout.as_str()), (3, ""), "{stderr}");
     assert!(
-        stderr
-            .contains("partition 0 cannot be listed: 2 of its 3 owners must answer, and there is no answer from node "),
+        stderr.contains(
+            "partition 0 cannot be listed: 2 of its 3 primaries must answer, and there is no answer from node "
+        ),
         "{stderr}"
     );
 

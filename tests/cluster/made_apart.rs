@@ -29,7 +29,10 @@ async fn the_rest_of_the_first_is_refused() {
     let said = nodes.log(LEFT);
     assert_eq!(end.code(), Some(1), "{said}");
     // Whoever reads it learns what is in the folder before he gives it up.
-    assert!(said.contains("which was made apart from yours. Nothing here was changed"), "{said}");
+    assert!(
+        said.contains("which has the same name but was bootstrapped separately. Nothing here was changed"),
+        "{said}"
+    );
     assert!(said.contains(&format!("holds store {store} of node {LEFT} in cluster 'test'")), "{said}");
     assert!(said.contains("with 1 keys, last written to "), "{said}");
 
@@ -60,7 +63,7 @@ async fn a_member_of_one_cannot_join_the_other() {
     let end = first.wait_for_end(id).await;
     let said = first.log(id);
     assert_eq!(end.code(), Some(1), "{said}");
-    assert!(said.contains("which was made apart from yours"), "{said}");
+    assert!(said.contains("which has the same name but was bootstrapped separately"), "{said}");
     let members = cluster(&second.client().await, 1).await.unwrap().members.len();
     assert_eq!(members, 3);
 

@@ -34,7 +34,7 @@ async fn cluster(tls: Option<Tls>) -> (Cluster, Http) {
 /// The page that lists them, from what is served.
 fn table(served: &str) -> String {
     let mut table = String::from(
-        "# Metrics\n\nServed at `/metrics` of each node's HTTP port. All count since the node's start.\n\n| name | kind | what |\n|---|---|---|\n",
+        "# Metrics\n\nEach node serves these Prometheus metrics at `/metrics` on its HTTP port. Counters reset when the node restarts.\n\n| Name | Type | Description |\n|---|---|---|\n",
     );
     let mut lines = served.lines().peekable();
     while let Some(line) = lines.next() {

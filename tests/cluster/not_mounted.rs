@@ -44,11 +44,11 @@ async fn one_that_comes_late_is_taken_back() {
     nodes.stop(LATE).await;
     unmount(&nodes, LATE);
     nodes.run(LATE);
-    says(&nodes, LATE, &format!("node {LATE} had store {old}, and comes with an empty folder")).await;
-    says(&nodes, LATE, "at once if it is started with --new-disk").await;
+    says(&nodes, LATE, &format!("node {LATE} had store {old} but started with an empty data directory")).await;
+    says(&nodes, LATE, "start the node with --new-disk to replace it now").await;
     // Whoever asks for the cluster is told as well.
     until("the others say what is missing", async || {
-        Cli::of(&nodes).run(&["status"]).1.contains("comes with an empty folder").then_some(())
+        Cli::of(&nodes).run(&["status"]).1.contains("started with an empty data directory").then_some(())
     })
     .await;
     client.put("meanwhile", "1").w(2).await.unwrap();
@@ -56,7 +56,7 @@ async fn one_that_comes_late_is_taken_back() {
     mount(&nodes, LATE);
     nodes.wait_until_ready().await;
     assert_eq!(status(&client, LATE).await.store, old, "{}", nodes.log(LATE));
-    assert!(nodes.log(LATE).contains("a disk was mounted there"), "{}", nodes.log(LATE));
+    assert!(nodes.log(LATE).contains("a disk was mounted over the data directory"), "{}", nodes.log(LATE));
     until("a write by all three", async || client.put("after", "1").w(3).strict().await.ok()).await;
     for key in ["before", "meanwhile"] {
         assert_eq!(client.get(key).r(3).await.unwrap().values.len(), 1, "{key}");
@@ -72,7 +72,7 @@ async fn one_that_is_lost_is_replaced_at_a_word() {
     nodes.kill(&[LOST]);
     nodes.wipe(LOST);
     nodes.run(LOST);
-    says(&nodes, LOST, "at once if it is started with --new-disk").await;
+    says(&nodes, LOST, "start the node with --new-disk to replace it now").await;
     nodes.kill(&[LOST]);
     let log = fs::OpenOptions::new().append(true).open(nodes.log_path(LOST)).unwrap();
     let new: Child = nodes.server(&log).arg("--config").arg(nodes.config(LOST)).arg("--new-disk").spawn().unwrap();
@@ -102,6 +102,6 @@ async fn all_that_come_late_are_waited_for() {
     nodes.ids().into_iter().for_each(|id| mount(&nodes, id));
     nodes.wait_until_ready().await;
     assert_eq!(client.get("before").r(3).strict().await.unwrap().values.len(), 1);
-    let made: usize = nodes.ids().iter().map(|id| nodes.log(*id).matches("making cluster 'test'").count()).sum();
+    let made: usize = nodes.ids().iter().map(|id| nodes.log(*id).matches("creating cluster 'test'").count()).sum();
     assert_eq!(made, 1);
 }

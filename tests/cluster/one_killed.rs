@@ -38,7 +38,7 @@ pub async fn dies_and_comes_back(mut cluster: Cluster) {
         panic!("{refused:?}")
     };
     assert_eq!(missing[..], [NodeId(3)]);
-    assert!(refused.to_string().contains("node 3 missing"), "{refused}");
+    assert!(refused.to_string().contains("node 3 is unreachable"), "{refused}");
 
     cluster.restart(3).await;
     cluster.wait_until_ready().await;

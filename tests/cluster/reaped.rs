@@ -105,7 +105,7 @@ async fn a_fallback_that_was_away_with_the_old_value_keeps_the_tombstone() {
         client.delete(key).context(&read.context.unwrap()).w(3).sloppy(false).await.unwrap();
     }
     let cli = Cli::of(&cluster);
-    until("it is said who cannot be asked", async || deleted(&cli).1.contains("node 4 cannot be asked").then_some(()))
+    until("it is said who cannot be asked", async || deleted(&cli).1.contains("node 4 is unreachable").then_some(()))
         .await;
     tokio::time::sleep(LONGER_THAN_GRACE).await;
     assert_eq!(deleted(&cli).0, 3 * kept.len() as u64, "nothing is forgotten while node 4 has the old values");

@@ -38,7 +38,7 @@ async fn killed() -> (Cluster, BTreeMap<String, String>) {
 async fn recover(nodes: &Cluster, generation: u32) {
     let (code, said) = nodes.run_to_its_end(KEPT, &["recover"]).await;
     assert!(code == Some(1) && said.contains("Nothing was changed."), "{said}");
-    assert!(said.contains(&format!("voter, of generation {generation}.")), "{said}");
+    assert!(said.contains(&format!("the only voter of generation {generation}. Continue")), "{said}");
     let (code, said) = nodes.run_to_its_end(KEPT, &["recover", "--yes"]).await;
     assert!(code == Some(0), "{said}");
     assert!(said.contains(&format!("node {KEPT} is the only voter of generation {generation}.")), "{said}");
@@ -116,7 +116,7 @@ async fn another_survivor_comes_back_with_its_data() {
     nodes.run(OTHER);
     let report = leads(&alone, 1, &[OTHER, KEPT]).await;
     assert_eq!(nookeeper(&report).leader, Some(NodeId(KEPT)));
-    let told = "recovered by force and is at generation 1; this node joins it again";
+    let told = "forcibly recovered and is at generation 1; this node is rejoining it";
     assert_eq!(nodes.log(OTHER).matches(told).count(), 1, "{}", nodes.log(OTHER));
     nodes.wait_until_ready().await;
     the_tree_is_kept(&nodes);

@@ -88,7 +88,7 @@ async fn files_that_list_their_own_node_first_make_one_cluster() {
     // Whoever makes it comes last, and is named until then.
     for id in [4, 3, 2] {
         cluster.run(id);
-        says(&cluster, id, &format!("it waits for node 1 at {}", cluster.address(1))).await;
+        says(&cluster, id, &format!("waiting for node 1 at {}", cluster.address(1))).await;
     }
     cluster.run(1);
     cluster.wait_until_ready().await;
@@ -104,12 +104,16 @@ async fn files_that_list_different_nodes_make_one_cluster() {
     list(&cluster, 3, &[4, 3, 2]);
     cluster.run(1);
     cluster.run(2);
-    says(&cluster, 1, "the configuration of node 2 has node 2 make the cluster; give all nodes the same list of nodes")
-        .await;
-    says(&cluster, 2, &format!("not there: node 3 at {}", cluster.address(3))).await;
+    says(
+        &cluster,
+        1,
+        "node 2 is configured to have node 2 create the cluster; use the same [[nodes]] list on all nodes",
+    )
+    .await;
+    says(&cluster, 2, &format!("missing: node 3 at {}", cluster.address(3))).await;
     cluster.run(3);
     cluster.wait_until_ready().await;
-    let made: usize = [1, 2, 3].iter().map(|id| cluster.log(*id).matches("making cluster 'test'").count()).sum();
+    let made: usize = [1, 2, 3].iter().map(|id| cluster.log(*id).matches("creating cluster 'test'").count()).sum();
     assert_eq!(made, 1);
 }
 

@@ -49,7 +49,10 @@ async fn changes_are_staged_planned_and_cleared() {
     assert_eq!(row(&plan, 4)["standing"], json!(["guest", "owner"]));
     assert!(row(&plan, 4)["arriving_bytes"].is_u64(), "{plan}");
     let text = cli.prints(&["cluster", "plan"]);
-    assert!(text.contains("guest -> owner") && text.ends_with("`kv-cli cluster commit` begins it.\n"), "{text}");
+    assert!(
+        text.contains("fallback -> primary") && text.ends_with("`kv-cli cluster commit` starts the rebalance.\n"),
+        "{text}"
+    );
     let explained = cli.json(&["ring", "--explain", "--plan"]);
     assert_eq!((&explained["moved"], &explained["unfairness"]), (&json!(48), &json!(0.0)));
 
@@ -67,13 +70,13 @@ async fn changes_are_staged_planned_and_cleared() {
 async fn what_would_do_harm_is_refused_and_says_what_to_do() {
     let (_nodes, cli) = with_a_guest().await;
     let harm: [(&[&str], &str, &str); 2] = [
-        (&["leave", "3"], "each partition would have 2 owners", "--force"),
+        (&["leave", "3"], "each partition would have 2 replicas", "--force"),
         (&["remove", "3"], "node 3 is alive", "cluster leave 3"),
     ];
     // What no plan could hold is not even staged.
     let nonsense: [(&[&str], &str, &str); 4] = [
-        (&["leave", "9"], "node 9 is no member", "kv-server --join"),
-        (&["join", "9"], "node 9 is no member", "kv-server --join"),
+        (&["leave", "9"], "node 9 is not a cluster member", "kv-server --join"),
+        (&["join", "9"], "node 9 is not a cluster member", "kv-server --join"),
         (&["join", "3"], "node 3 is in the ring already", "cluster status"),
         (&["replace", "3", "--by", "1"], "node 1 is in the ring already", "cluster status"),
     ];
@@ -93,8 +96,8 @@ async fn what_would_do_harm_is_refused_and_says_what_to_do() {
     let unasked = refused(&cli, &["cluster", "commit"]);
     assert!(unasked.contains("--yes"), "nobody can be asked: {unasked}");
     let alive = refused(&cli, &["cluster", "forget", "3", "--yes"]);
-    assert!(alive.contains("there is no store of node 3 that is not alive"), "{alive}");
+    assert!(alive.contains("there is no offline store of node 3"), "{alive}");
     assert_eq!(cli.run(&["cluster", "turn-back", "--yes"]).0, 1, "nothing runs");
     let after = cli.prints(&["cluster", "auto-remove", "2h"]);
-    assert_eq!(after, "a node that is down for 2h 0m is removed\n");
+    assert_eq!(after, "nodes that are down for 2h 0m are removed automatically\n");
 }

@@ -46,7 +46,7 @@ async fn one_wins_and_half_of_a_change_leaves_nothing() {
     let Ok(ChangeAnswer::Committed { number, .. }) = won else { panic!("{won:?} and {lost:?}") };
     let told = lost.expect_err("one wins").to_string();
     let expected =
-        [format!("change {number} is under way"), "what is staged has changed".into(), "nothing is staged".into()];
+        [format!("change {number} is under way"), "the staged actions have changed".into(), "nothing is staged".into()];
     assert!(expected.iter().any(|text| told.contains(text)), "{told}");
 
     let load = Load::start(&client, 2);

@@ -228,7 +228,7 @@ fn a_bad_short_form_is_refused() {
     };
     assert_eq!(
         refusal(1, "localhost:1", "1:localhost:1"),
-        "SERVERS: '1:localhost:1' is no server; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000"
+        "SERVERS: '1:localhost:1' is not a server entry; give ID|HOST:PORT with an id from 1, for example 1|localhost:8000"
     );
     assert_eq!(
         refusal(2, "localhost:1", "1|localhost:1"),

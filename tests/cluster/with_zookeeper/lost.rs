@@ -18,7 +18,7 @@ async fn a_start_says_which_servers_it_waits_for() {
     let says = async |what: &str| {
         until(what, async || cluster.log(1).contains(what).then_some(())).await;
     };
-    says(&format!("it waits for an answer of ZooKeeper at {servers}")).await;
-    says(&format!("it waits to be let into a cluster (ZooKeeper at {servers}: no available hosts)")).await;
+    says(&format!("waiting for ZooKeeper at {servers}")).await;
+    says(&format!("waiting to join a cluster (ZooKeeper at {servers}: no available hosts)")).await;
     assert_eq!(cluster.stop(1).await.code(), Some(0), "it can be stopped while it waits");
 }

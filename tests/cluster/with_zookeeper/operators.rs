@@ -40,7 +40,7 @@ async fn status_and_buckets_are_shown_and_set() {
     let status = cli.prints(&["coord", "status"]);
     assert!(status.contains("uses ZooKeeper at ") && status.contains("state     connected"), "{status}");
     let of_cluster = cli.prints(&["cluster", "status"]);
-    for told in ["coordination: ZooKeeper at ", "lease held for "] {
+    for told in ["coordination: ZooKeeper at ", "lease expires in "] {
         assert!(of_cluster.contains(told), "{of_cluster}");
     }
     let live = cli.prints(&["coord", "ls", "/kv/live", "--sync"]);
