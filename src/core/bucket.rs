@@ -123,7 +123,6 @@ pub enum OnSiblings {
     /// Fail with an error that explains how to resolve them.
     #[default]
     Error,
-    /// Use the newest.
     Newest,
 }
 

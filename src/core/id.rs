@@ -28,8 +28,7 @@ impl fmt::Debug for NodeId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct StoreId(pub u128);
 
-/// The random ID of a cluster. Every store records it and every handshake checks it, so two clusters with the same name
-/// cannot mix.
+/// The random ID of a cluster. Stores record it and handshakes check it, so clusters with the same name cannot mix.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClusterId(pub u128);
 

@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-/// The interval between delay measurements.
 pub const MEASURE_EVERY: Duration = Duration::from_millis(15);
 /// PIE's alpha (RFC 8033, section 4.2): the fraction's increase per measurement and second of delay above the target.
 const ALPHA: f64 = 0.125;
@@ -65,7 +64,6 @@ impl Shedding {
         self.refused < IDLE
     }
 
-    /// The fraction of arrivals that is refused.
     pub fn refused(&self) -> f64 {
         self.refused
     }

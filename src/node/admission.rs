@@ -16,7 +16,6 @@ const OVERHEAD_BYTES: u64 = 512;
 /// The window of the moving average of read sizes.
 const READS: u64 = 64;
 
-/// A pool of permits and bytes.
 #[derive(Debug)]
 pub struct Admission {
     limit: u32,
@@ -60,7 +59,6 @@ impl Admission {
         Arc::new(Admission { limit, taken, bytes_max, bytes, read_bytes })
     }
 
-    /// A permit, if one is left.
     pub fn admit(self: &Arc<Self>) -> Option<Permit> {
         self.slot().map(|_slot| Permit { _slot, room: Room { of: self.clone(), bytes: 0 } })
     }
@@ -91,7 +89,6 @@ impl Admission {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// The number of bytes reserved.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }

@@ -49,8 +49,8 @@ impl Lease {
         Lease(Arc::new(AtomicU64::new(Term::NONE.0)))
     }
 
-    /// Extends the lease to nine tenths of the session `timeout` after `sent`, the time at which a confirmed renewal
-    /// was sent. Never shortens it.
+    /// Extends the lease to nine tenths of the session `timeout` after a confirmed renewal was `sent`, if that is
+    /// later.
     ///
     /// Call this only for the session that loaded and acknowledged the current ring; see [`Lease::end`].
     pub fn extend(&self, sent: BootTime, timeout: Duration) {
@@ -79,8 +79,7 @@ impl Lease {
         Ok(confirmed)
     }
 
-    /// Ends the lease with its session. Strict requests are refused until a new session has loaded and acknowledged the
-    /// ring.
+    /// Ends the lease. Strict requests are refused until a new session has loaded and acknowledged the ring.
     pub fn end(&self) {
         self.0.store(Term::NONE.0, Ordering::Release);
     }

@@ -40,7 +40,6 @@ impl OutboxLimits {
     pub const UNBOUNDED: OutboxLimits = OutboxLimits { messages: usize::MAX, bytes: usize::MAX };
 }
 
-/// Why an outbox rejected a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotTaken {
     Closed,
@@ -55,7 +54,6 @@ struct Queue<M> {
     closed: bool,
 }
 
-/// A bounded queue that is emptied in one go.
 #[derive(Debug)]
 pub struct Outbox<M> {
     queue: Mutex<Queue<M>>,
@@ -148,8 +146,7 @@ impl<M: Weigh> Outbox<M> {
 }
 
 impl<M: Weigh + Serialize> Outbox<M> {
-    /// Writes messages to `io` until the outbox is closed and empty, the connection breaks, or a write blocks for
-    /// `stall`.
+    /// Writes to `io` until the outbox is closed and empty, the connection breaks, or a write blocks for `stall`.
     pub async fn write_to(
         &self,
         io: &mut (impl AsyncWrite + Unpin),

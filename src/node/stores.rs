@@ -41,16 +41,8 @@ impl Origin {
     }
 
     pub fn of(id: u64) -> Option<Origin> {
-        const ALL: [Origin; 8] = [
-            Origin::Coordinator,
-            Origin::Handoff,
-            Origin::Inspector,
-            Origin::Lister,
-            Origin::Transfer,
-            Origin::AntiEntropy,
-            Origin::Reaper,
-            Origin::Scripts,
-        ];
+        use Origin::*;
+        const ALL: [Origin; 8] = [Coordinator, Handoff, Inspector, Lister, Transfer, AntiEntropy, Reaper, Scripts];
         ALL.into_iter().find(|origin| *origin as u64 == id >> ORIGIN_SHIFT)
     }
 
@@ -160,7 +152,6 @@ impl Stores {
         self.replicas.len()
     }
 
-    /// A new request ID.
     pub fn number(&mut self) -> u64 {
         self.last += 1;
         self.origin.number(self.last)

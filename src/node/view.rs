@@ -12,7 +12,6 @@ use crate::core::bucket::Buckets;
 use crate::core::id::{Partition, StoreId};
 use crate::core::ring::{Ring, Route};
 
-/// The ring and the buckets of one epoch.
 #[derive(Debug)]
 pub struct RingView {
     pub ring: Ring,

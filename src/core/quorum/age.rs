@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::id::Epoch;
 
-/// A store's role in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     /// A primary, old or new if the partition is being rebalanced.
@@ -63,7 +62,6 @@ pub struct PartitionState {
 #[doc(hidden)]
 pub use PartitionState as Known;
 
-/// What a replica does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Judgement {
     Serve,

@@ -26,22 +26,16 @@ pub(crate) mod write_back;
 
 use super::id::StoreId;
 
-/// Why an operation missed its quorum. The coordinator turns it into a failure that names nodes.
+/// Why an operation missed its quorum. The fields are those of [`super::request::Failure::QuorumNotMet`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shortfall {
-    /// R or W.
     pub needed: u8,
-    /// Replicas that answered.
     pub got: u8,
-    /// PR or PW.
     pub primaries_needed: u8,
-    /// Primaries that answered with a lease.
     pub primaries_got: u8,
-    /// Primaries that did not answer.
     pub missing: Vec<StoreId>,
     /// Primaries that answered without a lease, if PR or PW is above zero.
     pub unleased: Vec<StoreId>,
-    /// Whether a replica may have stored the write anyway.
     pub applied: bool,
     /// Whether the deadline passed while the quorum was still possible.
     pub timed_out: bool,

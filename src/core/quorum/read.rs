@@ -17,7 +17,6 @@ use crate::core::id::StoreId;
 use crate::core::request::Options;
 use crate::core::version::{Malformed, Object};
 
-/// What the coordinator does next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadAction {
     Fetch {
@@ -37,11 +36,8 @@ pub enum NotFound {
     /// The reply counts towards R.
     #[default]
     Counts,
-    /// The read tries the next primary, and reports "not found" only once every candidate has replied.
-    Ignored {
-        /// Whether a majority of N such replies is enough.
-        basic: bool,
-    },
+    /// The read tries the next primary. It reports "not found" once all have replied, or a majority of N if `basic`.
+    Ignored { basic: bool },
 }
 
 impl NotFound {
@@ -85,11 +81,9 @@ pub struct Candidates {
     pub live: Vec<StoreId>,
     /// Primaries that are down.
     pub down: Vec<StoreId>,
-    /// Live fallbacks.
     pub fallbacks: Vec<StoreId>,
 }
 
-/// One read in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadMachine {
     sizes: QuorumSizes,
@@ -214,7 +208,6 @@ impl ReadMachine {
         self.merged.as_ref()
     }
 
-    /// The stores that have replied.
     pub fn answerers(&self) -> impl Iterator<Item = StoreId> {
         self.contacts.iter().filter(|a| a.has_answered()).map(|a| a.store)
     }

@@ -82,7 +82,6 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A read machine with its model.
 struct Observed {
     setting: Setting,
     machine: ReadMachine,

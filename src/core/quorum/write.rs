@@ -21,21 +21,18 @@ use crate::core::id::StoreId;
 use crate::core::ring::Route;
 use crate::mutant;
 
-/// What the coordinator does next.
+/// What the coordinator does next. A `hint` is the primary for which the receiving store is a fallback.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteAction {
     /// Mint the write on the local replica and store it there.
     Mint {
-        /// The primary that the local replica is a fallback for.
         hint: Option<StoreId>,
     },
     /// Send the merged object.
     Send {
         to: StoreId,
-        /// The primary that the receiver is a fallback for.
         hint: Option<StoreId>,
     },
-    /// Answer the client.
     Answer(Result<(), Shortfall>),
 }
 
@@ -77,7 +74,6 @@ impl Share {
 /// Whether the coordinator can currently reach a store.
 pub type Live<'a> = &'a dyn Fn(StoreId) -> bool;
 
-/// One write in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteMachine {
     sizes: QuorumSizes,
@@ -184,8 +180,7 @@ impl WriteMachine {
         self.settle()
     }
 
-    /// `holder` is down or failed to store the object. If the coordinator fails to mint, the caller must end the write
-    /// instead.
+    /// `holder` is down or failed to store the object. If minting fails, the caller must end the write instead.
     pub fn on_failed(&mut self, holder: StoreId, live: Live) -> Vec<WriteAction> {
         let Some(i) = self.waiting(holder) else { return vec![] };
         self.pass_on(i, live);

@@ -123,7 +123,6 @@ impl Stock {
         stock
     }
 
-    /// Takes a fallback for `owner`.
     fn take(&mut self, owner: StoreId) {
         match self.left {
             0 => _ = self.given_up.insert(owner),
@@ -132,7 +131,6 @@ impl Stock {
     }
 }
 
-/// A write machine with its model.
 struct Observed {
     setting: Setting,
     machine: WriteMachine,

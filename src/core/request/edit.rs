@@ -24,13 +24,10 @@ pub struct Edit {
     pub on_siblings: OnSiblings,
 }
 
-/// The precondition of an edit.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Condition {
     Always,
-    /// The key has no value.
     Absent,
-    /// The key has a value.
     Present,
     /// The key has not been written since an earlier read (compare-and-set).
     Unchanged {
@@ -40,7 +37,6 @@ pub enum Condition {
     },
 }
 
-/// What an edit does to the value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Change {
     /// Replaces the value.
@@ -96,7 +92,6 @@ pub enum Lifetime {
     Ms(u64),
 }
 
-/// The result of an edit.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Edited {
     /// False if the condition did not hold or there was nothing to change.

@@ -17,25 +17,15 @@ pub enum Failure {
     /// The causal context is malformed or was not issued for this key.
     #[error("bad context: {0}; read the key again and use the context that the read returns")]
     BadContext(String),
-    /// A size limit is exceeded.
+    /// The size limit of a bucket name, key, value, metadata or object is exceeded.
     #[error("{what} has {bytes} bytes, the limit is {limit}")]
-    TooLarge {
-        /// `bucket`, `key`, `value`, `metadata` or `object`.
-        what: String,
-        bytes: u64,
-        limit: u64,
-    },
+    TooLarge { what: String, bytes: u64, limit: u64 },
     /// The write would exceed the limit on siblings or on context entries.
     #[error(
         "the key would have {have} {what}, the limit is {limit}; read it and write the resolved value with the context \
          of that read"
     )]
-    TooMany {
-        /// `siblings` or `context entries`.
-        what: String,
-        have: u32,
-        limit: u32,
-    },
+    TooMany { what: String, have: u32, limit: u32 },
     /// The backup to merge is so old that tombstones written since may have been reaped.
     #[error(
         "this data is {} old and tombstones may be purged after {}; restoring it could resurrect deleted keys",
@@ -71,7 +61,7 @@ pub enum Failure {
         /// Whether a replica may have stored the write anyway.
         applied: bool,
     },
-    /// The deadline passed.
+    /// The deadline passed. The fields are as in [`Failure::QuorumNotMet`].
     #[error(
         "{} timed out after {after_ms} ms with {got} of {}={needed} answers{}{}",
         kind_word(*kind),
@@ -79,52 +69,29 @@ pub enum Failure {
         waiting_clause(waiting_for),
         outcome_clause(*kind, *applied)
     )]
-    Timeout {
-        kind: Kind,
-        /// R or W.
-        needed: u8,
-        /// Replicas that had answered.
-        got: u8,
-        waiting_for: Vec<NodeId>,
-        after_ms: u32,
-        /// Whether a replica may have stored the write anyway.
-        applied: bool,
-    },
+    Timeout { kind: Kind, needed: u8, got: u8, waiting_for: Vec<NodeId>, after_ms: u32, applied: bool },
     /// The request needs primaries (PR or PW above zero), but the coordinating node has no lease, so the ring may have
-    /// changed without its knowledge. Another node may have a lease, and this one may regain it.
+    /// changed without its knowledge. `applied` is set if the lease expired after the write was sent.
     #[error(
         "node {node} cannot serve a strict {}: it has no lease from the coordination service, so its ring may be \
          stale{}",
         kind_word(*kind),
         outcome_clause(*kind, *applied)
     )]
-    RingMayBeStale {
-        kind: Kind,
-        node: NodeId,
-        /// Whether the write was stored anyway, because the lease expired while it was in flight.
-        applied: bool,
-    },
+    RingMayBeStale { kind: Kind, node: NodeId, applied: bool },
     /// The write may or may not have taken effect, for example because the link that forwarded it broke.
     #[error("the outcome is unknown: {0}")]
     OutcomeUnknown(String),
-    /// The node reached one of its load limits.
+    /// The node reached a load limit. `limit` is usually its configuration key.
     #[error("overloaded: {limit} reached; try again in {retry_after_ms} ms")]
-    Overloaded {
-        /// Usually the configuration key of the limit.
-        limit: String,
-        retry_after_ms: u32,
-    },
+    Overloaded { limit: String, retry_after_ms: u32 },
     /// The node that had to start the write cannot, for example because its disk has failed.
     #[error("node {node} cannot serve this request: {reason}; nothing was written")]
     Unavailable { node: NodeId, reason: String },
-    /// The sender's ring is older than the receiver's. Reload the ring and retry.
+    /// The sender's ring is older than the receiver's `epoch`. Reload the ring and retry.
     #[error("the key's partition moved at ring epoch {epoch}; retry the request")]
-    Moved {
-        /// The receiver's epoch.
-        epoch: Epoch,
-    },
-    /// Too few primaries of a partition answered a listing. The listing can resume from the same position later, or
-    /// through another node.
+    Moved { epoch: Epoch },
+    /// Too few primaries answered a listing. It can resume from the same position later, or through another node.
     #[error(
         "partition {partition} cannot be listed: {needed} of its {owners} primaries must answer{}",
         reason_clause(missing)
@@ -135,8 +102,7 @@ pub enum Failure {
         needed: u8,
         /// The number of primaries.
         owners: u8,
-        /// Primaries that did not answer, with the reasons. There may be more: the listing fails as soon as too few
-        /// remain.
+        /// Primaries that did not answer, with the reasons. The listing fails early, so there may be more.
         missing: Vec<(NodeId, String)>,
     },
     /// The node is shutting down.
@@ -146,7 +112,7 @@ pub enum Failure {
 
 impl Failure {
     /// Whether the caller's user was removed or lacks a permission. The wire format has no variant for this, so a
-    /// denial is an [`Failure::Invalid`] with a fixed prefix.
+    /// denial is a [`Failure::Invalid`] with a fixed prefix.
     pub fn is_denied(&self) -> bool {
         matches!(self, Failure::Invalid(reason) if is_denial(reason))
     }

@@ -34,26 +34,22 @@ pub struct Options {
     pub pw: Option<QuorumSize>,
     /// Whether fallbacks may replace primaries that are down.
     pub sloppy: Option<bool>,
-    /// Shorthand for a non-sloppy quorum with `pr = r` and `pw = w`. With `r + w > n`, a read then sees every
-    /// acknowledged write.
+    /// Not sloppy, with `pr = r` and `pw = w`. With `r + w > n`, a read then sees every acknowledged write.
     pub strict: bool,
     /// Whether a "not found" reply counts towards `r`.
     pub notfound_ok: Option<bool>,
     /// If `notfound_ok` is false: whether a majority of "not found" replies ends the read.
     pub basic_quorum: Option<bool>,
-    /// For a write with a context: report an unknown outcome if a replica has a version that the context does not
-    /// cover.
+    /// Report an unknown outcome if a replica has a version that the write's context does not cover.
     pub alone: bool,
     /// `None` selects the node's `request_timeout_ms`.
     pub timeout_ms: Option<u32>,
 }
 
-/// An operation on one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Operation {
     /// Reads all live siblings and the causal context that covers them.
     Get { key: Key },
-    /// Writes a value.
     Put {
         key: Key,
         #[serde(with = "crate::core::blob")]
@@ -115,7 +111,6 @@ impl Operation {
     }
 }
 
-/// An operation with its options.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
     pub operation: Operation,
@@ -140,7 +135,6 @@ impl Request {
 pub struct Value {
     #[serde(with = "crate::core::blob")]
     pub bytes: Bytes,
-    /// See [`Operation::Put`].
     #[serde(with = "crate::core::blob::option")]
     pub metadata: Option<Bytes>,
     /// Unix milliseconds, by the hybrid clock of the write's coordinator.

@@ -22,7 +22,7 @@ use crate::node::env::Moment;
 use crate::node::outbox::{Outbox, Weigh};
 use crate::node::stores::{Origin, StoreEvent};
 use crate::wire::dial::dial;
-use crate::wire::frame::{self, FrameLimits, FrameReader};
+use crate::wire::frame::{self, FrameReader};
 use crate::wire::handshake::{Hello, Role, Welcome};
 use crate::wire::heartbeat;
 use crate::wire::message::{ToCoordinator, ToReplica};
@@ -91,8 +91,7 @@ impl Dialer {
         }
     }
 
-    /// Tries the address in the ring, then the configured one: the peer may have moved while the ring could not be
-    /// updated.
+    /// Tries the ring's address, then the configured one: the peer may have moved while the ring could not change.
     async fn dial(&self) -> io::Result<Wire> {
         let callee = &self.callee;
         let listed = self.parts.config.cluster.node(callee.node).map(|listed| &listed.address);
@@ -121,12 +120,12 @@ impl Dialer {
             ));
         };
         let (read, write) = split(stream);
-        Ok(Wire { reader: FrameReader::new(read, self.limits()), write, version, frame_bytes_max })
-    }
-
-    fn limits(&self) -> FrameLimits {
-        let limits = &self.parts.config.node.limits;
-        FrameLimits { frame_bytes_max: limits.frame_bytes_max, message_bytes_max: limits.message_bytes_max }
+        Ok(Wire {
+            reader: FrameReader::new(read, self.parts.config.node.limits.frames()),
+            write,
+            version,
+            frame_bytes_max,
+        })
     }
 
     /// Sends requests and receives replies until the link fails.
@@ -280,8 +279,7 @@ impl Weigh for ToReplica {
             }
     }
 
-    /// The receiver measures the timeout from arrival. Queueing must not extend it, or a version could be applied after
-    /// its age limit.
+    /// The receiver measures the timeout from arrival. Queueing must not extend it past a version's age limit.
     fn waited(&mut self, waited: Duration) {
         let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
         if let ToReplica::Store { deadline_ms, .. }
@@ -314,7 +312,6 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const LEAST: Duration = Duration::from_millis(500);
 
-    /// A simulated peer.
     #[derive(Default)]
     struct Peer {
         silence: Silence,
@@ -323,8 +320,7 @@ mod tests {
     }
 
     impl Peer {
-        /// Checks after a pause of `planned` ms that took `took` ms. If the peer `speaks`, a message arrives at its
-        /// end.
+        /// Checks after a pause of `planned` ms that took `took` ms and ended with a message if the peer `speaks`.
         fn check(&mut self, planned: u32, took: u32, speaks: bool) -> (u128, bool) {
             self.now += took * MS;
             if speaks {

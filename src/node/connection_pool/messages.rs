@@ -14,14 +14,8 @@ use crate::wire::report::PeerReport;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub enum LinkEvent {
-    /// The handshake succeeded.
-    Up {
-        store: StoreId,
-        /// The negotiated protocol version.
-        version: u16,
-        /// The pool replies with the outbox that the link writes from.
-        attach: oneshot::Sender<Arc<Outbox<ToReplica>>>,
-    },
+    /// The handshake agreed on protocol `version`. The pool replies through `attach` with the link's outbox.
+    Up { store: StoreId, version: u16, attach: oneshot::Sender<Arc<Outbox<ToReplica>>> },
     /// The peer stopped responding, or responds again.
     Silent { store: StoreId, is_silent: bool },
     /// The link broke or could not be established.

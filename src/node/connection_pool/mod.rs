@@ -34,7 +34,6 @@ use crate::wire::report::PeerReport;
 /// The recipient of replies for each request origin.
 pub type Routes = BTreeMap<Origin, Recipient<StoreEvent>>;
 
-/// The dependencies of a ConnectionPool.
 #[derive(Clone)]
 pub struct PoolParts {
     pub cluster: ClusterId,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::failure::quorum_failure;
 use super::latency::Latencies;
 use super::peers::Peers;
 use super::request::Header;
@@ -11,12 +10,13 @@ use crate::core::id::{NodeId, StoreId};
 use crate::core::quorum::Shortfall;
 use crate::core::quorum::size::QuorumSizes;
 use crate::core::request::{Failure, Interpret, Kind};
-use crate::node::admission::Admission;
+use crate::node::admission::{Admission, overloaded};
 use crate::node::disk::Gate;
 use crate::node::env::Env;
 use crate::node::lease::{Lease, Term};
 use crate::node::stats::Stats;
 use crate::node::view::{RingView, SharedHealth, SharedRing};
+use crate::wire::message::ReplicaError;
 
 /// The dependencies of a Coordinator.
 #[derive(Clone)]
@@ -134,7 +134,26 @@ impl ClusterView {
 
     /// The error for an operation that missed its quorum.
     pub fn failure(&self, header: &Header, kind: Kind, shortfall: Shortfall) -> Failure {
-        quorum_failure(&self.parts.ring.load(), kind, shortfall, header.arrived.elapsed())
+        let Shortfall { needed, got, primaries_needed, primaries_got, applied, .. } = shortfall;
+        let nodes = |stores: &[StoreId]| {
+            let mut nodes: Vec<_> = stores.iter().map(|store| self.node_of(*store)).collect();
+            nodes.sort();
+            nodes
+        };
+        let (missing, unleased) = (nodes(&shortfall.missing), nodes(&shortfall.unleased));
+        if shortfall.timed_out {
+            let after_ms = header.arrived.elapsed().as_millis() as u32;
+            return Failure::Timeout { kind, needed, got, waiting_for: missing, after_ms, applied };
+        }
+        Failure::QuorumNotMet { kind, needed, got, primaries_needed, primaries_got, missing, unleased, applied }
+    }
+
+    /// The error for a request that `store` refused without executing it.
+    pub fn refusal(&self, store: StoreId, error: &ReplicaError) -> Failure {
+        match error {
+            ReplicaError::Overloaded(limit) => overloaded(limit),
+            error => Failure::Unavailable { node: self.node_of(store), reason: error.to_string() },
+        }
     }
 
     /// The error for a request that timed out before it started here: it was forwarded, or waited for a ring or links.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::cluster::ClusterView;
-use super::request::Header;
+use super::request::{Header, Outcome};
 use crate::core::id::{NodeId, StoreId};
-use crate::core::request::{Answer, Failure, Kind};
+use crate::core::request::{Failure, Kind};
 use crate::node::env::{Moment, now};
 use crate::node::stats::{Counter, Latency, Stats};
 
@@ -25,7 +25,7 @@ impl RequestMetrics {
         RequestMetrics { slow, limiter: LogLimiter::default() }
     }
 
-    pub fn count(stats: &Stats, kind: Kind, result: &Result<Answer, Failure>) {
+    pub fn count(stats: &Stats, kind: Kind, result: &Outcome) {
         stats.ended(kind, result);
         if let Err(failure) = result {
             stats.count(match failure {
@@ -52,14 +52,7 @@ impl RequestMetrics {
     }
 
     /// Measures and counts a call as it is answered, and logs it if it was slow.
-    pub fn on_answered(
-        &mut self,
-        cluster: &ClusterView,
-        header: &Header,
-        kind: Kind,
-        call: u64,
-        result: &Result<Answer, Failure>,
-    ) {
+    pub fn on_answered(&mut self, cluster: &ClusterView, header: &Header, kind: Kind, call: u64, result: &Outcome) {
         let (took, queued) = (header.arrived.elapsed(), header.sent.saturating_duration_since(header.arrived));
         let (latency, name) = if kind == Kind::Read { (Latency::Read, "read") } else { (Latency::Write, "write") };
         cluster.stats().measure(latency, took);

@@ -21,7 +21,6 @@
 //! `Operations::apply_write` once for each reply.
 
 mod cluster;
-mod failure;
 mod forward;
 mod handlers;
 mod latency;
@@ -47,7 +46,6 @@ use actix::prelude::*;
 
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
-use self::failure::unavailable;
 use self::messages::{Call, Flush};
 use self::operations::Operations;
 use self::ordering::sequencer::Sequencer;
@@ -351,7 +349,7 @@ impl Coordinator {
     /// A message of operation `id` certainly had no effect on `to`, so a forwarded request may go elsewhere.
     fn on_undelivered(&mut self, id: u64, to: StoreId, error: ReplicaError) {
         if let Some(Operation { kind: OperationKind::Forward(_), .. }) = self.ops.table.get(id) {
-            let refusal = unavailable(self.ops.cluster.node_of(to), &error);
+            let refusal = self.ops.cluster.refusal(to, &error);
             return self.router().forward_elsewhere(id, to, refusal);
         }
         self.on_failed(id, to, error);

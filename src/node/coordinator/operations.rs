@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster::ClusterView;
-use super::failure::quorum_failure;
 use super::forward::{ForwardOp, Placement};
 use super::metrics::RequestMetrics;
 use super::read::{self, ReadRepairer};
-use super::request::{Continuation, Header, Job, ReplyTo};
+use super::request::{Continuation, Header, Job, Outcome, ReplyTo};
 use super::table::{Alarm, Operation, OperationKind, Table};
 use super::write::{Content, RESEND_PAUSE, WriteOp};
 use super::write_back::WriteBackOp;
@@ -17,11 +16,12 @@ use crate::core::id::{Epoch, StoreId};
 use crate::core::quorum::read::{ReadAction, ReadMachine};
 use crate::core::quorum::size::write_sizes;
 use crate::core::quorum::write::{WriteAction, WriteMachine};
-use crate::core::request::{Answer, Failure, Kind};
+use crate::core::request::{Failure, Kind};
 use crate::core::ring::Route;
 use crate::node::admission::Room;
 use crate::node::env::now;
 use crate::node::lease::Term;
+use crate::node::replica::messages::OwnQuestion;
 use crate::node::stats::Counter;
 use crate::node::stores::Stores;
 use crate::node::view::RingView;
@@ -37,7 +37,7 @@ pub struct Operations {
     /// Requests to replicas, until the next flush.
     pub stores: Stores,
     pub table: Table,
-    continuations: VecDeque<(Continuation, Result<Answer, Failure>)>,
+    continuations: VecDeque<(Continuation, Outcome)>,
     repairer: ReadRepairer,
     metrics: RequestMetrics,
 }
@@ -67,7 +67,11 @@ impl Operations {
             let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
             match action {
                 ReadAction::Fetch { from } => read::fetch(id, header, machine.sizes(), from, &mut self.stores),
-                ReadAction::Repair { to } => self.repairer.repair(&self.cluster, header, machine, to, &mut self.stores),
+                ReadAction::Repair { to } => {
+                    if let Some(repair) = self.repairer.message(&self.cluster, header, machine) {
+                        self.stores.ask(to, header.route.partition, repair);
+                    }
+                }
                 ReadAction::Answer(Ok(())) => match read::answer(&self.cluster, header, machine) {
                     Ok(answer) if let Some(plan) = read::plan_write_back(header, machine) => {
                         let Some(read) = self.table.remove(id) else { return };
@@ -99,7 +103,7 @@ impl Operations {
             Placement::AwaitRing(epoch) => return Ok(self.await_ring(header, job, epoch)),
         }
         let (mut machine, actions) = WriteMachine::start(sizes, header.route.clone(), own, &self.cluster.live())
-            .map_err(|shortfall| quorum_failure(view, Kind::Write, shortfall, Duration::ZERO))?;
+            .map_err(|shortfall| self.cluster.failure(&header, Kind::Write, shortfall))?;
         machine.prefers_primaries = job.is_of_round;
         let hint = actions.iter().find_map(|action| match action {
             WriteAction::Mint { hint } => *hint,
@@ -108,7 +112,10 @@ impl Operations {
         let (id, mut write) = (self.table.next_id(), WriteOp::new(machine));
         match content {
             Content::New(new) => {
-                write.mint(id, &header, job, new, hint, &mut self.stores);
+                write.await_mint(job, &new);
+                let (key, epoch, expires) = (header.key.clone(), header.route.since, header.deadline);
+                let mint = OwnQuestion::Mint { id, epoch, key, write: new, hint, expires };
+                self.stores.ask_own(header.route.partition, mint);
                 self.table.insert(id, Operation { header, kind: OperationKind::Write(write) });
             }
             Content::Restored(minted) => {
@@ -126,9 +133,11 @@ impl Operations {
             let Some((header, write)) = self.table.write(id) else { return };
             match action {
                 WriteAction::Mint { .. } => {}
-                WriteAction::Send { to, hint } => {
-                    write.send(id, header, to, hint, &self.cluster.peers, &mut self.stores)
-                }
+                WriteAction::Send { to, hint } => self.stores.ask(
+                    to,
+                    header.route.partition,
+                    write.message(id, header, to, hint, &self.cluster.peers),
+                ),
                 WriteAction::Answer(Ok(())) => match write.answer(&self.cluster) {
                     Ok(answer)
                         if let Some(overtaken) = write.overtaken(header, self.cluster.env().wall_ms())
@@ -226,13 +235,13 @@ impl Operations {
     }
 
     /// Answers an operation and removes it.
-    pub fn finish(&mut self, id: u64, result: Result<Answer, Failure>) {
+    pub fn finish(&mut self, id: u64, result: Outcome) {
         self.answer(id, result);
         self.table.remove(id);
     }
 
     /// Answers a request that is not in the table.
-    pub fn reply(&mut self, reply_to: ReplyTo, kind: Kind, result: Result<Answer, Failure>) {
+    pub fn reply(&mut self, reply_to: ReplyTo, kind: Kind, result: Outcome) {
         if let ReplyTo::Caller { .. } = reply_to {
             RequestMetrics::count(self.cluster.stats(), kind, &result);
         }
@@ -240,12 +249,12 @@ impl Operations {
     }
 
     /// The result of an internal operation. These are handled at the end of each turn.
-    pub fn next_continuation(&mut self) -> Option<(Continuation, Result<Answer, Failure>)> {
+    pub fn next_continuation(&mut self) -> Option<(Continuation, Outcome)> {
         self.continuations.pop_front()
     }
 
     /// Answers an operation that may continue in the background.
-    fn answer(&mut self, id: u64, result: Result<Answer, Failure>) {
+    fn answer(&mut self, id: u64, result: Outcome) {
         let Some(Operation { header, kind }) = self.table.get(id) else { return };
         let Some(reply_to) = header.reply_to.take() else { return };
         let is_write = matches!(kind, OperationKind::Write(_));
@@ -260,7 +269,7 @@ impl Operations {
     }
 
     /// Returns the memory reservation of the caller's permit, for an operation that continues in the background.
-    fn deliver(&mut self, reply_to: ReplyTo, result: Result<Answer, Failure>) -> Option<Room> {
+    fn deliver(&mut self, reply_to: ReplyTo, result: Outcome) -> Option<Room> {
         match reply_to {
             ReplyTo::Caller { id, answers, permit } => {
                 answers.answer(id, self.cluster.ring().load().ring.epoch, result);

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::cluster::ClusterView;
-use super::failure::quorum_failure;
-use super::request::Header;
+use super::request::{Header, Outcome};
 use crate::core::id::StoreId;
 use crate::core::quorum::age::Reading;
 use crate::core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
@@ -36,7 +35,7 @@ pub fn plan(
     cluster.check_lease(view, term, sizes, Kind::Read)?;
     let (machine, actions) =
         ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, &header.route, sizes))
-            .map_err(|shortfall| quorum_failure(view, Kind::Read, shortfall, Duration::ZERO))?;
+            .map_err(|shortfall| cluster.failure(header, Kind::Read, shortfall))?;
     let mut machine = machine.valuing(NotFound::of(options, bucket));
     machine.prefers_primaries = header.is_ordered && sizes.needed > sizes.n / 2 && !mutant!(HedgeToFallback);
     Ok((machine, actions))
@@ -80,7 +79,7 @@ pub fn fetch(id: u64, header: &Header, sizes: QuorumSizes, from: StoreId, stores
 }
 
 /// The result of a read that has its quorum.
-pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> Result<Answer, Failure> {
+pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> Outcome {
     cluster.recheck_lease(machine.sizes(), Kind::Read)?;
     let (view, now_ms, stats) = (cluster.ring().load(), cluster.env().wall_ms(), cluster.stats());
     let replicas = machine.answerers().map(|store| view.ring.node_of(store)).collect();
@@ -109,7 +108,7 @@ pub fn plan_write_back(header: &Header, machine: &ReadMachine) -> Option<WriteBa
     WriteBack::plan(&header.route, n, machine.merged()?, machine.objects())
 }
 
-/// Sends read repairs, limited by a token bucket that holds one second's worth of bytes.
+/// Limits read repair with a token bucket that holds one second's worth of bytes.
 pub struct ReadRepairer {
     bytes_per_s: u64,
     tokens: u64,
@@ -121,25 +120,19 @@ impl ReadRepairer {
         ReadRepairer { bytes_per_s, tokens: bytes_per_s, refilled: now() }
     }
 
-    /// Sends the merged object to a stale primary, without waiting for the reply.
-    pub fn repair(
-        &mut self,
-        cluster: &ClusterView,
-        header: &Header,
-        read: &ReadMachine,
-        to: StoreId,
-        stores: &mut Stores,
-    ) {
+    /// The message that repairs a stale primary, or `None` if the rate limit is reached. Its reply is ignored.
+    pub fn message(&mut self, cluster: &ClusterView, header: &Header, read: &ReadMachine) -> Option<ToReplica> {
         // The object was read after the request arrived, which bounds its age.
         let age_left = cluster.config().reap.grace().version_age_max().saturating_sub(header.arrived.elapsed());
         let deadline_ms = millis(cluster.config().timing.request_timeout().min(age_left));
-        let Some(object) = read.merged().map(|object| object.encode()) else { return };
+        let object = read.merged()?.encode();
         if !self.take(object.len() as u64) {
-            return cluster.stats().count(Counter::ReadRepairsSkipped);
+            cluster.stats().count(Counter::ReadRepairsSkipped);
+            return None;
         }
         cluster.stats().count(Counter::ReadRepairs);
         let (id, epoch, key) = (NO_OPERATION, header.route.since, header.key.clone());
-        stores.ask(to, header.route.partition, ToReplica::Store { id, epoch, deadline_ms, key, object, hint: None });
+        Some(ToReplica::Store { id, epoch, deadline_ms, key, object, hint: None })
     }
 
     /// An object larger than the bucket passes when the bucket is full.

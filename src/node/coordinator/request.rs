@@ -164,6 +164,8 @@ impl Queued {
     }
 }
 
+pub type Outcome = Result<Answer, Failure>;
+
 /// The answer to an ordered `SET` or `DEL`.
 pub fn changed(done: bool) -> Answer {
     Answer::Edited(Edited { done, before: None, number: 0, context: None })

@@ -15,13 +15,12 @@
 
 use std::time::Duration;
 
-use super::failure::unavailable;
 use super::forward::ForwardOp;
 use super::operations::Operations;
 use super::ordering::queue::Queues;
 use super::path::Path;
 use super::read;
-use super::request::{Continuation, Header, Job, PendingRequest, Queued, ReplyTo, Requirements, changed};
+use super::request::{Continuation, Header, Job, Outcome, PendingRequest, Queued, ReplyTo, Requirements, changed};
 use super::table::{Alarm, Operation, OperationKind};
 use crate::core::id::{Epoch, StoreId};
 use crate::core::request::{self, Answer, Failure, Kind, Request};
@@ -103,8 +102,7 @@ impl<'a> Router<'a> {
         }
     }
 
-    /// Primary `by` has not executed ordered request `id` and will not. The node that received it from the client
-    /// tries the next primary.
+    /// Primary `by` refused ordered request `id` without executing it. The client's node tries the next primary.
     pub fn decline(&mut self, id: u64, by: StoreId, reason: Failure) {
         let is_forwarded = match self.ops.table.get(id).map(|operation| &operation.kind) {
             Some(OperationKind::Queued(queued)) => queued.job.forwarded.is_some(),
@@ -136,11 +134,10 @@ impl<'a> Router<'a> {
     /// write is then unknown; a read is sent to the next primary.
     pub fn give_up_forward(&mut self, id: u64, peer: StoreId, why: &str) -> bool {
         let Some((_, forward)) = self.ops.table.forwarded_to(id, peer) else { return false };
-        let node = self.ops.cluster.node_of(peer);
         match forward.job().kind() {
-            Kind::Read => self.decline(id, peer, unavailable(node, &ReplicaError::Unreachable)),
+            Kind::Read => self.decline(id, peer, self.ops.cluster.refusal(peer, &ReplicaError::Unreachable)),
             Kind::Write => {
-                let reason = format!("node {node}, which coordinates the write, {why}");
+                let reason = format!("node {}, which coordinates the write, {why}", self.ops.cluster.node_of(peer));
                 self.ops.finish(id, Err(Failure::OutcomeUnknown(reason)));
             }
         }
@@ -164,7 +161,7 @@ impl<'a> Router<'a> {
     }
 
     /// The second step of a sloppy `DEL`: deletes exactly the values that were read.
-    pub fn on_delete_read(&mut self, mut pending: PendingRequest, read: Result<Answer, Failure>) {
+    pub fn on_delete_read(&mut self, mut pending: PendingRequest, read: Outcome) {
         match (read, &mut pending.job.request.operation) {
             (Ok(Answer::Read { values, context: seen, .. }), request::Operation::Delete { context, .. })
                 if !values.is_empty() =>
@@ -177,12 +174,12 @@ impl<'a> Router<'a> {
         }
     }
 
-    pub fn on_deleted(&mut self, reply_to: ReplyTo, written: Result<Answer, Failure>) {
+    pub fn on_deleted(&mut self, reply_to: ReplyTo, written: Outcome) {
         self.ops.reply(reply_to, Kind::Write, written.map(|_| changed(true)));
     }
 
     /// Repeats an overtaken write above the version in `read`. If that read failed, the write's `answer` stands.
-    pub fn repeat_write(&mut self, mut write: PendingRequest, answer: Answer, read: Result<Answer, Failure>) {
+    pub fn repeat_write(&mut self, mut write: PendingRequest, answer: Answer, read: Outcome) {
         let key = write.job.request.operation.key();
         let seen = match read {
             Ok(Answer::Read { context: Some(context), .. }) => Context::decode(&context, key).ok(),
@@ -232,8 +229,7 @@ impl<'a> Router<'a> {
         true
     }
 
-    /// A store replied that the partition of operation `id` changed at epoch `since`. Returns false if that store must
-    /// be counted as failed.
+    /// A store replied that the partition changed at epoch `since`. Returns false if that store must count as failed.
     pub fn on_moved(&mut self, id: u64, since: Epoch) -> bool {
         let view = self.ops.cluster.ring().load_full();
         let Some(Operation { header, kind }) = self.ops.table.get(id) else { return true };

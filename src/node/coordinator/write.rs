@@ -10,10 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::cluster::ClusterView;
-use super::failure::unavailable;
 use super::overtaken::Overtaken;
 use super::peers::Peers;
-use super::request::{Header, Job};
+use super::request::{Header, Job, Outcome};
 use crate::core::bucket::{BlindWrite, Bucket};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
@@ -25,8 +24,7 @@ use crate::core::version::mint::{Time, Write};
 use crate::core::version::{Context, Object, Payload};
 use crate::mutant;
 use crate::node::env::{Moment, now};
-use crate::node::replica::messages::OwnQuestion;
-use crate::node::stores::{Stores, millis_left};
+use crate::node::stores::millis_left;
 use crate::wire::message::{ReplicaError, ToReplica};
 
 /// Long enough to reconnect to a node that is up.
@@ -129,23 +127,13 @@ impl WriteOp {
         }
     }
 
-    /// Asks the local replica to mint `write`. `hint` is the primary that it is a fallback for.
-    pub fn mint(
-        &mut self,
-        id: u64,
-        header: &Header,
-        job: Box<Job>,
-        write: Box<Write>,
-        hint: Option<StoreId>,
-        stores: &mut Stores,
-    ) {
+    /// Keeps `job` while the local replica mints its `write`.
+    pub fn await_mint(&mut self, job: Box<Job>, write: &Write) {
         self.fails_on_conflict = job.request.options.alone;
         self.repeats_on_conflict =
             write.context.is_none() && write.blind == BlindWrite::Supersede && job.time.is_none();
         self.ballot = job.ballot;
         self.job = Some(job);
-        let (key, epoch, expires) = (header.key.clone(), header.route.since, header.deadline);
-        stores.ask_own(header.route.partition, OwnQuestion::Mint { id, epoch, key, write, hint, expires });
     }
 
     pub fn is_minted(&self) -> bool {
@@ -165,24 +153,15 @@ impl WriteOp {
         self.job
     }
 
-    pub fn send(
-        &self,
-        id: u64,
-        header: &Header,
-        to: StoreId,
-        hint: Option<StoreId>,
-        peers: &Peers,
-        stores: &mut Stores,
-    ) {
+    pub fn message(&self, id: u64, header: &Header, to: StoreId, hint: Option<StoreId>, peers: &Peers) -> ToReplica {
         let object = self.minted.as_ref().map(|minted| minted.object.clone()).unwrap_or_default();
-        let message = match self.ballot.filter(|_| !peers.is_legacy(to)) {
+        match self.ballot.filter(|_| !peers.is_legacy(to)) {
             Some(ballot) => {
                 let (key, epoch, deadline_ms) = (header.key.clone(), header.route.since, millis_left(header.deadline));
                 ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot }
             }
             None => header.store_message(id, object, hint),
-        };
-        stores.ask(to, header.route.partition, message);
+        }
     }
 
     pub fn on_minted(&mut self, minted: Minted, conflict_at: Option<StoreId>) -> Vec<WriteAction> {
@@ -198,11 +177,7 @@ impl WriteOp {
     pub fn on_failed(&mut self, header: &Header, cluster: &ClusterView, by: StoreId, error: &ReplicaError) -> Recovery {
         if by == cluster.store() && !self.is_minted() {
             let has_lost_claim = *error == ReplicaError::Late && self.job.as_ref().is_some_and(|job| job.is_claimed());
-            return if has_lost_claim {
-                Recovery::RetryRound
-            } else {
-                Recovery::Fail(unavailable(cluster.node_of(by), error))
-            };
+            return if has_lost_claim { Recovery::RetryRound } else { Recovery::Fail(cluster.refusal(by, error)) };
         }
         let mut actions = self.machine.on_failed(by, &cluster.live());
         let is_link_failure = *error == ReplicaError::Unreachable;
@@ -248,7 +223,7 @@ impl WriteOp {
     }
 
     /// The result of a write that has its quorum.
-    pub fn answer(&self, cluster: &ClusterView) -> Result<Answer, Failure> {
+    pub fn answer(&self, cluster: &ClusterView) -> Outcome {
         if self.fails_on_conflict && self.conflict_at.is_some() && !mutant!(IgnoreOtherWrites) {
             let reason = "the key was written concurrently; read it to see which write took effect";
             return Err(Failure::OutcomeUnknown(reason.into()));

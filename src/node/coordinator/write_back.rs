@@ -1,7 +1,7 @@
 //! Holds back the result of a linearizable read until a majority stores the version that it read.
 
 use super::cluster::ClusterView;
-use super::request::Header;
+use super::request::{Header, Outcome};
 use crate::core::id::StoreId;
 use crate::core::quorum::tally::Verdict;
 use crate::core::quorum::write_back::WriteBack;
@@ -45,7 +45,7 @@ impl WriteBackOp {
     }
 
     /// `None` while outstanding replies can change the result.
-    pub fn result(&self) -> Option<Result<Answer, Failure>> {
+    pub fn result(&self) -> Option<Outcome> {
         match self.machine.verdict() {
             Verdict::Open => None,
             Verdict::Met => Some(Ok(self.answer.clone())),
@@ -54,7 +54,7 @@ impl WriteBackOp {
     }
 
     /// The result without a majority.
-    pub fn give_up(&self) -> Result<Answer, Failure> {
+    pub fn give_up(&self) -> Outcome {
         self.failure.clone().map_or_else(|| Ok(self.answer.clone()), Err)
     }
 }

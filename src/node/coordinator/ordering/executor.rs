@@ -1,5 +1,4 @@
-//! Executes the requests of a round, within a time budget that keeps scripts and large values from monopolising the
-//! event loop.
+//! Executes a round's requests, within a time budget so that scripts and large values cannot block the event loop.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use super::round::{Base, Round};
 use crate::core::bucket::OnSiblings;
 use crate::core::limits::Limits;
 use crate::core::request::{Answer, Change, Condition, Edit, Failure, Interpret, KeyState, Lifetime, Operation};
-use crate::node::coordinator::request::Job;
+use crate::node::coordinator::request::{Job, Outcome};
 use crate::node::env::now;
 
 /// How long rounds may execute requests before the event loop polls its sockets again.
@@ -60,7 +59,7 @@ impl Executor {
         state: &mut KeyState,
         limits: &Limits,
         now_ms: u64,
-    ) -> Option<Result<Answer, Failure>> {
+    ) -> Option<Outcome> {
         if self.is_exhausted() {
             return None;
         }

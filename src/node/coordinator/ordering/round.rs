@@ -19,7 +19,7 @@ use crate::core::version::mint::Time;
 use crate::core::version::{Object, Timestamp};
 use crate::mutant;
 use crate::node::coordinator::cluster::ClusterView;
-use crate::node::coordinator::request::{Header, Job, Requirements, changed};
+use crate::node::coordinator::request::{Header, Job, Outcome, Requirements, changed};
 use crate::node::coordinator::table::Table;
 use crate::node::env::now;
 use crate::node::stores::{Stores, millis_left};
@@ -37,7 +37,7 @@ pub(super) struct Round {
     /// Fixed before the claim is sent: a later request must not be answered from an earlier read.
     batch: Vec<u64>,
     /// One for each request of the batch, once it is executed.
-    results: Vec<Result<Answer, Failure>>,
+    results: Vec<Outcome>,
     claim: Option<Claim>,
     /// Whether replicas hold a lock that no proposal has ended.
     is_locked: bool,
@@ -225,11 +225,7 @@ impl Round {
     }
 
     /// Executes the batch in order until `execute` returns `None`. Removes and returns the remaining requests.
-    pub fn execute(
-        &mut self,
-        table: &Table,
-        mut execute: impl FnMut(&Job) -> Option<Result<Answer, Failure>>,
-    ) -> Vec<u64> {
+    pub fn execute(&mut self, table: &Table, mut execute: impl FnMut(&Job) -> Option<Outcome>) -> Vec<u64> {
         self.batch.retain(|id| table.queued(*id).is_some());
         self.results.clear();
         self.results.extend(self.batch.iter().map_while(|id| execute(&table.queued(*id)?.job)));
@@ -303,7 +299,7 @@ impl Round {
         }
     }
 
-    pub fn take_results(&mut self) -> impl Iterator<Item = (u64, Result<Answer, Failure>)> {
+    pub fn take_results(&mut self) -> impl Iterator<Item = (u64, Outcome)> {
         self.batch.iter().copied().zip(self.results.drain(..))
     }
 
@@ -320,6 +316,6 @@ impl Round {
     }
 }
 
-fn is_change(result: &Result<Answer, Failure>) -> bool {
+fn is_change(result: &Outcome) -> bool {
     matches!(result, Ok(Answer::Edited(Edited { done: true, .. })))
 }

@@ -12,14 +12,13 @@ use crate::core::request::{Answer, Failure, Interpret, KeyState, Kind};
 use crate::core::version::{Timestamp, next_edit};
 use crate::mutant;
 use crate::node::coordinator::operations::Operations;
-use crate::node::coordinator::request::{Continuation, Header, Job, PendingRequest, ReplyTo, changed};
+use crate::node::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo, changed};
 use crate::node::coordinator::router::Router;
 use crate::node::coordinator::table::{Alarm, Operation, OperationKind};
 use crate::node::coordinator::write_back::WriteBackOp;
 use crate::node::env::now;
 
-/// The pause before a retry grows by this for each attempt and each position in the preference list, so that rivals
-/// do not retry in step.
+/// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
 const BACKOFF_STEP: Duration = Duration::from_millis(2);
 const BACKOFF_STEPS_MAX: u32 = 8;
 
@@ -188,7 +187,7 @@ impl Sequencer {
     }
 
     /// A round's write or write-back has ended.
-    pub fn on_round_result(&mut self, ops: &mut Operations, key: &Key, result: Result<Answer, Failure>) {
+    pub fn on_round_result(&mut self, ops: &mut Operations, key: &Key, result: Outcome) {
         let Some(mut round) = self.queues.resume(key).map(|round| *round) else { return };
         match result {
             Ok(Answer::Written { context, .. }) => {
