@@ -19,7 +19,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::env::{Env, Moment, now};
-use super::replica::{Budget, Keys, Visited, Walk, put};
+use super::replica::{Budget, KeyCache, Visited, Walk, put};
 use super::view::{RingView, SharedRing};
 use crate::core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use crate::core::transfer::Objects;
@@ -102,7 +102,7 @@ impl Archivist {
 impl Snapshot {
     /// Reads one page after the key `after`. `strays` includes partitions for which this store is not a primary.
     fn read(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, StorageError> {
-        let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, Keys::new(0));
+        let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, KeyCache::new(0));
         let partitions = self.view.ring.partitions();
         let first = after.as_ref().and_then(|after| after.first_chunk()).map_or(0, |bytes| u16::from_be_bytes(*bytes));
         for number in u32::from(first)..partitions.min(u32::from(first) + PARTITIONS_MAX) {

@@ -305,7 +305,7 @@ async fn what_cannot_be_done_is_refused_and_nothing_is_stored() {
         ("it is truncated", &right.as_bytes()[..5]),
         ("its checksum is wrong: it was damaged, or belongs to another key", &damaged),
         ("its checksum is wrong: it was damaged, or belongs to another key", right.as_bytes()),
-        ("its format 255 is unknown here", &[255; 40]),
+        ("its format 255 is not supported by this version", &[255; 40]),
     ];
     for (reason, context) in contexts {
         let context = Context::from_bytes(Bytes::copy_from_slice(context));

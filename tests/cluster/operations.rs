@@ -13,7 +13,7 @@ use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
 /// What the log of a start says if the stop before it was none.
-const NOT_ORDERLY: &str = "the last stop was not orderly";
+const NOT_ORDERLY: &str = "the last shutdown was not clean";
 
 #[tokio::test]
 async fn a_port_in_use_names_the_configuration_key() {

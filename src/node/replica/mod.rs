@@ -77,7 +77,7 @@ use crate::mutant;
 use crate::storage::Batch;
 use crate::wire::message::{ReplicaError, ToCoordinator};
 
-pub(in crate::node) use cache::KeyCache as Keys;
+pub(in crate::node) use cache::KeyCache;
 pub(in crate::node) use exchange::put;
 pub use hints::HintGauge;
 pub use merkle::SavedTrees;
