@@ -180,8 +180,8 @@ mod tests {
     fn slices_the_buffer_inside_and_copies_outside() {
         let sent = Carrier(Bytes::from_static(b"value"), Some(Bytes::from_static(b"context")));
         let frame = Bytes::from(rmp_serde::to_vec(&sent).unwrap());
-        let sliced: Carrier = within(&frame, || rmp_serde::from_slice(&frame)).unwrap();
-        let copied: Carrier = rmp_serde::from_slice(&frame).unwrap();
+        let sliced: Carrier = within(&frame, || crate::core::msgpack::decode(&frame)).unwrap();
+        let copied: Carrier = crate::core::msgpack::decode(&frame).unwrap();
         assert_eq!((&sliced, &copied), (&sent, &sent));
         assert!(contains(&frame, &sliced.0) && contains(&frame, sliced.1.as_ref().unwrap()));
         assert!(!contains(&frame, &copied.0));
@@ -204,9 +204,9 @@ mod tests {
         for name in [None, Some("carts"), Some("")] {
             let now = rmp_serde::to_vec(&Named(name.map(Bytes::from))).unwrap();
             assert_eq!(now, rmp_serde::to_vec(&name).unwrap());
-            assert_eq!(rmp_serde::from_slice::<Named>(&now).unwrap(), Named(name.map(Bytes::from)));
+            assert_eq!(crate::core::msgpack::decode::<Named>(&now).unwrap(), Named(name.map(Bytes::from)));
         }
         let bytes = Named(Some(Bytes::from_static(b"b\xffin")));
-        assert_eq!(rmp_serde::from_slice::<Named>(&rmp_serde::to_vec(&bytes).unwrap()).unwrap(), bytes);
+        assert_eq!(crate::core::msgpack::decode::<Named>(&rmp_serde::to_vec(&bytes).unwrap()).unwrap(), bytes);
     }
 }

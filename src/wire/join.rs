@@ -62,8 +62,8 @@ mod tests {
             Join { node: before.0, start, address: "h:1".into(), zone: "z".into(), weight: 100, new_disk: false };
         let bytes = rmp_serde::to_vec(&join).unwrap();
         assert_eq!(bytes, rmp_serde::to_vec(&before).unwrap());
-        assert_eq!(rmp_serde::from_slice::<Join>(&bytes).unwrap(), join);
+        assert_eq!(crate::core::msgpack::decode::<Join>(&bytes).unwrap(), join);
         let join = Join { new_disk: true, ..join };
-        assert_eq!(rmp_serde::from_slice::<Join>(&rmp_serde::to_vec(&join).unwrap()).unwrap(), join);
+        assert_eq!(crate::core::msgpack::decode::<Join>(&rmp_serde::to_vec(&join).unwrap()).unwrap(), join);
     }
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::error::HttpError;
 use super::target::{Form, Target, bucket_path, escape, key_path, unescape};
 use crate::core::key::Key;
+use crate::core::msgpack;
 
 /// The version byte that starts the stored form.
 const FORMAT: u8 = 1;
@@ -63,7 +64,7 @@ impl Metadata {
     /// Missing or unrecognized metadata decodes as an untyped value.
     pub fn decode(stored: Option<&Bytes>) -> Metadata {
         let known = stored.and_then(|stored| stored.strip_prefix(&[FORMAT]));
-        known.and_then(|encoded| rmp_serde::from_slice(encoded).ok()).unwrap_or_else(|| Metadata {
+        known.and_then(|encoded| msgpack::decode(encoded).ok()).unwrap_or_else(|| Metadata {
             content_type: Bytes::from_static(UNKNOWN_TYPE),
             encoding: None,
             links: vec![],

@@ -207,8 +207,8 @@ mod tests {
     #[test]
     fn decoding_checks_as_well() {
         let bytes = rmp_serde::to_vec("/a/../b").unwrap();
-        assert!(rmp_serde::from_slice::<Path>(&bytes).is_err());
+        assert!(crate::core::msgpack::decode::<Path>(&bytes).is_err());
         let bytes = rmp_serde::to_vec(&path("/a/b")).unwrap();
-        assert_eq!(rmp_serde::from_slice::<Path>(&bytes).unwrap(), path("/a/b"));
+        assert_eq!(crate::core::msgpack::decode::<Path>(&bytes).unwrap(), path("/a/b"));
     }
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::core::msgpack;
 
 const ME: SessionId = SessionId(1);
 
@@ -131,7 +132,7 @@ fn decodes_only_what_a_tree_can_be() {
     let decode = |revision: u64, nodes: &[(&str, Node)]| {
         let nodes: BTreeMap<Path, Node> = nodes.iter().map(|(at, node)| (path(at), node.clone())).collect();
         let bytes = rmp_serde::to_vec(&(Revision(revision), nodes)).unwrap();
-        rmp_serde::from_slice::<Tree>(&bytes).map_err(|error| error.to_string())
+        msgpack::decode::<Tree>(&bytes).map_err(|error| error.to_string())
     };
     let plain = Node::new(Bytes::new(), None, Revision(0));
     let owned = Node::new(Bytes::new(), Some(ME), Revision(1));

@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::core::msgpack;
 
 type Contents = BTreeMap<u16, u8>;
 
@@ -89,7 +90,7 @@ proptest! {
         let leaves = leaves(&held);
         let sent = rmp_serde::to_vec(&leaves).expect("leaves serialize");
         prop_assert!(sent.len() <= leaves.bytes() + 5);
-        prop_assert_eq!(rmp_serde::from_slice::<Leaves>(&sent).expect("leaves deserialize"), leaves);
+        prop_assert_eq!(msgpack::decode::<Leaves>(&sent).expect("leaves deserialize"), leaves);
     }
 }
 
@@ -97,7 +98,7 @@ proptest! {
 fn other_lengths_are_refused() {
     for bytes in [0, 16, 63 * 16, 64 * 16 + 1, 65 * 16, 8192 * 16] {
         let sent = rmp_serde::to_vec(&bytes::Bytes::from(vec![0; bytes])).expect("bytes serialize");
-        assert!(rmp_serde::from_slice::<Leaves>(&sent).is_err(), "{bytes} bytes");
+        assert!(msgpack::decode::<Leaves>(&sent).is_err(), "{bytes} bytes");
     }
 }
 

@@ -114,6 +114,7 @@ impl Operation {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
     pub operation: Operation,
+    #[serde(deserialize_with = "crate::core::msgpack::array_or_map")]
     pub options: Options,
 }
 

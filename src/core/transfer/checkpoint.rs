@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::core::id::{Epoch, Partition, StoreId};
+use crate::core::msgpack;
 
 /// The prefix of all checkpoint keys in the store's metadata space.
 const PREFIX: &[u8] = b"transfer/";
@@ -73,7 +74,7 @@ impl Checkpoint {
 
     /// Returns `None` for an unreadable checkpoint, in which case the transfer starts over.
     pub fn decode(kept: &[u8]) -> Option<Checkpoint> {
-        rmp_serde::from_slice(kept.strip_prefix(&[FORMAT])?).ok()
+        msgpack::decode(kept.strip_prefix(&[FORMAT])?).ok()
     }
 }
 

@@ -8,6 +8,7 @@ use super::actor::COMMANDS;
 use super::form::Form;
 use super::{Dot, Timestamp, VersionVector, clock};
 use crate::core::key::Key;
+use crate::core::msgpack;
 
 /// The format version, and first byte, of an encoded context.
 pub(super) const FORMAT: u8 = 1;
@@ -138,7 +139,7 @@ impl Context {
         if sum != checksum(body, key).to_be_bytes() {
             return Err(BadContext::Checksum);
         }
-        let context: Context = rmp_serde::from_slice(&body[1..]).map_err(|_| BadContext::Malformed)?;
+        let context: Context = msgpack::decode(&body[1..]).map_err(|_| BadContext::Malformed)?;
         if context.is_well_formed() { Ok(context) } else { Err(BadContext::Malformed) }
     }
 }

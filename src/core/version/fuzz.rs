@@ -7,6 +7,7 @@ use super::{BadContext, Context, Dot, Object, Payload, Record, Sibling, clock, c
 use crate::core::bucket::{BlindWrite, Conflict};
 use crate::core::key::Key;
 use crate::core::limits::Limits;
+use crate::core::msgpack;
 
 /// Decodes contexts and objects, and merges and mints with them as a replica would.
 pub fn check(input: &[u8]) {
@@ -56,7 +57,7 @@ fn forged(body: &[u8]) {
 fn objects(mut rest: &[u8]) -> Vec<Object> {
     let next = || {
         let before = rest;
-        rmp_serde::from_read::<_, Object>(&mut rest).ok()?;
+        msgpack::decode_prefix::<Object>(&mut rest).ok()?;
         let mut encoded = BytesMut::new();
         encoded.put_u8(object::FORMAT);
         encoded.put_slice(&before[..before.len() - rest.len()]);

@@ -11,6 +11,7 @@ use super::{Actor, Context, Dot, Timestamp, clock};
 use crate::core::blob;
 use crate::core::bucket::Conflict;
 use crate::core::hash::Pieces;
+use crate::core::msgpack;
 use crate::mutant;
 
 /// The format version, and first byte, of an encoded object.
@@ -286,7 +287,7 @@ impl Object {
         let body = bytes.slice(1..);
         let object = match Object::begins(&body) {
             Some(object) => object,
-            None => blob::within(&body, || rmp_serde::from_slice(&body)).map_err(|e| Malformed(e.to_string()))?,
+            None => blob::within(&body, || msgpack::decode(&body)).map_err(|e| Malformed(e.to_string()))?,
         };
         let sorted = object.siblings.windows(2).all(|w| w[0].dot < w[1].dot);
         if !sorted || !object.context.is_well_formed() {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::unexpected_answer;
 use crate::api::resp::protocol::{Protocol, Reply};
+use crate::core::msgpack;
 use crate::core::request::{Change, Failure};
 use crate::wire::message::ReplicaError;
 
@@ -60,7 +61,7 @@ impl Program {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Program, Failure> {
-        rmp_serde::from_slice(bytes).map_err(malformed)
+        msgpack::decode(bytes).map_err(malformed)
     }
 }
 
@@ -69,7 +70,7 @@ pub fn encode_replies(replies: &[Reply]) -> Result<Bytes, Failure> {
 }
 
 pub fn decode_replies(bytes: &[u8]) -> Result<Vec<Reply>, Failure> {
-    rmp_serde::from_slice(bytes).map_err(|_| unexpected_answer())
+    msgpack::decode(bytes).map_err(|_| unexpected_answer())
 }
 
 pub fn malformed(reason: impl std::fmt::Display) -> Failure {

@@ -11,6 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use kv::core::blob;
 use kv::core::key::Key;
+use kv::core::msgpack;
 use kv::wire::message::Object;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -105,7 +106,7 @@ impl Reader {
         self.sum.update(&header);
         self.sum.update(&body);
         let (is_intact, body) = (xxh3_64(&body).to_be_bytes() == sum, Bytes::from(body));
-        let objects = is_intact.then(|| blob::within(&body, || rmp_serde::from_slice(&body)).ok()).flatten();
+        let objects = is_intact.then(|| blob::within(&body, || msgpack::decode(&body)).ok()).flatten();
         Ok(Some(objects.map_or(Chunk::Corrupt(bytes), |objects| Chunk::Intact(objects, bytes))))
     }
 

@@ -14,6 +14,7 @@ use super::key_counts::KeyCounts;
 use super::trees::Trees;
 use crate::core::id::Partition;
 use crate::core::merkle::Leaves;
+use crate::core::msgpack;
 use crate::storage::{Batch, Engine, Space, StorageError};
 
 const LOG_TARGET: &str = "kv::node::replica::tree_kept";
@@ -105,7 +106,7 @@ fn encode(saved: &SavedTree, start: u64) -> Vec<u8> {
 
 /// `None` for a tree from another start or in another format.
 fn decode(value: &Bytes, start: u64) -> Option<SavedTree> {
-    let (saved_by, saved): (u64, SavedTree) = rmp_serde::from_slice(value).ok()?;
+    let (saved_by, saved): (u64, SavedTree) = msgpack::decode(value).ok()?;
     (saved_by == start).then_some(saved)
 }
 
