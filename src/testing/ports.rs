@@ -3,6 +3,8 @@
 use std::io;
 use std::net::TcpListener;
 use std::ops::Range;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rand::rngs::OsRng;
 use rand::{Rng, TryRngCore};
@@ -16,13 +18,14 @@ const ATTEMPTS: usize = 1000;
 /// # Errors
 /// If no free port is found.
 pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    let mut rng = OsRng.unwrap_err();
+    // Ports are handed out in order, so that a test never gets the port of a node that another test has stopped.
+    static NEXT: LazyLock<AtomicUsize> = LazyLock::new(|| OsRng.unwrap_err().random_range(0..RANGE.len()).into());
     let mut held: Vec<TcpListener> = Vec::with_capacity(count);
     for _ in 0..count + ATTEMPTS {
         if held.len() == count {
             break;
         }
-        let port = rng.random_range(RANGE);
+        let port = RANGE.start + (NEXT.fetch_add(1, Ordering::Relaxed) % RANGE.len()) as u16;
         // Keeping the ports bound until the end makes them distinct.
         held.extend(TcpListener::bind(("127.0.0.1", port)));
     }

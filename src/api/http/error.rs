@@ -163,7 +163,7 @@ mod tests {
         ] {
             assert_eq!(error.status, StatusCode::SERVICE_UNAVAILABLE);
             assert_eq!(error.reason.lines().next(), Some(sentence));
-            assert!(error.reason.contains("node 3 missing"), "{error}");
+            assert!(error.reason.contains("node 3 is unreachable"), "{error}");
         }
     }
 
