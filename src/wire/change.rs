@@ -206,13 +206,13 @@ pub struct DownReport {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum ChangeFailure {
     /// Only one change runs at a time.
-    #[error("change {number} is under way, committed {}; wait for it to finish, or roll it back", by(.origin, .through))]
+    #[error("rebalance {number} is in progress, committed {}; wait for it or roll it back", by(.origin, .through))]
     Running { number: u64, origin: Origin, through: NodeId },
     #[error("the staged actions have changed (version {expected}, now {found}); review the plan again")]
     PlanChanged { expected: u64, found: u64 },
     #[error("{}", reasons(.0))]
     Refused(Vec<Refusal>),
-    #[error("no change {number} is under way")]
+    #[error("rebalance {number} is not in progress")]
     NoChange { number: u64 },
 }
 

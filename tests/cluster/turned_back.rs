@@ -45,8 +45,11 @@ async fn one_wins_and_half_of_a_change_leaves_nothing() {
     let (won, lost) = if first.is_ok() { (first, second) } else { (second, first) };
     let Ok(ChangeAnswer::Committed { number, .. }) = won else { panic!("{won:?} and {lost:?}") };
     let told = lost.expect_err("one wins").to_string();
-    let expected =
-        [format!("change {number} is under way"), "the staged actions have changed".into(), "nothing is staged".into()];
+    let expected = [
+        format!("rebalance {number} is in progress"),
+        "the staged actions have changed".into(),
+        "nothing is staged".into(),
+    ];
     assert!(expected.iter().any(|text| told.contains(text)), "{told}");
 
     let load = Load::start(&client, 2);

@@ -1,7 +1,7 @@
 //! Drives rebalances by writing their next step to the coordination service.
 //!
 //! Every node runs a driver. It follows the registry as read by the `MembershipWatcher` and makes any write that is due
-//! ([`registry::change::next`]). Each write is conditional on the versions of all its inputs, so concurrent drivers are
+//! ([`change::next`]). Each write is conditional on the versions of all its inputs, so concurrent drivers are
 //! safe and no node is essential. To avoid conflicts they are staggered ([`turn`]): the live node with the lowest ID
 //! acts immediately, and the others only if there is no progress.
 //!
