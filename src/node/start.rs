@@ -25,7 +25,7 @@ use super::membership_watcher::MembershipWatcher;
 use super::reap::{Reaper, ReaperParts};
 use super::replica::messages::Halt;
 use super::replica::needs_sync::NeedsSync;
-use super::replica::{HintGauge, KeptTrees, Missed, ReapTimes, Replica, ReplicaParts, reaping};
+use super::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts, SavedTrees, reaping};
 use super::ring_manager::{Follow, Follower, RingManager};
 use super::script_cache::ScriptBroadcaster;
 use super::stats::Stats;
@@ -106,7 +106,7 @@ impl Node {
         let connection = ClusterConnection::begin(&member, home.clone(), reception, guard.users.clone(), &env).await?;
         let ClusterMember { config, cluster, start, .. } = member;
         let (ring, lease) = (connection.ring.clone(), connection.lease.clone());
-        let OpenStorage { engine, free_space, was_clean, kept_trees } = open(&env, home).await?;
+        let OpenStorage { engine, free_space, was_clean, saved_trees } = open(&env, home).await?;
         let budget =
             Budget { target_bytes_max: config.node.hints.target_bytes_max, bytes_max: config.node.hints.bytes_max };
         let hints = Arc::new(HintGauge::count(&*engine, budget)?);
@@ -128,7 +128,7 @@ impl Node {
             missed: missed.clone(),
             reap: ReapTimes::of(&config.node),
             needs_sync: needs_sync.clone(),
-            kept_trees: Arc::new(kept_trees),
+            kept_trees: Arc::new(saved_trees),
             lease: lease.clone(),
             stats: stats.clone(),
             env: env.clone(),
@@ -388,7 +388,7 @@ struct OpenStorage {
     engine: Arc<dyn Engine>,
     free_space: FreeSpace,
     was_clean: bool,
-    kept_trees: KeptTrees,
+    saved_trees: SavedTrees,
 }
 
 /// Opens the storage engine off the event loop. Recovery can be slow, and peer heartbeats must continue meanwhile.
@@ -396,8 +396,8 @@ async fn open(env: &Env, home: SharedHome) -> Result<OpenStorage, StorageError> 
     let open = move || {
         let mut home = lock(&home);
         let (engine, was_clean) = (home.open_engine()?, home.was_clean());
-        let kept_trees = KeptTrees::take(&*engine, home.identity().start, was_clean)?;
-        Ok(OpenStorage { engine, free_space: home.free_space(), was_clean, kept_trees })
+        let saved_trees = SavedTrees::take(&*engine, home.identity().start, was_clean)?;
+        Ok(OpenStorage { engine, free_space: home.free_space(), was_clean, saved_trees })
     };
     if !env.has_threads() {
         return open();

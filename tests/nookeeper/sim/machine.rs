@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use kv::api::acceptor;
-use kv::api::door::Door;
+use kv::api::frontend::Frontend;
 use kv::coordination::nookeeper::Nookeeper;
 use kv::coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use kv::core::id::{NodeId, StoreId};
@@ -238,7 +238,7 @@ impl Machine {
         let own = Arc::new(config.node.clone());
         // There is no data behind this door: the node never serves.
         let node = watch::channel(None).1;
-        let door = Door::new(reception.clone(), node, own, Arc::default(), env.clone());
+        let door = Frontend::new(reception.clone(), node, own, Arc::default(), env.clone());
         acceptor::open(&door, listener, closed);
         let member = bootstrap.run(None).await?;
         let listener = Listener::bind(&format!("0.0.0.0:{}", data_link::PORT)).await?;

@@ -10,7 +10,7 @@ use crate::api::resp::protocol::{Protocol, Reply};
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
 use crate::api::resp::table::{self, Access, Handler};
-use crate::core::request::{Condition, Edit, Failure, Held, Setting};
+use crate::core::request::{Condition, Edit, Failure, KeyState, Setting};
 use crate::mutant;
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
@@ -22,7 +22,7 @@ const PREFIX_BYTES_MAX: usize = 4 << 20;
 ///
 /// # Errors
 /// If the program is malformed or exceeds a limit. The key is then unchanged.
-pub fn interpret(program: &Bytes, held: &mut Held, setting: &Setting) -> Result<Bytes, Failure> {
+pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Result<Bytes, Failure> {
     let program = Program::decode(program)?;
     let is_legacy_script = matches!(program, Program::Script(_));
     let (key, mode, steps) = match program {
@@ -39,7 +39,7 @@ pub fn interpret(program: &Bytes, held: &mut Held, setting: &Setting) -> Result<
         Mode::Atomic => 2 * setting.limits.object_bytes_max as usize,
         Mode::Prefix => PREFIX_BYTES_MAX,
     };
-    let mut entry = Entry::from_held(&key, held, *setting);
+    let mut entry = Entry::from_state(&key, state, *setting);
     let mut replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
     if is_legacy_script {
         replies = replies.into_iter().map(Reply::into_resp2).collect();
@@ -47,7 +47,7 @@ pub fn interpret(program: &Bytes, held: &mut Held, setting: &Setting) -> Result<
     let replies = encode_replies(&replies)?;
     if let Some(change) = entry.into_change() {
         let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: setting.on_siblings };
-        held.apply(&edit, setting.limits, setting.now_ms)?;
+        state.apply(&edit, setting.limits, setting.now_ms)?;
     }
     Ok(replies)
 }
@@ -150,10 +150,10 @@ mod tests {
 
     /// The replies, and whether an initially absent key was written.
     fn run_encoded(program: &[u8]) -> (Result<Vec<Reply>, Failure>, bool) {
-        let mut held = Held::new(Key::bare("k"), vec![], None);
+        let mut state = KeyState::new(Key::bare("k"), vec![], None);
         let setting = Setting { limits: &Limits::default(), now_ms: 1000, on_siblings: OnSiblings::Error };
-        let replies = interpret(&Bytes::copy_from_slice(program), &mut held, &setting);
-        (replies.and_then(|replies| decode_replies(&replies)), held.is_changed())
+        let replies = interpret(&Bytes::copy_from_slice(program), &mut state, &setting);
+        (replies.and_then(|replies| decode_replies(&replies)), state.is_changed())
     }
 
     fn run(mode: Mode, lines: &str) -> (Result<Vec<Reply>, Failure>, bool) {

@@ -6,7 +6,7 @@ use crate::api::resp::arguments::parse_integer;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::core::bucket::OnSiblings;
-use crate::core::request::{self, Change, Failure, Held, Lifetime, Setting};
+use crate::core::request::{self, Change, Failure, KeyState, Lifetime, Setting};
 
 /// A value of one of Redis's data types.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,10 +92,10 @@ impl<'a> Entry<'a> {
         Entry::loaded(name, newest, siblings, setting)
     }
 
-    pub fn from_held(name: &'a [u8], held: &Held, setting: Setting<'a>) -> Entry<'a> {
-        let siblings = if let Err(Failure::Siblings { count }) = held.value(OnSiblings::Error) { count } else { 1 };
-        let bytes = held.value(OnSiblings::Newest).ok().flatten().cloned();
-        let newest = bytes.map(|bytes| Record::decode(bytes, held.metadata().cloned(), held.expires_ms()));
+    pub fn from_state(name: &'a [u8], state: &KeyState, setting: Setting<'a>) -> Entry<'a> {
+        let siblings = if let Err(Failure::Siblings { count }) = state.value(OnSiblings::Error) { count } else { 1 };
+        let bytes = state.value(OnSiblings::Newest).ok().flatten().cloned();
+        let newest = bytes.map(|bytes| Record::decode(bytes, state.metadata().cloned(), state.expires_ms()));
         Entry::loaded(name, newest, siblings, setting)
     }
 

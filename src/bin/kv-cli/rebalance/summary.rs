@@ -1,6 +1,6 @@
 //! One-line descriptions of a rebalance.
 
-use kv::core::ring::change::{Action, Direction, Origin, Standing};
+use kv::core::ring::change::{Direction, Origin, Standing};
 use kv::wire::change::{ChangeReport, Phases};
 
 use crate::table::list;
@@ -63,7 +63,7 @@ pub mod tests {
             number: 3,
             origin: Origin::Operator,
             through: NodeId(2),
-            actions: vec![Action::Join { node: NodeId(4) }],
+            actions: vec![kv::core::ring::change::Action::Join { node: NodeId(4) }],
             direction: Direction::Forward,
             committed_ms: 1_000,
             ended_ms: None,

@@ -61,12 +61,15 @@ impl Sequencer {
         let has_lease = ops.cluster.has_lease();
         let view = ops.cluster.ring().load_full();
         let cached = self.cache.take(&key);
-        let mut round = Box::new(Round::new(&view, key, needs, batch, cached));
+        let round = Round::new(&view, key, needs, batch, cached);
         if is_stopping {
-            self.decline(ops, *round, &Failure::ShuttingDown);
-        } else if let Some(reason) = round.obstacle(&ops.cluster, &ops.table, has_lease) {
-            self.decline(ops, *round, &reason);
-        } else if let Some(job) = round.plain_write(&ops.cluster, &ops.table) {
+            return self.decline(ops, round, &Failure::ShuttingDown);
+        }
+        if let Some(reason) = round.obstacle(&ops.cluster, &ops.table, has_lease) {
+            return self.decline(ops, round, &reason);
+        }
+        let mut round = Box::new(round);
+        if let Some(job) = round.plain_write(&ops.cluster, &ops.table) {
             self.write(ops, round, job);
         } else if let Some(base) = round.continue_from_cache(&ops.cluster, &view, &ops.table) {
             self.execute(ops, round, base);
