@@ -1,4 +1,4 @@
-//! What happens to the data of a node that is stopped: it is copied, put back, lost.
+//! Copies and restores the data directory of a stopped node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use crate::process::Cluster;
 
 impl Cluster {
-    /// A copy of a node's data as it is now.
     pub fn copy_data(&self, id: u32) -> PathBuf {
         let copy = self.path(&format!("copy-of-node{id}"));
         copy_directory(&self.data(id), &copy);
         copy
     }
 
-    /// Puts a copy in the place of a node's data, if it has any.
+    /// Replaces the node's data directory, if it has one, with `copy`.
     pub fn put_back(&self, id: u32, copy: &Path) {
         if self.data(id).exists() {
             self.wipe(id);

@@ -1,4 +1,4 @@
-//! Disks of real processes that fail when a test says so: `failing/failing.c` tells how.
+//! Disk fault injection for real processes, through the preload library `failing/failing.c`.
 
 use std::ffi::OsString;
 use std::fs;
@@ -8,35 +8,33 @@ use tempfile::TempDir;
 
 use crate::powerloss::{Skip, compile};
 
-/// What fails, with an error of the system.
+/// The system call that fails, with its `errno`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Failing {
-    /// Each write.
     Write(i32),
-    /// Each sync.
     Sync(i32),
 }
 
-/// The preload library, built, and what it is told.
+/// The compiled preload library and its control file.
 pub struct FailingDisk {
     directory: TempDir,
 }
 
 impl FailingDisk {
-    /// Compiles it. All is well until [`FailingDisk::fail`].
+    /// Compiles the library. No call fails until [`FailingDisk::fail`].
     pub fn build() -> Result<FailingDisk, Skip> {
         let directory = TempDir::new().expect("a temporary directory");
         compile(&["failing/failing.c"], &directory.path().join("failing.so"))?;
         Ok(FailingDisk { directory })
     }
 
-    /// What to start processes with whose files below `root` are to fail.
+    /// The environment for processes whose files under `root` are subject to the faults.
     pub fn environment(&self, root: &Path) -> [(&'static str, OsString); 3] {
         let library = self.directory.path().join("failing.so");
         [("LD_PRELOAD", library.into()), ("FAILING_ROOT", root.into()), ("FAILING_ORDER", self.order().into())]
     }
 
-    /// Lets the disk fail from now on.
+    /// Injects the fault until [`FailingDisk::heal`].
     pub fn fail(&self, what: Failing) {
         let (call, error) = match what {
             Failing::Write(error) => ("write", error),
@@ -44,11 +42,10 @@ impl FailingDisk {
         };
         let written = self.directory.path().join("written");
         fs::write(&written, format!("{call} {error}")).unwrap();
-        // In one step, so that no half of it is read.
+        // Rename atomically, so that the library never reads a partial file.
         fs::rename(written, self.order()).unwrap();
     }
 
-    /// Repairs it.
     pub fn heal(&self) {
         fs::remove_file(self.order()).unwrap();
     }

@@ -1,37 +1,36 @@
-//! One request at a time over HTTP, as plain as it gets.
+//! A minimal HTTP client that sends one request per connection.
 
 use kv::wire::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A node's port for HTTP.
+/// A node's HTTP address.
 pub struct Http(pub String);
 
-/// What came back.
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
-    /// Names in lower case.
+    /// Names are lowercase.
     headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
 impl Http {
-    /// Sends a request on a connection of its own. Each header is a line.
+    /// Sends a request on a new connection. Each header is a `Name: value` line.
     pub async fn ask(&self, method: &str, path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
         let (mut stream, mut answer) = (self.send(method, path, headers, body).await, vec![]);
         stream.read_to_end(&mut answer).await.unwrap();
         Response::parse(&answer)
     }
 
-    /// The same, without waiting for the answer, which ends with the connection.
+    /// Sends a request without waiting. The response ends when the returned connection closes.
     pub async fn send(&self, method: &str, path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> TcpStream {
         let mut stream = TcpStream::connect(&self.0).await.unwrap();
         stream.write_all(&self.request(method, path, headers, body.as_ref())).await.unwrap();
         stream
     }
 
-    /// Asks on a connection that is made, and may be encrypted.
+    /// Sends a request on an existing connection, which may use TLS.
     pub async fn ask_on(&self, mut stream: Stream, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
         let mut answer = vec![];
         stream.write_all(&self.request(method, path, headers, body.as_bytes())).await.unwrap();
@@ -50,14 +49,13 @@ impl Http {
         self.ask("GET", path, &[], "").await
     }
 
-    /// Writes a text.
+    /// Sends a `PUT` with `Content-Type: text/plain`.
     pub async fn put(&self, path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
         self.ask("PUT", path, &[&["Content-Type: text/plain"][..], headers].concat(), body).await
     }
 }
 
 impl Response {
-    /// Of all that came on a connection.
     pub fn parse(answer: &[u8]) -> Response {
         let end = answer.windows(4).position(|window| window == b"\r\n\r\n").expect("headers have an end");
         let head = std::str::from_utf8(&answer[..end]).unwrap();
@@ -87,7 +85,7 @@ impl Response {
     }
 }
 
-/// Puts chunks together.
+/// Decodes a chunked body.
 fn whole(mut chunks: &[u8]) -> Vec<u8> {
     let mut whole = vec![];
     loop {

@@ -1,4 +1,4 @@
-//! What nodes show of themselves, for tests.
+//! Helpers that fetch and summarize the nodes' inspection reports.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,6 @@ use kv::wire::report::{
     StatusReport, StoreFate,
 };
 
-/// How a node is.
 pub async fn status(client: &Client, id: u32) -> StatusReport {
     match client.inspect(NodeId(id), Inspect::Status).await.unwrap() {
         Inspection::Status(status) => status,
@@ -18,7 +17,7 @@ pub async fn status(client: &Client, id: u32) -> StatusReport {
     }
 }
 
-/// How the cluster is, as a node sees it; `None` if that does not answer now.
+/// The cluster report of node `id`, or `None` if the request fails.
 pub async fn cluster(client: &Client, id: u32) -> Option<ClusterReport> {
     match client.inspect(NodeId(id), Inspect::Cluster).await {
         Ok(Inspection::Cluster(report)) => Some(*report),
@@ -27,7 +26,6 @@ pub async fn cluster(client: &Client, id: u32) -> Option<ClusterReport> {
     }
 }
 
-/// The coordination service in a report.
 pub fn nookeeper(report: &ClusterReport) -> &NookeeperReport {
     match &report.service {
         Some(ServiceReport::Nookeeper(service)) => service,
@@ -35,7 +33,7 @@ pub fn nookeeper(report: &ClusterReport) -> &NookeeperReport {
     }
 }
 
-/// The nodes that vote, and those that learn.
+/// The sorted node IDs of the voters and of the learners.
 pub fn roles(report: &ClusterReport) -> (Vec<u32>, Vec<u32>) {
     let service = nookeeper(report);
     let nodes = |participants: &[ParticipantReport]| {
@@ -46,7 +44,7 @@ pub fn roles(report: &ClusterReport) -> (Vec<u32>, Vec<u32>) {
     (nodes(&service.voters), nodes(&service.learners))
 }
 
-/// What a report says has become of a node's stores.
+/// The report's findings about the stores of node `of`.
 pub fn fates(report: &ClusterReport, of: u32) -> Vec<(StoreId, StoreFate)> {
     let fate = |finding: &Finding| match finding {
         Finding::Store { store, node, fate } if node.0 == of => Some((*store, fate.clone())),
@@ -55,7 +53,6 @@ pub fn fates(report: &ClusterReport, of: u32) -> Vec<(StoreId, StoreFate)> {
     report.findings.iter().filter_map(fate).collect()
 }
 
-/// What a node has counted under this name.
 pub async fn counter(client: &Client, id: u32, name: &str) -> u64 {
     match client.inspect(NodeId(id), Inspect::Stats).await.unwrap() {
         Inspection::Stats(stats) => stats.counters.iter().find(|(counter, _)| counter == name).unwrap().1,
@@ -63,7 +60,7 @@ pub async fn counter(client: &Client, id: u32, name: &str) -> u64 {
     }
 }
 
-/// Who holds what of a bare key.
+/// What each replica holds for a key in the default bucket.
 pub async fn locate(client: &Client, key: &str) -> LocateReport {
     match client.inspect_any(Inspect::Locate(Key::bare(key.to_string()))).await.unwrap() {
         Inspection::Located(report) => report,
@@ -71,13 +68,13 @@ pub async fn locate(client: &Client, key: &str) -> LocateReport {
     }
 }
 
-/// The versions of a bare key that its owners hold, each once. An owner without one counts, as `None`.
+/// The distinct versions of a key on its primaries. A primary without the key contributes `None`.
 pub async fn versions(client: &Client, key: &str) -> BTreeSet<Option<String>> {
     let owners = locate(client, key).await.replicas.into_iter().filter(|replica| replica.owner);
     owners.map(|owner| owner.holds.unwrap().map(|held| held.context)).collect()
 }
 
-/// Hints that these nodes keep together.
+/// The total number of hints on these nodes.
 pub async fn hints(client: &Client, nodes: &[u32]) -> u64 {
     let mut hints = 0;
     for id in nodes {
@@ -86,7 +83,7 @@ pub async fn hints(client: &Client, nodes: &[u32]) -> u64 {
     hints
 }
 
-/// The embedded coordination service as a node sees it; `None` if the node cannot be asked or uses none yet.
+/// The node's Nookeeper report, or `None` if the node is unreachable or is not using Nookeeper.
 pub async fn service(client: &Client, id: u32) -> Option<NookeeperReport> {
     match client.inspect(NodeId(id), Inspect::Service).await.ok()? {
         Inspection::Service { service, .. } => match *service? {
@@ -97,7 +94,7 @@ pub async fn service(client: &Client, id: u32) -> Option<NookeeperReport> {
     }
 }
 
-/// Who leads the coordination service, if all these nodes say the same.
+/// The leader of the coordination service, if all these nodes agree on it.
 pub async fn leader(client: &Client, nodes: &[u32]) -> Option<u32> {
     let mut leaders = BTreeSet::new();
     for id in nodes {

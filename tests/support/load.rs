@@ -1,4 +1,4 @@
-//! A steady load of writes and reads, of which everything that was acknowledged is remembered.
+//! A steady background load of writes and reads that records every acknowledged write.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,60 +11,57 @@ use tokio::task::JoinSet;
 use crate::lock::lock;
 use crate::wait::until;
 
-/// Each task rests so long after a write and a read: a load without rest takes all processors from the nodes, and from the other tests.
+/// The pause after each write and read pair. Without it, the load starves the nodes and other tests of CPU.
 pub const REST: Duration = Duration::from_millis(20);
 
-/// Writes after which a load has gone on.
+/// The number of successful writes that counts as progress.
 const SOME: usize = 100;
 
-/// Keys that are checked with one call.
 const CHECKED_AT_ONCE: usize = 500;
 
-/// What a load has done.
 #[derive(Default)]
 pub struct Done {
-    /// Every write that was acknowledged: no key is written twice.
+    /// Every acknowledged write. No key is written twice.
     pub acknowledged: BTreeMap<String, String>,
-    /// Requests that failed: when, what, and why.
+    /// The time, description and error of each failed request.
     pub failures: Vec<(Instant, String, ClientError)>,
-    /// Reads that did not show what had been acknowledged before they began. None may be while a quorum of a key's owners lives.
+    /// Stale reads, which missed a write acknowledged before they began. Must be empty while a quorum of each key's
+    /// primaries is up.
     pub behind: Vec<(Instant, String)>,
-    /// Requests that succeeded.
+    /// Requests sent, including those that failed.
     pub requests: usize,
 }
 
-/// A load that goes on until it is stopped.
 pub struct Load {
     stop: Arc<AtomicBool>,
     progress: Arc<Progress>,
     tasks: JoinSet<Done>,
 }
 
-/// How far a load has got.
 struct Progress {
-    /// Writes that succeeded.
+    /// Successful writes.
     answered: AtomicUsize,
-    /// When the latest of them was made.
+    /// When the latest successful write was sent.
     asked: Mutex<Instant>,
 }
 
 impl Load {
-    /// So many tasks that each write a new key at w = 2 and read one of theirs at r = 2, again and again.
+    /// Starts `tasks` tasks. Each repeatedly writes a new key at w = 2 and reads one of its earlier keys at r = 2.
     pub fn start(client: &Client, tasks: usize) -> Load {
         Load::start_at(2, client, tasks)
     }
 
-    /// The same at w = r = 2, with keys that begin with `name`.
+    /// Like [`Load::start`], with `name` as the key prefix.
     pub fn start_named(name: &str, client: &Client, tasks: usize) -> Load {
         Load::run(name, 2, REST, client, tasks)
     }
 
-    /// The same at another w and r.
+    /// Like [`Load::start`], with w = r = `quorum`.
     pub fn start_at(quorum: u8, client: &Client, tasks: usize) -> Load {
         Load::run("load", quorum, REST, client, tasks)
     }
 
-    /// The same at w = r = 2, each task resting so long after every write and read.
+    /// Like [`Load::start`], pausing for `rest` after each write and read pair.
     pub fn start_paced(rest: Duration, client: &Client, tasks: usize) -> Load {
         Load::run("load", 2, rest, client, tasks)
     }
@@ -79,12 +76,12 @@ impl Load {
         Load { stop, progress, tasks: running }
     }
 
-    /// Waits until some more writes have succeeded.
+    /// Waits for more writes to succeed.
     pub async fn goes_on(&self) {
         self.goes_on_after(Instant::now()).await;
     }
 
-    /// Waits until some writes have succeeded that were made after this moment.
+    /// Waits until writes sent after `moment` have succeeded.
     pub async fn goes_on_after(&self, moment: Instant) {
         tokio::time::sleep_until(moment.into()).await;
         let made_after = async || (*lock(&self.progress.asked) > moment).then_some(());
@@ -94,7 +91,7 @@ impl Load {
         until("the load goes on", answered).await;
     }
 
-    /// Stops after the requests in flight.
+    /// Stops the load once the requests in flight have completed.
     pub async fn stop(self) -> Done {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = Done::default();
@@ -152,7 +149,7 @@ async fn work(
     done
 }
 
-/// Reads everything that was acknowledged at this r. The keys that are not found, or with another value.
+/// Reads every acknowledged key at `r`. Returns the keys that are missing or have a different value.
 pub async fn lost(client: &Client, acknowledged: &BTreeMap<String, String>, r: u8) -> Vec<String> {
     let mut lost = vec![];
     let all: Vec<_> = acknowledged.iter().collect();

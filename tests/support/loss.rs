@@ -1,18 +1,16 @@
-//! How nodes go, to come back later.
+//! Ways to take nodes down temporarily.
 
 use crate::process::Cluster;
 
-/// The way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// SIGKILL: their sockets close at once, and they come back with what their disks hold.
+    /// SIGKILL: sockets close immediately, and the nodes restart from what is on disk.
     Killed,
-    /// SIGSTOP: their sockets stay and are silent, and they go on where they were.
+    /// SIGSTOP: sockets stay open but silent, and the nodes resume with their memory intact.
     Paused,
 }
 
 impl Loss {
-    /// They go.
     pub fn take(self, cluster: &mut Cluster, nodes: &[u32]) {
         match self {
             Loss::Killed => cluster.kill(nodes),
@@ -20,7 +18,7 @@ impl Loss {
         }
     }
 
-    /// They come back, and may not serve yet.
+    /// Restarts or resumes the nodes without waiting until they serve.
     pub fn give_back(self, cluster: &mut Cluster, nodes: &[u32]) {
         match self {
             Loss::Killed => nodes.iter().for_each(|id| cluster.run(*id)),

@@ -1,4 +1,4 @@
-//! Ring changes as an operator makes them, and what must be true when one has ended.
+//! Helpers that run a rebalance as an operator would, and check the data afterwards.
 
 use std::collections::BTreeMap;
 
@@ -12,27 +12,24 @@ use crate::load::{Done, lost};
 use crate::process::Cluster;
 use crate::wait::{until, until_ok};
 
-/// Keys written in one call.
 const WRITTEN_AT_ONCE: usize = 500;
-/// One of so many keys is looked for at every node.
+/// Replica placement is checked for one key in this many.
 const LOOKED_AT: usize = 20;
 
-/// A node gets its share.
 pub fn join(node: u32) -> Action {
     Action::Join { node: NodeId(node) }
 }
 
-/// A node hands over what it has, and goes.
 pub fn leave(node: u32) -> Action {
     Action::Leave { node: NodeId(node) }
 }
 
-/// A number from the environment, for runs that are longer than a test should be.
+/// Reads a number from the environment, which allows longer runs than the default.
 pub fn setting(name: &str, otherwise: usize) -> usize {
     std::env::var(name).map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
 }
 
-/// Waits until a node that has come is a member, so that it can be given something.
+/// Waits until a new node is a live member, so that it can be assigned partitions.
 pub async fn is_known(nodes: &Cluster, id: u32) {
     let client = nodes.client().await;
     until(&format!("node {id} is known"), async || {
@@ -42,7 +39,7 @@ pub async fn is_known(nodes: &Cluster, id: u32) {
     .await;
 }
 
-/// Writes `count` keys at w = 2: `PREFIX-0` and so on, each with its own name as the value.
+/// Writes `count` keys at w = 2, named `PREFIX-0` and so on. Each value equals its key.
 pub async fn fill(client: &Client, prefix: &str, count: usize) -> Vec<String> {
     let keys: Vec<String> = (0..count).map(|number| format!("{prefix}-{number}")).collect();
     for some in keys.chunks(WRITTEN_AT_ONCE) {
@@ -53,7 +50,7 @@ pub async fn fill(client: &Client, prefix: &str, count: usize) -> Vec<String> {
     keys
 }
 
-/// Stages these actions; what they would move.
+/// Stages the actions and returns the resulting plan.
 pub async fn plan(client: &Client, actions: &[Action]) -> PlanReport {
     for action in actions {
         client.change(ChangeRequest::Stage(action.clone())).await.unwrap();
@@ -64,7 +61,7 @@ pub async fn plan(client: &Client, actions: &[Action]) -> PlanReport {
     }
 }
 
-/// Stages and commits; the number of the change, and the plan.
+/// Stages and commits the actions. Returns the rebalance number and the plan.
 pub async fn commit(client: &Client, actions: &[Action]) -> (u64, PlanReport) {
     let plan = plan(client, actions).await;
     match client.change(ChangeRequest::Commit { version: plan.version, force: false }).await.unwrap() {
@@ -73,7 +70,7 @@ pub async fn commit(client: &Client, actions: &[Action]) -> (u64, PlanReport) {
     }
 }
 
-/// How the latest change is.
+/// The report on the latest rebalance.
 pub async fn progress(client: &Client) -> Option<ChangeReport> {
     match client.change(ChangeRequest::Progress).await.ok()? {
         ChangeAnswer::Change(report) => report.map(|report| *report),
@@ -81,7 +78,7 @@ pub async fn progress(client: &Client) -> Option<ChangeReport> {
     }
 }
 
-/// Waits until a change is as it should be; how it is then.
+/// Waits until the report on the latest rebalance satisfies `is_so`, and returns it.
 pub async fn change_that(client: &Client, what: &str, is_so: impl Fn(&ChangeReport) -> bool) -> ChangeReport {
     until_ok(what, async || match progress(client).await {
         Some(report) if is_so(&report) => Ok(report),
@@ -90,12 +87,11 @@ pub async fn change_that(client: &Client, what: &str, is_so: impl Fn(&ChangeRepo
     .await
 }
 
-/// Waits until this change has ended.
 pub async fn ended(client: &Client, number: u64) -> ChangeReport {
     change_that(client, "the end of the change", |report| report.number == number && report.ended_ms.is_some()).await
 }
 
-/// The partitions of each node that owns some, as node `asked` sees it.
+/// The partition count of each node that has partitions, according to node `asked`.
 pub async fn loads(client: &Client, asked: u32) -> Vec<(u32, u32)> {
     let report = cluster(client, asked).await.expect("it answers");
     let mut loads: Vec<(u32, u32)> = report
@@ -108,15 +104,15 @@ pub async fn loads(client: &Client, asked: u32) -> Vec<(u32, u32)> {
     loads
 }
 
-/// Reads all keys that [`fill`] wrote and all that a load wrote.
+/// Asserts that all keys written by [`fill`] and by a load are readable.
 pub async fn nothing_is_lost(client: &Client, keys: &[String], done: &Done) {
     let filled: BTreeMap<String, String> = keys.iter().map(|key| (key.clone(), key.clone())).collect();
     assert_eq!(lost(client, &filled, 2).await, [""; 0]);
     assert_eq!(lost(client, &done.acknowledged, 2).await, [""; 0]);
 }
 
-/// Looks at some of these keys at every node, until who owns them has the same, and nobody else has anything: what a node holds without
-/// a place it finds itself, going slowly round all partitions.
+/// Waits until, for a sample of the keys, the primaries agree and no other node has a copy. This takes time, because a
+/// node finds its stray copies in a slow sweep over all partitions.
 pub async fn are_where_they_belong(client: &Client, keys: &[String]) {
     for key in keys.iter().step_by(LOOKED_AT) {
         until_ok(&format!("{key} is where it belongs"), async || is_where_it_belongs(client, key).await).await;

@@ -1,4 +1,4 @@
-//! One connection to one node: a client that chooses its coordinator, and may misbehave.
+//! A raw native protocol connection, for tests that choose the coordinator or send invalid input.
 
 use bytes::{Bytes, BytesMut};
 use kv::client::BlindWrite;
@@ -11,28 +11,27 @@ use kv::wire::message::{ToClient, ToNode};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-/// What a read found: the values, and the context for the write that follows.
+/// The values of a read, and the causal context for the next write.
 pub type Found = (Vec<Bytes>, Option<Bytes>);
 
-/// A connection that was welcomed.
+/// A connection that has completed the handshake.
 pub struct Native {
     reader: FrameReader<TcpStream>,
     last: u64,
 }
 
-/// The greeting of an application.
+/// A client's handshake message.
 pub fn hello() -> Hello {
     Hello::new(None, Role::Client { name: "test".into() })
 }
 
-/// A message in its frame.
 pub fn framed<T: serde::Serialize>(message: &T) -> BytesMut {
     let mut frame = BytesMut::new();
     frame::encode(message, u32::MAX >> 1, &mut frame);
     frame
 }
 
-/// Greets as `hello` says and takes the answer.
+/// Connects, sends `hello` and reads the reply.
 pub async fn greet(address: &str, hello: &Hello) -> (Welcome, FrameReader<TcpStream>) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();
@@ -43,7 +42,6 @@ pub async fn greet(address: &str, hello: &Hello) -> (Welcome, FrameReader<TcpStr
 }
 
 impl Native {
-    /// Connects as an application.
     pub async fn connect(address: &str) -> Native {
         let (welcome, mut reader) = greet(address, &hello()).await;
         assert!(matches!(welcome, Welcome::Accepted { .. }), "{welcome:?}");
@@ -51,12 +49,11 @@ impl Native {
         Native { reader, last: 0 }
     }
 
-    /// The socket, to misbehave on.
+    /// The raw socket, for sending invalid input.
     pub fn socket(&mut self) -> &mut TcpStream {
         self.reader.get_mut()
     }
 
-    /// Asks and waits for the answer.
     pub async fn call(&mut self, operation: Operation, options: Options) -> Result<Answer, Failure> {
         self.last += 1;
         let request = Request { operation, options };
@@ -74,7 +71,7 @@ impl Native {
         }
     }
 
-    /// Reads a bare key with this r.
+    /// Reads a key in the default bucket.
     pub async fn get(&mut self, key: &str, r: u8) -> Result<Found, Failure> {
         let options = Options { r: Some(QuorumSize::Count(r)), ..Options::default() };
         match self.call(Operation::Get { key: Key::bare(key.to_string()) }, options).await? {
@@ -85,7 +82,7 @@ impl Native {
         }
     }
 
-    /// Writes a bare key with this w; how many siblings it has then.
+    /// Writes a key in the default bucket and returns its number of siblings.
     pub async fn put(&mut self, key: &str, value: &str, context: Option<Bytes>, w: u8) -> Result<u32, Failure> {
         let operation = Operation::Put {
             key: Key::bare(key.to_string()),

@@ -1,6 +1,6 @@
-//! Numbers that whoever runs a test gives it.
+//! Numeric test parameters from environment variables.
 
-/// The number in an environment variable, if it is set. Panics if it holds something else.
+/// Returns `None` if the variable is unset. Panics if it is not a number.
 pub fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{variable}={text} is no number")))
 }

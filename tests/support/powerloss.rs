@@ -1,10 +1,10 @@
-//! Takes the power away from real processes.
+//! Simulates power loss for real processes.
 //!
-//! A process that is started with the environment of [`PowerLoss::environment`] keeps a shadow of what it made durable below a root directory
-//! (`powerloss/powerloss.h` says by which rules). When it has been killed, [`cut`] puts that in place of what is there: the disk as it would
-//! be found after the power came back. The root is then a new beginning, and may be used again with the same shadow.
+//! A process started with [`PowerLoss::environment`] maintains a shadow copy of what it has made durable under a root
+//! directory; `powerloss/powerloss.h` has the rules. After the process is killed, [`cut`] replaces the files with the
+//! shadow, which leaves the disk as it would be after a power failure. The root and the shadow can then be reused.
 //!
-//! Processes may share a root, as long as no two write the same file.
+//! Processes may share a root as long as no two write the same file.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -18,17 +18,16 @@ use tempfile::TempDir;
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support");
 
-/// Why nothing can be tested here.
+/// The reason why a test cannot run on this machine.
 #[derive(Debug)]
 pub struct Skip(pub String);
 
-/// The preload library, built.
+/// The compiled preload library.
 pub struct PowerLoss {
     directory: TempDir,
 }
 
 impl PowerLoss {
-    /// Compiles the library.
     pub fn build() -> Result<PowerLoss, Skip> {
         let directory = TempDir::new().expect("a temporary directory");
         let sources = ["powerloss/dirty.c", "powerloss/shadow.c", "powerloss/hooks.c"];
@@ -36,8 +35,8 @@ impl PowerLoss {
         Ok(PowerLoss { directory })
     }
 
-    /// What to start a process with. Makes the shadow if there is none: all that `root` holds then counts as durable. Both must lie
-    /// on one file system, the shadow not below the root.
+    /// The environment to start a process with. Creates the shadow if it is missing, treating everything in `root` as
+    /// durable. Both must be on one file system, and the shadow must be outside the root.
     pub fn environment(&self, root: &Path, shadow: &Path) -> io::Result<[(&'static str, OsString); 3]> {
         if !shadow.exists() {
             make_shadow(root, shadow)?;
@@ -50,7 +49,7 @@ impl PowerLoss {
     }
 }
 
-/// Compiles a preload library with `cc`. A missing compiler is a reason to skip; sources that do not compile are a failure.
+/// Compiles a preload library with `cc`. A missing compiler skips the test; a compile error fails it.
 pub fn compile(sources: &[&str], library: &Path) -> Result<(), Skip> {
     if !cfg!(all(target_os = "linux", target_pointer_width = "64")) {
         return Err(Skip("the preload library is for 64-bit Linux".into()));
@@ -69,8 +68,8 @@ pub fn compile(sources: &[&str], library: &Path) -> Result<(), Skip> {
     }
 }
 
-/// Replaces the files below `root` by those that are durable; directories stay. Every process that used the root must be dead. An
-/// error if one of them did what the library cannot follow.
+/// Replaces the files under `root` with their durable versions, keeping directories. Every process that used the root
+/// must have exited. Fails if one of them did something that the library cannot track.
 pub fn cut(root: &Path, shadow: &Path) -> io::Result<()> {
     if let Ok(trouble) = fs::read_to_string(shadow.join("trouble")) {
         return Err(io::Error::other(format!("the shadow is not to be relied on: {trouble}")));
@@ -88,7 +87,7 @@ pub fn cut(root: &Path, shadow: &Path) -> io::Result<()> {
     make_shadow(root, shadow)
 }
 
-/// A shadow in which all that `root` holds is durable.
+/// Creates a shadow in which everything in `root` is durable.
 fn make_shadow(root: &Path, shadow: &Path) -> io::Result<()> {
     let (tree, inodes) = (shadow.join("tree"), shadow.join("inodes"));
     fs::create_dir_all(&tree)?;
@@ -105,14 +104,14 @@ fn make_shadow(root: &Path, shadow: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The name of an inode's durable content, as `shadow.c` forms it.
+/// The file name of an inode's durable content. Must match `shadow.c`.
 fn inode_name(file: &Path) -> io::Result<String> {
     let metadata = fs::metadata(file)?;
     let born = metadata.created()?.duration_since(UNIX_EPOCH).map_err(io::Error::other)?;
     Ok(format!("{}-{}-{}", metadata.ino(), born.as_secs(), born.subsec_nanos()))
 }
 
-/// Everything but directories, relative to `directory`.
+/// All entries except directories, relative to `directory`.
 fn files_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut found, mut left) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(place) = left.pop() {
@@ -125,7 +124,7 @@ fn files_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Copies content and mode and leaves holes where there is nothing but zeros: journals are preallocated.
+/// Copies content and mode. Runs of zeros become holes, because journals are preallocated.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let (mut source, mut target) = (File::open(from)?, File::create_new(to)?);
     let mut chunk = vec![0; 64 << 10];

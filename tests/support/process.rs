@@ -1,8 +1,8 @@
-//! A cluster of real `kv-server` processes, to be killed, paused and started again.
+//! A cluster of real `kv-server` processes that tests can kill, pause and restart.
 //!
-//! Each gets a configuration file, a free port and a data directory below a temporary one; what it says goes to a log
-//! file, of which the end is printed when a test fails. Dropped, all are killed and everything is deleted. `story.rs` has what
-//! waits for them.
+//! Each node gets a configuration file, a free port, a data directory and a log file in a temporary directory. The end
+//! of each log is printed when a test fails. Dropping the cluster kills the processes and deletes the files. The
+//! methods that wait for nodes are in `story.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -21,39 +21,35 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
 
-/// Lines of each log that are printed when a test fails.
+/// The number of lines printed from each log when a test fails.
 const LAST_WORDS: usize = 15;
 
-/// What a cluster is to be like.
 pub struct Setup {
-    /// How many nodes, with the ids from 1.
+    /// The number of nodes. IDs start at 1.
     pub nodes: u32,
-    /// TOML that is added to each node's file: tables such as `[timing]`.
+    /// TOML tables, such as `[timing]`, appended to each node's configuration.
     pub own: String,
     /// `storage.sync`.
     pub sync: &'static str,
-    /// Keys that are added to the table `[coordination]`, which has `bootstrap = true`.
+    /// Extra keys for the `[coordination]` table, which already has `bootstrap = true`.
     pub coordination: String,
-    /// Q.
     pub partitions: u32,
-    /// Where some nodes are; others are where there is a free port.
+    /// Network placement by node. Other nodes get a free port.
     pub sites: BTreeMap<u32, Site>,
-    /// Directories for the data of some nodes: disks of their own.
+    /// Parent directories for the data of nodes that need their own disk.
     pub disks: BTreeMap<u32, PathBuf>,
 }
 
-/// Where a node is.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// Where it listens.
     pub listen: String,
-    /// Where others reach it: maybe through a relay.
+    /// The advertised address, which may be a relay.
     pub address: String,
-    /// The file of the network namespace in which it runs, if not in that of the test.
+    /// The file of the network namespace to run in. `None` is the test's namespace.
     pub namespace: Option<PathBuf>,
 }
 
-/// What nodes hold and do not own they find at once here, not within a minute.
+/// Makes nodes find stray copies within a second instead of a minute, unless `own` configures `[transfer]`.
 fn sweeping(own: &str) -> &'static str {
     if own.contains("[transfer]") { "" } else { "[transfer]\nsweep_interval_ms = 1000\n" }
 }
@@ -72,32 +68,31 @@ impl Default for Setup {
     }
 }
 
-/// The processes and their directory.
 pub struct Cluster {
     directory: TempDir,
-    /// Where each node is reached.
+    /// The advertised address of each node.
     pub addresses: BTreeMap<u32, String>,
-    /// Nodes without a file, and whom they ask to join.
+    /// Nodes that have no configuration file, with their `--join` addresses.
     pub joined: BTreeMap<u32, String>,
-    /// The processes, of which one may have ended by itself.
+    /// Started processes, including any that have since exited on their own.
     pub running: BTreeMap<u32, Child>,
-    /// Those of them that are stopped by SIGSTOP.
+    /// Nodes stopped by SIGSTOP.
     pub paused: BTreeSet<u32>,
     sites: BTreeMap<u32, Site>,
     disks: BTreeMap<u32, PathBuf>,
-    /// Added to that of the processes.
+    /// Extra environment variables for the processes.
     pub environment: Vec<(&'static str, OsString)>,
 }
 
 impl Cluster {
-    /// Writes the files and starts nothing.
+    /// Writes the configuration files without starting any node.
     pub fn prepare(setup: Setup) -> Cluster {
         let directory = TempDir::with_prefix("kv-cluster-").unwrap();
         let mut addresses: BTreeMap<u32, String> = (1..).zip(free_addresses(setup.nodes as usize).unwrap()).collect();
         addresses.extend(setup.sites.iter().map(|(id, site)| (*id, site.address.clone())));
         let nodes = addresses.iter().map(|(id, address)| format!("[[nodes]]\nid = {id}\naddress = \"{address}\"\n"));
         let replication = setup.nodes.min(3);
-        // Disks that are wiped here are lost.
+        // A disk that a test wipes never comes back, so replace it immediately.
         let replace = if setup.coordination.contains("replace_after") { "" } else { "replace_after = \"0s\"\n" };
         let session =
             if setup.coordination.contains("session_timeout_ms") { "" } else { "session_timeout_ms = 4000\n" };
@@ -120,12 +115,12 @@ impl Cluster {
         fs::create_dir(cluster.root()).unwrap();
         fs::write(cluster.path("cluster.toml"), shared).unwrap();
         for id in cluster.ids() {
-            // Two arbiters, so that keys are pinned elsewhere than connections.
+            // Two arbiters, so that a key can be pinned to a different thread than the connection.
             let data = cluster.data(id);
             let top =
                 format!("cluster = \"cluster.toml\"\nid = {id}\ndata_dir = \"{}\"\narbiters = 2\n", data.display());
             let listen = cluster.sites.get(&id).map_or(String::new(), |site| {
-                // In a namespace nobody else hears it.
+                // `insecure` is safe here: the namespace is isolated.
                 format!("listen = \"{}\"\ninsecure = {}\n", site.listen, site.namespace.is_some())
             });
             let own =
@@ -135,37 +130,35 @@ impl Cluster {
         cluster
     }
 
-    /// All ids, of running nodes and others.
+    /// The IDs of all nodes, running or not.
     pub fn ids(&self) -> Vec<u32> {
         self.addresses.keys().copied().collect()
     }
 
-    /// Something in the cluster's directory.
+    /// A path in the cluster's temporary directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// The directory that holds all data.
+    /// The parent of the nodes' data directories.
     pub fn root(&self) -> PathBuf {
         self.path("data")
     }
 
-    /// A node's own data.
     pub fn data(&self, id: u32) -> PathBuf {
         self.disks.get(&id).unwrap_or(&self.root()).join(format!("node{id}"))
     }
 
-    /// A node's file.
     pub fn config(&self, id: u32) -> PathBuf {
         self.path(&format!("node{id}.toml"))
     }
 
-    /// All that a node has said since its first start.
+    /// The node's output since its first start.
     pub fn log(&self, id: u32) -> String {
         fs::read_to_string(self.log_path(id)).unwrap_or_default()
     }
 
-    /// Starts a node, which then may not serve yet.
+    /// Starts a node without waiting until it serves.
     pub fn run(&mut self, id: u32) {
         assert!(!self.running.contains_key(&id), "node {id} runs");
         let log = OpenOptions::new().create(true).append(true).open(self.log_path(id)).unwrap();
@@ -183,12 +176,13 @@ impl Cluster {
         self.running.insert(id, started.unwrap());
     }
 
-    /// The arguments of a node that joins: where it listens, where its data is, and whom it asks.
+    /// Adds the arguments for a node that joins without a configuration file.
     fn joining(&self, command: &mut Command, seed: &str, id: u32) {
         command.args(["--join", seed, "--listen", &self.addresses[&id]]).arg("--data-dir").arg(self.data(id));
     }
 
-    /// `kv-server` without arguments, saying what it has to say to `log`: that of this build, or in the folder `KV_BIN`.
+    /// A `kv-server` command without arguments that writes to `log`. Uses the binary in `KV_BIN` if set, otherwise this
+    /// build's.
     pub fn server(&self, log: &File) -> Command {
         let built = Path::new(env!("CARGO_BIN_EXE_kv-server"));
         let other = std::env::var_os("KV_BIN").map(|folder| Path::new(&folder).join("kv-server"));
@@ -209,7 +203,7 @@ impl Cluster {
         command
     }
 
-    /// SIGKILL, without a warning.
+    /// Sends SIGKILL and waits for the processes to exit.
     pub fn kill(&mut self, ids: &[u32]) {
         ids.iter().for_each(|id| self.signal(*id, Signal::KILL));
         for id in ids {
@@ -218,34 +212,30 @@ impl Cluster {
         }
     }
 
-    /// SIGSTOP: the system goes on answering for its sockets, the node does not.
+    /// Sends SIGSTOP. The kernel keeps the node's sockets open, but the node does not respond.
     pub fn pause(&mut self, id: u32) {
         self.signal(id, Signal::STOP);
         self.paused.insert(id);
     }
 
-    /// SIGCONT.
     pub fn resume(&mut self, id: u32) {
         self.signal(id, Signal::CONT);
         self.paused.remove(&id);
     }
 
-    /// Deletes a node's data.
     pub fn wipe(&self, id: u32) {
         fs::remove_dir_all(self.data(id)).unwrap();
     }
 
-    /// A node whose process has ended by itself, and how it did.
+    /// Returns a node whose process has exited on its own, if any.
     pub fn ended(&mut self) -> Option<(u32, ExitStatus)> {
         self.running.iter_mut().find_map(|(id, child)| Some((*id, child.try_wait().unwrap()?)))
     }
 
-    /// Sends a signal to a node's process.
     pub fn signal(&self, id: u32, signal: Signal) {
         kill_process(Pid::from_child(&self.running[&id]), signal).unwrap();
     }
 
-    /// The file that holds it.
     pub fn log_path(&self, id: u32) -> PathBuf {
         self.path(&format!("node{id}.log"))
     }
@@ -254,7 +244,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.running.values_mut() {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -266,20 +256,20 @@ impl Drop for Cluster {
     }
 }
 
-/// Starts a process in a network namespace: it has that of the thread which starts it.
+/// Starts a process in a network namespace. A child inherits the namespace of the thread that spawns it.
 fn spawn_within(namespace: &Path, command: &mut Command) -> io::Result<Child> {
     let start = || enter(namespace).and_then(|()| command.spawn());
     thread::scope(|scope| scope.spawn(start).join().expect("it only starts a process"))
 }
 
-/// Moves this thread into a network namespace, where its sockets are from then on.
+/// Moves this thread into a network namespace, which applies to the sockets that it creates afterwards.
 #[cfg(target_os = "linux")]
 pub fn enter(namespace: &Path) -> io::Result<()> {
     let namespace = File::open(namespace)?;
     Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
 }
 
-/// As elsewhere, but this system has none.
+/// Network namespaces exist only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub fn enter(_: &Path) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())

@@ -1,11 +1,11 @@
-//! A client of Redis's protocol, in as few lines as show what is sent and answered.
+//! A minimal Redis protocol client.
 
 use std::{fmt, io};
 
 use kv::wire::net::{self, Stream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-/// An answer, as text: `OK`, `-ERR …`, `5`, `"bytes"`, `nil`, `["a", "b"]`.
+/// A reply. Displays as `OK`, `-ERR …`, `5`, `"bytes"`, `nil` or `["a", "b"]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     Status(String),
@@ -32,7 +32,6 @@ impl fmt::Display for Reply {
     }
 }
 
-/// A connection.
 pub struct Redis(BufReader<Stream>);
 
 impl Redis {
@@ -40,22 +39,20 @@ impl Redis {
         Redis::dial(address).await.unwrap_or_else(|error| panic!("{address}: {error}"))
     }
 
-    /// Connects, if somebody is there.
     pub async fn dial(address: &str) -> io::Result<Redis> {
         net::connect(address).await.map(Redis::on)
     }
 
-    /// On a connection that is made.
     pub fn on(stream: Stream) -> Redis {
         Redis(BufReader::new(stream))
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub async fn send(&mut self, bytes: &[u8]) {
         self.0.get_mut().write_all(bytes).await.unwrap();
     }
 
-    /// Sends commands at once, and answers all their answers; `None` if the connection ended before.
+    /// Pipelines the commands and returns their replies, or `None` if the connection closes first.
     pub async fn ask_all(&mut self, commands: &[impl AsRef<str>]) -> Option<Vec<Reply>> {
         let sent: Vec<u8> = commands.iter().flat_map(|command| encode(command.as_ref())).collect();
         self.0.get_mut().write_all(&sent).await.ok()?;
@@ -66,13 +63,13 @@ impl Redis {
         Some(replies)
     }
 
-    /// Sends a command of words between spaces, and waits for the answer.
+    /// Sends a command of space-separated words and waits for the reply.
     pub async fn ask(&mut self, command: &str) -> String {
         self.send(&encode(command)).await;
         self.reply().await.expect("an answer").to_string()
     }
 
-    /// The next answer; `None` if the connection has ended.
+    /// The next reply, or `None` if the connection has closed.
     pub async fn reply(&mut self) -> Option<Reply> {
         let mut line = String::new();
         self.0.read_line(&mut line).await.ok().filter(|bytes| *bytes > 0)?;
@@ -102,7 +99,7 @@ impl Redis {
     }
 }
 
-/// A command of words between spaces or in double quotes, as clients send it.
+/// Encodes a command as a RESP array. Spaces separate arguments, except inside double quotes.
 pub fn encode(command: &str) -> Vec<u8> {
     let (mut words, mut is_quoted) = (vec![], false);
     for part in command.split('"') {

@@ -1,4 +1,4 @@
-//! Rings written by hand, in place of whoever should drive them.
+//! Publishes rings directly, in place of the rebalance driver.
 
 use kv::client::Client;
 use kv::coordination::registry::{Live, RingRecord};
@@ -15,8 +15,8 @@ async fn read<T: serde::de::DeserializeOwned>(client: &Client, through: u32, pat
     (serde_json::from_slice(&node.data).unwrap(), node.stat.version)
 }
 
-/// Writes the next ring, with every slice changed so, and waits until these nodes have acknowledged it. Slices name nodes by their
-/// numbers, less one.
+/// Publishes the next ring, with `each` applied to every slice, and waits until `nodes` have acknowledged it. Slices
+/// refer to a node by its ID minus one.
 pub async fn change(client: &Client, nodes: &[u32], each: impl Fn(&mut Slice<u16>)) -> Epoch {
     let (mut ring, version) = read::<RingRecord>(client, nodes[0], "/kv/ring").await;
     assert!(ring.members.iter().map(|member| member.node.0).eq(1..=ring.members.len() as u32));

@@ -1,4 +1,4 @@
-//! turmoil's hosts as the world that nodes and clients are in.
+//! Runs the networking and wall clock of nodes and clients on turmoil.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ struct Turmoil;
 
 struct Port(TcpListener);
 
-/// Begins a simulation, in which [`net`] connects turmoil's hosts.
+/// Starts building a simulation in which [`net`] connects turmoil's hosts.
 pub fn builder() -> turmoil::Builder {
     net::simulate(&Turmoil);
     turmoil::Builder::new()

@@ -1,4 +1,4 @@
-//! What the test of a single story does with a cluster: waits until it is as it should be, has nodes join, stops them in order.
+//! `Cluster` methods for end-to-end tests: waiting for readiness, adding nodes and stopping them gracefully.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,35 +13,33 @@ use rustix::process::Signal;
 use crate::process::{Cluster, Setup};
 use crate::wait::{until, until_ok};
 
-/// After so long it is looked whether a node has ended, and whether patience has.
+/// How often a wait checks for an exited node and for its timeout.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 impl Cluster {
-    /// Starts three nodes as they are by default, and waits until they see each other.
+    /// Starts three nodes with the default setup and waits until they are ready.
     pub async fn start() -> Cluster {
         Cluster::start_with(Setup::default()).await
     }
 
-    /// Starts other ones.
     pub async fn start_with(setup: Setup) -> Cluster {
         let mut cluster = Cluster::prepare(setup);
         cluster.run_all().await;
         cluster
     }
 
-    /// Where a node listens.
     pub fn address(&self, id: u32) -> &str {
         &self.addresses[&id]
     }
 
-    /// All nodes as `kv-cli` takes them.
+    /// All nodes in the format of `kv-cli --servers`.
     pub fn server_list(&self) -> String {
         let servers: Vec<_> = self.addresses.iter().map(|(id, address)| format!("{id}|{address}")).collect();
         servers.join(",")
     }
 
-    /// Makes room for one more node, which has no file, and whose only hint is the address of the node `seed`. Started as all
-    /// others are, each time with the same arguments.
+    /// Registers a node that has no configuration file and knows only the address of node `seed`. Start it like any
+    /// other node; it gets the same arguments each time.
     pub fn add(&mut self, seed: u32) -> u32 {
         let id = self.ids().last().unwrap() + 1;
         self.joined.insert(id, self.addresses[&seed].clone());
@@ -49,7 +47,7 @@ impl Cluster {
         id
     }
 
-    /// The same with a file, to which `own` is added: tables such as `[transfer]`.
+    /// Like `add`, but with a configuration file. `own` holds extra tables such as `[transfer]`.
     pub fn add_with(&mut self, seed: u32, own: &str) -> u32 {
         let id = self.add(seed);
         let (seed, address) = (self.joined.remove(&id).unwrap(), self.address(id));
@@ -58,26 +56,26 @@ impl Cluster {
         id
     }
 
-    /// Gives a node that joins another address to ask.
+    /// Changes the `--join` address of a node.
     pub fn point(&mut self, id: u32, seed: &str) {
         self.joined.insert(id, seed.into());
     }
 
-    /// Starts all nodes that do not run, and waits until they see each other.
+    /// Starts all stopped nodes and waits until the cluster is ready.
     pub async fn run_all(&mut self) {
         let stopped: Vec<u32> = self.ids().into_iter().filter(|id| !self.running.contains_key(id)).collect();
         stopped.into_iter().for_each(|id| self.run(id));
         self.wait_until_ready().await;
     }
 
-    /// Starts a node and waits until it and the others see each other.
+    /// Starts a node and waits until the running nodes are connected.
     pub async fn restart(&mut self, id: u32) {
         self.run(id);
         self.wait_until_linked().await;
     }
 
-    /// Runs `kv-server` with a node's configuration and these arguments to its end, which must come by itself. Its exit
-    /// code and all that it said.
+    /// Runs `kv-server` with a node's configuration and `arguments` until it exits on its own. Returns the exit code
+    /// and the output.
     pub async fn run_to_its_end(&self, id: u32, arguments: &[&str]) -> (Option<i32>, String) {
         let path = self.path("refused.log");
         let log = File::create(&path).unwrap();
@@ -86,37 +84,37 @@ impl Cluster {
         (status.code(), fs::read_to_string(path).unwrap())
     }
 
-    /// Waits until a node that runs ends by itself; how it did.
+    /// Waits for a node that is expected to fail to exit.
     pub async fn wait_for_end(&mut self, id: u32) -> ExitStatus {
         let mut child = self.running.remove(&id).unwrap();
         ended(&mut child, "it cannot go on").await
     }
 
-    /// Waits for a node to end by itself.
+    /// Waits for a node that has finished its work to exit.
     pub async fn ends(&mut self, id: u32) -> ExitStatus {
         self.paused.remove(&id);
         ended(&mut self.running.remove(&id).unwrap(), "it has nothing left to do").await
     }
 
-    /// A client that knows all nodes.
+    /// A client configured with all nodes.
     pub async fn client(&self) -> Client {
         Client::connect(self.addresses.values()).await.unwrap()
     }
 
-    /// A client that takes no slowness of a busy machine for the death of a node.
+    /// A client with long timeouts, so that it does not mistake a busy machine for a dead node.
     pub async fn patient_client(&self) -> Client {
         let patience = Duration::from_secs(60);
         let builder = Client::builder().servers(self.addresses.values()).timeout(patience).dead_after(patience);
         builder.connect().await.unwrap()
     }
 
-    /// Waits until all nodes that run have links to each other, and know that the others are down.
+    /// Waits until the running nodes are connected to each other and see the rest as down.
     pub async fn wait_until_linked(&mut self) {
         let servers = self.awake();
         self.wait("nodes are linked", async || wait_until_linked(&servers, LOOK_EVERY).await).await;
     }
 
-    /// Waits until all nodes that run, of which there must be enough, serve strict requests as well.
+    /// Waits until the running nodes also serve strict requests. Enough nodes must be running.
     pub async fn wait_until_ready(&mut self) {
         let servers = self.awake();
         self.wait("nodes are ready", async || wait_until_ready(&servers, LOOK_EVERY).await).await;
@@ -138,14 +136,14 @@ impl Cluster {
         .await;
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the node to exit.
     pub async fn stop(&mut self, id: u32) -> ExitStatus {
         self.signal(id, Signal::TERM);
         let mut child = self.running.remove(&id).unwrap();
         ended(&mut child, "SIGTERM was sent").await
     }
 
-    /// Kilobytes of memory that a node has in use, and the most that it ever asked the system for.
+    /// The node's resident memory and peak virtual memory, in kilobytes.
     pub fn memory_kb(&self, id: u32) -> (u64, u64) {
         let status = fs::read_to_string(format!("/proc/{}/status", self.running[&id].id())).unwrap();
         let kilobytes = |name: &str| {
@@ -155,13 +153,12 @@ impl Cluster {
         (kilobytes("VmRSS:"), kilobytes("VmPeak:"))
     }
 
-    /// The id of a node's process.
     pub fn pid(&self, id: u32) -> u32 {
         self.running[&id].id()
     }
 }
 
-/// Waits for a process to end by itself.
+/// Waits for a process to exit on its own.
 async fn ended(child: &mut Child, why: &str) -> ExitStatus {
     until(&format!("the end of a process: {why}"), async || child.try_wait().unwrap()).await
 }

@@ -1,4 +1,4 @@
-//! A load of strict writes and reads that overlap in their owners, so that no read may miss what was acknowledged before it.
+//! A load of strict writes and reads with overlapping quorums, so no read may miss a write acknowledged before it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,28 +8,26 @@ use tokio::task::JoinSet;
 
 use crate::load::REST;
 
-/// What was done and seen.
 #[derive(Default)]
 pub struct Done {
-    /// Writes that were acknowledged.
+    /// Acknowledged writes.
     pub written: u64,
-    /// Reads that were answered.
+    /// Successful reads.
     pub read: u64,
-    /// Requests that were refused or whose outcome is unknown, and the last one's reason.
+    /// Requests that were refused or have an unknown outcome.
     pub failed: u64,
-    /// Why the last one of them did.
+    /// The error of a task's last failed request.
     pub failure: Option<ClientError>,
 }
 
-/// A load that goes on until it is stopped.
 pub struct StrictLoad {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<Done>,
 }
 
 impl StrictLoad {
-    /// So many tasks, each of which raises the number in a key of its own at w = 2 and reads it at r = 2, of three owners.
-    /// A read that shows a lower number than the last acknowledged one ends the test.
+    /// Starts `tasks` tasks. Each increments the number in its own key at w = 2 and reads it at r = 2, with n = 3.
+    /// Reading less than the last acknowledged number fails the test.
     pub fn start(client: &Client, tasks: usize) -> StrictLoad {
         let stop = Arc::new(AtomicBool::new(false));
         let mut running = JoinSet::new();
@@ -39,7 +37,7 @@ impl StrictLoad {
         StrictLoad { stop, tasks: running }
     }
 
-    /// Stops after the requests in flight.
+    /// Stops the load once the requests in flight have completed.
     pub async fn stop(self) -> Done {
         self.stop.store(true, Ordering::Relaxed);
         let add = |all: Done, done: Done| Done {

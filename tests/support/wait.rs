@@ -1,23 +1,22 @@
-//! Waiting for conditions, as patiently as the machine is slow.
+//! Waits for conditions, with timeouts that scale with the load on the machine.
 
 use std::pin::pin;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long anything may take that should happen at once or soon, on a machine with nothing else to do.
+/// The timeout, on an idle machine, for anything that should happen promptly.
 pub const SOON: Duration = Duration::from_secs(45);
-/// The most that a slow machine adds to a time limit, so that a test that cannot pass fails within minutes.
+/// The most that a slow machine adds to a timeout, so that a stuck test still fails within minutes.
 const EXTENSION_MAX: Duration = Duration::from_secs(135);
 const ASK_EVERY: Duration = Duration::from_millis(20);
 
-/// Asks until there is an answer, and returns it. Panics after three quarters of a minute, longer on a slow machine, saying what
-/// was waited for.
+/// Polls `ask` until it returns a value. Panics with `what` after [`SOON`], or later on a slow machine.
 pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     until_ok(what, async || ask().await.ok_or("not yet")).await
 }
 
-/// The same, also saying what was wrong in the end.
+/// Like [`until`], but the panic message includes the last error.
 pub async fn until_ok<T, E: std::fmt::Display>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, E>) -> T {
     let start = Instant::now();
     loop {
@@ -36,11 +35,11 @@ pub async fn until_ok<T, E: std::fmt::Display>(what: &str, mut ask: impl AsyncFn
     }
 }
 
-/// What a future comes to, if it comes to anything within this time, or longer on a slow machine.
+/// Awaits `future`. Panics after `usual`, or later on a slow machine.
 pub async fn within<T>(usual: Duration, what: &str, future: impl Future<Output = T>) -> T {
     let (start, mut future) = (Instant::now(), pin!(future));
     loop {
-        // The machine may prove slow while it waits.
+        // The measured slowdown may increase during the wait.
         let left = patient(usual).saturating_sub(start.elapsed());
         match tokio::time::timeout(left, &mut future).await {
             Ok(value) => return value,
@@ -50,13 +49,13 @@ pub async fn within<T>(usual: Duration, what: &str, future: impl Future<Output =
     }
 }
 
-/// How long something may take on this machine, if it may take so long on one with nothing else to do.
+/// Scales a timeout for an idle machine by the measured slowdown.
 pub fn patient(usual: Duration) -> Duration {
     usual.mul_f64(slowness()).min(usual + EXTENSION_MAX)
 }
 
-/// How many times longer than usual work has taken in the worst seconds since the first question: the one measure of patience. A
-/// thread goes on measuring while the tests run.
+/// The worst slowdown factor, averaged over a few seconds, since the first call. All timeouts scale by it. A background
+/// thread keeps measuring while the tests run.
 fn slowness() -> f64 {
     static MEASURING: Once = Once::new();
     static PERCENT: AtomicU32 = AtomicU32::new(100);
@@ -73,11 +72,11 @@ fn slowness() -> f64 {
     f64::from(PERCENT.load(Ordering::Relaxed)) / 100.0
 }
 
-/// What [`work`] takes on a machine with nothing else to do.
+/// The duration of [`work`] on an idle machine.
 const USUAL: Duration = Duration::from_millis(10);
 
-/// Longer than a thread that has slept gets at once, so that it waits for its turn like everybody; and in the standard library, which is as
-/// quick in tests that are not optimised.
+/// Times a fixed CPU workload. It outlasts the time slice that a thread gets on waking, so it includes scheduling
+/// delay. It runs in the standard library, so it is equally fast in unoptimized builds.
 fn work() -> Duration {
     let text = "\u{20ac}".repeat(1 << 14).into_bytes();
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Real ZooKeeper servers, to be stopped, killed and started again.
+//! Real ZooKeeper servers that tests can pause, kill and restart.
 //!
 //! They need `java` and ZooKeeper's jars: Debian's package `zookeeper`, or a release unpacked at `KV_ZOOKEEPER_HOME`.
 //! If either is missing, the tests are skipped, or fail if `KV_REQUIRE_ZOOKEEPER` is set.
@@ -18,23 +18,23 @@ use tokio::sync::OnceCell;
 use crate::skip::skip_unless_required;
 use crate::wait::until;
 
-/// ZooKeeper's unit of time in milliseconds. Sessions live for at least two, and up to one more than their timeout.
+/// ZooKeeper's `tickTime`. A session lasts at least two ticks, and up to one tick longer than its timeout.
 const TICK_MS: u32 = 200;
-/// Debian's jar, whose manifest names all others that it needs.
+/// Debian's jar, whose manifest lists its dependencies.
 const DEBIAN_JAR: &str = "/usr/share/java/zookeeper.jar";
-/// Runs a program until standard input ends, as it does when the tests end in whatever way, and tells its process id first.
+/// A wrapper script that starts a program, prints its process ID, and kills it when standard input closes. That happens
+/// however the test process ends.
 const LEASH: &str = r#"exec 3<&0; "$@" </dev/null & echo $!; exec >/dev/null; read -r _ <&3; kill -9 $!"#;
 
-/// A server with a directory of its own.
 pub struct Server {
     directory: TempDir,
     class_path: String,
     address: String,
-    /// The leash, and the server's process.
+    /// The wrapper shell and the server's process ID.
     running: Option<(Child, Pid)>,
 }
 
-/// ZooKeeper's class path, or why there is none.
+/// Returns ZooKeeper's class path, or the reason why ZooKeeper cannot run.
 fn class_path() -> Result<String, String> {
     let java = Command::new("java").arg("-version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     java.map_err(|error| format!("java does not start: {error}"))?;
@@ -70,7 +70,7 @@ impl Server {
         class_path().inspect_err(|why| skip_unless_required("KV_REQUIRE_ZOOKEEPER", why)).ok()
     }
 
-    /// A server that does not run yet, with these lines added to its configuration.
+    /// Configures a server without starting it. `more_configuration` is appended to `zoo.cfg`.
     pub fn prepare(class_path: &str, more_configuration: &str) -> Server {
         let directory = TempDir::new().expect("a temporary directory");
         let address = free_addresses(1).expect("a free port").remove(0);
@@ -91,18 +91,18 @@ impl Server {
         fs::write(self.directory.path().join("zoo.cfg"), config).expect("a configuration");
     }
 
-    /// Starts the server again after [`Server::kill`], with what it had stored, and waits until it serves.
+    /// Starts the server and waits until it serves. After [`Server::kill`], it keeps its data.
     pub async fn run(&mut self) {
         self.launch();
         self.until_serving().await;
     }
 
-    /// Starts the server and waits for nothing.
+    /// Starts the server without waiting.
     pub fn launch(&mut self) {
         let log = File::options().create(true).append(true).open(self.log()).expect("a log file");
         let mut leash = Command::new("sh");
         leash.args(["-c", LEASH, "sh", "java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
-        // Small logs; a killed process loses nothing that it wrote, so there is no need to wait for the disk.
+        // Keep transaction logs small. Skip fsync, because killing a process does not lose its writes.
         leash.args(["-Dzookeeper.preAllocSize=1024", "-Dzookeeper.forceSync=no", "-Djava.net.preferIPv4Stack=true"]);
         leash.args(["-cp", &self.class_path, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]);
         leash.arg(self.directory.path().join("zoo.cfg"));
@@ -114,13 +114,12 @@ impl Server {
         self.running = Some((leash, process));
     }
 
-    /// Waits until the server serves.
     pub async fn until_serving(&self) {
         let is_serving = async || self.ask("srvr").filter(|answer| answer.contains("Mode: ")).map(drop);
         until("ZooKeeper serves", is_serving).await;
     }
 
-    /// Kills the server at once.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
         if let Some((mut leash, _)) = self.running.take() {
             drop(leash.stdin.take());
@@ -128,12 +127,11 @@ impl Server {
         }
     }
 
-    /// Stops the process without ending it: connections stay and nothing is answered.
+    /// Sends SIGSTOP: connections stay open but get no response.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Lets a paused server go on.
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
@@ -143,12 +141,11 @@ impl Server {
         kill_process(*process, signal).expect("a living process");
     }
 
-    /// Where it serves.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The answer to one of ZooKeeper's four-letter words.
+    /// Sends one of ZooKeeper's four-letter commands and returns the response.
     pub fn ask(&self, word: &str) -> Option<String> {
         let mut stream = TcpStream::connect(&self.address).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
@@ -158,7 +155,6 @@ impl Server {
         Some(answer)
     }
 
-    /// Where it keeps its state.
     pub fn data(&self) -> PathBuf {
         self.directory.path().join("data")
     }
