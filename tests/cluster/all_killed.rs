@@ -1,4 +1,4 @@
-//! All nodes die in one moment.
+//! Acknowledged writes survive when all nodes are killed at once.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use kv::client::{Client, Put};
 use crate::load::lost;
 use crate::process::Cluster;
 
-/// Writes in flight at once: a fraction of what one connection may have.
+/// Concurrent writes, well below the limit for one connection.
 const AT_ONCE: usize = 500;
 
-/// Writes so many keys at w = 3, every one of which must be acknowledged.
+/// Writes `count` keys at w = 3 and asserts that each is acknowledged.
 pub async fn write_everywhere(client: &Client, count: usize) -> BTreeMap<String, String> {
     let all: BTreeMap<_, _> = (0..count).map(|i| (format!("key-{i:05}"), format!("value {i}"))).collect();
     let all_pairs: Vec<_> = all.iter().collect();
@@ -23,8 +23,8 @@ pub async fn write_everywhere(client: &Client, count: usize) -> BTreeMap<String,
     all
 }
 
-/// How many of these writes each node has lost, when nobody is there whom it could ask. W = 3 said that it holds them
-/// all.
+/// Starts each node alone, so that it cannot read from another, and counts the writes that it has lost. At w = 3, each
+/// node should have them all.
 pub async fn lost_by_each(cluster: &mut Cluster, acknowledged: &BTreeMap<String, String>) -> BTreeMap<u32, usize> {
     let mut lost_by = BTreeMap::new();
     for id in cluster.ids() {
@@ -41,7 +41,7 @@ async fn ten_thousand_acknowledged_writes_are_on_every_node() {
     die_and_hold_all(Cluster::start().await).await;
 }
 
-/// The story, whatever tells the three nodes of each other.
+/// The scenario, shared with the ZooKeeper tests.
 pub async fn die_and_hold_all(mut cluster: Cluster) {
     let acknowledged = write_everywhere(&cluster.patient_client().await, 10_000).await;
     cluster.kill(&[1, 2, 3]);

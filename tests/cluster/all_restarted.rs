@@ -1,4 +1,4 @@
-//! All nodes die in one moment and are started again, by nobody's hand but the one that starts processes.
+//! The cluster recovers without operator action after all nodes are killed at once and restarted.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -13,10 +13,10 @@ use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
 const NODES: [u32; 3] = [1, 2, 3];
-/// Short, so that the sessions of the dead end while the test looks on.
+/// Short enough for the sessions of the killed processes to expire during the test.
 const SHORT_SESSIONS: &str = "session_timeout_ms = 3000\n";
 
-/// The open sessions, as a node sees them.
+/// The open sessions, according to `node`.
 async fn sessions(client: &Client, node: u32) -> BTreeSet<u64> {
     service(client, node).await.map_or_else(BTreeSet::new, |report| report.sessions.iter().map(|s| s.session).collect())
 }
@@ -52,7 +52,7 @@ async fn the_service_and_the_cluster_come_back_by_themselves() {
     })
     .await;
     println!("the sessions of the dead had ended after {:?}", started.elapsed());
-    // Nobody came or went.
+    // Membership has not changed.
     assert_eq!(status(&client, 1).await.epoch, epoch);
     let read = client.tree(TreeRequest::Get { path: "/kept".into(), sync: true }).await.unwrap();
     assert!(matches!(&read, TreeAnswer::Node(node) if node.data == "1"), "{read:?}");
@@ -60,7 +60,7 @@ async fn the_service_and_the_cluster_come_back_by_themselves() {
     assert_eq!(lost(&client, &done.acknowledged, 3).await, [""; 0], "lost");
 }
 
-/// Where there is no majority, the ring on the node's own disk is enough for whoever asks for no owners.
+/// Without a majority, the ring on the node's disk is enough for requests that require no primaries.
 #[tokio::test]
 async fn one_that_starts_alone_serves_with_the_ring_it_knew() {
     let mut cluster = Cluster::start().await;

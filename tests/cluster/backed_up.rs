@@ -1,4 +1,4 @@
-//! A backup made under load, and what it brings back: to a cluster that lost everything, and to the one that went on.
+//! Backups taken under load, and restores into an empty cluster and into the original one.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ use crate::load::{Load, lost};
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// What a key's siblings are, sorted.
+/// The key's values, sorted.
 async fn siblings(client: &Client, key: &str) -> Vec<String> {
     let read = client.get(key).r(3).await.unwrap();
     let mut values: Vec<_> = read.siblings().map(|value| String::from_utf8_lossy(value).into_owned()).collect();
@@ -20,7 +20,7 @@ async fn siblings(client: &Client, key: &str) -> Vec<String> {
     values
 }
 
-/// All folders in which a backup was begun and not ended.
+/// Counts the temporary directories of unfinished backups.
 fn unfinished(cluster: &Cluster) -> usize {
     let entries = fs::read_dir(cluster.path("")).unwrap();
     entries.filter(|entry| entry.as_ref().unwrap().file_name().to_string_lossy().starts_with(".kv-backup-")).count()
@@ -50,14 +50,14 @@ async fn what_was_acknowledged_before_a_backup_outlives_the_loss_of_everything()
     let manifest = &made["manifest"];
     assert_eq!((manifest["nodes"].as_array().unwrap().len(), &manifest["missing"]), (4, &json!([])));
     let keys = manifest["keys"].as_u64().unwrap() as usize;
-    // Once for each key, not for each replica.
+    // The manifest counts keys, not replicas.
     assert!(
         (before.acknowledged.len() + 3..=before.acknowledged.len() + during.acknowledged.len() + 3).contains(&keys)
     );
     let (code, _, stderr) = Cli::of(&cluster).run(&["backup", folder]);
     assert!(code == 2 && stderr.contains("already exists; choose another directory"), "{stderr}");
 
-    // Another cluster in its place: other stores, other identity.
+    // Replace the cluster with one that has new stores and a new identity.
     let ids = cluster.ids();
     cluster.kill(&ids);
     ids.iter().for_each(|id| cluster.wipe(*id));
@@ -76,7 +76,7 @@ async fn what_was_acknowledged_before_a_backup_outlives_the_loss_of_everything()
         let other = client.multi_get([Get::new("other").bucket("carts").r(3)]).await.remove(0).unwrap();
         assert_eq!(other.value().unwrap(), "y");
     }
-    // The context of a read before the loss still says what it covers.
+    // A causal context from before the loss is still valid.
     client.put("cart", "both").context(&seen.context).w(3).await.unwrap();
     assert_eq!(siblings(&client, "cart").await, ["both"]);
     cli.prints(&["restore", folder]);
@@ -90,7 +90,7 @@ async fn nothing_newer_is_overwritten_and_old_values_can_be_written_anew() {
     for key in ["kept", "changed", "deleted"] {
         client.put(key, "old").w(3).await.unwrap();
     }
-    // A minority of the owners of each key may be away.
+    // A backup tolerates the loss of a minority of each key's primaries.
     cluster.kill(&[3]);
     cluster.wait_until_linked().await;
     let cli = Cli::of(&cluster);
@@ -116,7 +116,7 @@ async fn nothing_newer_is_overwritten_and_old_values_can_be_written_anew() {
     assert_eq!(siblings(&client, "deleted").await, ["old"]);
     assert_eq!(siblings(&client, "changed").await, ["new"]);
 
-    // Without a majority of the owners there is no backup, unless somebody says that he knows.
+    // Without a majority of the primaries, a backup fails unless the operator selects nodes explicitly.
     cluster.kill(&[2, 3]);
     let other = cluster.path("other");
     let other = other.to_str().unwrap();

@@ -1,4 +1,4 @@
-//! What a node says to nonsense, and what that costs it.
+//! A node rejects invalid input with a reason, and its memory use stays bounded.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -20,13 +20,13 @@ use crate::native::{Native, framed, greet, hello};
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// Who greets slower than this is closed; short, so that the test need not wait long.
+/// Short, to keep the tests fast.
 const HANDSHAKE_TIMEOUT_MS: u64 = 1000;
-/// Who says nothing whole for so long is closed.
+/// A connection that sends no complete message for this long is closed.
 const IDLE_TIMEOUT_MS: u64 = 1500;
-/// What a node's memory may grow by, allocator's slack included.
+/// Allowed growth of resident memory, including allocator overhead.
 const GROWTH_KB_MAX: u64 = 32 << 10;
-/// What it may ask the system for meanwhile, used or not: less than the gigabyte that a stranger announces.
+/// Allowed growth of virtual memory. Less than the gigabyte that the oversized frames announce.
 const ASKED_KB_MAX: u64 = 512 << 10;
 
 async fn one_node() -> Cluster {
@@ -37,9 +37,9 @@ async fn one_node_with(limits: &str) -> Cluster {
     Cluster::start_with(Setup { nodes: 1, own: format!("[limits]\n{limits}\n"), ..Setup::default() }).await
 }
 
-/// Does what is asked, then proves that the node's memory stayed where it was and that it still serves.
+/// Runs `misbehave`, then asserts that the node's memory stayed within bounds and that it still serves.
 async fn at_no_cost(cluster: &Cluster, what: &str, misbehave: impl AsyncFnOnce()) {
-    // A first round of ordinary work fills caches that stay.
+    // Warm up the caches before measuring.
     serves(cluster).await;
     let (before, asked_before) = cluster.memory_kb(1);
     misbehave().await;
@@ -66,7 +66,7 @@ async fn logged(cluster: &Cluster, count: usize, reason: &str) {
     .await;
 }
 
-/// Waits until the node has closed the connection, whatever it says before.
+/// Discards input until the node closes the connection.
 async fn closed(socket: &mut TcpStream) {
     let mut buffer = [0; 1024];
     loop {
@@ -79,7 +79,7 @@ async fn closed(socket: &mut TcpStream) {
     }
 }
 
-/// A node that has closed the connection already is no trouble to one who misbehaves.
+/// Ignores errors, because the node may have closed the connection already.
 async fn send_anyway(socket: &mut TcpStream, bytes: &[u8]) {
     let _ = socket.write_all(bytes).await;
 }
@@ -97,26 +97,25 @@ async fn strangers_are_closed_with_a_reason() {
             bytes
         };
         for _ in 0..EACH {
-            // Noise, of which the first four bytes are a length; noise behind a length that is allowed; an HTTP
-            // request.
+            // Random bytes, whose first four are read as a length; random bytes after a valid length; an HTTP request.
             let short = [&100u32.to_be_bytes()[..], &noise()[..100]].concat();
             for bytes in [noise(), short, b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec()] {
                 let mut socket = TcpStream::connect(address).await.unwrap();
                 send_anyway(&mut socket, &bytes).await;
                 closed(&mut socket).await;
             }
-            // A gigabyte, announced by a stranger and by somebody who was welcome.
+            // A frame length of one gigabyte, before and after the handshake.
             let mut socket = TcpStream::connect(address).await.unwrap();
             send_anyway(&mut socket, &(1u32 << 30).to_be_bytes()).await;
             closed(&mut socket).await;
             let mut welcome = Native::connect(address).await;
             send_anyway(welcome.socket(), &(1u32 << 30).to_be_bytes()).await;
             closed(welcome.socket()).await;
-            // A greeting, then no MessagePack.
+            // A valid handshake, then invalid MessagePack.
             let mut welcome = Native::connect(address).await;
             send_anyway(welcome.socket(), &[&64u32.to_be_bytes()[..], &[0xc1; 64]].concat()).await;
             closed(welcome.socket()).await;
-            // A frame that ends before its length.
+            // A truncated frame.
             let mut welcome = Native::connect(address).await;
             send_anyway(welcome.socket(), &[&64u32.to_be_bytes()[..], &[0x91; 10]].concat()).await;
             welcome.socket().shutdown().await.unwrap();
@@ -131,7 +130,7 @@ async fn strangers_are_closed_with_a_reason() {
     logged(&cluster, EACH, "the connection ended inside a frame").await;
 }
 
-/// What a port says to these first bytes, until it closes.
+/// Sends `first` and returns everything received until the connection closes.
 async fn answer(address: &str, first: &[u8]) -> String {
     let mut socket = TcpStream::connect(address).await.unwrap();
     socket.write_all(first).await.unwrap();
@@ -168,7 +167,7 @@ async fn who_takes_one_port_for_another_is_told_which_it_is() {
     for (address, protocol) in [(&http, "this port speaks HTTP"), (&redis, "this port speaks the Redis protocol")] {
         let error = Client::connect([address]).await.err().expect("it is no native port").to_string();
         assert!(error.contains(protocol) && error.contains("`listen`"), "{error}");
-        // So do nodes.
+        // The dialer that nodes use reports the same error.
         let dialled = kv::wire::dial::dial(address, &hello(), Duration::from_secs(5), &Transport::default()).await;
         assert!(dialled.unwrap_err().to_string().contains(protocol));
     }
@@ -201,13 +200,13 @@ async fn half_open_and_slow_connections_are_closed_in_time() {
         let mut half_open = vec![];
         for i in 0..HALF_OPEN {
             let mut socket = TcpStream::connect(address).await.unwrap();
-            // Half of them have begun to greet.
+            // Half of the connections send a partial handshake.
             if i % 2 == 0 {
                 send_anyway(&mut socket, &[0, 0]).await;
             }
             half_open.push(socket);
         }
-        // They are in nobody's way.
+        // They do not block other clients.
         serves(&cluster).await;
         for socket in &mut half_open {
             closed(socket).await;
@@ -216,7 +215,7 @@ async fn half_open_and_slow_connections_are_closed_in_time() {
     .await;
     logged(&cluster, HALF_OPEN, &format!("no handshake in {HANDSHAKE_TIMEOUT_MS} ms")).await;
 
-    // One byte at a time, for ever: within the greeting, and within a message.
+    // Send one byte at a time, first in the handshake and then in a message.
     let start = Instant::now();
     let mut slow = TcpStream::connect(address).await.unwrap();
     let greeting = framed(&hello());

@@ -11,7 +11,6 @@ use kv::testing::{Cluster, free_addresses};
 
 use crate::skip::{skip_part, skip_unless_required};
 
-/// What is run with them.
 pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients");
 
 /// Returns the directory of the libraries, or reports the test as skipped.
@@ -25,7 +24,7 @@ pub fn installed() -> Result<PathBuf, &'static str> {
     folder.join("installed").exists().then_some(folder).ok_or("the client libraries are missing: `make test-clients`")
 }
 
-/// A program that finds those libraries.
+/// A command whose environment points to the libraries.
 pub fn command(program: &str, libraries: &Path) -> Command {
     let mut command = Command::new(program);
     command.env("PYTHONPATH", libraries.join("python")).env("PYTHONDONTWRITEBYTECODE", "1");
@@ -33,7 +32,7 @@ pub fn command(program: &str, libraries: &Path) -> Command {
     command
 }
 
-/// Whether a program has a library: both come with the system.
+/// Checks for an interpreter and its library, both system packages. Reports a partial skip if either is missing.
 fn has(program: &str, arguments: &[&str]) -> bool {
     let has = Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success());
     if !has {
@@ -42,12 +41,12 @@ fn has(program: &str, arguments: &[&str]) -> bool {
     has
 }
 
-/// Runs a script, which ends well if all that it asks for is true.
+/// Runs a script and asserts that all its checks pass.
 fn run(program: &str, script: &str, libraries: &Path, address: &str) {
     run_with(program, script, libraries, address, &[]);
 }
 
-/// The same with more arguments.
+/// Like `run`, with extra arguments.
 pub fn run_with(program: &str, script: &str, libraries: &Path, address: &str, more: &[&str]) {
     let (host, port) = address.rsplit_once(':').unwrap();
     let ran = command(program, libraries)

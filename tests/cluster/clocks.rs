@@ -1,4 +1,4 @@
-//! A node whose clock is a day ahead: it is named, and lifetimes are what they should be.
+//! A node whose clock is a day ahead is reported, and TTLs stay correct.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::wait::until;
 
 const DAY_MS: i64 = 86_400_000;
 const MINUTE: Duration = Duration::from_secs(60);
-/// The node that is off.
+/// The node with the skewed clock.
 const OFF: u32 = 2;
 
 struct Nobody;
@@ -50,7 +50,7 @@ fn who_is_off_is_named_and_goes_by_the_time_of_the_others() {
             .await;
         }
 
-        // Only the node that is off is asked.
+        // Connect to the skewed node only.
         let address = nodes
             .client
             .ring()

@@ -1,4 +1,4 @@
-//! A node's directory is copied, and both run.
+//! A node and a copy of its data directory run at the same time.
 
 use kv::core::id::{NodeId, StoreId};
 use kv::wire::report::StoreFate;
@@ -11,7 +11,8 @@ use crate::wait::until;
 
 const ORIGINAL: u32 = 3;
 
-/// Waits until the copy, node `copy` of the harness, has ended and is named; the original must not notice.
+/// Starts the copy and waits until it has exited and is reported. The original must be unaffected. `copy` is its ID in
+/// the test harness.
 async fn refused(nodes: &mut Cluster, copy: u32, store: StoreId) {
     let client = nodes.client().await;
     let before = status(&client, ORIGINAL).await;
@@ -57,8 +58,8 @@ async fn the_copy_is_refused_and_the_original_goes_on() {
     refused(&mut nodes, clone, store).await;
     refused(&mut nodes, clone, store).await;
 
-    // However often the copy was started, it never gets ahead of the original. While that is away it is an old copy: its bytes
-    // are set aside, and it comes in as a node of its own.
+    // Repeated starts never put the copy ahead of the original. While the original is down, the copy counts as rolled
+    // back: its data is quarantined and it joins as a new node.
     nodes.stop(ORIGINAL).await;
     nodes.run(clone);
     until("the copy is a new node", async || {

@@ -1,4 +1,4 @@
-//! `kv-cli` against a real cluster: what a newcomer types first, and what scripts rely on.
+//! `kv-cli` against a real cluster: introductory commands, and the output and exit codes that scripts rely on.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// The program with the servers that it is told of.
+/// Runs `kv-cli` with a fixed server list.
 pub struct Cli {
     servers: String,
 }
@@ -20,12 +20,10 @@ pub struct Cli {
 pub type Outcome = (i32, String, String);
 
 impl Cli {
-    /// All nodes.
     pub fn of(cluster: &Cluster) -> Cli {
         Cli { servers: cluster.server_list() }
     }
 
-    /// Runs it.
     pub fn run(&self, arguments: &[&str]) -> Outcome {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
         command.args(arguments).env("KV_SERVERS", &self.servers).stdin(Stdio::null());
@@ -33,14 +31,14 @@ impl Cli {
         (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
     }
 
-    /// Runs what must succeed without a note; what it prints.
+    /// Asserts that the command succeeds with empty standard error, and returns its standard output.
     pub fn prints(&self, arguments: &[&str]) -> String {
         let (code, stdout, stderr) = self.run(arguments);
         assert_eq!((code, stderr.as_str()), (0, ""), "{arguments:?} printed {stdout}");
         stdout
     }
 
-    /// What it prints, as a program reads it.
+    /// Runs the command with `--json` and parses its output.
     pub fn json(&self, arguments: &[&str]) -> Value {
         serde_json::from_str(&self.prints(&[arguments, &["--json"]].concat())).unwrap()
     }
@@ -89,7 +87,7 @@ async fn siblings_are_shown_and_the_note_resolves_them() {
 
 #[tokio::test]
 async fn each_way_to_end_has_its_exit_code() {
-    // A node that is asleep shall not count as down: the request's own time ends the wait for it.
+    // Keep a paused node from being marked down, so that the request's own timeout ends the wait.
     let own = "[timing]\npeer_timeout_ms = 60000\n".into();
     let mut cluster = Cluster::start_with(Setup { own, ..Setup::default() }).await;
     let cli = Cli::of(&cluster);
@@ -110,7 +108,7 @@ async fn each_way_to_end_has_its_exit_code() {
     assert!(!stderr.contains("--sloppy"), "sloppy quorums are the default: {stderr}");
     assert_eq!(cli.run(&["write", "k", "v", "--w", "2"]).0, 0);
 
-    // Node 1 has stored it, and nobody knows whether node 2, asleep, will.
+    // Node 1 stores the write, but whether the paused node 2 will is unknown.
     cluster.restart(3).await;
     cluster.pause(2);
     cluster.pause(3);
@@ -158,7 +156,7 @@ async fn operators_see_nodes_keys_and_counters() {
     assert!(line(1).contains("2 (") && line(3).contains("2 ("), "they cannot reach node 2: {table}");
 }
 
-/// Runs `kv-server check` on a node's file with these variables; what it prints.
+/// Runs `kv-server check` on node 1's configuration with these environment variables, and returns its output.
 fn checked(cluster: &Cluster, variables: &[(&str, &str)]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-server"));
     command.arg("check").arg("--config").arg(cluster.config(1)).envs(variables.iter().copied());
@@ -192,7 +190,7 @@ async fn signals_that_mean_nothing_to_a_node_do_not_end_it_as_a_crash() {
         cluster.signal(1, signal);
         until(name, async || cluster.log(1).contains(name).then_some(())).await;
     }
-    // Where the test runs in a terminal SIGHUP has stopped it.
+    // If the test runs in a terminal, SIGHUP has already stopped the node.
     assert_eq!(cluster.stop(1).await.code(), Some(0));
     assert!(cluster.data(1).join("clean").exists());
 }

@@ -1,4 +1,4 @@
-//! Programs that change what is there, beside each other.
+//! Conditional writes, concurrent updates and other helpers of the client library.
 
 use kv::client::{ClientError, QuorumSize, blocking};
 use kv::testing::Cluster;

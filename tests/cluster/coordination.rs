@@ -1,6 +1,6 @@
-//! Questions to the coordination service over the sockets of a real node.
+//! Coordination service requests over the sockets of a real node.
 //!
-//! The service is one in this process, so that the test can look into it.
+//! The service runs in this process, so that the tests can inspect its state.
 
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -20,10 +20,10 @@ use tokio::task::JoinHandle;
 
 use crate::wait::{patient, until, within};
 
-/// How soon a node ends that a watch, which would wait for half a minute, does not hold.
+/// The shutdown deadline, well below the 30 seconds that a watch waits.
 const STOPPED_WITHIN: Duration = Duration::from_secs(5);
 
-/// A node that runs until it is told to stop, on a service that the test can look into.
+/// A node with an in-process coordination service.
 struct Node {
     address: String,
     service: Local,
@@ -49,7 +49,7 @@ impl Node {
                 let server =
                     Server::start(config, Arc::new(Mutex::new(home)), Some(given), Env::real(1)).await.unwrap();
                 tell.send(()).unwrap();
-                // That the test is over means the same.
+                // A dropped sender also stops the node.
                 let _ = stopped.await;
                 server.stop().await;
             });
@@ -71,7 +71,7 @@ fn watch(path: &str, seen: Option<Seen>) -> TreeRequest {
     TreeRequest::Watch { path: path.into(), subtree: false, seen, wait_ms: 30_000 }
 }
 
-/// Watches what does not change. When this returns the node waits for it.
+/// Starts a watch on a path that does not change. The watch is pending on the node when this returns.
 async fn watch_in_vain(client: &Client, path: &'static str) -> JoinHandle<Result<TreeAnswer, ClientError>> {
     let TreeAnswer::Watched(watched) = client.tree(watch(path, None)).await.unwrap() else {
         panic!("nothing seen yet")
@@ -79,7 +79,7 @@ async fn watch_in_vain(client: &Client, path: &'static str) -> JoinHandle<Result
     let watcher = client.clone();
     let waiting = tokio::spawn(async move { watcher.tree(watch(path, Some(watched.seen))).await });
     tokio::task::yield_now().await;
-    // On the same connection, and so behind it.
+    // This uses the same connection, so the node handles it after the watch.
     client.tree(TreeRequest::Get { path: "/".into(), sync: false }).await.unwrap();
     waiting
 }
@@ -95,7 +95,7 @@ async fn what_a_connection_holds_goes_with_it() {
     let (holder, other) = (node.client().await, node.client().await);
     holder.tree(create("/held", true)).await.unwrap();
     other.tree(create("/kept", false)).await.unwrap();
-    // A watch that waits does not keep the connection.
+    // A pending watch does not keep the connection open.
     let waiting = watch_in_vain(&holder, "/held").await;
     assert!(is_there(service, "/held"));
     let began = Instant::now();

@@ -1,7 +1,7 @@
-//! The HTTP interface against its own description: Schemathesis makes requests of `/openapi.json`, sensible ones and others, and no answer may be one that is
-//! not described, a server error, or late.
+//! Checks the HTTP API against its OpenAPI description. Schemathesis generates valid and invalid requests from
+//! `/openapi.json`. No response may be undocumented, a server error, or late.
 //!
-//! `KV_API_CASES=2000 cargo test --release --test cluster described -- --nocapture` makes so many.
+//! For more requests, run `KV_API_CASES=2000 cargo test --release --test cluster described -- --nocapture`.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use serde_json::Value;
 use crate::clients::{SCRIPTS, command, libraries};
 use crate::process::{Cluster, Setup};
 
-/// Requests, unless `KV_API_CASES` says how many.
+/// The default for `KV_API_CASES`.
 const CASES: usize = 300;
-/// Operations of the document that are worth more than one request.
+/// The number of API operations for which more than one request is generated.
 const OPERATIONS: usize = 30;
-/// Seconds after which an answer is late.
+/// The request timeout.
 const PATIENCE_S: &str = "30";
-/// What the node's memory may grow by, allocator's slack included.
+/// Allowed growth of the node's memory, including allocator overhead.
 const GROWTH_KB_MAX: u64 = 32 << 10;
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! A node's disk fails, or fills up: the node says so, goes on reading, and others stand in for it until it writes again.
+//! A node whose disk fails or fills up reports it and keeps serving reads. Fallbacks take its writes until it recovers.
 
 use std::time::Duration;
 
@@ -20,17 +20,17 @@ use crate::skip::skip;
 use crate::small_disk::SmallDisk;
 use crate::wait::until;
 
-/// The node whose disk it is.
+/// The node with the faulty disk.
 const ILL: u32 = 4;
-/// Written before anything happens.
+/// A key written before the fault.
 const BEFORE: &str = "before";
 
-/// Why a node takes no writes.
+/// The reason why the node is read-only, if it is.
 async fn read_only(client: &Client, id: u32) -> Option<String> {
     status(client, id).await.read_only
 }
 
-/// While a node takes no writes, which it says in these words: what all others see of it.
+/// Waits until the node is read-only for `reason`, then checks its status and that fallbacks take its writes.
 async fn others_stand_in(cluster: &Cluster, client: &Client, reason: &str) {
     let why = until("the node to say that it takes no writes", async || read_only(client, ILL).await).await;
     assert!(why.contains(reason), "{why}");
@@ -38,7 +38,7 @@ async fn others_stand_in(cluster: &Cluster, client: &Client, reason: &str) {
     let line = table.lines().find(|line| line.contains(cluster.address(ILL))).unwrap();
     assert!(line.contains("read-only: ") && line.contains(reason), "{table}");
 
-    // All three replicas of each key, one of them with a hint.
+    // Each key still gets three replicas, one of them through a hint.
     for i in 0..100 {
         client.put(format!("meanwhile-{i}"), "x").w(3).await.unwrap();
     }
@@ -47,7 +47,7 @@ async fn others_stand_in(cluster: &Cluster, client: &Client, reason: &str) {
     assert_eq!(held.holds.unwrap().is_some(), held.owner, "it reads");
 }
 
-/// It takes writes again, has what it missed, and nothing is lost.
+/// Waits until the node accepts writes and has received its hints, then checks that no write was lost.
 async fn is_well_again(client: &Client, load: Load) {
     let writes = async || read_only(client, ILL).await.is_none().then_some(());
     until("the node to take writes", writes).await;
@@ -56,7 +56,7 @@ async fn is_well_again(client: &Client, load: Load) {
     assert!(unexplained.is_empty(), "{unexplained:?}");
     until("the hints to be delivered", async || (hints(client, &[1, 2, 3]).await == 0).then_some(())).await;
     assert_eq!(lost(client, &done.acknowledged, 2).await, [""; 0]);
-    // It reads what it has, and what only a fallback holds it has not: sloppy reads may miss that.
+    // Stale reads are allowed: the read-only node answers sloppy reads without the writes that only a fallback has.
     let (behind, unknown) = (done.behind.len(), done.failures.len());
     println!("{} requests, {unknown} of unknown outcome, {behind} reads behind", done.requests);
 }
@@ -108,14 +108,14 @@ async fn on_a_full_disk_a_node_only_reads_until_there_is_room() {
     is_well_again(&client, load).await;
 }
 
-/// Values that the engine cannot make smaller.
+/// An incompressible value.
 fn value(seed: u32) -> Vec<u8> {
     let mut value = vec![0; 400_000];
     StdRng::seed_from_u64(seed.into()).fill_bytes(&mut value);
     value
 }
 
-/// A single node on a small disk, and a client that gives up soon: refusals are what is looked for.
+/// Starts one node on `disk`. The client has a short timeout, because the tests expect refusals.
 async fn alone_on(disk: &SmallDisk) -> (Cluster, Client) {
     let setup = Setup { nodes: 1, disks: [(1, disk.path().into())].into(), ..Setup::default() };
     let cluster = Cluster::start_with(setup).await;
@@ -123,7 +123,7 @@ async fn alone_on(disk: &SmallDisk) -> (Cluster, Client) {
     (cluster, client.unwrap())
 }
 
-/// Keys that a node was given until it took no more.
+/// Writes until the node becomes read-only, and returns the keys written.
 async fn fill(client: &Client) -> Vec<String> {
     let mut written = vec![];
     while read_only(client, 1).await.is_none() {
@@ -135,7 +135,7 @@ async fn fill(client: &Client) -> Vec<String> {
     written
 }
 
-/// The engine writes in the background what it was given long ago: several times what there is to read in the end.
+/// The engine flushes and compacts in the background, writing several times the size of the live data.
 #[tokio::test]
 async fn merges_leave_room_on_a_small_disk() {
     const RESERVE: u64 = 64 << 20;
@@ -155,7 +155,7 @@ async fn merges_leave_room_on_a_small_disk() {
     engine.sync().unwrap();
 }
 
-/// Nobody else has anything on this disk that could be deleted.
+/// The disk holds only the node's data, so only deleting keys can free space.
 #[tokio::test]
 async fn deletes_make_room_on_a_full_disk() {
     let disk = match SmallDisk::mount() {
@@ -172,7 +172,8 @@ async fn deletes_make_room_on_a_full_disk() {
     client.put("one more", value(0)).await.unwrap();
 }
 
-/// Others take the last byte, under a running node and before one starts. It serves what it has, and goes on by itself.
+/// Another program fills the disk completely, while the node runs and before it starts. The node keeps serving reads
+/// and recovers on its own.
 #[tokio::test]
 async fn a_node_outlives_a_disk_without_a_byte_left() {
     let disk = match SmallDisk::mount() {
@@ -184,7 +185,7 @@ async fn a_node_outlives_a_disk_without_a_byte_left() {
     for restart in [false, true] {
         disk.fill(0).unwrap();
         until("the node to notice", async || read_only(&client, 1).await).await;
-        // It finds no room for this one, and may fail for good of that.
+        // There is no room for this delete, which may put the engine into a failed state.
         let _ = client.delete("anything").await;
         if restart {
             cluster.kill(&[1]);
@@ -196,7 +197,7 @@ async fn a_node_outlives_a_disk_without_a_byte_left() {
     }
 }
 
-/// It has nothing that it could serve.
+/// A new node has no data to serve in read-only mode.
 #[tokio::test]
 async fn a_first_start_waits_for_room() {
     let disk = match SmallDisk::mount() {

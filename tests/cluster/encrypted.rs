@@ -1,4 +1,5 @@
-//! Locked doors, as an operator gets there: certificates by one command, users by another, and no request fails on the way.
+//! TLS and authentication as an operator sets them up, with `kv-cli certs` and `kv-cli user`. No request may fail
+//! during the rollout.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -21,7 +22,7 @@ use crate::wait::{SOON, until, until_ok};
 const CERTS: &str = "kv-cli certs --config cluster.toml";
 const ADMIN: &str = "KV_TLS=certs/admin.pem kv-cli";
 
-/// Types a line beside the cluster's files; its exit code, and all that it says.
+/// Runs a shell command in the cluster's directory. Returns the exit code and all output.
 fn typed(cluster: &Cluster, line: &str) -> (i32, String) {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(line.replace("kv-cli", "\"$CLI\"")).current_dir(cluster.path("")).stdin(Stdio::null());
@@ -40,7 +41,7 @@ fn read(cluster: &Cluster, file: &str) -> String {
     fs::read_to_string(cluster.path(file)).unwrap()
 }
 
-/// Adds a user, whose secret is then in a file of its name.
+/// Adds a user and saves the secret in a file named after the user.
 fn add(cluster: &Cluster, user: &str, grant: &str) -> String {
     says(
         cluster,
@@ -51,7 +52,7 @@ fn add(cluster: &Cluster, user: &str, grant: &str) -> String {
     read(cluster, user).trim().into()
 }
 
-/// Gives a node its file, as `scp` does.
+/// Deploys a node's certificate file, as an operator would with `scp`.
 fn give(cluster: &Cluster, id: u32) {
     fs::copy(cluster.path(&format!("certs/node{id}.pem")), cluster.path(&format!("tls{id}.pem"))).unwrap();
 }
@@ -67,7 +68,7 @@ fn with(cluster: &Cluster, file: &str) -> Builder {
     Client::builder().servers(cluster.addresses.values()).cluster("test").tls(cluster.path(file))
 }
 
-/// Waits until each node reaches all others and the coordination service.
+/// Waits until each node is connected to all others and to the coordination service.
 async fn wait_until_whole(cluster: &Cluster) -> Client {
     let admin = until_ok("a node lets the client in", async || with(cluster, "certs/admin.pem").connect().await).await;
     for id in cluster.ids() {
@@ -81,7 +82,7 @@ async fn wait_until_whole(cluster: &Cluster) -> Client {
     admin
 }
 
-/// Three nodes that take only TLS; where the first serves HTTP, and Redis's clients.
+/// Starts three nodes that require TLS. Also returns node 1's HTTP and Redis addresses.
 async fn locked() -> (Cluster, Vec<String>) {
     let (mut cluster, free) =
         (Cluster::prepare(Setup { partitions: 16, ..Setup::default() }), free_addresses(2).unwrap());
@@ -267,7 +268,7 @@ async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
                 (cluster.log(id).matches("reloaded TLS certificates").count() > taken).then_some(())
             })
             .await;
-            // New links, while the others have the files of the step before.
+            // Force new connections while the other nodes still have the previous step's files.
             if id == 1 {
                 restart(&mut cluster, id).await;
             }

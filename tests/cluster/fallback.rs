@@ -1,4 +1,4 @@
-//! A fallback stands in for an owner that is down.
+//! A fallback takes the writes for a primary that is down, and hands them off later.
 
 use kv::core::id::NodeId;
 use kv::core::key::Key;
@@ -51,7 +51,7 @@ async fn its_copy_counts_is_readable_and_goes_home() {
     for key in &hinted {
         let versions = versions(&client, key).await;
         assert!(versions.len() == 1 && !versions.contains(&None), "{key}: {versions:?}");
-        // The count falls when the delivery is acknowledged, the copy goes with the disk's next batch.
+        // The hint count drops when delivery is acknowledged, but the copy is deleted only in the next storage batch.
         until("the copy is dropped", async || {
             let replicas = locate(&client, key).await.replicas;
             let is_home = |replica: &ReplicaReport| replica.owner || matches!(replica.holds, Ok(None));
@@ -62,13 +62,13 @@ async fn its_copy_counts_is_readable_and_goes_home() {
     println!("{} of {KEYS} keys were hinted and delivered", hinted.len());
 }
 
-/// Where a request asks for fewer owners than there are, one of the others stands in, and its copy goes home too.
+/// If a request lowers n, a primary later in the preference list acts as the fallback and also hands off its copy.
 #[tokio::test]
 async fn an_owner_of_a_further_place_stands_in() {
     a_further_owner_stands_in(Cluster::start().await).await;
 }
 
-/// The story, whatever tells the three nodes of each other.
+/// The scenario, shared with the ZooKeeper tests.
 pub async fn a_further_owner_stands_in(mut cluster: Cluster) {
     let client = cluster.client().await;
     cluster.kill(&[2]);

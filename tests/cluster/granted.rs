@@ -1,6 +1,7 @@
-//! Who may do what, at each door.
+//! Authorization on the native, HTTP and Redis listeners.
 //!
-//! `table` has every operation. Here is the locked node that they are tried on, and what grants for some keys show and hide.
+//! `table` covers every operation. This module has the test node, which requires TLS and authentication, and the tests
+//! of grants that are limited to some keys.
 
 mod table;
 
@@ -36,7 +37,7 @@ use crate::wait::{SOON, until, within};
 const PARTITIONS: u32 = 4;
 const CONNECTIONS_MAX: u32 = 40;
 
-/// A folder with `node.pem` and `ca.crt` for a cluster of `kv::testing`.
+/// Creates a directory with `node.pem` and `ca.crt` for a `kv::testing` cluster.
 pub fn certificates() -> TempDir {
     let (folder, valid) = (TempDir::new().unwrap(), UNIX_EPOCH..SystemTime::now() + Duration::from_secs(86_400));
     let authority = Authority::new(valid.clone()).unwrap();
@@ -45,7 +46,7 @@ pub fn certificates() -> TempDir {
     folder
 }
 
-/// One node with all its doors.
+/// One node that requires TLS and authentication, with all listeners enabled.
 struct Locked {
     admin: Client,
     http: Http,
@@ -105,7 +106,7 @@ impl Locked {
         Ok(Native(FrameReader::new(stream, FrameLimits::default())))
     }
 
-    /// Logged in if that is a user.
+    /// The connection is authenticated only if `user` exists.
     async fn redis(&self, user: &str) -> Redis {
         let mut redis = Redis::on(self.transport.connect(&self.resp, None).await.unwrap());
         redis.ask(&format!("AUTH {user} {}", login(user).secret.0)).await;

@@ -1,4 +1,4 @@
-//! Three nodes become five, and then four again, while everybody goes on writing and reading.
+//! A cluster grows from three nodes to five and shrinks to four under load.
 
 use crate::load::{Done, Load};
 use crate::moving::{
@@ -7,7 +7,7 @@ use crate::moving::{
 use crate::process::{Cluster, Setup};
 use crate::strict::StrictLoad;
 
-/// Keys that are there before anything moves. `KV_MOVED_KEYS=200000` for the long run.
+/// Keys written before the first rebalance. Set `KV_MOVED_KEYS=200000` for a long run.
 const KEYS: usize = 2_000;
 
 fn check(load: &Done, strict: &crate::strict::Done) {
@@ -44,7 +44,7 @@ async fn nodes_come_and_go_under_load() {
     check(&done, &strict.stop().await);
     println!("{} replicas moved, in {} ms", plan.replicas, report.ended_ms.unwrap() - report.committed_ms);
 
-    // 192 replicas among five, of which the two that came had none: so many must move, and no more do.
+    // The 192 replicas are spread evenly over five nodes, and only those of the two new nodes move.
     let grown = loads(&client, 1).await;
     let counts: Vec<u32> = grown.iter().map(|(_, count)| *count).collect();
     assert_eq!((grown.len(), counts.iter().sum::<u32>()), (5, 192), "{grown:?}");
@@ -54,7 +54,7 @@ async fn nodes_come_and_go_under_load() {
     nothing_is_lost(&client, &keys, &done).await;
     are_where_they_belong(&client, &keys).await;
 
-    // One of the first goes again; it may be one that votes.
+    // One of the original nodes leaves. It may be a voter.
     let (load, strict) = (Load::start_named("leaving", &client, 4), StrictLoad::start(&client, 4));
     let (number, _) = commit(&client, &[leave(2)]).await;
     ended(&client, number).await;

@@ -1,4 +1,4 @@
-//! What is written while a node is down waits for it, and no more of that than there is room for.
+//! Hinted handoff: writes for a node that is down are kept for it, up to a size limit.
 
 use std::time::Instant;
 
@@ -13,7 +13,8 @@ use crate::wait::until;
 
 const DOWN: u32 = 3;
 const OTHERS: [u32; 3] = [1, 2, 4];
-/// Keys that are written while it is down. `KV_HINTED_KEYS=100000` for the long run. One in ten is deleted again.
+/// Keys written while the node is down, of which one in ten is then deleted. Set `KV_HINTED_KEYS=100000` for a long
+/// run.
 const KEYS: usize = 2_000;
 const DELETED_EVERY: usize = 10;
 
@@ -24,7 +25,7 @@ async fn kept(client: &Client, id: u32) -> HintsReport {
     }
 }
 
-/// Summed over the nodes that are up.
+/// Sums a counter over the nodes that are up.
 async fn counted(client: &Client, name: &str) -> u64 {
     let mut sum = 0;
     for id in OTHERS {
@@ -60,7 +61,7 @@ async fn a_node_that_was_down_gets_everything() {
         waiting += report.targets.iter().map(|target| target.keys).sum::<u64>();
         bytes += report.bytes;
     }
-    // Each key has three of four nodes.
+    // Each key is on three of the four nodes.
     assert!(waiting as usize > keys.len() / 2 && waiting as usize <= keys.len(), "{waiting} hints");
 
     let returned = Instant::now();
@@ -81,7 +82,7 @@ async fn a_full_budget_refuses_what_is_new_and_keeps_what_is_there() {
     nodes.kill(&[DOWN]);
     nodes.wait_until_linked().await;
     let client = nodes.client().await;
-    // Two owners are up: that is enough for w = 2, whatever is kept for the third.
+    // Two primaries are up, which satisfies w = 2 whether or not a hint is stored for the third.
     fill(&client, "refused", 500).await;
     let refused = counted(&client, "hints_refused").await;
     assert!(refused > 0);
@@ -105,6 +106,6 @@ async fn a_full_budget_refuses_what_is_new_and_keeps_what_is_there() {
         is_done.then_some(())
     })
     .await;
-    // Nothing that was acknowledged as kept was thrown away for something newer.
+    // No acknowledged hint was evicted for a newer one.
     assert!(counted(&client, "hints_delivered").await >= waiting);
 }

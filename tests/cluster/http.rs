@@ -1,4 +1,4 @@
-//! What Riak's clients say over HTTP, and what they are answered.
+//! The Riak-compatible HTTP API.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +12,13 @@ use tokio::task::JoinSet;
 
 use crate::http_client::{Http, Response};
 
-/// Three nodes, and the first one's port for HTTP.
+/// Starts three nodes and returns an HTTP client for the first.
 async fn cluster() -> (Cluster, Http) {
     let (cluster, [first, ..]) = cluster_and_ports().await;
     (cluster, first)
 }
 
-/// Three nodes, and the port of each.
+/// Starts three nodes and returns an HTTP client for each.
 async fn cluster_and_ports() -> (Cluster, [Http; 3]) {
     let addresses = free_addresses(3).unwrap();
     let ports = [0, 1, 2].map(|node| Http(addresses[node].clone()));
@@ -42,7 +42,7 @@ async fn an_object_is_written_read_and_deleted() {
     let key = "/buckets/b/keys/a%2Fb+c";
     check(&http.get(key).await, 404, "not found\n");
 
-    // What is wrong is said in Riak's words.
+    // Error messages match Riak's.
     let refused = http.ask("PUT", key, &[], "x").await;
     check(&refused, 400, "Missing Content-Type request header\n");
     assert_eq!(http.ask("PUT", key, &["Content-Type: text"], "x").await.status, 415);
@@ -51,7 +51,7 @@ async fn an_object_is_written_read_and_deleted() {
     check(&refused, 400, "Specified w/dw/pw values invalid for bucket n value of 3\n");
     assert_eq!(http.ask("PATCH", key, &[], "").await.header("allow"), Some("GET, HEAD, PUT, POST, DELETE"));
 
-    // What came with the value comes back with it.
+    // Metadata is returned with the value.
     let kept = ["X-Riak-Meta-Color: red", "X-Riak-Index-age_int: 7", "Link: </buckets/b/keys/k>; riaktag=\"next\""];
     let written = http.put(&format!("{key}?w=3&dw=all"), &kept, b"\0\xff").await;
     check(&written, 204, "");
@@ -69,7 +69,7 @@ async fn an_object_is_written_read_and_deleted() {
     let head = http.ask("HEAD", key, &[], "").await;
     assert_eq!((head.status, head.header("content-length"), head.body.len()), (200, Some("2"), 0));
 
-    // Others see the plain bytes, and what they write has no type.
+    // Native clients see the raw bytes, and their writes have no content type.
     let native = client.get("a/b c").bucket("b").await.unwrap();
     assert_eq!(native.value().unwrap()[..], b"\0\xff"[..]);
     client.put("plain", "text").w(3).await.unwrap();
@@ -77,7 +77,7 @@ async fn an_object_is_written_read_and_deleted() {
     check(&plain, 200, "text");
     assert_eq!(plain.header("content-type"), Some("application/octet-stream"));
 
-    // Conditions.
+    // Conditional requests.
     let if_none_match = format!("If-None-Match: {etag}");
     assert_eq!(http.ask("GET", key, &[&if_none_match], "").await.status, 304);
     check(&http.put(key, &["If-None-Match: *"], "x").await, 412, "precondition failed: If-None-Match\n");
@@ -89,7 +89,7 @@ async fn an_object_is_written_read_and_deleted() {
     let returned = http.put(&format!("{key}?returnbody=true"), &[], "newer").await;
     check(&returned, 200, "newer");
 
-    // A delete leaves a context; the key is then free.
+    // A deleted key still has a causal context, but counts as absent.
     check(&http.ask("DELETE", key, &[], "").await, 204, "");
     let gone = http.get(key).await;
     check(&gone, 404, "not found\n");
@@ -99,7 +99,7 @@ async fn an_object_is_written_read_and_deleted() {
     assert_eq!(http.put(key, &["If-None-Match: *"], "").await.status, 204);
     check(&http.get(key).await, 200, "");
 
-    // A key of the node's choosing; a type makes another bucket of the same name.
+    // The node generates the key. Buckets with the same name and different types are distinct.
     let created = http.ask("POST", "/types/t/buckets/b/keys", &["Content-Type: text/plain"], "made").await;
     check(&created, 201, "");
     let location = created.header("location").unwrap();
@@ -112,7 +112,7 @@ async fn of_parallel_writes_on_one_condition_one_succeeds() {
     const WRITERS: usize = 30;
     let (cluster, ports) = cluster_and_ports().await;
     let key = "/buckets/default/keys/lock";
-    // As many write through all nodes as soon as they can; what they are answered.
+    // Sends concurrent writes through all nodes and returns the sorted status codes.
     let race = async |condition: String| {
         let mut writes = JoinSet::new();
         for writer in 0..WRITERS {
@@ -134,14 +134,15 @@ async fn of_parallel_writes_on_one_condition_one_succeeds() {
         one_and(409)
     );
 
-    // A value that is changed in place keeps its headers.
+    // A value that is modified in place keeps its headers.
     let third: i64 = ports[2].get(key).await.text().parse().unwrap();
     assert_eq!(cluster.client().await.unwrap().add("lock", 1).await.unwrap(), third + 1);
     let sum = ports[2].get(key).await;
     check(&sum, 200, &(third + 1).to_string());
     assert_eq!(sum.header("content-type"), Some("text/plain"));
 
-    // A context that has not seen all that would be replaced is refused; that of a conditional write can be gone on with.
+    // A context that does not cover the current values is refused. The context returned by a conditional write is valid
+    // for the next write.
     let stale = format!("X-Riak-Vclock: {}", first.header("x-riak-vclock").unwrap());
     assert_eq!(ports[0].put(key, &["If-Match: *", &stale], "x").await.status, 409);
     let written = ports[0].put(key, &["If-Match: *"], "x").await;
@@ -186,7 +187,7 @@ async fn siblings_are_shown_and_resolved() {
     assert_eq!(json!(["allow_mult", "r", "young_vclock"].map(|name| &reset[name])), json!([true, "quorum", 20]));
 }
 
-/// Whether siblings were there before it was said that there are none, or come from writers with an old context.
+/// Covers siblings that predate the setting, and those created by writes with a stale context.
 #[tokio::test]
 async fn a_bucket_that_promises_no_siblings_shows_none() {
     let (_cluster, http) = cluster().await;
@@ -228,13 +229,13 @@ async fn keys_may_have_slashes_wherever_they_are() {
         let native = cluster.client().await.unwrap().get(name).bucket("pages").await.unwrap();
         assert_eq!(native.value().unwrap(), name);
     }
-    // What cannot be served must not pass for a key that is not there.
+    // An invalid path must not be reported as a missing key.
     for path in ["/buckets/a/b/keys/k", "/buckets//keys/k", "/buckets/b/counters/k", "/types/t/buckets/b/keys/%2"] {
         assert_eq!(http.get(path).await.status, 400, "{path}");
     }
 }
 
-/// Clients that look for them by their letters.
+/// Some clients match header names case-sensitively.
 #[tokio::test]
 async fn headers_are_spelled_as_riak_spells_them() {
     let (_cluster, http) = cluster().await;
@@ -295,18 +296,18 @@ async fn what_too_few_nodes_can_answer_is_unavailable() {
     let write = http.put(&format!("{key}?w=all"), &[], "y").await;
     assert_eq!((write.status, write.text().lines().next()), (503, Some("DW-value unsatisfied: 0/3")), "{write:?}");
 
-    // Pages of strangers are refused, also where a simple request would do.
+    // Cross-origin requests are refused, including those that need no CORS preflight.
     assert_eq!(http.put(key, &["Origin: https://evil.example"], "z").await.status, 403);
     let own = format!("Origin: http://{}", http.0);
     assert_eq!(http.put(key, &[&own], "z").await.status, 204);
 
-    // A condition is judged by a majority of the owners, and met with as many as the write asks for.
+    // A condition is evaluated on a majority of the primaries, and the write must also meet its own quorum.
     assert_eq!(http.put(&format!("{key}?w=3"), &["If-Match: *"], "x").await.status, 503);
     assert_eq!(http.put(key, &["If-Match: *"], "x").await.status, 204);
     cluster.stop(NodeId(2)).await.unwrap();
     assert_eq!(http.put(key, &["If-Match: *"], "x").await.status, 503);
 
-    // A listing says so within a stream, from which its readers cannot be called back otherwise.
+    // A streamed listing reports the error in the body, because the status has already been sent.
     assert_eq!(http.get("/buckets/b/keys?keys=true").await.status, 503);
     for path in ["/buckets/b/keys?keys=stream&timeout=500", "/buckets?buckets=stream"] {
         let streamed = http.get(path).await;

@@ -1,4 +1,4 @@
-//! Imports of files as people write and save them.
+//! `kv-cli import` with realistic input files: duplicate keys, other encodings and mistakes.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -13,12 +13,11 @@ use crate::command_line::Cli;
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// One node will do: this is about files.
+/// One node is enough to test file handling.
 async fn one_node() -> Cluster {
     Cluster::start_with(Setup { nodes: 1, sync: "never", ..Setup::default() }).await
 }
 
-/// The values of each of these keys.
 async fn values(client: &Client, keys: &[String]) -> Vec<Vec<Bytes>> {
     let reads = client.multi_get(keys.iter().map(Get::new)).await;
     reads.into_iter().map(|read| read.unwrap().siblings().cloned().collect()).collect()
@@ -31,7 +30,7 @@ async fn the_last_line_of_a_key_wins_alone() {
     let (client, cli) = (cluster.client().await, Cli::of(&cluster));
     let keys: Vec<String> = (0..300).map(|i| format!("key-{i}")).collect();
     let mut text = String::new();
-    // Each key's lines stand next to each other, and once more at the end.
+    // Each key appears on consecutive lines, and once more at the end.
     let lines =
         keys.iter().flat_map(|key| (1..TIMES).map(move |i| (key, i))).chain(keys.iter().map(|key| (key, TIMES)));
     lines.for_each(|(key, i)| writeln!(text, r#"{{"key":"{key}","value":{i}}}"#).unwrap());
@@ -41,7 +40,7 @@ async fn the_last_line_of_a_key_wins_alone() {
     cli.prints(&["import", file]);
     assert_eq!(values(&client, &keys).await, vec![[TIMES.to_string()]; keys.len()]);
 
-    // Of keys that have no value yet the first line is the one that finds them so.
+    // With `--skip-existing`, the first line for a new key wins.
     let text = fs::read_to_string(file).unwrap().replace("key-", "new-");
     fs::write(file, text).unwrap();
     cli.prints(&["import", file, "--skip-existing"]);
@@ -58,14 +57,14 @@ async fn what_people_write_and_save_is_imported_or_named_once() {
         fs::write(&file, content).unwrap();
         cli.run(&["import", file.to_str().unwrap()])
     };
-    // A list, as a program prints it for people and Windows saves it.
+    // A pretty-printed JSON array as Windows saves it: UTF-16 with a byte order mark and CRLF.
     let list = "\u{feff}[\r\n  {\r\n    \"key\": \"ann\",\r\n    \"value\": \"2 pears\"\r\n  },\r\n  {\"key\": 5, \"value\": {\"a\": 1}}\r\n]\r\n";
     let (code, stdout, stderr) =
         import("list.json", &list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
     assert!(code == 0 && stderr.is_empty() && stdout.starts_with("imported 2 keys with 2 values;"), "{stdout}{stderr}");
     assert_eq!((cli.prints(&["read", "ann"]), cli.prints(&["read", "5"])), ("2 pears\n".into(), "{\"a\":1}\n".into()));
 
-    // A value is no text that could be mended.
+    // A value read from a file is not normalized.
     let note = cluster.path("note.txt");
     fs::write(&note, "\u{feff}a\r\n\r\n").unwrap();
     cli.prints(&["write", "note", "--file", note.to_str().unwrap()]);
@@ -78,7 +77,7 @@ async fn what_people_write_and_save_is_imported_or_named_once() {
     );
     assert!(stderr.lines().count() <= 2, "{stderr}");
 
-    // A thousand lines that are wrong in one way, and one that is right.
+    // A thousand lines with the same error, and one valid line.
     let (code, stdout, stderr) =
         import("people.jsonl", ("{\"name\":\"ann\"}\n".repeat(1000) + r#"{"key":"bob","value":""}"#).as_bytes());
     assert!(code == 2 && stdout.starts_with("imported 1 keys with 1 values, 1000 failed;"), "{stdout}");

@@ -1,4 +1,4 @@
-//! `kv::testing::Cluster`: what tests of applications build on.
+//! Tests of `kv::testing::Cluster`, the in-process cluster for application tests.
 
 use kv::client::{ClientError, Failure};
 use kv::core::id::NodeId;

@@ -1,4 +1,4 @@
-//! A node that knows nothing but the address of another one becomes a member.
+//! A node joins the cluster knowing only the address of one member.
 
 use kv::core::id::NodeId;
 use kv::core::key::Key;
@@ -26,7 +26,7 @@ async fn one_seed_is_enough_and_only_once() {
     nodes.restart(id).await;
     assert_eq!(id, 4);
 
-    // Everybody knows it: a member that owns nothing, and learns.
+    // Every node sees the new one as a learner with no partitions.
     let client = nodes.client().await;
     for asked in nodes.ids() {
         until(&format!("node {asked} knows the new node"), async || {
@@ -47,14 +47,14 @@ async fn one_seed_is_enough_and_only_once() {
     it_forwards(&nodes, id).await;
     it_stands_in(&mut nodes, id).await;
 
-    // Its seed is gone for good: it belongs to the cluster by now, and asks nobody.
+    // Once it is a member, the node restarts without its seed.
     nodes.kill(&[SEED, id]);
     nodes.restart(id).await;
     it_forwards(&nodes, id).await;
     assert_eq!(nodes.log(id).matches(" belongs to node 4 of cluster 'test'").count(), 1, "it joined once");
 }
 
-/// A node that owns nothing passes requests on.
+/// Checks that a node without partitions forwards requests.
 async fn it_forwards(nodes: &Cluster, id: u32) {
     let mut native = Native::connect(nodes.address(id)).await;
     for i in 0..10 {
@@ -66,7 +66,7 @@ async fn it_forwards(nodes: &Cluster, id: u32) {
     }
 }
 
-/// It keeps what is written for an owner that is down, and hands it over.
+/// Checks that the node acts as a fallback for a primary that is down, and hands off the write.
 async fn it_stands_in(nodes: &mut Cluster, id: u32) {
     const DOWN: NodeId = NodeId(3);
     let client = nodes.client().await;

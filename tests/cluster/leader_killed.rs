@@ -1,11 +1,11 @@
-//! The leader of the coordination service is killed, or put to sleep, again and again under a stream of versioned writes: none that
-//! was acknowledged is lost, none is applied twice, revisions only rise, and each node of the tree is linearizable.
+//! Repeatedly kills or pauses the leader of the coordination service during a stream of versioned writes. No
+//! acknowledged write may be lost or applied twice, revisions must only increase, and each znode must be linearizable.
 //!
-//! The same is simulated in `tests/nookeeper`, with the same judges. These are real processes, that go with whatever they had under
-//! way and come back with what their disks hold, or believing that they lead.
+//! `tests/nookeeper` simulates the same faults with the same checkers. Here real processes fail with work in flight,
+//! and return either with their on-disk state or still acting as the leader.
 //!
-//! `KV_LEADER_KILLS` says how often. It prints how long there was no leader: from each loss to the first write that was asked for
-//! after it and acknowledged.
+//! `KV_LEADER_KILLS` sets the number of faults. The test prints the time without a leader, measured from each fault to
+//! the first acknowledgement of a write sent after it.
 
 mod record;
 mod writing;
@@ -26,9 +26,8 @@ use crate::wait::until;
 use record::Record;
 use writing::Writer;
 
-/// Losses in the short form.
+/// The default for `KV_LEADER_KILLS`.
 const FEW: u64 = 5;
-/// Clients that write.
 const WRITERS: u32 = 6;
 
 #[tokio::test]
@@ -36,7 +35,7 @@ async fn acknowledged_writes_survive_the_leaders() {
     lose_leaders(Loss::Killed).await;
 }
 
-/// Who wakes up must not answer by what it knew when it fell asleep.
+/// A resumed leader must not answer from its stale state.
 #[tokio::test]
 async fn a_leader_that_wakes_up_is_none() {
     lose_leaders(Loss::Paused).await;
@@ -87,13 +86,13 @@ async fn lose_leaders(loss: Loss) {
     assert!(violations.is_empty(), "{} violations, the first: {}", violations.len(), violations[0]);
 }
 
-/// Waits until a write has been acknowledged that nobody has asked for yet.
+/// Waits until a write sent after this call is acknowledged.
 async fn writes_go_on(record: &Record) {
     let now = record.now();
     until("a further write", async || record.look(|history| next_write(history, now))).await;
 }
 
-/// When the first write was acknowledged that was asked for after that time.
+/// The time of the first acknowledgement of a write sent at or after `after`.
 fn next_write(history: &History, after: Micros) -> Option<Micros> {
     let late = |operation: &&Operation| history.time(operation.invoked) >= after && operation.call.is_write();
     let answered = history.operations().iter().filter(late).filter_map(Operation::succeeded);

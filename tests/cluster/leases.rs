@@ -1,4 +1,5 @@
-//! Strict requests need a lease; sloppy ones do not. Nodes in this process, each with a lease that the test holds.
+//! Strict requests need a lease; sloppy requests do not. The nodes run in this process, and the tests control their
+//! leases.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -19,20 +20,19 @@ use kv::testing::{free_addresses, wait_until_linked};
 
 use crate::wait::until;
 
-/// So many that each node is asked last for some of them.
+/// Enough keys that each node is the last one tried for some of them.
 const KEYS: usize = 60;
 
-/// Nodes that run, with their leases.
 pub struct Nodes {
     servers: Vec<Server>,
     leases: Vec<Lease>,
-    /// One that goes on to another node where that is safe.
+    /// Retries on another node when that is safe.
     pub client: Client,
 }
 
 impl Nodes {
-    /// So many nodes. Their sessions are so long that no renewal disturbs what a test does with the leases. `surroundings` is
-    /// told where a node's lease will be.
+    /// Starts `count` nodes, with sessions long enough that no renewal interferes with the test's changes to the
+    /// leases. `surroundings` receives the slot that will hold the node's lease.
     pub async fn start(count: u32, surroundings: impl Fn(LeaseSlot) -> Env) -> Nodes {
         let addresses = free_addresses(count as usize).unwrap();
         let entries: Vec<_> =
@@ -62,7 +62,6 @@ impl Nodes {
         Nodes { servers, leases, client }
     }
 
-    /// Stops them in order.
     pub async fn stop(self) {
         for server in self.servers {
             server.stop().await;
@@ -70,7 +69,7 @@ impl Nodes {
     }
 }
 
-/// Where a node's lease is, once the node runs.
+/// Holds a node's lease once the node has started.
 pub type LeaseSlot = Arc<OnceLock<Lease>>;
 
 fn real(_: LeaseSlot) -> Env {
@@ -84,7 +83,7 @@ fn failure<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Failure {
     }
 }
 
-/// Runs nodes and their test on one loop.
+/// Runs the test and its nodes on one event loop.
 pub fn run(story: impl Future<Output = ()>) {
     actix_rt::System::new().block_on(story);
 }
@@ -124,7 +123,7 @@ fn an_owner_without_a_lease_counts_in_r_and_w_alone() {
         let client = &nodes.client;
         nodes.leases[2].end();
 
-        // Two have one, whoever is asked first.
+        // Two nodes have a lease, so these succeed whichever node is tried first.
         client.put("k", "1").w(2).strict().await.unwrap();
         client.get("k").r(2).strict().await.unwrap();
         client.put("k", "2").w(3).pw(2).await.unwrap();
@@ -133,7 +132,7 @@ fn an_owner_without_a_lease_counts_in_r_and_w_alone() {
         let short = failure(client.put("k", "3").w(3).strict().await);
         let Failure::QuorumNotMet { primaries_got, unleased, applied: true, .. } = &short else { panic!("{short}") };
         assert!(*primaries_got <= 2 && unleased[..] == [NodeId(3)], "{short}");
-        // The client asks all nodes one after the other, in an order that depends on the key, and shows the last one's answer.
+        // The client tries every node, in an order that depends on the key, and returns the last node's error.
         let mut last = vec![];
         for i in 0..KEYS {
             last.push(failure(client.get(format!("k{i}")).r(3).strict().await));
@@ -149,12 +148,12 @@ fn an_owner_without_a_lease_counts_in_r_and_w_alone() {
     });
 }
 
-/// Ends a lease when its store has relied on it so often since a certain moment.
+/// Ends a lease after the store has relied on it a given number of times.
 struct EndsLease {
     lease: LeaseSlot,
-    /// Counts down; zero is not armed.
+    /// Remaining uses. Zero means disarmed.
     left: Arc<AtomicU64>,
-    /// What to set it to when a dot is minted, which counts as well.
+    /// The value for `left` when a dot is minted. Minting counts as one use.
     from_minting: u64,
 }
 
@@ -171,7 +170,7 @@ impl Observer for EndsLease {
     }
 }
 
-/// One node whose lease ends after its `left`th reply, or after so many of a write.
+/// Starts one node whose lease ends after `left` replies, or after `from_minting` uses by a write.
 async fn one_node(left: &Arc<AtomicU64>, from_minting: u64) -> Nodes {
     Nodes::start(1, |lease| {
         let observer = EndsLease { lease, left: left.clone(), from_minting };
@@ -181,7 +180,7 @@ async fn one_node(left: &Arc<AtomicU64>, from_minting: u64) -> Nodes {
     .await
 }
 
-/// After the dot has left and before the object is durable: the replica does not count.
+/// The lease ends after the dot is minted and before the object is durable, so the replica does not count.
 #[test]
 fn a_lease_that_ends_before_the_write_is_durable_does_not_count() {
     run(async {
@@ -193,7 +192,7 @@ fn a_lease_that_ends_before_the_write_is_durable_does_not_count() {
     });
 }
 
-/// After the replica was counted and before the client is answered: the write holds, and nobody may say that it does.
+/// The lease ends after the replica is counted and before the reply. The write is stored but must not be acknowledged.
 #[test]
 fn a_write_whose_coordinator_loses_its_lease_has_an_unknown_outcome() {
     run(async {

@@ -1,5 +1,5 @@
-//! A node that is gone is taken out by the cluster itself, but not while another one is down; and when it comes back after all, what
-//! only it has is not lost.
+//! The cluster removes a lost node automatically, but not while another node is down. If the node returns, writes that
+//! only it has are preserved.
 
 use kv::client::Client;
 use kv::core::id::NodeId;
@@ -17,7 +17,7 @@ use crate::wait::until;
 const KEYS: usize = 1_000;
 const GONE: u32 = 5;
 const DOWN: u32 = 4;
-/// What a node holds and does not own is found sooner than in a minute.
+/// Makes nodes find stray copies sooner than the default of one minute.
 const SWEEP: &str = "[transfer]\nsweep_interval_ms = 1000\n";
 
 async fn five() -> (Cluster, Client, Vec<String>) {
@@ -39,7 +39,7 @@ async fn five() -> (Cluster, Client, Vec<String>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_node_is_replaced_by_the_others_and_delivers_when_it_returns() {
     let (mut nodes, client, keys) = five().await;
-    // A write that only the node has that will be lost: what is on its way to the others goes with them.
+    // Store a write on the node to be lost only. Killing the paused nodes discards the copies in flight to them.
     let ring = &client.ring().ring;
     let is_of_it =
         |key: &String| ring.owners(ring.partition_of(&Key::bare(key.clone()))).any(|o| o.node == NodeId(GONE));
@@ -50,7 +50,7 @@ async fn a_lost_node_is_replaced_by_the_others_and_delivers_when_it_returns() {
     native.put(&only, "by the lost one alone", None, 1).await.unwrap();
     let all: Vec<u32> = (1..=GONE).collect();
     nodes.kill(&all);
-    // While a second node is down it is not removed, and the reason is told.
+    // The node is not removed while a second one is down, and the status gives the reason.
     for id in 1..DOWN {
         nodes.restart(id).await;
     }
@@ -77,7 +77,7 @@ async fn a_lost_node_is_replaced_by_the_others_and_delivers_when_it_returns() {
     assert_eq!(report.under_replicated.partitions, 0, "{:?}", report.under_replicated);
     nothing_is_lost(&client, &keys, &done).await;
 
-    // It returns with a write that nobody else has.
+    // The node returns with a write that no other node has.
     nodes.restart(GONE).await;
     until("what only it had is delivered", async || {
         let read = client.get(&only).r(2).strict().await.ok()?;

@@ -1,4 +1,5 @@
-//! A node leaves while another one is down, for which it alone keeps a write. Its disk is thrown away, and nothing is lost.
+//! A node leaves while it holds the only copy of a write, as a hint for a node that is down. The write survives when
+//! the departed node's disk is wiped.
 
 use kv::client::Client;
 use kv::core::id::NodeId;
@@ -18,7 +19,7 @@ const LEAVES: u32 = 4;
 const NEW: u32 = 5;
 const ONLY: &str = "by the one that leaves alone";
 
-/// A key that node `LEAVES` has no place of, and node `DOWN` the first.
+/// A key whose first primary is `DOWN` and whose primaries do not include `LEAVES`.
 fn strange_key(client: &Client) -> String {
     let ring = &client.ring().ring;
     let fits = |key: &String| {
@@ -40,7 +41,7 @@ async fn what_it_kept_for_the_other_one_is_not_lost() {
     let keys = fill(&client, "before", KEYS).await;
     let only = strange_key(&client);
 
-    // It is alone when it takes the write, and keeps it for the first of the owners.
+    // The node is alone when it takes the write, so it stores a hint for the first primary.
     nodes.kill(&[1, DOWN, 3, NEW]);
     let mut native = Native::connect(nodes.address(LEAVES)).await;
     until("it stands in", async || native.put(&only, ONLY, None, 1).await.ok()).await;

@@ -1,4 +1,4 @@
-//! Listings: each live key once, whoever dies meanwhile, or an error that says what is missing.
+//! A listing returns each live key once, even if a node dies, or fails with an error that says what is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,12 +15,12 @@ use crate::command_line::Cli;
 use crate::load::Load;
 use crate::process::{Cluster, Setup};
 
-/// Small keys that are written with one call.
+/// The batch size for writes of small keys.
 const AT_ONCE: usize = 500;
-/// Deletes under way at once, each a request of its own.
+/// Concurrent delete requests.
 const DELETED_AT_ONCE: usize = 50;
 
-/// A cluster that is about something else than disks.
+/// Starts a cluster without fsync, for tests that do not depend on durability.
 async fn quick_cluster() -> Cluster {
     Cluster::start_with(Setup { sync: "never", ..Setup::default() }).await
 }
@@ -33,7 +33,7 @@ async fn put_all(client: &Client, puts: Vec<Put>, at_once: usize) {
     }
 }
 
-/// So many keys in a bucket, of which every seventh is deleted and every eleventh expires at once; those that stay.
+/// Writes `keys` keys, deletes every seventh and lets every eleventh expire immediately. Returns the live ones.
 async fn fill(client: &Client, bucket: &str, keys: usize) -> BTreeMap<Bytes, Bytes> {
     let name = |i: usize| Bytes::from(format!("{}-{i}", if i.is_multiple_of(2) { "even" } else { "odd" }));
     let value = |i: usize| Bytes::from(format!("{bucket} {i}"));
@@ -55,7 +55,7 @@ async fn fill(client: &Client, bucket: &str, keys: usize) -> BTreeMap<Bytes, Byt
     (0..keys).filter(stays).map(|i| (name(i), value(i))).collect()
 }
 
-/// All keys of a bucket, of which none may come twice.
+/// Lists a bucket's keys and asserts that none appears twice.
 async fn keys(client: &Client, bucket: &str, prefix: &str, page_size: u32) -> BTreeSet<Bytes> {
     let mut listing = client.keys(bucket).prefix(prefix).page_size(page_size);
     let mut listed = BTreeSet::new();
@@ -97,12 +97,12 @@ async fn each_live_key_comes_once_while_a_node_dies() {
     assert!(pages > 40, "the node died too late: {pages} pages");
     assert_eq!(listed, carts);
 
-    // And with the node down from the beginning, in pages of another size.
+    // List again with the node down from the start, and with another page size.
     assert_eq!(keys(&client, "default", "", 37).await, set(&live));
     let odd = live.keys().filter(|key| key.starts_with(b"odd-")).cloned().collect();
     assert_eq!(keys(&client, "default", "odd-", 1000).await, odd);
     assert_eq!(keys(&client, "no such bucket", "", 1000).await, BTreeSet::new());
-    // A bucket is no prefix of another one.
+    // Bucket names are not matched by prefix.
     assert_eq!(keys(&client, "cart", "", 1000).await, BTreeSet::new());
 }
 
@@ -141,7 +141,7 @@ async fn without_a_quorum_of_owners_the_gap_is_named_and_the_listing_goes_on_lat
 
 #[tokio::test]
 async fn what_was_acknowledged_before_is_listed_under_load() {
-    // Synced, so that keys are in flight for long.
+    // Use fsync, so that writes stay in flight longer.
     let cluster = Cluster::start().await;
     let client = cluster.client().await;
     let live = fill(&cluster.patient_client().await, "default", 1000).await;
@@ -186,7 +186,7 @@ async fn too_many_listings_at_once_wait_for_each_other() {
     put_all(&client, (0..300).map(|i| Put::new(format!("key-{i}"), "v")).collect(), AT_ONCE).await;
     let mut listings = JoinSet::new();
     for _ in 0..4 {
-        // A client of its own for each: what one may ask again is limited.
+        // Use one client per listing, because each client has a limited retry budget.
         let client = Client::builder().servers(cluster.servers()).timeout(Duration::from_secs(60));
         let client = client.connect().await.unwrap();
         listings.spawn(async move { keys(&client, "default", "", 100).await.len() });
@@ -194,7 +194,7 @@ async fn too_many_listings_at_once_wait_for_each_other() {
     assert_eq!(listings.join_all().await, [300; 4]);
 }
 
-/// All that a bucket holds: each key's values, sorted, and whether they expire.
+/// Each key in the bucket with its sorted values, and whether each value expires.
 async fn content(client: &Client, bucket: &str) -> BTreeMap<Bytes, Vec<(Bytes, bool)>> {
     let (mut listing, mut content) = (client.entries(bucket), BTreeMap::new());
     while let Some(page) = listing.next_page().await.unwrap() {
@@ -229,7 +229,7 @@ async fn an_export_imported_elsewhere_is_equal() {
     assert!(stderr.starts_with(&format!("exported {} keys", live.len() + 4)), "{stderr}");
     assert_eq!(fs::read_to_string(file).unwrap().lines().count(), live.len() + 4);
 
-    // What was there is replaced; what the file does not name stays.
+    // The import replaces existing keys and leaves keys that are not in the file.
     to.put("empty", "not").bucket("carts").await.unwrap();
     let imported = other.json(&["import", file]);
     let wanted = json!({ "keys": live.len() + 4, "values": live.len() + 5, "skipped": 0, "expired": 0, "failed": 0 });
@@ -238,7 +238,7 @@ async fn an_export_imported_elsewhere_is_equal() {
     let siblings = to.multi_get([Get::new("siblings").bucket("carts")]).await.remove(0).unwrap();
     assert_eq!(siblings.siblings().collect::<Vec<_>>(), ["pears", "apples"], "the newest first");
 
-    // Once more is the same as once, and those that are there can be left alone.
+    // Importing is idempotent, and `--skip-existing` leaves existing keys alone.
     assert_eq!(other.json(&["import", file, "--concurrency", "300"]), wanted);
     assert_eq!(content(&to, "carts").await, content(&from, "carts").await);
     let skipped = other.json(&["import", file, "--skip-existing"]);

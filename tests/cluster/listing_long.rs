@@ -1,5 +1,5 @@
-//! A listing of many keys, over HTTP and by the client library at once: a node dies meanwhile, each key comes once, and the others need no
-//! more memory for it. `KV_LISTED_KEYS=1000000` makes it long.
+//! Lists many keys over HTTP and through the client library concurrently while a node dies. Each key must appear once,
+//! and memory use on the other nodes must stay bounded. Set `KV_LISTED_KEYS=1000000` for a long run.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -16,12 +16,12 @@ use crate::moving::{fill, setting};
 use crate::process::{Cluster, Setup};
 
 const KEYS: usize = 20_000;
-/// What a node may need more than before: pages on their way, and what the allocator keeps.
+/// Allowed memory growth per node, for pages in flight and allocator overhead.
 const GROWTH_KB_MAX: u64 = 32 << 10;
 const LIVE: [u32; 2] = [1, 2];
 const DIES: u32 = 3;
 
-/// Three nodes; the first one speaks HTTP.
+/// Starts three nodes, with HTTP enabled on the first.
 async fn cluster() -> (Cluster, Http) {
     let mut cluster = Cluster::prepare(Setup { sync: "never", ..Setup::default() });
     let [address] = free_addresses(1).unwrap().try_into().unwrap();
@@ -32,7 +32,6 @@ async fn cluster() -> (Cluster, Http) {
     (cluster, Http(address))
 }
 
-/// Counts each key that comes, none of which may come twice.
 fn add(listed: &mut BTreeSet<String>, key: &str) {
     assert!(listed.insert(key.into()), "{key} came twice");
 }
@@ -45,7 +44,7 @@ async fn by_the_library(client: Client) -> BTreeSet<String> {
     listed
 }
 
-/// Calls `midway` when so many bytes have come.
+/// Calls `midway` once `bytes` bytes have arrived.
 async fn over_http(http: &Http, bytes: usize, midway: impl FnOnce()) -> BTreeSet<String> {
     let mut stream = http.send("GET", "/buckets/default/keys?keys=stream", &[], "").await;
     let (mut answer, mut midway) = (vec![], Some(midway));
@@ -70,7 +69,7 @@ async fn each_key_comes_once_in_level_memory_while_a_node_dies() {
     let (mut cluster, http) = cluster().await;
     let client = cluster.client().await;
     let keys: BTreeSet<String> = fill(&client, "listed", setting("KV_LISTED_KEYS", KEYS)).await.into_iter().collect();
-    // So that all caches are as full as they will be.
+    // Warm up the caches before measuring.
     assert_eq!(by_the_library(client.clone()).await.len(), keys.len());
 
     let memory = |cluster: &Cluster| LIVE.map(|id| cluster.memory_kb(id).0);

@@ -1,4 +1,4 @@
-//! Two clusters of one name that were made apart never become one.
+//! Two separately bootstrapped clusters with the same name never merge.
 
 use kv::core::id::ClusterId;
 use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
@@ -8,8 +8,8 @@ use crate::native::greet;
 use crate::process::Cluster;
 use crate::wait::until;
 
-/// Two of three nodes lose everything and make a cluster of their own, under the old name and at the old addresses. The third
-/// one still belongs to the first.
+/// Two of three nodes lose their data and bootstrap a new cluster with the same name and addresses. The third node
+/// still belongs to the original cluster.
 #[tokio::test]
 async fn the_rest_of_the_first_is_refused() {
     const LEFT: u32 = 3;
@@ -28,7 +28,7 @@ async fn the_rest_of_the_first_is_refused() {
     let end = nodes.wait_for_end(LEFT).await;
     let said = nodes.log(LEFT);
     assert_eq!(end.code(), Some(1), "{said}");
-    // Whoever reads it learns what is in the folder before he gives it up.
+    // The error describes the directory's contents, so that the operator knows what deleting it would lose.
     assert!(
         said.contains("which has the same name but was bootstrapped separately. Nothing here was changed"),
         "{said}"
@@ -36,12 +36,12 @@ async fn the_rest_of_the_first_is_refused() {
     assert!(said.contains(&format!("holds store {store} of node {LEFT} in cluster 'test'")), "{said}");
     assert!(said.contains("with 1 keys, last written to "), "{said}");
 
-    // Neither its store nor its data came into the second one.
+    // Neither the store nor its data entered the second cluster.
     let client = nodes.client().await;
     let report = cluster(&client, 1).await.unwrap();
     assert!(report.members.iter().all(|member| member.store != store), "{report:#?}");
     assert!(client.get("of the first").await.unwrap().values.is_empty());
-    // With another folder it may come in as a new one.
+    // With an empty directory, the node can join as a new member.
     nodes.wipe(LEFT);
     nodes.run(LEFT);
     until("it is a voter of the second", async || {
@@ -50,7 +50,6 @@ async fn the_rest_of_the_first_is_refused() {
     .await;
 }
 
-/// A node of one is told to join the other.
 #[tokio::test]
 async fn a_member_of_one_cannot_join_the_other() {
     let mut first = Cluster::start().await;
@@ -67,7 +66,7 @@ async fn a_member_of_one_cannot_join_the_other() {
     let members = cluster(&second.client().await, 1).await.unwrap().members.len();
     assert_eq!(members, 3);
 
-    // What it said at the door, said by anybody.
+    // The handshake is also refused when it is sent directly.
     let client = first.client().await;
     let shown = status(&client, 1).await;
     let keeper = Keeper {

@@ -1,4 +1,4 @@
-//! Stories told by whole clusters: real processes, real sockets, real disks.
+//! End-to-end tests of whole clusters, with real processes, sockets and disks.
 
 #[path = "../support/backup.rs"]
 mod backup;

@@ -1,9 +1,10 @@
-//! Most voters of the coordination service are gone for a while, under load, and come back.
+//! A majority of the coordination service's voters goes down under load and later returns.
 //!
-//! Sloppy requests go on: they never wait for the service, and fallbacks stand in for who is gone. Strict ones go on for as long as
-//! those who are left have leases, and then are told why they do not. When the others are back everything recovers by itself.
+//! Sloppy requests continue, because they never wait for the service and fallbacks replace the missing nodes. Strict
+//! requests continue until the remaining nodes' leases expire, and are then refused with that reason. The cluster
+//! recovers on its own when the voters return.
 //!
-//! `KV_MAJORITY_DOWN_S` says for how many seconds they are gone.
+//! `KV_MAJORITY_DOWN_S` sets the length of the outage in seconds.
 
 mod strict;
 
@@ -18,44 +19,44 @@ use crate::process::{Cluster, Setup};
 use crate::wait::until;
 use strict::Strict;
 
-/// The voters that go. Of all nodes the first three vote.
+/// The voters that go down. Nodes 1 to 3 are the voters.
 const GOING: [u32; 2] = [1, 2];
 const SESSION: Duration = Duration::from_secs(4);
-/// In the short form: longer than leases last.
+/// The default outage, which is longer than a lease.
 const DOWN: Duration = Duration::from_secs(6);
-/// Of each key.
+/// Primaries per key.
 const OWNERS: u8 = 3;
-/// Tasks that write and read.
 const TASKS: usize = 8;
 
-/// Each key has three owners of five nodes. With two of them gone, the third and the fallbacks make up the quorum.
+/// Each key has three primaries among five nodes. With two of them down, the third and the fallbacks form the quorum.
 #[tokio::test]
 async fn five_nodes_go_on_at_a_quorum_of_two() {
     go_on(5, 2, Loss::Killed).await;
 }
 
-/// Their sockets stay, and are silent.
+/// The paused nodes' sockets stay open but silent.
 #[tokio::test]
 async fn five_nodes_go_on_while_two_are_asleep() {
     go_on(5, 2, Loss::Paused).await;
 }
 
-/// Nobody is left to stand in.
+/// No node is left to act as a fallback.
 #[tokio::test]
 async fn three_nodes_go_on_at_a_quorum_of_one() {
     go_on(3, 1, Loss::Killed).await;
 }
 
-/// When they were gone.
+/// The outage.
 struct Gone {
     loss: Loss,
-    /// Whether what is read meets what is written as long as all are there.
+    /// Whether read and write quorums overlap while all nodes are up.
     overlapping: bool,
     time: Range<Instant>,
 }
 
 impl Gone {
-    /// Whether others could not know of it yet. The silent are waited for a second by nodes and by the client, one after the other.
+    /// Whether the outage may still be undetected at `at`. A node and then the client each wait a second for a paused
+    /// node.
     fn is_unnoticed(&self, at: Instant) -> bool {
         let noticed_within = match self.loss {
             Loss::Killed => Duration::from_secs(1),
@@ -98,7 +99,7 @@ async fn go_on(nodes: u32, quorum: u8, loss: Loss) {
     assert_eq!(lost(&client, &done.acknowledged, OWNERS).await, [""; 0], "lost");
 }
 
-/// Not one failed, but writes that were under way at a node when it went: what came of those nobody can know.
+/// Asserts that no request failed, except for writes in flight on a lost node, whose outcome is unknown.
 fn judge_sloppy(done: &Done, gone: &Gone) {
     let (in_flight, failed): (Vec<_>, Vec<_>) =
         done.failures.iter().partition(|(at, _, error)| gone.is_unnoticed(*at) && error.outcome_unknown());
@@ -112,8 +113,8 @@ fn judge_sloppy(done: &Done, gone: &Gone) {
     for (at, what, error) in in_flight.iter().chain(&failed) {
         println!("  {what} at {:?}: {error}", at.checked_duration_since(gone.time.start));
     }
-    // The two may be those that acknowledged a write; and when they are back, they lack what was written meanwhile until the hints
-    // for it are delivered.
+    // Stale reads are allowed once the outage begins. The two lost nodes may be the ones that acknowledged a write, and
+    // after they return they lack newer writes until the hints are delivered.
     let behind = |when: &dyn Fn(&Instant) -> bool| done.behind.iter().filter(|(at, _)| when(at)).count();
     let (before, meanwhile) = (behind(&|at| *at < gone.time.start), behind(&|at| gone.time.contains(at)));
     println!(
@@ -122,6 +123,6 @@ fn judge_sloppy(done: &Done, gone: &Gone) {
     );
     assert!(before == 0 || !gone.overlapping, "{before} reads were behind though all owners were there");
     assert!(failed.is_empty(), "{} sloppy requests failed", failed.len());
-    // A task has one request under way. Of silent nodes it may meet one after the other.
+    // Each task has one request in flight, but may hit each paused node in turn.
     assert!(in_flight.len() <= TASKS * GOING.len(), "{} writes have an unknown outcome", in_flight.len());
 }

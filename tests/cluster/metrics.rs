@@ -1,6 +1,6 @@
-//! What Prometheus is told, and that the documentation and the dashboard tell the same.
+//! Checks the Prometheus metrics, and that the documentation and the dashboard match them.
 //!
-//! `UPDATE=1 cargo test --test cluster metrics` writes `docs/metrics.md` anew.
+//! `UPDATE=1 cargo test --test cluster metrics` regenerates `docs/metrics.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -20,7 +20,7 @@ use crate::wait::until;
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
 
-/// With a certificate it has some figures more, and is open all the same.
+/// With `tls`, the nodes export additional metrics but still accept unauthenticated plaintext connections.
 async fn cluster(tls: Option<Tls>) -> (Cluster, Http) {
     let addresses = free_addresses(3).unwrap();
     let first = addresses[0].clone();
@@ -31,7 +31,7 @@ async fn cluster(tls: Option<Tls>) -> (Cluster, Http) {
     (builder.start().await.unwrap(), Http(first))
 }
 
-/// The page that lists them, from what is served.
+/// Generates `docs/metrics.md` from the served metrics.
 fn table(served: &str) -> String {
     let mut table = String::from(
         "# Metrics\n\nEach node serves these Prometheus metrics at `/metrics` on its HTTP port. Counters reset when the node restarts.\n\n| Name | Type | Description |\n|---|---|---|\n",
@@ -50,7 +50,7 @@ fn table(served: &str) -> String {
     table
 }
 
-/// All words in `text` that are names of this node's metrics.
+/// The metric names that occur in `text`.
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("kv_") || word.starts_with("process_")).collect()

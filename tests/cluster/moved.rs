@@ -1,5 +1,5 @@
-//! What a coordinator does when the ring changes under its operations, or its links break, step by step: one real node among three that are
-//! played by the test, which says what they answer and when.
+//! Step-by-step tests of a coordinator whose ring changes or whose connections break during an operation. One node is
+//! real; the test controls what the other three reply, and when.
 
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -29,14 +29,14 @@ use crate::native::{Native, framed};
 use crate::ring::change;
 use crate::wait::until;
 
-/// A node that is played.
+/// A mock node.
 struct Peer {
     asked: mpsc::UnboundedReceiver<ToReplica>,
-    /// `None` hangs up.
+    /// `None` closes the connection.
     answers: mpsc::UnboundedSender<Option<ToCoordinator>>,
 }
 
-/// An object that a peer was asked to hold.
+/// A store request that a mock node received.
 #[derive(Debug)]
 struct Stored {
     id: u64,
@@ -52,7 +52,7 @@ impl Peer {
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                // Whoever hangs up may call again.
+                // The real node may reconnect after the connection ends.
                 let _ = serve(node, stream, &ask, &mut answered).await;
             }
         });
@@ -98,7 +98,7 @@ impl Peer {
     }
 }
 
-/// Greets a peer and passes on what it asks. Applications are sent away.
+/// Accepts a peer's handshake and passes its requests to the test. Closes client connections.
 async fn serve(
     node: u32,
     stream: TcpStream,
@@ -139,7 +139,7 @@ async fn serve(
                             ToReplica::Store { .. } | ToReplica::Fetch { .. } | ToReplica::Forward { .. } => {
                                 ask.send(message).expect("it is played until the end");
                             }
-                            // What a node asks by itself, as for repairs, waits in vain.
+                            // Ignore background requests, such as repairs.
                             _ => {}
                         }
                     }
@@ -151,11 +151,11 @@ async fn serve(
     }
 }
 
-/// Node 1, and nodes 2 to 4 as they are played.
+/// The real node 1 and the mock nodes 2 to 4.
 struct Stage {
     client: Client,
     address: String,
-    /// Of the ring as it was set.
+    /// The epoch of the ring that `Stage::set` published.
     epoch: Epoch,
     peers: [Peer; 3],
     stop: oneshot::Sender<()>,
@@ -163,7 +163,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// These nodes, by their numbers less one, own everything.
+    /// Starts the nodes with `owners`, given as node IDs minus one, as the primaries of every partition.
     async fn set(owners: [u16; 3]) -> Stage {
         let addresses = free_addresses(4).unwrap();
         let peers = [
@@ -184,7 +184,7 @@ impl Stage {
                 let service = Arc::new(Local::new());
                 let server = Server::start(config, home, Some(service), Env::real(1)).await.unwrap();
                 tell.send(()).unwrap();
-                // That the test is over means the same.
+                // A dropped sender also stops the node.
                 let _ = stopped.await;
                 server.stop().await;
             });
@@ -202,13 +202,13 @@ impl Stage {
         stage
     }
 
-    /// The next ring, acknowledged.
+    /// Publishes the next ring and waits until node 1 has acknowledged it.
     async fn publish(&self, owners: &[u16], motion: Option<Motion<u16>>) -> Epoch {
         let slice = |slice: &mut Slice<u16>| (slice.owners, slice.motion) = (owners.to_vec(), motion.clone());
         change(&self.client, &[1], slice).await
     }
 
-    /// What is written at this w.
+    /// Starts a write in the background.
     fn put(&self, w: u8) -> JoinHandle<Result<u32, Failure>> {
         let address = self.address.clone();
         tokio::spawn(async move { Native::connect(&address).await.put("key", "value", None, w).await })
@@ -235,7 +235,7 @@ async fn a_write_goes_on_with_its_dot() {
     let [two, three, four] = &mut stage.peers;
     let (first, held) = (two.store().await, three.store().await);
     assert_eq!((first.epoch, &first.object), (held.epoch, &held.object));
-    // Node 2 has heard of a ring that node 1 does not know: its place stays open.
+    // Node 2 reports a ring that node 1 does not have yet, so its replica stays outstanding.
     let newer = after(stage.epoch);
     two.moved(first.id, newer);
     three.stored(held.id);
@@ -249,7 +249,7 @@ async fn a_write_goes_on_with_its_dot() {
     for peer in [&mut *two, &mut *four] {
         let again = peer.store().await;
         assert_eq!((again.epoch, &again.object), (newer, &first.object));
-        // What comes late of what was sent by the older ring says nothing.
+        // A late reply to a request sent under the old ring is ignored.
         peer.moved(first.id, newer);
         peer.stored(again.id);
     }
@@ -292,7 +292,7 @@ async fn a_forwarded_write_that_was_surely_not_minted_begins_anew() {
         .await;
     let slice = |slice: &mut Slice<u16>| slice.owners = vec![0, 2, 3];
     assert_eq!(change(&stage.client, &[1], slice).await, newer);
-    // Now node 1 may mint it.
+    // Node 1 is a primary in the new ring, so it mints the dot.
     for peer in [three, four] {
         let asked = peer.store().await;
         assert_eq!(asked.epoch, newer);

@@ -1,5 +1,5 @@
-//! A change in which somebody dies: whoever copies, whoever is copied from, or whoever leads the coordination service. Each time the
-//! copying goes on where it was.
+//! Kills the receiver of a transfer, its source, or the coordination service's leader during a rebalance. In each case
+//! the transfer resumes where it stopped.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::moving::{are_where_they_belong, change_that, commit, ended, fill, is_
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// Nearly 300 KiB of objects on each node, in two partitions: at this pace a partition takes several seconds.
+/// Almost 300 KiB per node in two partitions. At the `SLOW` rate, a partition takes several seconds.
 const KEYS: usize = 4_000;
 const SLOW: &str = "[transfer]\nsweep_interval_ms = 1000\nbytes_per_s_max = 16384\npage_bytes_max = 4096\n";
 const NEW: u32 = 4;
-/// What the load writes meanwhile has to be copied too, so it must not outrun that pace.
+/// The load's writes must be transferred too, so they must not outpace the transfer.
 const REST: Duration = Duration::from_millis(100);
 
 async fn transfers(client: &Client) -> Option<TransfersReport> {
@@ -27,7 +27,8 @@ async fn transfers(client: &Client) -> Option<TransfersReport> {
     }
 }
 
-/// A node joins, and `strike` kills somebody once a third of a partition is copied: it is told from which node.
+/// Joins a node and calls `strike` with the source node's ID once a third of a partition is copied. Returns the
+/// transfer reports from before and after.
 async fn with_a_death(strike: impl AsyncFnOnce(&mut Cluster, &Client, u32)) -> (TransfersReport, TransfersReport) {
     let setup = Setup { sync: "never", partitions: 2, ..Setup::default() };
     let mut nodes = Cluster::start_with(setup).await;
@@ -63,7 +64,7 @@ async fn with_a_death(strike: impl AsyncFnOnce(&mut Cluster, &Client, u32)) -> (
     (before, after)
 }
 
-/// What was copied before is not copied again.
+/// Asserts that the transfers resumed instead of restarting.
 fn goes_on(before: &TransfersReport, after: &TransfersReport) {
     for copy in &after.arriving {
         let earlier = before.arriving.iter().find(|b| b.partition == copy.partition && b.from == copy.from);

@@ -1,7 +1,8 @@
-//! A ring that moves under load. Whoever should drive it is not here: the test writes the rings itself, one after the other, each when
-//! all nodes have acknowledged the one before; and it copies what should be transferred.
+//! Ring changes under load, without the rebalance driver. The test publishes each ring after all nodes have
+//! acknowledged the previous one, and copies the data itself.
 //!
-//! Four nodes, two owners for each partition: a change replaces both, so that a write needs all four while it lasts.
+//! There are four nodes and two primaries per partition. A change replaces both primaries, so a write needs all four
+//! nodes while the change is in progress.
 
 use kv::client::Client;
 use kv::config::SyncPolicy;
@@ -18,7 +19,7 @@ const TASKS: usize = 8;
 
 pub const ALL: [u32; NODES as usize] = [1, 2, 3, 4];
 
-/// Everybody who is no owner is to be one.
+/// Makes every node that is not a primary a pending primary.
 pub fn pending(slice: &mut Slice<u16>) {
     let others = (0..NODES as u16).filter(|number| !slice.owners.contains(number)).collect();
     (slice.motion, slice.draining) = (Some(Motion::Pending(others)), vec![]);
@@ -33,7 +34,7 @@ pub fn retired(slice: &mut Slice<u16>) {
     slice.draining = slice.motion.take().map_or(vec![], |motion| motion.others().to_vec());
 }
 
-/// What a transfer does: everything that was acknowledged before reaches the arriving owners as well.
+/// Emulates a transfer: rewrites every acknowledged key so that it reaches the pending primaries.
 async fn copy(client: &Client, done: &Done) {
     for (key, value) in &done.acknowledged {
         let read = client.get(key).r(2).await.unwrap();

@@ -1,4 +1,5 @@
-//! Machines boot before the disks of their nodes are mounted: the folders are there, and empty. Nobody's data is given up for that.
+//! Nodes start before their disks are mounted, so their data directories are empty. No store may be given up as lost
+//! because of that.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,14 +10,14 @@ use crate::inspection::{cluster, status};
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// Nobody waits for so long here.
+/// Longer than any test runs, so no store is replaced automatically.
 const PATIENT: &str = "replace_after = \"1h\"\n";
 
 async fn started() -> Cluster {
     Cluster::start_with(Setup { coordination: PATIENT.into(), ..Setup::default() }).await
 }
 
-/// Leaves an empty folder where a node's disk was mounted; where that is now.
+/// Replaces the node's data directory with an empty one, and returns the data's new location.
 fn unmount(nodes: &Cluster, id: u32) -> PathBuf {
     let disk = nodes.path(&format!("disk{id}"));
     fs::rename(nodes.data(id), &disk).unwrap();
@@ -24,7 +25,7 @@ fn unmount(nodes: &Cluster, id: u32) -> PathBuf {
     disk
 }
 
-/// Puts the disk back, under the feet of whoever works in the empty folder.
+/// Puts the data back over the empty directory, even if a node is using it.
 fn mount(nodes: &Cluster, id: u32) {
     fs::rename(nodes.data(id), nodes.path(&format!("beneath{id}"))).unwrap();
     fs::rename(nodes.path(&format!("disk{id}")), nodes.data(id)).unwrap();
@@ -46,7 +47,7 @@ async fn one_that_comes_late_is_taken_back() {
     nodes.run(LATE);
     says(&nodes, LATE, &format!("node {LATE} had store {old} but started with an empty data directory")).await;
     says(&nodes, LATE, "start the node with --new-disk to replace it now").await;
-    // Whoever asks for the cluster is told as well.
+    // `kv-cli status` reports it too.
     until("the others say what is missing", async || {
         Cli::of(&nodes).run(&["status"]).1.contains("started with an empty data directory").then_some(())
     })
@@ -85,7 +86,7 @@ async fn one_that_is_lost_is_replaced_at_a_word() {
     .await;
 }
 
-/// Whoever has none of them would make a second, empty cluster.
+/// Without their disks, the nodes must not bootstrap a second, empty cluster.
 #[tokio::test]
 async fn all_that_come_late_are_waited_for() {
     let mut nodes = started().await;

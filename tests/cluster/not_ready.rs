@@ -1,4 +1,4 @@
-//! A node that is no member of its cluster yet: each of its ports answers, and says what it waits for.
+//! A node that has not joined its cluster yet responds on every port with what it is waiting for.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -22,7 +22,7 @@ async fn who_calls_is_told_to_try_another_and_is_served_later() {
     cluster.run(1);
     until("its ports are open", async || TcpStream::connect(&http).await.ok()).await;
 
-    // One of three waits for another.
+    // One node out of three has to wait for a second.
     let http = Http(http);
     for (path, status) in [("/ping", 200), ("/health/live", 200), ("/health/ready", 503), ("/buckets/b/keys/k", 503)] {
         let answer = http.get(path).await;
@@ -43,7 +43,7 @@ async fn who_calls_is_told_to_try_another_and_is_served_later() {
         "{welcome:?}"
     );
 
-    // The same connection goes on when the node serves.
+    // The same connection works once the node is ready.
     cluster.run(2);
     until("it serves", async || (redis.ask("SET a b").await == "OK").then_some(())).await;
     assert_eq!(http.get("/riak/default/a").await.text(), "b");

@@ -1,4 +1,4 @@
-//! One of three nodes dies under load, and comes back.
+//! One of three nodes is killed under load and restarted.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,9 @@ use crate::load::{Load, lost};
 use crate::process::Cluster;
 use crate::wait::patient;
 
-/// After this no request may fail for want of the dead node.
+/// After this time, no request may fail because of the dead node.
 const FAILOVER: Duration = Duration::from_secs(2);
-/// A request that cannot be met is refused without waiting for anybody; this is patience with a busy machine.
+/// A request that cannot meet its quorum is refused without waiting. This limit allows for a busy machine.
 const AT_ONCE: Duration = Duration::from_millis(500);
 
 #[tokio::test]
@@ -19,7 +19,7 @@ async fn requests_go_on_and_nothing_acknowledged_is_lost() {
     dies_and_comes_back(Cluster::start().await).await;
 }
 
-/// The story, whatever tells the three nodes of each other.
+/// The scenario, shared with the ZooKeeper tests.
 pub async fn dies_and_comes_back(mut cluster: Cluster) {
     let client = cluster.client().await;
     let load = Load::start(&client, 8);

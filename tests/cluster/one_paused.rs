@@ -1,4 +1,4 @@
-//! One of three nodes stops answering without a sign, and goes on later.
+//! One of three nodes stops responding without closing its connections, and later resumes.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,19 @@ use crate::process::Cluster;
 use crate::wait::{patient, until};
 
 const KEYS: usize = 50;
-/// Reads at once at each of the two nodes that are awake.
+/// Concurrent readers on each of the two running nodes.
 const READERS: usize = 4;
-/// What a read may take beside the hedge, with every core busy with other tests. Hedge and margin together stay below the
-/// second after which a node counts as down: a read that was not hedged would wait for that.
+/// The time allowed for a read beyond the hedge delay, on a busy machine. Their sum is below the one second after which
+/// a node is marked down, which an unhedged read would wait for.
 const MARGIN: Duration = Duration::from_millis(600);
-/// How long a client listens for a silent node, by default (`Builder::dead_after`).
+/// The default of `Builder::dead_after`: how long a client waits for a silent node.
 const DEAD_AFTER: Duration = Duration::from_secs(1);
 
 fn key(i: usize) -> String {
     format!("key-{}", i % KEYS)
 }
 
-/// Reads at one node for a while, each read at r = 2 and answered with what was written. How long each took.
+/// Reads through one node at r = 2 for `time`, checking each value. Returns the latencies.
 async fn read_for(address: String, value: &'static str, time: Duration) -> Vec<Duration> {
     let mut node = Native::connect(&address).await;
     let (start, mut took) = (Instant::now(), vec![]);
@@ -63,7 +63,7 @@ async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
     println!("all awake:   {}", figures(&read_at_both(&cluster, Duration::from_secs(1)).await));
     let hedges_before = hedges(&client).await;
     cluster.pause(3);
-    // Longer than it takes to count as down, so that the turn from hedging to passing it by is measured too.
+    // Read for longer than failure detection takes, to cover the switch from hedging to skipping the node.
     let took = read_at_both(&cluster, Duration::from_secs(3)).await;
     let hedges = hedges(&client).await - hedges_before;
     println!("one asleep:  {}, {hedges} hedged", figures(&took));
@@ -79,7 +79,7 @@ async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
         (down == 2).then_some(())
     })
     .await;
-    // Not by the client, which would send the first of them to the node that is asleep.
+    // Bypass the client, which would send the first write to the paused node.
     let mut awake = Native::connect(cluster.address(1)).await;
     for i in 0..KEYS {
         let (_, context) = awake.get(&key(i), 2).await.unwrap();
@@ -90,7 +90,7 @@ async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
     let behind = behind(&client).await;
     assert!(behind > 0, "it missed nothing");
 
-    // Only the node that was away reads, and r = 2 makes it ask one other.
+    // Read through the resumed node only. With r = 2, it must ask one other node.
     let mut resumed = Native::connect(cluster.address(3)).await;
     for i in 0..KEYS {
         assert_eq!(resumed.get(&key(i), 2).await.unwrap().0, ["meanwhile"]);
@@ -99,7 +99,7 @@ async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
     println!("{behind} of {KEYS} keys were behind and are repaired");
 }
 
-/// An application has more to find out than the other nodes: that its own coordinator is gone.
+/// Unlike a node, a client must also detect that its own coordinator is unresponsive.
 #[tokio::test]
 async fn a_client_turns_away_from_it() {
     let mut cluster = Cluster::start().await;
@@ -127,7 +127,7 @@ async fn a_client_turns_away_from_it() {
     all.sort();
     println!("by a client: {}", figures(&all));
     assert!(all[all.len() - 1] <= DEAD_AFTER + patient(MARGIN), "{}", figures(&all));
-    // Whoever had asked it waits until it counts as dead; after that nobody does.
+    // A reader waits for the paused node at most once, until the client marks it dead.
     for took in readers {
         let over = took.iter().filter(|took| **took > hedge_max() + patient(MARGIN)).count();
         assert!(over <= 1, "one reader waited for it {over} times");
@@ -142,7 +142,7 @@ async fn hedges(client: &Client) -> u64 {
     counter(client, 1, "hedges").await + counter(client, 2, "hedges").await
 }
 
-/// Keys of which the owners hold different versions.
+/// Counts the keys whose primaries have different versions.
 async fn behind(client: &Client) -> usize {
     let mut behind = 0;
     for i in 0..KEYS {

@@ -1,4 +1,4 @@
-//! What an operator does, and gets wrong.
+//! Starting and stopping nodes, and common operator mistakes.
 
 use std::fs;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use crate::load::{Load, lost};
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// What the log of a start says if the stop before it was none.
+/// Logged at startup after an unclean shutdown.
 const NOT_ORDERLY: &str = "the last shutdown was not clean";
 
 #[tokio::test]
@@ -39,7 +39,7 @@ async fn a_data_directory_is_of_one_process_and_one_node() {
     assert_eq!(code, Some(1));
     assert!(log.contains("belongs to node 1, not to node 2; check data_dir and id"), "{log}");
 
-    // Being refused did it no harm.
+    // The refused starts did not affect the directory.
     cluster.run_all().await;
     assert!(!cluster.log(1).contains(NOT_ORDERLY));
 }
@@ -56,7 +56,7 @@ async fn sigterm_under_load_loses_nothing_and_leaves_a_clean_directory() {
         cluster.restart(id).await;
     }
     let done = load.stop().await;
-    // An orderly stop answers what it has taken, so a rolling restart costs an application nothing.
+    // A graceful shutdown completes accepted requests, so no request fails during a rolling restart.
     let failures: Vec<_> = done.failures.iter().map(|(_, what, error)| (what, error)).collect();
     println!("{} requests during a rolling restart, {} failed", done.requests, failures.len());
     assert!(done.behind.is_empty(), "read too old: {:?}", done.behind);
@@ -65,7 +65,7 @@ async fn sigterm_under_load_loses_nothing_and_leaves_a_clean_directory() {
     for id in cluster.ids() {
         assert!(!cluster.log(id).contains(NOT_ORDERLY), "node {id}");
     }
-    // And the log would say so.
+    // Confirm that an unclean shutdown does log the message.
     cluster.kill(&[1]);
     cluster.restart(1).await;
     assert!(cluster.log(1).contains(NOT_ORDERLY));
@@ -87,7 +87,7 @@ async fn all_at_once_stop_in_order_too() {
     }
 }
 
-/// `config/cluster.sh`, which `make cluster` runs, with this cluster's files.
+/// Runs `config/cluster.sh`, the script behind `make cluster`, with this cluster's files.
 struct Script(Child);
 
 impl Script {
@@ -101,14 +101,14 @@ impl Script {
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
-            // As a terminal does with a foreground job: Ctrl-C reaches the whole group.
+            // Like a terminal's foreground job, so that Ctrl-C reaches the whole group.
             .process_group(0)
             .spawn();
         Script(child.unwrap())
     }
 
     fn signal(&self, signal: Signal) {
-        // It is gone if all have ended.
+        // The group no longer exists if all its processes have exited.
         let _ = kill_process_group(Pid::from_child(&self.0), signal);
     }
 }

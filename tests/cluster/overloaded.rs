@@ -1,4 +1,4 @@
-//! More is asked than the nodes take on.
+//! Load shedding when clients send more than the nodes' limits allow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use crate::load::lost;
 use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
-/// What a node takes on at once: little, so that a busy machine can offer more.
+/// A low limit on calls in flight, so that even a busy machine can exceed it.
 const CALLS_MAX: u64 = 10;
 const BYTES_MAX: u64 = 100_000;
-/// Applications that write at the same time, and the callers of each.
+/// Concurrent clients, each with `CALLERS` tasks.
 const CLIENTS: usize = 8;
 const CALLERS: usize = 8;
 const WRITES: usize = 10;
-/// Long enough for a busy machine, so that a refusal is one for what is in flight.
+/// Long enough for a busy machine, so that only the in-flight limits cause refusals.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Done {
@@ -38,7 +38,7 @@ async fn write(client: Client, name: String, length: usize) -> Done {
     done
 }
 
-/// Everybody writes values of this length at once; meanwhile no node may hold more than it said.
+/// Writes values of `length` bytes from all callers at once, and asserts that no node exceeds its limits.
 async fn storm(cluster: &Cluster, name: &str, length: usize) -> Done {
     let observer = cluster.client().await;
     let mut writers = JoinSet::new();
@@ -65,7 +65,7 @@ async fn storm(cluster: &Cluster, name: &str, length: usize) -> Done {
     all
 }
 
-/// How often the nodes have said no; the clients came back most times.
+/// The total number of overload refusals. The clients retry most of them.
 async fn refusals(cluster: &Cluster, client: &Client) -> u64 {
     let mut refusals = 0;
     for id in cluster.ids() {
@@ -81,7 +81,7 @@ async fn it_is_refused_and_what_is_acknowledged_stays() {
     );
     let cluster = Cluster::start_with(Setup { own: limits, ..Setup::default() }).await;
     let client = cluster.client().await;
-    // The first has to do with their number, the second with their bytes.
+    // The first round hits the limit on calls, the second the limit on bytes.
     for (name, length) in [("small", 10), ("large", 40_000)] {
         let before = refusals(&cluster, &client).await;
         let done = storm(&cluster, name, length).await;
@@ -91,7 +91,7 @@ async fn it_is_refused_and_what_is_acknowledged_stays() {
             assert!(is_refusal, "{error}");
         }
 
-        // Nothing is left of it: not a place is taken, and the next request is served.
+        // All capacity is released, and the next request succeeds.
         until("nothing is in flight", async || {
             let mut taken = 0;
             for id in cluster.ids() {

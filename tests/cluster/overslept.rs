@@ -1,5 +1,5 @@
-//! A node sleeps longer than its session lasts. What it was asked meanwhile it answers as one without a lease, though nobody has
-//! told it yet that time has passed.
+//! A node is paused for longer than its session timeout. On resuming, it must treat its lease as expired for queued
+//! requests, even before it is notified of the expiry.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use crate::wait::until;
 
 const ASLEEP: u32 = 3;
 
-/// A read of one replica that is sent now and answered when the node wakes up.
+/// Sends a read at r = 1 that the node answers when it resumes.
 async fn ask_asleep(mut node: Native, options: Options) -> JoinHandle<Result<Answer, Failure>> {
     let one = Some(QuorumSize::Count(1));
     let options = Options { r: one, timeout_ms: Some(60_000), ..options };
     let asked = tokio::spawn(async move { node.call(Operation::Get { key: Key::bare("k") }, options).await });
-    // The system takes it for the node at once.
+    // The kernel accepts the request immediately on the paused node's behalf.
     tokio::time::sleep(Duration::from_millis(100)).await;
     asked
 }
@@ -42,14 +42,14 @@ async fn it_serves_no_strict_read_by_the_lease_that_it_had() {
         service(&client, 1).await.is_some_and(|report| report.sessions.len() == 2).then_some(())
     })
     .await;
-    // The first may go to the sleeper, and then nobody knows what came of it.
+    // The first attempt may go to the paused node and have an unknown outcome.
     until("a write", async || client.put("k", "meanwhile").w(2).strict().await.ok()).await;
     cluster.resume(ASLEEP);
 
     let stale = Failure::RingMayBeStale { kind: Kind::Read, node: NodeId(ASLEEP), applied: false };
     match strictly.await.unwrap() {
         Err(refused) => assert_eq!(refused, stale),
-        // On a busy machine it may have got to the request only with another session, and then serves it rightly.
+        // On a busy machine, the node may get a new session before it handles the request. Serving it is then correct.
         Ok(_) => {
             until("another session", async || {
                 service(&client, 1).await.is_some_and(|report| report.sessions.len() == 3).then_some(())
@@ -57,7 +57,7 @@ async fn it_serves_no_strict_read_by_the_lease_that_it_had() {
             .await
         }
     }
-    // Who asks for no owner is served.
+    // A read that requires no primary succeeds.
     let served = sloppily.await.unwrap();
     assert!(matches!(&served, Ok(Answer::Read { .. })), "{served:?}");
 

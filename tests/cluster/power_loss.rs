@@ -1,4 +1,4 @@
-//! All nodes die in one moment, and whatever was not synced is gone from their disks.
+//! Simulated power loss: all nodes are killed at once and lose their unsynced data.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::process::{Cluster, Setup};
 
 const WRITES: usize = 2000;
 
-/// How many of the writes that all three nodes acknowledged each of them has lost. `None`: skipped.
+/// How many writes acknowledged at w = 3 each node has lost, or `None` if the test is skipped.
 async fn lost_with(sync: &'static str) -> Option<BTreeMap<u32, usize>> {
     let library = match PowerLoss::build() {
         Ok(library) => library,

@@ -1,4 +1,4 @@
-//! Nodes come back at other addresses, as their files say: restored machines, another subnet.
+//! Nodes restart with new addresses in their configuration, as after a restore or a move to another subnet.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,7 @@ use crate::inspection::{cluster, status};
 use crate::process::Cluster;
 use crate::wait::until;
 
-/// Writes other addresses into the file that all share. No node may run.
+/// Changes addresses in the shared cluster file. All nodes must be stopped.
 fn readdress(nodes: &mut Cluster, new: BTreeMap<u32, String>) {
     let file = nodes.path("cluster.toml");
     let mut text = fs::read_to_string(&file).unwrap();
@@ -27,7 +27,7 @@ async fn stop_all(nodes: &mut Cluster) {
     }
 }
 
-/// Waits until all serve everything, and the service says where they are now.
+/// Starts all nodes and waits until they serve strict requests and the ring has their new addresses.
 async fn find_each_other(nodes: &mut Cluster, stores: &BTreeMap<u32, kv::core::id::StoreId>) {
     nodes.ids().into_iter().for_each(|id| nodes.run(id));
     nodes.wait_until_ready().await;
@@ -58,7 +58,7 @@ async fn all_that_have_moved_find_each_other() {
     readdress(&mut nodes, all);
     find_each_other(&mut nodes, &stores).await;
 
-    // Two have changed places.
+    // Two nodes swap addresses.
     stop_all(&mut nodes).await;
     let (first, second) = (nodes.address(1).to_owned(), nodes.address(2).to_owned());
     readdress(&mut nodes, BTreeMap::from([(1, second), (2, first)]));

@@ -1,4 +1,4 @@
-//! What is deleted, or has expired, is forgotten when every node agrees, and no node that was away brings it back.
+//! Tombstones and expired values are reaped once all nodes agree, and a returning node does not resurrect them.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::wait::until;
 
 const KEYS: usize = 200;
 
-/// A short grace, of which requests may still take a tenth on a busy machine.
+/// A short grace period. Requests may take a tenth of it, which must be enough on a busy machine.
 const OWN: &str = "[reap]\ngrace = \"15s\"\ninterval_ms = 200\ncontext_entries_min = 1\n";
 const LONGER_THAN_GRACE: Duration = Duration::from_secs(20);
 
@@ -24,7 +24,7 @@ async fn cluster(nodes: u32) -> Cluster {
     Cluster::start_with(Setup { nodes, own: OWN.into(), sync: "never", ..Setup::default() }).await
 }
 
-/// Tombstones and expired values of all nodes together, and what keeps them.
+/// The total number of tombstones and expired values, and the nodes' reaping status.
 fn deleted(cli: &Cli) -> (u64, String) {
     let (code, shown, _) = cli.run(&["tombstones", "--json"]);
     assert_eq!(code, 0);
@@ -83,14 +83,14 @@ async fn a_fallback_that_was_away_with_the_old_value_keeps_the_tombstone() {
     let mut cluster = cluster(4).await;
     let client = cluster.client().await;
     let ring = client.ring().ring.clone();
-    // Node 1 is down, so that somebody keeps its copies; all who do go down before it comes back.
+    // With node 1 down, a fallback stores hints for it. The fallback goes down before node 1 returns.
     cluster.kill(&[1]);
     cluster.wait_until_linked().await;
     let mut kept = vec![];
     for i in 0..KEYS {
         let partition = ring.partition_of(&kv::core::key::Key::bare(key(i)));
         let owners: Vec<u32> = ring.owners(partition).map(|owner| owner.node.0).collect();
-        // Node 4 stands in.
+        // Node 4 is the fallback for this key.
         if owners.contains(&1) && !owners.contains(&4) {
             client.put(key(i), "old").w(3).await.unwrap();
             kept.push(key(i));

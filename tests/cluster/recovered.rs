@@ -1,4 +1,4 @@
-//! A majority of the voters is lost for good, and an operator goes on with what one survivor has.
+//! Forced recovery from one survivor after a majority of the voters is permanently lost.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::process::Cluster;
 use crate::strict::StrictLoad;
 use crate::wait::until;
 
-/// The one whose copy is kept.
+/// The node whose copy of the coordination state is kept.
 const KEPT: u32 = 3;
 
-/// A cluster of three that has served for a moment, and what it acknowledged at W=2. Then all nodes are killed.
+/// Runs three nodes briefly under load and kills them all. Returns the writes acknowledged at w = 2.
 async fn killed() -> (Cluster, BTreeMap<String, String>) {
     let mut nodes = Cluster::start().await;
     let client = nodes.client().await;
@@ -34,7 +34,7 @@ async fn killed() -> (Cluster, BTreeMap<String, String>) {
     (nodes, acknowledged)
 }
 
-/// Recovers by force, first without saying yes.
+/// Runs `kv-server recover`, first without `--yes` and then with it.
 async fn recover(nodes: &Cluster, generation: u32) {
     let (code, said) = nodes.run_to_its_end(KEPT, &["recover"]).await;
     assert!(code == Some(1) && said.contains("Nothing was changed."), "{said}");
@@ -45,7 +45,7 @@ async fn recover(nodes: &Cluster, generation: u32) {
     println!("{}", said.lines().filter(|line| line.starts_with("Done")).collect::<String>());
 }
 
-/// Waits until the kept node leads the new generation, by a ring of it, with these voters.
+/// Waits until the kept node reports a leader, a lease and a ring in `generation`, with these voters.
 async fn leads(client: &Client, generation: u32, voters: &[u32]) -> ClusterReport {
     until(&format!("nodes {voters:?} vote in generation {generation}"), async || {
         let report = cluster(client, KEPT).await?;
@@ -58,7 +58,7 @@ async fn leads(client: &Client, generation: u32, voters: &[u32]) -> ClusterRepor
     .await
 }
 
-/// What stood in the tree still does.
+/// Asserts that the znodes and bucket properties survived.
 fn the_tree_is_kept(nodes: &Cluster) {
     let cli = Cli::of(nodes);
     assert_eq!(cli.prints(&["coord", "get", "/mine"]), "kept\n");
@@ -73,7 +73,7 @@ async fn one_survivor_is_enough() {
     nodes.wipe(2);
     recover(&nodes, 1).await;
     nodes.run(KEPT);
-    // Only this one node answers.
+    // Only this node is running.
     let alone = until("the survivor serves", async || Client::connect([nodes.address(KEPT)]).await.ok()).await;
     let report = leads(&alone, 1, &[KEPT]).await;
     assert_eq!(report.members.len(), 3, "who is in the cluster is kept");
@@ -83,13 +83,13 @@ async fn one_survivor_is_enough() {
     }
     alone.put("new", "1").w(1).strict().await.unwrap();
 
-    // Those that were lost begin anew, and vote again.
+    // The lost nodes start empty and become voters again.
     nodes.run(1);
     nodes.run(2);
     leads(&alone, 1, &[1, 2, 3]).await;
     nodes.wait_until_linked().await;
     the_tree_is_kept(&nodes);
-    // They take the places of those that were lost, with what the survivor has.
+    // They replace the lost stores and copy the survivor's data.
     let client = nodes.client().await;
     ended(&client, 1).await;
     client.put("new", "2").w(3).strict().await.unwrap();
@@ -97,7 +97,7 @@ async fn one_survivor_is_enough() {
         let key = format!("everywhere-{i}");
         assert_eq!(versions(&client, &key).await.len(), 1, "{key} is whole again");
     }
-    // Of what two of three held, the survivor has its part.
+    // The survivor has only some of the writes that two of three nodes held.
     let kept = acknowledged.len() - lost(&client, &acknowledged, 1).await.len();
     println!("{kept} of {} writes at W=2 had a copy on the survivor", acknowledged.len());
 }
@@ -112,7 +112,7 @@ async fn another_survivor_comes_back_with_its_data() {
     let alone = until("the survivor serves", async || Client::connect([nodes.address(KEPT)]).await.ok()).await;
     leads(&alone, 1, &[KEPT]).await;
 
-    // It comes with the old generation's log and vote, is told so, and takes part anew.
+    // This node has the old generation's log and vote. It learns of the recovery and rejoins.
     nodes.run(OTHER);
     let report = leads(&alone, 1, &[OTHER, KEPT]).await;
     assert_eq!(nookeeper(&report).leader, Some(NodeId(KEPT)));
@@ -130,7 +130,8 @@ async fn another_survivor_comes_back_with_its_data() {
     println!("{} strict writes, {} strict reads, {} failed: {:?}", done.written, done.read, done.failed, done.failure);
     assert!(done.written > 0 && done.read > 0);
 
-    // Once more, by mistake: nobody was lost, and those who were given up are up first, a majority of the old generation.
+    // Recover again by mistake, with no node lost. The excluded nodes start first and form a majority of the old
+    // generation.
     nodes.kill(&[1, 2, 3]);
     recover(&nodes, 2).await;
     nodes.run(1);

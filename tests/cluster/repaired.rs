@@ -1,4 +1,4 @@
-//! What no request and no hint brings back, anti-entropy does.
+//! Anti-entropy repairs what read repair and hinted handoff do not.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn report(client: &Client, id: u32) -> Option<AntiEntropyReport> {
     }
 }
 
-/// Has a node compare everything that it owns with everybody; what came of it.
+/// Runs a full repair on a node and returns its report.
 async fn repair(client: &Client, id: u32) -> RepairReport {
     let before = report(client, id).await.and_then(|report| report.run).map_or(0, |run| run.number);
     until("a repair begins", async || {
@@ -31,7 +31,7 @@ async fn repair(client: &Client, id: u32) -> RepairReport {
         .await
 }
 
-/// Writes these keys at once, to their owners alone.
+/// Writes the keys in one batch, without fallbacks.
 async fn put(client: &Client, keys: impl Iterator<Item = usize>, value: &'static str, w: impl Into<QuorumSize>) {
     let w = w.into();
     for written in client.multi_put(keys.map(|i| Put::new(format!("key{i}"), value).w(w).sloppy(false))).await {
@@ -39,7 +39,7 @@ async fn put(client: &Client, keys: impl Iterator<Item = usize>, value: &'static
     }
 }
 
-/// Neither hands over hints nor repairs when it reads.
+/// Starts a cluster with hinted handoff and read repair effectively disabled.
 async fn without_other_means(nodes: u32) -> Cluster {
     let builder = Cluster::builder().nodes(nodes).configure(|config| {
         config.node.timing.handoff_interval_ms = 86_400_000;
@@ -71,12 +71,12 @@ async fn what_a_node_missed_comes_without_hints_and_reads() {
             let report = report(&client, id).await?;
             moved += report.received + report.sent;
         }
-        // Longer than a round.
+        // Longer than an anti-entropy round.
         tokio::time::sleep(Duration::from_secs(3)).await;
         (moved >= KEYS as u64 && moved == before).then_some(())
     })
     .await;
-    // Another round over everything finds all roots equal.
+    // Another full round finds all Merkle tree roots equal.
     for id in 1..=3 {
         let run = repair(&client, id).await;
         assert_eq!((run.received, run.sent, run.unreadable, run.keys), (0, 0, 0, 0), "node {id}: {run:?}");

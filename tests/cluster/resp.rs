@@ -1,4 +1,4 @@
-//! Redis's protocol, spoken to a whole cluster.
+//! The Redis protocol against a whole cluster.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -13,12 +13,11 @@ use tokio::task::JoinSet;
 
 use crate::redis::{Redis, Reply, encode};
 
-/// A cluster of three, and where each node serves Redis's clients.
+/// Starts three nodes and returns their Redis addresses.
 async fn cluster(password: Option<&str>) -> (Cluster, Vec<String>) {
     cluster_of(256, password).await
 }
 
-/// The same with so many partitions.
 async fn cluster_of(partitions: u32, password: Option<&str>) -> (Cluster, Vec<String>) {
     let addresses = free_addresses(3).unwrap();
     let (listen, password) = (addresses.clone(), password.map(String::from));
@@ -159,7 +158,7 @@ async fn commands_answer_as_a_redis_does() {
     ] {
         let answered = redis.ask(command).await;
         match answer.strip_prefix("about ").map(|most| most.parse::<u64>().unwrap()) {
-            // The machine may be busy.
+            // Allow for a busy machine.
             Some(most) => {
                 assert!((most / 2..=most).contains(&answered.parse::<u64>().unwrap()), "{command}: {answered}")
             }
@@ -170,7 +169,7 @@ async fn commands_answer_as_a_redis_does() {
     assert!(hello.starts_with("[\"server\", \"kv\", ") && hello.contains("\"proto\", 3"), "{hello}");
     assert_eq!(redis.ask("GET none").await, "nil");
 
-    // One value, whichever way.
+    // Redis and native clients see the same value.
     let client = cluster.client().await.unwrap();
     assert_eq!(client.get("n").await.unwrap().value().unwrap(), "-10");
     client.put("n", "native").await.unwrap();
@@ -186,7 +185,7 @@ async fn a_pipeline_happens_in_its_order() {
     let mut redis = Redis::connect(&addresses[1]).await;
     let (mut sent, mut expected) = (vec![], vec![]);
     for i in 0..ROUNDS {
-        // One key for all, and one for each.
+        // One key that all rounds share, and one key per round.
         for (command, answer) in [
             (format!("SET one {i}"), "OK".into()),
             ("GET one".into(), format!("\"{i}\"")),
@@ -249,7 +248,7 @@ async fn siblings_are_shown_and_resolved() {
     let context =
         seen.strip_prefix("[\"").and_then(|rest| rest.split_once("\", [\"pears\", \"apples\"]]")).expect(&seen).0;
 
-    // With a context it replaces what was seen, and no later value.
+    // A write with a context replaces the values that were read, but no later ones.
     let written = redis.ask(&format!("KV.SET cart both CONTEXT {context} W 3")).await;
     assert!(written.ends_with(", 1]"), "{written}");
     let beside = redis.ask(&format!("KV.SET cart late CONTEXT {context} W 3")).await;
@@ -270,7 +269,8 @@ async fn siblings_are_shown_and_resolved() {
     assert_eq!(redis.ask("GET cart").await, "nil");
 }
 
-/// The answers to some commands, a line each, sent at once over many connections to all nodes.
+/// Sends `commands`, one per line, `times` times on each of many concurrent connections to all nodes. Returns all
+/// replies.
 async fn all_at_once(addresses: &[String], connections: usize, commands: &'static str, times: usize) -> Vec<Reply> {
     let mut clients = JoinSet::new();
     for i in 0..connections {
@@ -296,7 +296,7 @@ async fn parallel_increments_lose_none_in_silence() {
     for reply in &replies {
         match reply {
             Reply::Integer(sum) => assert!(sums.insert(*sum), "{sum} was answered twice"),
-            // On a busy machine. That they met each other is no excuse: all nodes take the same one for the first owner.
+            // A timeout is allowed on a busy machine. A conflict is not, because all nodes agree on the first primary.
             Reply::Error(message) if message.starts_with("UNKNOWN") && message.contains("timed out") => {}
             other => panic!("{other}"),
         }
@@ -350,7 +350,7 @@ async fn a_scan_gives_each_key_once() {
     assert!(redis.ask("SCAN 99999999").await.starts_with("-ERR invalid cursor"));
 }
 
-/// Each page is asked of another node, which knows nothing of the scan, and what came is deleted.
+/// Each page comes from a different node, which has no state for the scan. The second pass deletes the keys as it goes.
 #[tokio::test]
 async fn a_cursor_is_good_on_every_node() {
     const KEYS: usize = 450;
@@ -385,7 +385,7 @@ async fn a_cursor_is_good_on_every_node() {
     }
 }
 
-/// The answers to commands that are sent in one packet.
+/// Sends the commands in one packet and returns the replies.
 async fn answers(redis: &mut Redis, commands: &[&str]) -> Vec<String> {
     redis.ask_all(commands).await.unwrap().iter().map(Reply::to_string).collect()
 }
@@ -437,7 +437,7 @@ async fn a_transaction_is_done_at_its_end_or_not_at_all() {
     }
 }
 
-/// What follows in the same packet is no part of it.
+/// Commands that follow in the same packet are not part of the transaction.
 #[tokio::test]
 async fn a_transaction_keeps_its_database_and_its_watch() {
     let (_cluster, addresses) = cluster(None).await;
@@ -460,7 +460,7 @@ async fn a_watched_key_is_changed_only_as_it_was_seen() {
         other.ask(write).await;
         assert_eq!(answers(&mut one, &["MULTI", "SET a lost", "EXEC"]).await[2], "nil", "{write}");
     }
-    // Nothing is changed: any number may be watched.
+    // A transaction that writes nothing may watch any number of keys.
     assert_eq!(answers(&mut one, &["WATCH a x y", "MULTI", "PING", "EXEC"]).await[3], "[PONG]");
     assert_eq!(one.ask("WATCH x a y").await, "OK");
     other.ask("APPEND a 0").await;
@@ -505,7 +505,7 @@ async fn scripts_change_one_key_wherever_they_are_sent() {
         let reply = redis.ask(command).await;
         assert_eq!(reply.split(" script: ").next(), Some(answer), "{command}");
     }
-    // As a rate limiter takes: whoever is told so has taken one of five.
+    // A rate limiter with five tokens: each reply of 1 means that one token was taken.
     const TAKE: &str = "EVAL \"local n = tonumber(redis.call('get', KEYS[1]) or 5) if n == 0 then return 0 end redis.call('set', KEYS[1], n - 1, 'EX', 100) return 1\" 1 left";
     let replies = all_at_once(&addresses, 12, TAKE, 5).await;
     let taken = replies.iter().filter(|reply| **reply == Reply::Integer(1)).count();
@@ -543,7 +543,7 @@ async fn a_pipeline_does_not_wait_for_the_disk_at_each_turn() {
     }
 }
 
-/// As a rate limiter counts: whoever counts first sets the time, and nobody after.
+/// A rate limiter pattern: only the first client to increment sets the TTL.
 #[tokio::test]
 async fn of_parallel_expires_with_a_condition_one_is_done() {
     let (_cluster, addresses) = cluster(None).await;
@@ -571,7 +571,7 @@ async fn a_password_is_asked_for() {
         assert_eq!(redis.ask(command).await, answer, "{command}");
     }
     assert!(redis.ask("HELLO 2 AUTH default secret SETNAME me").await.starts_with("[\"server\""));
-    // A stranger cannot make a node hold much.
+    // An unauthenticated client cannot make the node buffer a large request.
     let mut stranger = Redis::connect(&addresses[0]).await;
     stranger.send(b"*2\r\n$3\r\nGET\r\n$100000\r\n").await;
     assert_eq!(stranger.reply().await.unwrap().to_string(), "-ERR Protocol error: invalid bulk length");
@@ -598,7 +598,7 @@ async fn nonsense_is_answered_and_closed() {
     for _ in 0..50 {
         let (mut redis, mut noise) = (Redis::connect(address).await, vec![0; 4096]);
         rng.fill_bytes(&mut noise);
-        // Whatever comes back, or nothing, the node goes on.
+        // The node must survive, whether or not it replies.
         redis.send(&noise).await;
     }
     let mut redis = Redis::connect(address).await;
@@ -625,7 +625,7 @@ async fn a_stopping_node_answers_what_it_has_read() {
     assert_eq!(Redis::connect(&addresses[0]).await.ask("GET n").await, format!("\"{last}\""));
 }
 
-/// Runs one of Redis's programs; `None` if it is not installed.
+/// Runs a Redis tool, or returns `None` if it is not installed.
 fn run(program: &str, address: &str, arguments: &[&str]) -> Option<String> {
     let port = address.rsplit(':').next().unwrap();
     let ran = Command::new(program).args(["-p", port]).args(arguments).output();

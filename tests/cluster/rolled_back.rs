@@ -1,4 +1,4 @@
-//! A node is restored from a backup of its directory: it has forgotten what it acknowledged since, and copies it anew.
+//! A node restored from an old copy of its data directory has lost acknowledged writes, and must copy its data again.
 
 use std::fs;
 
@@ -23,7 +23,7 @@ async fn it_is_recognised_and_its_bytes_are_set_aside() {
     nodes.restart(RESTORED).await;
     nodes.wait_until_ready().await;
 
-    // What the backup will not know.
+    // These writes are not in the backup.
     let load = Load::start(&client, 8);
     let strict = StrictLoad::start(&client, 4);
     client.put("forgotten", "1").w(3).strict().await.unwrap();

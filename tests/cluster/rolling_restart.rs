@@ -1,4 +1,4 @@
-//! All nodes are restarted, one after the other, while everybody goes on.
+//! A rolling restart under load.
 
 use crate::load::{Load, lost};
 use crate::process::Cluster;

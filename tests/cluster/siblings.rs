@@ -1,11 +1,11 @@
-//! Two clients write one key without knowing of each other.
+//! Two clients write the same key concurrently.
 
 use kv::core::request::Failure;
 
 use crate::native::Native;
 use crate::process::{Cluster, Setup};
 
-/// Read-modify-writes of both clients together.
+/// The total number of read-modify-writes by both clients.
 const TURNS: usize = 1000;
 
 #[tokio::test]
@@ -13,7 +13,7 @@ async fn writes_from_one_context_at_two_nodes_become_siblings_until_one_resolves
     become_siblings(&Cluster::start().await).await;
 }
 
-/// The story, whatever tells the three nodes of each other.
+/// The scenario, shared with the ZooKeeper tests.
 pub async fn become_siblings(cluster: &Cluster) {
     let mut one = Native::connect(cluster.address(1)).await;
     let mut two = Native::connect(cluster.address(2)).await;
@@ -37,7 +37,7 @@ pub async fn become_siblings(cluster: &Cluster) {
     }
 }
 
-/// Who does not own a key forwards the write. If it were made there as well, or twice, each forwarding would leave a sibling behind.
+/// A node that is not a primary forwards the write. Applying it locally too, or twice, would leave a sibling each time.
 #[tokio::test]
 async fn forwarding_leaves_no_siblings() {
     let cluster = Cluster::start_with(Setup { nodes: 5, ..Setup::default() }).await;
@@ -55,7 +55,7 @@ async fn forwarding_leaves_no_siblings() {
     }
 }
 
-/// How often each of the two clients has added one. Merged by the larger number, as each only raises its own.
+/// Each client's number of increments. Merging takes the maximum, because a client raises only its own count.
 type Counts = [usize; 2];
 
 fn merge(values: &[bytes::Bytes]) -> Counts {
@@ -69,7 +69,7 @@ fn merge(values: &[bytes::Bytes]) -> Counts {
     counts
 }
 
-/// One client's turns; the most siblings that it saw.
+/// Runs one client's increments and returns the highest sibling count that it saw.
 async fn count(address: &str, client: usize) -> Result<usize, Failure> {
     let mut node = Native::connect(address).await;
     let mut most = 0;
@@ -89,7 +89,7 @@ async fn interleaved_read_modify_writes_never_leave_more_than_two_siblings() {
     count_together(&Cluster::start().await).await;
 }
 
-/// The story, whatever tells the three nodes of each other.
+/// The scenario, shared with the ZooKeeper tests.
 pub async fn count_together(cluster: &Cluster) {
     let (one, two) = tokio::join!(count(cluster.address(1), 0), count(cluster.address(2), 1));
     let most = one.unwrap().max(two.unwrap());

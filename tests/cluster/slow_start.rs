@@ -1,7 +1,7 @@
-//! A cluster is made by the nodes that are there; one that comes late finds its place kept; who dies while it is being made, goes on
-//! when it is started again.
+//! Cluster bootstrap. The nodes that are up create the cluster, a late node keeps its position in the ring, and a node
+//! killed during bootstrap continues after a restart.
 //!
-//! `KV_INTERRUPTED_STARTS` says how many clusters are disturbed in their making.
+//! `KV_INTERRUPTED_STARTS` sets the number of bootstraps to interrupt.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,9 +19,9 @@ use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
 const KEYS: usize = 50;
-/// Clusters that are disturbed in the short form.
+/// The default for `KV_INTERRUPTED_STARTS`.
 const FEW: u64 = 3;
-/// It takes about so long to make one, in milliseconds.
+/// The approximate duration of a bootstrap.
 const MAKING_MS: u64 = 1500;
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn two_of_three_make_it_and_the_third_becomes_the_owner_it_was_meant_to_be
     assert_eq!(lost(&client, &acknowledged, 3).await, [""; 0], "lost");
 }
 
-/// Writes a list of its own for a node: these nodes, in this order.
+/// Gives node `own` a separate cluster file that lists `nodes` in this order.
 fn list(cluster: &Cluster, own: u32, nodes: &[u32]) {
     let shared = fs::read_to_string(cluster.path("cluster.toml")).unwrap();
     let (top, _) = shared.split_once("[[nodes]]").unwrap();
@@ -85,7 +85,7 @@ async fn files_that_list_their_own_node_first_make_one_cluster() {
         nodes.sort_by_key(|id| *id != own);
         list(&cluster, own, &nodes);
     }
-    // Whoever makes it comes last, and is named until then.
+    // The node that creates the cluster starts last. Until then, the others log that they are waiting for it.
     for id in [4, 3, 2] {
         cluster.run(id);
         says(&cluster, id, &format!("waiting for node 1 at {}", cluster.address(1))).await;
@@ -117,8 +117,8 @@ async fn files_that_list_different_nodes_make_one_cluster() {
     assert_eq!(made, 1);
 }
 
-/// Nodes are killed at any moment of it: before they know of each other, between the decision and the first entry of the log, before
-/// the tree is written.
+/// Kills nodes at random points of the bootstrap: before they discover each other, between the decision and the first
+/// log entry, or before the znodes are written.
 #[tokio::test]
 async fn whoever_dies_while_it_is_made_it_is_made_once() {
     let mut rng = StdRng::seed_from_u64(3);
@@ -139,7 +139,7 @@ async fn whoever_dies_while_it_is_made_it_is_made_once() {
         println!("round {round}: (after milliseconds, who was killed) {story:?}");
         cluster.wait_until_ready().await;
         let client = cluster.client().await;
-        // Nodes of two clusters refuse each other.
+        // This would fail if there were two clusters, because their nodes refuse each other.
         until("a write by all", async || client.put("k", "1").w(3).strict().await.ok()).await;
     }
 }

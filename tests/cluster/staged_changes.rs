@@ -1,4 +1,4 @@
-//! What operators type to change who is in the ring, up to the commit: what is staged, planned and refused.
+//! The `kv-cli cluster` commands that precede a commit: staging, planning and refusals.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::command_line::Cli;
 use crate::process::Cluster;
 use crate::wait::until;
 
-/// Three nodes that own everything, and node 4, which has joined and owns nothing.
+/// Starts three nodes that have all partitions, and node 4, which has joined but has none.
 async fn with_a_guest() -> (Cluster, Cli) {
     let mut nodes = Cluster::start().await;
     let id = nodes.add(1);
@@ -21,11 +21,11 @@ async fn with_a_guest() -> (Cluster, Cli) {
     (nodes, cli)
 }
 
-/// What a command that cannot be met says.
+/// Asserts that the command is refused, and returns its standard error.
 fn refused(cli: &Cli, arguments: &[&str]) -> String {
     let (code, _, error) = cli.run(arguments);
     assert_eq!(code, 2, "{arguments:?}: {error}");
-    // It may have asked first.
+    // A confirmation prompt may precede the error.
     assert!(error.lines().any(|line| line.starts_with("error: ")), "{error}");
     error
 }
@@ -43,7 +43,7 @@ async fn changes_are_staged_planned_and_cleared() {
     assert!(cli.prints(&["cluster", "status"]).contains("One action is staged and not committed"));
 
     let plan = cli.json(&["cluster", "plan"]);
-    // 64 partitions of three owners: 48 for each of four nodes, and none is copied that need not be.
+    // 64 partitions with three replicas make 48 for each of four nodes. No replica moves unnecessarily.
     assert_eq!((&plan["replicas"], &plan["fewest"]["replicas"]), (&json!(48), &json!(48)));
     assert_eq!((&row(&plan, 4)["owned"], &row(&plan, 1)["owned"]), (&json!([0, 48]), &json!([64, 48])));
     assert_eq!(row(&plan, 4)["standing"], json!(["guest", "owner"]));
@@ -73,7 +73,7 @@ async fn what_would_do_harm_is_refused_and_says_what_to_do() {
         (&["leave", "3"], "each partition would have 2 replicas", "--force"),
         (&["remove", "3"], "node 3 is alive", "cluster leave 3"),
     ];
-    // What no plan could hold is not even staged.
+    // Actions that no plan could include are refused at staging.
     let nonsense: [(&[&str], &str, &str); 4] = [
         (&["leave", "9"], "node 9 is not a cluster member", "kv-server --join"),
         (&["join", "9"], "node 9 is not a cluster member", "kv-server --join"),

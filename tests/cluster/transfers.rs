@@ -1,5 +1,5 @@
-//! A ring that moves, and nobody copies anything but the nodes themselves. The test writes the rings, each when the nodes have done what the
-//! one before asked of them.
+//! Nodes transfer data on their own when the ring changes. The test publishes each ring once the nodes have finished
+//! the work of the previous one.
 
 use kv::client::Client;
 use kv::config::SyncPolicy;
@@ -10,10 +10,10 @@ use crate::ring::change;
 use crate::wait::until;
 
 const KEYS: u64 = 600;
-/// Partitions of a new cluster, each of which gets two new owners.
+/// A new cluster has 256 partitions, and each gets two new primaries.
 const ARRIVALS: u64 = 2 * 256;
 
-/// Each key is at both its owners, without anybody repairing it.
+/// Asserts that each key is on both its primaries without read repair.
 async fn check(client: &Client) {
     let repairs = counted(client, "read_repairs").await;
     for i in 0..KEYS {

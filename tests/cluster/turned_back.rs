@@ -1,4 +1,4 @@
-//! Two operators at once, and a change that is taken back half-way.
+//! Two operators commit concurrently, and the rebalance is rolled back halfway.
 
 use kv::client::{Client, ClientError};
 use kv::wire::change::{ChangeAnswer, ChangeRequest};
@@ -12,7 +12,6 @@ const SLOW: &str = "[transfer]\nsweep_interval_ms = 1000\nbytes_per_s_max = 1310
 const NEW: u32 = 4;
 const FURTHER: u32 = 5;
 
-/// The owners of all partitions.
 fn owners(client: &Client) -> Vec<Vec<kv::core::id::StoreId>> {
     let ring = &client.ring().ring;
     (0..ring.partitions()).map(|p| ring.slice(kv::core::id::Partition(p as u16)).owners).collect()
@@ -34,7 +33,7 @@ async fn one_wins_and_half_of_a_change_leaves_nothing() {
     }
     let (before, balance) = (owners(&nodes.client().await), loads(&client, 1).await);
 
-    // One looks at a plan and says yes, while the other adds to it and says yes to that.
+    // One operator commits a plan while the other adds an action and commits the extended plan.
     let (one, other) = (nodes.client().await, nodes.client().await);
     let version = plan(&client, &[join(NEW)]).await.version;
     let adds = async {

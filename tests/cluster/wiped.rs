@@ -1,4 +1,4 @@
-//! A node comes back without its data: as another store, that must not pass for the lost one until it has what that had.
+//! A node returns without its data. Its new store must not count as the lost one until it has the same data.
 
 use kv::core::id::{NodeId, StoreId};
 use kv::core::ring::change::{Action, Origin};
@@ -16,10 +16,10 @@ fn store(report: &ClusterReport, id: u32) -> StoreId {
     report.members.iter().find(|member| member.node == NodeId(id)).unwrap().store
 }
 
-/// Keys that all owners had.
+/// Keys written before the wipe.
 const KEYS: usize = 2000;
 
-/// Waits until node `asked` sees that `id` serves another store than `old`, which has all its places and votes as it did.
+/// Waits until node `asked` sees that a new store of node `id` has taken over the partitions and the vote of `old`.
 async fn replaced(nodes: &Cluster, asked: u32, id: u32, old: StoreId) -> StoreId {
     let client = nodes.client().await;
     until(&format!("node {id} is replaced"), async || {
@@ -33,7 +33,7 @@ async fn replaced(nodes: &Cluster, asked: u32, id: u32, old: StoreId) -> StoreId
     .await
 }
 
-/// The first voter made the cluster, so it is the one that might make another one.
+/// The first voter bootstrapped the cluster, so it is the one that could bootstrap a second.
 #[tokio::test]
 async fn a_voter_is_recognised_and_replaced_without_a_hand() {
     const WIPED: u32 = 1;
@@ -57,26 +57,26 @@ async fn a_voter_is_recognised_and_replaced_without_a_hand() {
         done.written, done.read, done.failed, done.failure
     );
     assert!(done.written > 0 && done.read > 0);
-    // Of everything there are as many copies as before, also of what nobody has read meanwhile.
+    // Every key has as many replicas as before, including keys that were not read in the meantime.
     are_where_they_belong(&client, &keys).await;
     let written = keys.iter().map(|key| (key.clone(), key.clone())).collect();
     assert_eq!(lost(&client, &written, 2).await, [""; 0]);
     client.put("everywhere", "1").w(3).strict().await.unwrap();
 
-    // It is a voter in earnest: with it and one other there is a majority.
+    // The new store really votes: it forms a majority with one other node.
     nodes.kill(&[2]);
     nodes.wait_until_linked().await;
     let cli = Cli::of(&nodes);
     until("a change of the tree", async || (cli.run(&["coord", "create", "/after", "1"]).0 == 0).then_some(())).await;
-    // It is told from its past at each further start, too.
+    // Later restarts also distinguish the new store from the old one.
     nodes.kill(&[WIPED]);
     nodes.restart(2).await;
     nodes.restart(WIPED).await;
     assert_eq!(replaced(&nodes, 3, WIPED, old).await, new);
 }
 
-/// What the lost store held is copied; what was written since, and found no room as a hint, only a comparison can tell. It gets both, and no
-/// writer goes on with what the lost one had counted.
+/// The new store gets the lost store's data by transfer. Only anti-entropy can find the later writes whose hints were
+/// refused. The store must get both, and no writer may reuse the lost store's version counters.
 #[tokio::test]
 async fn what_hints_had_no_room_for_comes_all_the_same() {
     const WIPED: u32 = 3;

@@ -1,6 +1,7 @@
-//! Every operation of every door, by a user for each set of rights: it is refused exactly if one that it takes is missing.
+//! Runs every operation of every protocol with every set of permissions. An operation must be denied if and only if a
+//! required permission is missing.
 //!
-//! The tables are held against what the node says that it has, so an operation that is not in them fails the test.
+//! The tables are compared with the operations that the node supports, so a missing entry fails the test.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +40,7 @@ const PROGRESS: Takes = Takes::Any(&[Watch, Admin]);
 const ANY: Takes = Takes::Any(&Right::ALL);
 
 impl Takes {
-    /// `None`: by who is no user.
+    /// `has` is `None` for an unauthenticated client.
     fn is_met(self, has: Option<&[Right]>) -> bool {
         match (self, has) {
             (Takes::Nothing, _) => true,
@@ -74,7 +75,7 @@ const RESP: [(Takes, &str); 7] = [
     (Takes::Nothing, "AUTH a b; RESET; QUIT"),
 ];
 
-/// Paths as `/openapi.json` has them; those of buckets stand for those below `/types/{type}` as well.
+/// Paths as in `/openapi.json`. Bucket paths also cover their equivalents under `/types/{type}`.
 const HTTP: [(Takes, &str); 8] = [
     (Takes::Nothing, "GET /ping; GET /health/live; GET /health/ready"),
     (LOGIN, "GET /; GET /openapi.json; GET /types/{type}/props"),
@@ -95,7 +96,7 @@ const HTTP: [(Takes, &str); 8] = [
     (ADMIN, "PUT /buckets/{bucket}/props; DELETE /buckets/{bucket}/props; PUT /riak/{bucket}"),
 ];
 
-/// What would change the cluster is such that it fails for another reason.
+/// Requests that would change the cluster are built to fail for a reason other than authorization.
 fn native() -> Vec<(Takes, ToNode)> {
     let (id, timeout_ms) = (0, 30_000);
     let call =
@@ -172,7 +173,8 @@ fn http() -> Vec<(Takes, String)> {
     typed.map(|(takes, request)| (takes, request.replace(" /", " /types/{type}/"))).chain(rows(&HTTP)).collect()
 }
 
-/// The variants of an enum, as serde lists them for one that there is not, each behind what `Debug` prints before it.
+/// An enum's variant names, taken from serde's unknown-variant error. Each is prefixed with `before`, the text that
+/// precedes it in `Debug` output.
 fn variants<T: DeserializeOwned>(before: &str) -> Vec<String> {
     let error = serde_json::from_str::<T>("\"?\"").err().unwrap().to_string();
     let names: Vec<_> = error.split('`').skip(3).step_by(2).map(|name| format!("{before}{name}")).collect();

@@ -1,4 +1,4 @@
-//! The history in the making, for all writers.
+//! Records the operation history that all writers share.
 
 use std::sync::Mutex;
 use std::time::Instant;
@@ -8,7 +8,6 @@ use bytes::Bytes;
 use crate::history::{Answer, Call, ClientId, History, Micros};
 use crate::lock::lock;
 
-/// Writes it down.
 pub struct Record {
     began: Instant,
     state: Mutex<State>,
@@ -21,24 +20,23 @@ struct State {
 }
 
 impl Record {
-    /// Without an event.
     pub fn new() -> Record {
         Record { began: Instant::now(), state: Mutex::default() }
     }
 
-    /// How old it is.
+    /// The time since recording began.
     pub fn now(&self) -> Micros {
         self.began.elapsed().as_micros() as Micros
     }
 
-    /// Data that no other write brings.
+    /// Returns a value that is unique to one write.
     pub fn next_data(&self) -> Bytes {
         let mut state = lock(&self.state);
         state.writes += 1;
         format!("w{}", state.writes).into()
     }
 
-    /// A client asks, in no session of its own, and is answered.
+    /// Records a call, which belongs to no session, and its result.
     pub async fn call(&self, client: ClientId, call: Call, answer: impl Future<Output = Answer>) -> Answer {
         let operation = lock(&self.state).history.invoke(self.now(), client, None, call);
         let answer = answer.await;
@@ -46,12 +44,11 @@ impl Record {
         answer
     }
 
-    /// Something happens to the service.
+    /// Records an event such as a fault.
     pub fn note(&self, what: String) {
         lock(&self.state).history.note(self.now(), what);
     }
 
-    /// Looks at the history so far.
     pub fn look<T>(&self, at: impl FnOnce(&History) -> T) -> T {
         at(&lock(&self.state).history)
     }

@@ -1,4 +1,4 @@
-//! A client that changes nodes of the tree by their versions, and writes down what it asks and is told.
+//! A client that makes versioned changes to znodes and records each call and result.
 
 use std::fmt;
 use std::ops::Add;
@@ -18,15 +18,14 @@ use tokio::time::sleep;
 use super::record::Record;
 use crate::history::{Answer, Call, ClientId};
 
-/// The nodes: few, so that writers meet.
+/// Few znodes, so that writers conflict.
 const PATHS: [&str; 5] = ["/a", "/b", "/c", "/d", "/e"];
-/// The longest pause between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 20;
-/// How often a node is deleted rather than set.
+/// The probability of deleting a znode instead of setting it.
 const DELETING: f64 = 0.1;
 
-/// The client. It has no session of its own: whichever node it asks does as it says, in that node's session. So nothing that is
-/// promised to a session is recorded as promised.
+/// A writer has no session: each node runs its requests in the node's own session. The history therefore claims no
+/// per-session guarantees.
 pub struct Writer {
     client: Client,
     record: Arc<Record>,
@@ -35,29 +34,25 @@ pub struct Writer {
     done: Done,
 }
 
-/// What writers have done.
 #[derive(Default)]
 pub struct Done {
-    /// Writes that were acknowledged.
     pub acknowledged: usize,
-    /// Writes that the service refused, mostly because another was faster.
+    /// Writes that the service refused, mostly because of a version conflict.
     refused: usize,
-    /// Writes of which nobody knows what came of them.
+    /// Writes with an unknown outcome.
     unknown: usize,
-    /// Calls that were surely not carried out.
+    /// Calls that definitely had no effect.
     unavailable: usize,
-    /// Reads.
     reads: usize,
 }
 
 impl Writer {
-    /// The number tells it from others.
+    /// `number` must be unique among the writers.
     pub fn new(client: Client, record: Arc<Record>, number: u32) -> Writer {
         let (id, rng) = (ClientId(number), StdRng::seed_from_u64(number.into()));
         Writer { client, record, id, rng, done: Done::default() }
     }
 
-    /// Until it is stopped.
     pub async fn run(mut self, stop: Arc<AtomicBool>) -> Done {
         while !stop.load(Ordering::Relaxed) {
             let path: Path = PATHS.choose(&mut self.rng).expect("paths").parse().expect("a path");
@@ -67,7 +62,7 @@ impl Writer {
         self.done
     }
 
-    /// Reads every node, until each has been read.
+    /// Reads every znode, retrying after connection loss.
     pub async fn look_at_all(mut self) {
         for path in PATHS {
             while matches!(self.get(path.parse().expect("a path")).await, Answer::Failed(Error::ConnectionLoss { .. }))
@@ -76,7 +71,7 @@ impl Writer {
         }
     }
 
-    /// Reads a node and changes what it read, if nobody else does.
+    /// Reads a znode, then changes it on condition that its version is the same.
     async fn change(&mut self, path: Path) {
         let write = match self.get(path.clone()).await {
             Answer::Content(read) => {
@@ -101,10 +96,10 @@ impl Writer {
         }
     }
 
-    /// A read that sees all that was acknowledged before.
+    /// A read that sees every previously acknowledged write.
     async fn get(&mut self, path: Path) -> Answer {
         self.done.reads += 1;
-        // One question to the node, which is these two.
+        // The single request is recorded as a sync followed by a get.
         self.record.call(self.id, Call::Sync, async { Answer::Done }).await;
         let request = TreeRequest::Get { path: path.to_string(), sync: true };
         self.ask(Call::Get { path }, request).await
@@ -135,7 +130,7 @@ fn told(answer: TreeAnswer) -> Answer {
             let value = Content { data: node.data, stat: stat(&node.stat) };
             Answer::Content(Read { value, revision: Revision(node.revision) })
         }
-        // A create of a path that is there is refused, so this one made version 0.
+        // Creating an existing path is refused, so this write created version 0.
         TreeAnswer::Written { path, stat: written } if written.created == written.modified => {
             Answer::Created { path: path.parse().expect("a path"), stat: stat(&written) }
         }

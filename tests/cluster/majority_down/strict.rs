@@ -1,4 +1,4 @@
-//! A stream of strict requests to keys of which enough owners live all the time, and what they may be answered.
+//! A stream of strict requests for keys that keep enough primaries during the outage, and checks of the results.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,18 +12,17 @@ use tokio::time::sleep;
 use super::{Gone, SESSION};
 use crate::wait::patient;
 
-/// Renewals are sent so often, and a little time is lost until the next; a lease may be so much shorter when the last voter dies.
+/// The lease renewal interval plus some slack. A lease may be this much shorter when the majority is lost.
 const RENEWED_WITHIN: Duration = Duration::from_millis(1500);
-/// How many keys.
 const KEYS: usize = 20;
-/// Pause between two requests.
+/// The pause between requests.
 const EVERY: Duration = Duration::from_millis(20);
 
-/// What a request was answered.
+/// The timing and result of one request.
 pub struct Told {
     asked: Instant,
     answered: Instant,
-    /// Whose request it was.
+    /// The operation and key.
     what: String,
     result: Result<(), ClientError>,
 }
@@ -34,7 +33,6 @@ impl Told {
     }
 }
 
-/// The stream.
 pub struct Strict {
     stop: Arc<AtomicBool>,
     told: Arc<Mutex<Vec<Told>>>,
@@ -42,7 +40,7 @@ pub struct Strict {
 }
 
 impl Strict {
-    /// Writes and reads in turn, at this strict w and r, of keys that need none of the nodes that are `going`.
+    /// Alternates strict writes and reads at w = r = `quorum`, on keys that need none of the `going` nodes.
     pub fn start(client: &Client, quorum: u8, going: &[u32]) -> Strict {
         let (stop, told) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let keys = keys(client, quorum, going);
@@ -50,13 +48,13 @@ impl Strict {
         Strict { stop, told, task }
     }
 
-    /// Whether a request was served that was made after this.
+    /// Whether a request sent after `moment` has succeeded.
     pub fn is_served_since(&self, moment: Instant) -> bool {
         let told = self.told.lock().unwrap();
         told.iter().rev().take_while(|told| told.asked > moment).any(|told| told.result.is_ok())
     }
 
-    /// All answers, in order.
+    /// Stops the stream and returns all results in order.
     pub async fn stop(self) -> Vec<Told> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap();
@@ -91,7 +89,7 @@ async fn work(client: Client, quorum: u8, keys: Vec<String>, stop: Arc<AtomicBoo
     }
 }
 
-/// They are served until the leases are over, and then refused for want of a lease and for nothing else.
+/// Asserts that requests succeed until the leases expire, and then fail only for lack of a lease.
 pub fn judge(all: &[Told], gone: &Gone) {
     let (lost, back) = (gone.time.start, gone.time.end);
     let lease = SESSION * 9 / 10;

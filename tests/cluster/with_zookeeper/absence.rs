@@ -1,4 +1,5 @@
-//! ZooKeeper goes away and comes back. The nodes go on with what they know, and promise no more than that.
+//! ZooKeeper becomes unavailable and returns. Nodes keep serving from their last known state, but refuse strict
+//! requests once their leases expire.
 
 use kv::client::{Client, ClientError, Failure};
 
@@ -8,15 +9,14 @@ use crate::process::Cluster;
 use crate::wait::until;
 use crate::zookeeper::Server;
 
-/// So short that a test may wait for the end of a lease.
+/// Short enough for a test to wait until a lease expires.
 const SESSION_TIMEOUT: &str = "session_timeout_ms = 3000\n";
 
-/// How it is away.
 #[derive(Clone, Copy)]
 enum Absence {
-    /// The connections stay, and nothing is answered.
+    /// Connections stay open but get no response.
     Paused,
-    /// Nobody is there. When it comes back it gives all sessions their full timeout.
+    /// Connections are refused. After a restart, ZooKeeper gives every session its full timeout.
     Killed,
 }
 
@@ -36,18 +36,18 @@ impl Absence {
     }
 }
 
-/// Waits until a strict request is refused because the node that took it has no lease.
+/// Waits until a strict request is refused because its coordinator has no lease.
 async fn until_refused(client: &Client) {
     let is_refused = async || match client.get("key").r(2).strict().await {
         Err(ClientError::Failure(Failure::RingMayBeStale { .. })) => Some(()),
-        // While others still have theirs.
+        // Some nodes still have their leases.
         Ok(_) | Err(ClientError::Failure(Failure::QuorumNotMet { .. })) => None,
         Err(error) => panic!("{error}"),
     };
     until("strict requests are refused", is_refused).await;
 }
 
-/// Writes and reads what promises nothing about owners.
+/// Asserts that a write and a read that require no primaries succeed.
 async fn serves_sloppy(client: &Client, value: &str) {
     client.put("key", value.to_owned()).w(2).await.unwrap();
     assert_eq!(client.get("key").r(2).await.unwrap().value().unwrap(), value);
@@ -66,7 +66,7 @@ async fn goes_on_without(absence: Absence) {
     until_refused(&client).await;
     serves_sloppy(&client, "without leases").await;
 
-    // A node that starts meanwhile knows its cluster and the last ring.
+    // A node that restarts during the outage knows its cluster and the last ring.
     cluster.kill(&[3]);
     cluster.restart(3).await;
     let restarted = Client::connect([cluster.address(3)]).await.unwrap();

@@ -1,4 +1,4 @@
-//! A configuration that names no ZooKeeper that answers.
+//! A node starts while none of its configured ZooKeeper servers responds.
 
 use std::net::TcpListener;
 
@@ -6,10 +6,10 @@ use super::on;
 use crate::process::Cluster;
 use crate::wait::until;
 
-/// Nobody need have ZooKeeper for this: nothing answers where it should be.
+/// This test does not need ZooKeeper to be installed.
 #[tokio::test]
 async fn a_start_says_which_servers_it_waits_for() {
-    // One that takes connections and is silent, one that does not exist.
+    // One address accepts connections but never responds; the other refuses them.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let refusing = kv::testing::free_addresses(1).unwrap().remove(0);
     let servers = format!("{},{refusing}", silent.local_addr().unwrap());

@@ -1,7 +1,7 @@
-//! The same stories where an external ZooKeeper tells the nodes of each other, and those in which it is away.
+//! Cluster scenarios with an external ZooKeeper as the coordination service, including ZooKeeper outages.
 //!
-//! Clusters to which nothing happens through it share one server, each below a root of its own. `support/zookeeper.rs` says what
-//! is needed, and what happens where it is missing.
+//! Tests that do not disrupt ZooKeeper share one server, each under its own root. See `support/zookeeper.rs` for the
+//! prerequisites and what happens without them.
 
 mod absence;
 mod lost;
@@ -15,14 +15,13 @@ use crate::{all_killed, fallback, one_killed, siblings};
 
 static ROOTS: AtomicU64 = AtomicU64::new(0);
 
-/// Three nodes on the shared server; `None` if ZooKeeper is not installed here and need not be.
+/// Starts three nodes on the shared server, or returns `None` if the test is skipped because ZooKeeper is missing.
 async fn three_nodes() -> Option<Cluster> {
     let server = Server::shared().await?;
     let root = format!("/clusters/{}", ROOTS.fetch_add(1, Ordering::Relaxed));
     Some(Cluster::start_with(on(server.address(), &root)).await)
 }
 
-/// Nodes that use a ZooKeeper.
 fn on(servers: &str, root: &str) -> Setup {
     let coordination = format!("kind = \"zookeeper\"\nservers = \"{servers}\"\nroot = \"{root}\"\n");
     Setup { coordination, ..Setup::default() }

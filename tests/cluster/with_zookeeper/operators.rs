@@ -1,4 +1,4 @@
-//! What operators see and do through any node, when the tree is ZooKeeper's.
+//! Operator commands through any node when ZooKeeper is the coordination service.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -56,7 +56,7 @@ async fn status_and_buckets_are_shown_and_set() {
     assert!(cli.prints(&["bucket", "get", "cache"]).contains("lww"));
 }
 
-/// `kv-cli coord watch`, which runs until this is dropped.
+/// A `kv-cli coord watch` process that is killed on drop.
 struct Watch {
     process: Child,
     lines: Receiver<String>,
@@ -80,7 +80,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
