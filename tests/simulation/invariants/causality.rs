@@ -1,17 +1,17 @@
-//! What contexts covered, as far as a history tells.
+//! Derives from a history which writes each causal context covered.
 //!
-//! A context is opaque, and a client sees only the values that came with it. But objects travel whole, so whatever a
-//! context covers beyond those values was covered by a write that is itself covered, and so on, until the chain ends in
-//! a value that was returned or in a tombstone, which is not shown. That gives two bounds for the context of an answer:
+//! A context is opaque: a client sees only the values returned with it. However, objects are replicated whole, so any
+//! other write that a context covers was covered by a write that is itself covered. That chain ends in a returned value
+//! or in a tombstone, which clients do not see. This gives two bounds for the context of a response:
 //!
-//! - *Surely covered*: the values returned, and what the contexts of their writes surely covered.
-//! - *May be covered*: the values returned and every delete of the key that was invoked before the answer and did not
-//!   fail, and what the contexts of all these may have covered. A write over what is held may have covered every write
-//!   of the key that was invoked before it was answered, and surely none.
+//! - *Surely covered* (lower bound): the returned values, and whatever the contexts of their writes surely covered.
+//! - *May be covered* (upper bound): the returned values, every delete of the key that was invoked before the response
+//!   and did not fail, and whatever the contexts of all these may have covered. An overwrite without a context may have
+//!   covered every write of the key invoked before its response, and surely covered none.
 //!
-//! The context of an acknowledged write covers the write and what it covered.
+//! The context of an acknowledged write covers that write and everything that it covered.
 //!
-//! All is known when an answer comes: what it may cover was invoked earlier. So one walk through the history is enough.
+//! A response can cover only writes that were invoked earlier, so one pass over the history is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -21,25 +21,24 @@ use kv::core::key::Key;
 use super::timeline::{Operation, Place, Timeline};
 use crate::history::{Call, Covering, OperationId, Outcome, What, WriteId};
 
-/// A set of writes, shared by all who read under one context.
+/// A set of writes, shared by all users of one context.
 pub type Writes = Rc<BTreeSet<WriteId>>;
 
-/// What every context covered.
+/// The lower and upper bounds on what each context covered.
 #[derive(Default)]
 pub struct Causality {
-    /// What the context of an answer covered, the values that it came with included.
+    /// The writes that each response's context covered, including the returned values.
     surely: BTreeMap<OperationId, Writes>,
     may: BTreeMap<OperationId, Writes>,
-    /// The answers whose contexts writes had.
+    /// For each write with a context, the response that supplied the context.
     contexts: BTreeMap<WriteId, OperationId>,
     nothing: Writes,
 }
 
 impl Causality {
-    /// Walks through the history.
     pub fn new(timeline: &Timeline) -> Causality {
         let mut causality = Causality::default();
-        // Writes of each key by invocation: what was invoked before a place is a prefix.
+        // Each key's writes in invocation order, so the writes invoked before any event form a prefix.
         let mut invoked: BTreeMap<&Key, Vec<&Operation>> = BTreeMap::new();
         for (place, event) in timeline.history.events().iter().enumerate() {
             match &event.what {
@@ -58,17 +57,14 @@ impl Causality {
         causality
     }
 
-    /// What the context of an answer surely covered.
     pub fn surely_cover(&self, answer: OperationId) -> &Writes {
         self.surely.get(&answer).unwrap_or(&self.nothing)
     }
 
-    /// What the context of an answer may have covered.
     pub fn may_cover(&self, answer: OperationId) -> &Writes {
         self.may.get(&answer).unwrap_or(&self.nothing)
     }
 
-    /// What a write surely covered.
     pub fn surely_covered_by(&self, write: WriteId) -> &Writes {
         self.contexts.get(&write).map_or(&self.nothing, |answer| self.surely_cover(*answer))
     }
@@ -97,7 +93,7 @@ impl Causality {
             match write.call.covering() {
                 Some(Covering::Answer(answer)) => may.extend(self.may_cover(answer).iter()),
                 Some(Covering::WhatIsHeld) => {
-                    // One whose outcome is unknown may be on its way still, and take effect long after its client gave up.
+                    // A write of unknown outcome may still be in flight and take effect long after its client gave up.
                     let until = write.acknowledged().map_or(place, |answered| answered.min(place));
                     may.extend(of_key.iter().take_while(|o| o.invoked < until).filter_map(|o| o.write()));
                 }

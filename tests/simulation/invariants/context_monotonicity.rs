@@ -1,18 +1,20 @@
-//! A session does not go back: what it has read or written, a later read of its own has too, or what may have covered
-//! it, and nothing that it surely covered, as long as the quorums make the later read meet a holder.
+//! Monotonic reads and read-your-writes within a client session. If the quorums force a later read to reach a replica
+//! of a write that the session has read or written, that read returns the write or a value that may have covered it,
+//! and nothing that the write surely covered.
 //!
-//! That depends on how many owners hold what was seen. A write that was acknowledged is on pw of them. One that was
-//! read and not acknowledged may be on a single owner, the one that answered; the next majority may miss it, which is
-//! not wrong: only a read that hears all owners must find it, and only if none lost unsynced bytes in between. If
-//! fallbacks may have answered, not even that is sure. So the check is `holders + pr > n`, with pw, one or no holder.
+//! This depends on how many primaries store the write. An acknowledged write is on PW of them. A write that was read
+//! but not acknowledged may be only on the primary that responded, so the next majority may legitimately miss it. Only
+//! a read of all primaries must find it, and only if none has lost unsynced data in between. If a fallback may have
+//! responded, even that is not guaranteed. The condition is therefore `holders + pr > n`, where `holders` is PW, 1 or
+//! 0.
 //!
-//! It adds to strict recency what is seen before it is acknowledged.
+//! This extends strict recency to writes that are read before they are acknowledged.
 
 use super::Finding;
 use super::timeline::{Operation, Timeline};
 use crate::history::WriteId;
 
-/// Every read against all that its client had seen of the key before.
+/// Checks every read against everything that its client had already seen of the key.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     for key in timeline.sibling_keys() {
@@ -46,7 +48,7 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
     findings
 }
 
-/// The values that an answer showed, or the put that it acknowledged.
+/// The values that a read returned, or the put that was acknowledged.
 fn seen(operation: &Operation) -> Vec<WriteId> {
     match operation.read() {
         Some((_, values)) => values.to_vec(),
@@ -56,7 +58,7 @@ fn seen(operation: &Operation) -> Vec<WriteId> {
     }
 }
 
-/// How many owners surely hold `write`, shown by `earlier`, while `later` reads.
+/// How many primaries are guaranteed to store `write`, which `earlier` observed, while `later` runs.
 fn holders(timeline: &Timeline, earlier: &Operation, write: WriteId, later: &Operation) -> u8 {
     let Some(origin) = timeline.write(write) else { return 0 };
     let acknowledged = origin.acknowledged().is_some_and(|acknowledged| acknowledged < later.invoked);
@@ -95,7 +97,8 @@ mod tests {
         assert_eq!(sketch.findings(NAME), ["client 1 knew w1 by #0 and lost sight of it in #1"]);
     }
 
-    /// A put that is still under way is read at `first`, and not any more at `then`; meanwhile there may be a fault.
+    /// Whether the check fails when a pending put is read with `first` and, after an optional fault, missed with
+    /// `then`.
     fn vanishes(first: Quorums, then: Quorums, fault: Option<Fault>, same_client: bool) -> bool {
         let mut sketch = Sketch::new();
         sketch.client = 9;

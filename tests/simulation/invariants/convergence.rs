@@ -1,5 +1,5 @@
-//! At the end all owners of a key hold the same object, contexts included, and no other store holds anything of it: no
-//! hint is left, no copy forgotten.
+//! At the end of a run, all primaries of a key store the same object, including its context. No other store has a hint
+//! or a leftover copy of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::Finding;
 use super::timeline::{Place, Timeline};
 use crate::history::What;
 
-/// What every store holds at the end, `lww` buckets included.
+/// Checks the final contents of every store, including `lww` buckets.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut owned: BTreeMap<&Key, Vec<(Option<&str>, Place)>> = BTreeMap::new();
     let mut findings = Vec::new();
@@ -33,7 +33,7 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
             findings.push(Finding { about: key.to_string(), what, events });
         }
     }
-    // A key that nobody looked at has not converged, it has been forgotten by the simulation.
+    // A key that the simulation never inspected must not count as converged.
     let written: BTreeSet<&Key> = timeline.operations.iter().filter(|o| o.write().is_some()).map(|o| o.key).collect();
     for key in written.into_iter().filter(|key| !owned.contains_key(*key)) {
         let what = "nobody looked what its owners hold at the end".to_string();

@@ -1,8 +1,9 @@
-//! An addition that is answered has counted, once: whoever begins later is told a higher sum, and no two are told the same. No sum is
-//! higher than the number of additions that may have been made by then: none is made twice, none in part, and none that failed.
+//! An acknowledged increment is applied exactly once: any increment that starts later returns a higher sum, and no two
+//! return the same sum. No sum exceeds the number of increments that may have been applied by then, so no increment is
+//! applied twice, partially, or despite failing.
 //!
-//! One of unknown outcome may have counted, so sums may be left out. And whatever came at the same time, all can go on counting once nothing
-//! is wrong any more.
+//! An increment of unknown outcome may have been applied, so the sums may have gaps. Whatever ran concurrently,
+//! increments must succeed again once all faults have ended.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::Finding;
 use super::timeline::{Operation, Timeline};
 use crate::history::{Call, Outcome};
 
-/// Each answered sum against the others of its key, in the order in which they were answered.
+/// Checks each returned sum against the others for its key, in response order.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     for count in timeline.operations.iter().filter(|o| *o.call == Call::Count && timeline.is_final(o)) {
@@ -31,7 +32,7 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
                 findings.push(Finding { about: key.to_string(), what, events: count.places().collect() });
             }
         }
-        // The highest sum that was answered by then: who begins after that must be told more.
+        // The highest sum returned so far. An increment that starts later must return more.
         let mut highest: Vec<(usize, i64, &Operation)> = Vec::new();
         let mut by_sum: BTreeMap<i64, &Operation> = BTreeMap::new();
         for (answered, sum, count) in counts {
@@ -62,7 +63,7 @@ fn sum<'t, 'h>(operation: &'t Operation<'h>) -> Option<(usize, i64, &'t Operatio
 mod tests {
     use super::super::sketch::Sketch;
 
-    /// Counts one after the other, then two at the same time.
+    /// Runs sequential increments, then two concurrent ones.
     fn findings(in_turn: &[i64], together: [i64; 2]) -> usize {
         let mut sketch = Sketch::new();
         for sum in in_turn {

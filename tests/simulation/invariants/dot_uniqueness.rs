@@ -1,8 +1,8 @@
-//! A dot of a key names one write, a write has one dot, and a dot that is stored was minted.
+//! Each dot of a key identifies one write, each write has one dot, and every stored dot was minted.
 //!
-//! Two writes of one dot: a store went on with an actor whose last events it had forgotten. Two dots of one write: it
-//! was sent again as a new write. Either may stay unseen for long, so the mint is checked and not its consequences. Only a plain write may get
-//! another one, when a newer write has overtaken it.
+//! Two writes share a dot if a store reuses an actor after losing that actor's latest events. One write has two dots if
+//! it was retried as a new write. The effects of either can stay hidden for a long time, so this checks the minting
+//! itself. Only a write without a context may get a second dot, after a newer write has overtaken it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::Finding;
 use super::timeline::{Operation, Place, Timeline};
 use crate::history::{Covering, What, WriteId};
 
-/// Every dot that was minted or became durable, `lww` buckets included.
+/// Checks every dot that was minted or became durable, including in `lww` buckets.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut by_dot: BTreeMap<(&Key, &str), (WriteId, Place)> = BTreeMap::new();
     let mut by_write: BTreeMap<WriteId, (&str, Place)> = BTreeMap::new();

@@ -1,14 +1,13 @@
-//! No value disappears unless something covered it, acknowledged or not.
+//! No value, acknowledged or not, disappears unless a write covered it.
 //!
-//! A value that nobody acknowledged may vanish with the disk that held it, or before it was synced. But once it was
-//! durable on a store whose disk was neither wiped nor rolled back, only a write or delete that covered it can make it
-//! go. What such a loss mostly shows is a context that claims more than its writer knew: a dot minted twice, an actor
-//! continued by someone who has forgotten.
+//! An unacknowledged value may be lost with its disk, or before it is synced. Once it is durable on a disk that is
+//! neither wiped nor rolled back, only a write or delete that covers it may remove it. A violation usually means that a
+//! context claims more than its writer saw: a dot was minted twice, or a store reused an actor after losing data.
 
 use super::Finding;
 use super::timeline::{Timeline, Trace};
 
-/// Every put that was not acknowledged, but durable where nothing was lost, against every final read.
+/// Checks every unacknowledged put that was durable on an intact disk against every final read.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     let end = timeline.history.events().len();
@@ -38,7 +37,7 @@ mod tests {
 
     const NAME: &str = "false supersession";
 
-    /// An unacknowledged put that is durable on store 1, another write, and a read that has only that one.
+    /// An unacknowledged put that is durable on store 1, a second put, and a read that returns only the second.
     fn replaced(with_context: bool, fault: Option<(u128, Fault)>) -> Vec<String> {
         let mut sketch = Sketch::new();
         let put = sketch.begin_put(1, Nothing);

@@ -1,5 +1,6 @@
-//! A store that was rolled back has forgotten what it promised. It vouches for nothing from then on, is recognised and set aside, stores
-//! nothing after that, and in the end the coordination service says that its node serves another store.
+//! A store whose disk was rolled back has lost data that it acknowledged. It must never rely on its lease again, must
+//! be detected and quarantined, and must store nothing after that. At the end, the coordination service must record
+//! that another store has replaced it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,6 @@ struct Forgetful {
     is_told_of: bool,
 }
 
-/// Every store that was rolled back.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut stores: BTreeMap<StoreId, Forgetful> = BTreeMap::new();
     let mut findings = Vec::new();

@@ -1,10 +1,10 @@
-//! Who has left the cluster holds nothing: its disk may be thrown away, so neither a copy nor a hint may be on it.
+//! A node that has left the cluster stores no objects or hints, because its disk may be discarded.
 
 use super::Finding;
 use super::timeline::Timeline;
 use crate::history::What;
 
-/// What was on the disks of nodes when they had ended because they had left.
+/// Checks the disk of each node that exited after leaving.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let left = timeline.history.events().iter().enumerate().filter_map(|(place, event)| match &event.what {
         What::Left { store, holds } if !holds.is_empty() => {

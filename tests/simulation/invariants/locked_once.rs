@@ -1,12 +1,13 @@
-//! A key that is written only if it has no value, and deleted by who wrote it, is a lock: no two have it at the same time.
+//! Mutual exclusion: two clients never hold a lock at once. A lock is a key that is written only if it has no value,
+//! and deleted by the client that wrote it.
 //!
-//! A client surely has it from when it is told so until it begins to give it back.
+//! A client definitely holds the lock from the acknowledgement until it invokes the unlock.
 
 use super::Finding;
 use super::timeline::{Place, Timeline};
 use crate::history::Call;
 
-/// Who has each lock, in the order of the history.
+/// Checks that the intervals in which clients held each lock do not overlap.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = vec![];
     for key in timeline.sibling_keys() {

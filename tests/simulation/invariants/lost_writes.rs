@@ -1,12 +1,12 @@
-//! No acknowledged write is lost: every final read has it, or something that may have covered it.
+//! No acknowledged write is lost: every final read returns it, or the read's context may have covered it.
 //!
-//! *May have covered* is the read's own doing: a write that covered the lost one counts only if it is read itself, or
-//! covered by what is read, or a tombstone. A covering write that vanished as well is no excuse.
+//! Coverage is derived from the read. A covering write counts only if it is returned, is covered by a returned value,
+//! or is a tombstone. A covering write that was itself lost does not count.
 
 use super::Finding;
 use super::timeline::Timeline;
 
-/// Every acknowledged put against every final read.
+/// Checks every acknowledged put against every final read.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     for key in timeline.sibling_keys() {
@@ -73,7 +73,6 @@ mod tests {
         assert_eq!(sketch.findings(NAME).len(), 1);
     }
 
-    /// The write that covered it must not have vanished with it.
     #[test]
     fn a_cover_that_is_lost_too_is_no_excuse() {
         let mut sketch = Sketch::new();
@@ -115,7 +114,7 @@ mod tests {
         assert_eq!(sketch.findings(NAME), ["w3 was acknowledged, but is neither read at the end nor covered"]);
     }
 
-    /// It may have been under way for longer than its client waited.
+    /// The write may still be in flight after its client has timed out.
     #[test]
     fn a_blind_write_of_unknown_outcome_may_cover_what_came_after_its_answer() {
         let mut sketch = Sketch::new();

@@ -1,44 +1,45 @@
-//! What must be true of every history, whatever the faults were.
+//! Invariants that every history must satisfy, under any faults.
 //!
-//! Each invariant is a module, which says how it is checked. Beside it are the promise of the design that it stands for, and the planted
-//! faults ([`kv::mutants`]) that it noticed first on the seeds that `tests/simulation/mutants.rs` records.
+//! Each invariant is a module whose header explains the check. The table gives the guarantee that it tests (see
+//! `docs/guarantees.md`) and the injected bugs ([`kv::mutants`]) that it detects first on the seeds recorded in
+//! `tests/simulation/mutants.rs`.
 //!
-//! | invariant | promise | what it checks | mutants |
+//! | invariant | guarantee | what it checks | mutants |
 //! |---|---|---|---|
-//! | [`lost_writes`] | P1 | an acknowledged put is in every final read, or may have been covered | CountWithoutStoring, DropDot, SendOnlyNewSibling, DropBeforeDrained |
-//! | [`left_empty`] | P1 | a node that says that it has left holds nothing, and its disk may be thrown away | LeaveBeforeEmpty |
-//! | [`false_supersession`] | P2 | the same for a put that nobody acknowledged, once a store that kept its disk had it durable | |
-//! | [`phantoms`] | P2 | a value read was put to that key before, did not fail, and comes once | RetryPut |
-//! | [`resurrection`] | P2 | no final read has a value that an acknowledged write surely covered | ReapWithoutAskingAll, MergeOutdated |
-//! | [`dot_uniqueness`] | P2 | a dot names one write of a key, a write has one dot, no dot comes from nowhere | ContinueAfterWipe, ContinueForeignMark, ContinueAfterHandoff |
-//! | [`strict_recency`] | P6 | with pr + pw > n a read sees every write acknowledged before it began, and nothing that such a write covered | SwitchBeforeProof, SwitchBeforeAcknowledged, RetireBeforeAcknowledged, AcknowledgeWithWritesInFlight, ReadFromNewOwnersEarly, ReportArrivedEarly, ReapUnconditionally |
-//! | [`context_monotonicity`] | P6 | a session does not lose sight of what it has seen, where its quorums forbid it | |
-//! | [`convergence`] | P7 | at the end all owners hold the same, and nobody else holds anything | SkipLastLeaf |
-//! | [`quorum_honesty`] | P5 | an answer that says W came after W stores had the write durable, pw of them owners; what failed is nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
-//! | [`counted_once`] | P6 | no two who count with a key are told the same sum, sums rise, none is higher than so many can have counted, and all can count in the end | IgnoreClaims, KeepWhatFailed |
-//! | [`locked_once`] | P6 | no two have a lock at the same time | |
+//! | [`lost_writes`] | P1 | every final read returns each acknowledged put, or may have covered it | CountWithoutStoring, DropDot, SendOnlyNewSibling, DropBeforeDrained |
+//! | [`left_empty`] | P1 | a node that has left stores nothing, so its disk can be discarded | LeaveBeforeEmpty |
+//! | [`false_supersession`] | P2 | an unacknowledged put is not lost once it is durable on a disk that stays intact | |
+//! | [`phantoms`] | P2 | a returned value comes from an earlier put to that key that did not fail, and appears once | RetryPut |
+//! | [`resurrection`] | P2 | no final read returns a value that an acknowledged write surely covered | ReapWithoutAskingAll, MergeOutdated |
+//! | [`dot_uniqueness`] | P2 | a key's dots and writes correspond one to one, and every stored dot was minted | ContinueAfterWipe, ContinueForeignMark, ContinueAfterHandoff |
+//! | [`strict_recency`] | P6 | with PR + PW > N, a read sees every write acknowledged before it started, and nothing that such a write covered | SwitchBeforeProof, SwitchBeforeAcknowledged, RetireBeforeAcknowledged, AcknowledgeWithWritesInFlight, ReadFromNewOwnersEarly, ReportArrivedEarly, ReapUnconditionally |
+//! | [`context_monotonicity`] | P6 | a session's reads are monotonic where its quorums guarantee it | |
+//! | [`convergence`] | P7 | at the end, a key's primaries are identical and no other store has a copy | SkipLastLeaf |
+//! | [`quorum_honesty`] | P5 | an acknowledged write was durable on W stores, including PW primaries; a failed write is stored nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
+//! | [`counted_once`] | P8 | a counter's sums are unique, increase and never exceed the possible increments; increments succeed at the end | IgnoreClaims, KeepWhatFailed |
+//! | [`locked_once`] | P8 | two clients never hold a lock at once | |
 //! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
 //! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
-//! | [`newest_survives`] | P1, P8 | in a `lww` bucket, and of plain writes, one value is left, and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
+//! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |
-//! | [`forgetful_stores`] | P1, P6 | a store that was rolled back is recognised, vouches for nothing, and is replaced | |
-//! | [`reaped`] | P2 | no key is forgotten sooner than the grace after an acknowledged write; where the grace is short, no deleted key is left at the end | ReapBeforeGrace |
-//! | [`ring_shape`] | P4 | at every epoch each partition has distinct owners, enough of them, who keep their places; epochs rise; no step is left out | SurvivorsChangePlace |
-//! | [`shut_out`] | docs/security.md | once a removal is answered, or a certificate has ended, only nodes that were named as missing serve that user | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
+//! | [`forgetful_stores`] | P1, P6 | a rolled-back store never relies on its lease, and is detected and replaced | |
+//! | [`reaped`] | P2 | no key is reaped within the grace period of an acknowledged write; with a short grace period, no tombstone remains at the end | ReapBeforeGrace |
+//! | [`ring_shape`] | P4 | in every epoch, each partition has enough distinct primaries, which keep their positions; epochs increase; no step is skipped | SurvivorsChangePlace |
+//! | [`shut_out`] | docs/security.md | after a user's removal is acknowledged or its certificate expires, only nodes reported as missing serve it | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
-//! Four more mutants are of the coordination service alone, and are caught in its own simulation, `tests/nookeeper`:
+//! Four more mutants affect only the coordination service and are caught by its own simulation, `tests/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.
 //!
-//! Two relations carry most of them ([`causality`]): what a context *surely* covered and what it *may* have covered. A
-//! check that accuses uses the one that can not be wrong: a value may be missing if anything may have covered it, and
-//! must be gone only if something acknowledged surely did. So histories of blind writes and deletes, which may cover
-//! much and surely cover nothing, are checked loosely; a workload needs keys that see only reads and writes with a
-//! context as well. In `lww` buckets the newest write wins whatever it covered: there [`newest_survives`] stands for
-//! the checks of siblings.
+//! Most checks use two relations ([`causality`]): what a context *surely* covered and what it *may* have covered. Each
+//! check uses the one that cannot give a false positive: a value may be missing if any write may have covered it, and
+//! must be missing only if an acknowledged write surely did. Writes and deletes without a context may cover many writes
+//! and surely cover none, so they are checked only loosely. A workload therefore also needs keys whose writes carry a
+//! context. In `lww` buckets the newest write wins regardless of what it covered, so [`newest_survives`] replaces the
+//! sibling checks.
 //!
-//! The work grows with the square of the operations on one key: a thousand take a third of a second in a debug build.
+//! Checking time is quadratic in the operations per key: 1,000 take a third of a second in a debug build.
 //!
-//! The nemesis owes the checker one thing: wipes and rollbacks hit fewer holders of a write than its W.
+//! The checks assume that the nemesis wipes or rolls back fewer than W replicas of any write.
 
 mod causality;
 mod context_monotonicity;
@@ -74,7 +75,6 @@ use timeline::Timeline;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-/// Every invariant, by name.
 const INVARIANTS: [(&str, Check); 20] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
@@ -98,7 +98,7 @@ const INVARIANTS: [(&str, Check); 20] = [
     ("shut out", shut_out::check),
 ];
 
-/// Checks every invariant; no violation is a pass.
+/// Checks every invariant. An empty result is a pass.
 pub fn check(history: &History) -> Vec<Violation> {
     let timeline = Timeline::new(history);
     let named = |(invariant, check): &(&'static str, Check)| {
@@ -108,14 +108,14 @@ pub fn check(history: &History) -> Vec<Violation> {
     INVARIANTS.iter().flat_map(named).collect()
 }
 
-/// What a check found.
+/// A violation as a single check reports it.
 #[derive(Clone)]
 struct Finding {
-    /// The key, or the store.
+    /// The affected key or store.
     about: String,
-    /// What is wrong, in a sentence.
+    /// A one-sentence description.
     what: String,
-    /// The events that show it, by their place in the history.
+    /// The evidence, as indexes into the history's events.
     events: Vec<usize>,
 }
 
@@ -131,13 +131,12 @@ impl Finding {
 /// An invariant that a history breaks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Its name.
     pub invariant: &'static str,
-    /// The key that shows it, or the store.
+    /// The affected key or store.
     pub about: String,
-    /// What is wrong, in a sentence.
+    /// A one-sentence description.
     pub what: String,
-    /// The events that show it, in order.
+    /// The evidence: formatted events, in order.
     pub events: Vec<String>,
 }
 
@@ -153,7 +152,7 @@ mod tests {
     use super::sketch::Sketch;
     use crate::history::Covering::Nothing;
 
-    /// So that the table above stays complete.
+    /// Keeps the table in the module header complete.
     #[test]
     fn every_invariant_has_a_row() {
         for (name, _) in super::INVARIANTS {
@@ -162,7 +161,7 @@ mod tests {
         }
     }
 
-    /// Broken once, a history names the invariant, the key and what happened.
+    /// A violation names the invariant, the key and the relevant events.
     #[test]
     fn a_violation_tells_its_story() {
         let mut sketch = Sketch::new();

@@ -1,7 +1,7 @@
-//! The checker against a model of the store: three replicas of one key that keep contexts as plain sets of writes.
+//! Tests the checker against a model store: three replicas of one key, with contexts represented as sets of writes.
 //!
-//! A sound model under random schedules must pass every invariant, or the checker cries wolf; each fault planted in the
-//! model must be caught by the invariant that is there for it.
+//! The correct model must pass every invariant under random schedules, which tests for false positives. Each bug
+//! injected into the model must be caught by the invariant meant for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,25 +12,25 @@ use super::check;
 use super::sketch::{STRICT, Sketch};
 use crate::history::{Covering, OperationId, Quorums};
 
-/// What can be wrong with the model.
+/// A bug injected into the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mutant {
     None,
-    /// The coordinator answers W without waiting for the other replicas.
+    /// The coordinator acknowledges a write without waiting for the other replicas.
     AnswersEarly,
-    /// A write with a context covers all that its coordinator holds.
+    /// A write with a context covers everything that its coordinator stores.
     CoversTooMuch,
-    /// A merge keeps what the other side has seen covered.
+    /// A merge keeps values that the other side knows to be superseded.
     MergeForgetsCovers,
-    /// A dropped message is sent again as a new write.
+    /// A dropped message is retried as a new write.
     PutTwice,
-    /// Reads ask one replica and claim two.
+    /// Reads query one replica but report two.
     ReadsOne,
     /// The last replica is never repaired.
     NeverRepaired,
 }
 
-/// What a replica holds: live writes (`true` is a tombstone), and all that it has seen.
+/// A replica's state: its live writes (`true` marks a tombstone) and every write that it has seen.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 struct Object {
     live: BTreeMap<u64, bool>,
@@ -56,7 +56,7 @@ impl Object {
     }
 }
 
-/// How an operation ends, told to its client some time later.
+/// An operation's result, which its client receives in a later step.
 enum Ending {
     Read(Vec<u64>),
     Written,
@@ -69,9 +69,9 @@ struct Model {
     sketch: Sketch,
     replicas: [Object; 3],
     writes: u64,
-    /// The context that each client had last, and what it truly covers.
+    /// Each client's latest context, and the writes that it actually covers.
     contexts: BTreeMap<u32, (OperationId, BTreeSet<u64>)>,
-    /// Whose answers are under way.
+    /// Undelivered responses, by client.
     waiting: BTreeMap<u32, (OperationId, Ending, BTreeSet<u64>)>,
 }
 
@@ -115,7 +115,7 @@ impl Model {
         }
     }
 
-    /// A read of a majority, or of all.
+    /// Reads a majority of the replicas, or all of them.
     fn get(&mut self, client: u32) {
         let all = self.random.random_bool(0.3);
         let left_out = self.random.random_range(0..3);
@@ -131,7 +131,7 @@ impl Model {
         self.waiting.insert(client, (operation, Ending::Read(merged.values()), merged.seen));
     }
 
-    /// A write whose copies may or may not arrive.
+    /// Performs a write that reaches each other replica at random.
     fn write(&mut self, client: u32) {
         self.writes += 1;
         let (write, tombstone) = (self.writes, self.random.random_bool(0.1));
@@ -159,7 +159,7 @@ impl Model {
         self.waiting.insert(client, (operation, if acknowledged { Ending::Written } else { Ending::Unknown }, covered));
     }
 
-    /// Mints, stores and replicates; how many hold the write then.
+    /// Mints, stores and replicates a write. Returns the number of replicas that store it.
     fn store(
         &mut self,
         coordinator: usize,
@@ -191,7 +191,7 @@ impl Model {
         }
     }
 
-    /// Exchange between all, then a read, and a look at every replica.
+    /// Runs anti-entropy between the replicas, performs a final read, and records each replica's state.
     fn end(&mut self) {
         let repaired = if self.mutant == Mutant::NeverRepaired { 2 } else { 3 };
         for (from, to) in (0..repaired).flat_map(|from| (0..repaired).map(move |to| (from, to))).chain([(2, 0), (2, 1)])

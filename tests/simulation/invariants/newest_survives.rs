@@ -1,9 +1,9 @@
-//! In a bucket where the newest wins, and of a key that was written without contexts alone, a final read has at most one value, and no
-//! acknowledged write is surely newer.
+//! Last write wins. For a key in an `lww` bucket, or one written only without contexts, a final read returns at most
+//! one value, and no acknowledged write is surely newer than that value.
 //!
-//! Surely newer is a write that surely covered the survivor (its clock exceeds all that its context covers), or that
-//! began after the survivor was answered: in a bucket where the newest wins by more than the clocks may differ. Where nothing is read the
-//! survivor must be a delete.
+//! A write is surely newer if it surely covered the survivor (its timestamp exceeds all that its context covers), or if
+//! it started after the survivor was acknowledged. In an `lww` bucket, that gap must exceed the maximum clock skew. If
+//! the read returns nothing, the survivor must be a delete.
 
 use kv::core::key::Key;
 
@@ -11,7 +11,7 @@ use super::Finding;
 use super::timeline::{Operation, Timeline};
 use crate::history::{Covering, Micros};
 
-/// Every final read of such a key against every acknowledged write.
+/// Checks every final read of such a key against every acknowledged write.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     let final_reads =
@@ -40,7 +40,7 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
     findings
 }
 
-/// Whether all its writes superseded what was there.
+/// Whether the key has writes, and all of them are overwrites without a context.
 fn is_plain(timeline: &Timeline, key: &Key) -> bool {
     let mut writes = timeline.writes(key).peekable();
     writes.peek().is_some() && writes.all(|(_, write)| write.call.covering() == Some(Covering::WhatIsHeld))

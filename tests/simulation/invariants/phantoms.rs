@@ -1,5 +1,5 @@
-//! No value comes from nowhere: what is read was put to that key, before the answer, by a put that did not surely fail;
-//! and it is there once. A value that is there twice was stored as two writes, as by a put that was sent again.
+//! Every returned value was put to that key before the response, by a put that did not definitely fail, and appears
+//! only once. A duplicate means that one put was stored as two writes, for example after a retry.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,6 @@ use super::Finding;
 use super::timeline::{Operation, Place, Timeline};
 use crate::history::WriteId;
 
-/// Every value of every read.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (read, (answered, values)) in timeline.operations.iter().filter_map(|o| o.read().map(|read| (o, read))) {

@@ -1,13 +1,13 @@
-//! An acknowledgement is true: when it came, W distinct stores had the write on stable storage, and pw of them were
-//! owners. While the partition changed hands that is so on each side: W stores that are owners there or have no place on either, and pw
-//! owners there.
+//! Acknowledgements are accurate: when a write is acknowledged, it is durable on W distinct stores, of which PW are
+//! primaries. While a partition is moving, this holds for both the old and the new set of primaries: PW stores are in
+//! the set, and W stores are in the set or in neither.
 //!
-//! No client is told by which ring it was served, so an answer is true if it is by one of those by which somebody worked between
-//! question and answer. A coordinator that is cut off may serve sloppy requests by a ring that is long past.
+//! Clients do not learn which ring served them, so an acknowledgement is valid if it satisfies any ring that a node
+//! used between request and response. A partitioned coordinator may serve sloppy requests with a very old ring.
 //!
-//! A failure is true too: a write of which the client was told that it surely was not applied is durable nowhere, ever.
+//! Failures are accurate too: a write reported as not applied never becomes durable on any store.
 //!
-//! It counts what the stores' own traces say, not what they answered to the coordinator.
+//! The check uses the stores' own traces, not their replies to the coordinator.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +18,11 @@ use kv::core::ring::{Motion, Ring, Slice};
 use super::Finding;
 use super::timeline::Timeline;
 
-/// How many stores held a write, on the side of a ring where they were fewest.
+/// How many stores had a write, counted for the set of primaries (old or new) that had the fewest.
 struct Held {
-    /// Who counts in W: owners of that side, and whoever has no place.
+    /// Stores that count toward W: primaries in that set, and stores in neither set.
     anybody: usize,
-    /// Who counts in pw.
+    /// Stores that count toward PW.
     owners: usize,
 }
 
@@ -37,7 +37,7 @@ impl Held {
     }
 }
 
-/// Every write that was answered, `lww` buckets included.
+/// Checks every write that got a response, including in `lww` buckets.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     if timeline.history.is_untraced {
@@ -86,7 +86,7 @@ mod tests {
 
     const NAME: &str = "quorum honesty";
 
-    /// A put that is durable on `before` when it is acknowledged, and on `after` later. Stores 1 to 3 are owners.
+    /// A put that is durable on `before` when it is acknowledged, and on `after` later. Stores 1 to 3 are primaries.
     fn put(quorums: Quorums, before: &[u128], after: &[u128]) -> Vec<String> {
         put_in(Sketch::new(), quorums, before, after)
     }
@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(put(STRICT, &[1, 4], &[]), expected);
     }
 
-    /// Stores 2 and 3 make room for 4 and 5.
+    /// Stores 4 and 5 replace stores 2 and 3.
     #[test]
     fn in_motion_each_side_needs_its_own() {
         let motion = Some(Motion::Pending(vec![1, 4, 5]));
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(told(STRICT, &[1, 2, 6]), ["w1 was acknowledged with pw=2, held durably by 1 of the owners"]);
     }
 
-    /// Whoever is behind goes by the ring that he has.
+    /// A lagging node routes by its outdated ring.
     #[test]
     fn any_ring_that_somebody_works_by_will_do() {
         let moved = Slice::at_rest(vec![4, 5, 6]);

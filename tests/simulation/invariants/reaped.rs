@@ -1,14 +1,14 @@
-//! What was deleted is forgotten, but not early.
+//! Tombstones are reaped eventually, but never early.
 //!
-//! No store forgets a key that was written less than the grace ago, by a write that was acknowledged: whoever took the write holds a version
-//! that is younger, and it can be asked. In the end everything that was deleted is forgotten, on every node: with no fault left, nothing may
-//! keep a tombstone.
+//! No store reaps a key within the grace period of an acknowledged write, because a replica that accepted the write has
+//! a more recent version and can be queried. At the end, when no faults remain, every node must have reaped all its
+//! tombstones.
 
 use super::Finding;
 use super::timeline::Timeline;
 use crate::history::{History, What};
 
-/// Every key that was forgotten, and what every node says of itself at the end.
+/// Checks every reaped key, and each node's final tombstone count.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     [early(timeline), left(timeline)].concat()
 }

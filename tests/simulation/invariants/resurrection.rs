@@ -1,12 +1,13 @@
-//! No covered value comes back: what an acknowledged write or delete surely covered is in no final read.
+//! Superseded values do not return: no final read has a value that an acknowledged write or delete surely covered.
 //!
-//! Once W replicas hold the covering write, hints and exchange bring it to every owner, and wherever it is the covered
-//! value must yield. A final read that still has the value met an owner that forgot.
+//! Once W replicas store the covering write, hinted handoff and anti-entropy deliver it to every primary, where it must
+//! replace the covered value. A final read that still returns the value has reached a primary that lost the covering
+//! write.
 
 use super::Finding;
 use super::timeline::Timeline;
 
-/// Every acknowledged write's context against every final read.
+/// Checks the context of every acknowledged write against every final read.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     for key in timeline.sibling_keys() {
@@ -55,7 +56,7 @@ mod tests {
         assert_eq!(sketch.findings(NAME), ["w1 is read at the end, though w2 covered it and was acknowledged"]);
     }
 
-    /// w3 read w2, which had covered w1: the context of w3 covers both, though its writer never saw w1.
+    /// The writer of w3 read w2, which covered w1. So w3 covers both, although its writer never saw w1.
     #[test]
     fn covering_is_transitive() {
         let mut sketch = Sketch::new();

@@ -1,13 +1,16 @@
-//! The ring is sound at every epoch, and moves in steps.
+//! The ring is valid in every epoch and changes only by legal steps.
 //!
-//! - There is one ring for each epoch, and within one start no node goes back to an older one.
-//! - Each partition has distinct owners, on both sides while it changes hands, as many as the ring wants, or as before where there were
-//!   fewer members than that. Whoever is on both sides has the same place on both.
-//! - What differs between two epochs has the younger one as its `since`. A partition goes from rest to *pending* with the same owners, from
-//!   there to *switched* with the sides exchanged, or back, or, when somebody who was to arrive is lost, to others; from *switched* to rest
-//!   with the same owners. No store that is an owner drains.
+//! - Each epoch has one ring, and a node never returns to an older ring unless it restarts.
+//! - Each partition has distinct primaries, in both the old and the new set while it moves. Their number is the
+//!   replication factor, or at least the previous number if the ring had fewer members. A store that is in both sets
+//!   has the same position in both. No primary is draining.
+//! - A partition that differs between two epochs has the later one as its `since`. It goes from at rest to *pending*
+//!   with the same primaries. From *pending* it goes to *switched* with the sets swapped, back to at rest, or, if an
+//!   incoming store is lost, to *pending* with other targets. From *switched* it goes to at rest with the same
+//!   primaries.
 //!
-//! That steps wait for what they must wait for is not seen here: what comes of it if they do not is found by the other invariants.
+//! This does not check that each step waits for its preconditions. The other invariants detect the effects of a
+//! premature step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +21,7 @@ use super::Finding;
 use super::timeline::{Place, Timeline};
 use crate::history::What;
 
-/// Every ring that a node worked by.
+/// Checks every ring that any node used.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut rings: BTreeMap<Epoch, (Place, &Ring)> = BTreeMap::new();
@@ -70,7 +73,7 @@ fn fewest_owners(ring: &Ring) -> usize {
     partitions(ring).map(|partition| sides(ring.slice(partition))).min().unwrap_or(0)
 }
 
-/// What is wrong with a partition at one epoch.
+/// Describes what is invalid about a partition in one epoch, if anything.
 fn misshapen(slice: &Slice, fewest: usize) -> Option<String> {
     let Slice { owners, motion, draining, .. } = slice;
     let others = motion.as_ref().map(Motion::others);
@@ -92,7 +95,7 @@ fn misshapen(slice: &Slice, fewest: usize) -> Option<String> {
     moved.map(|store| format!("gives {store:?}, which stays, another place: {owners:?} and {others:?}"))
 }
 
-/// What is wrong with the way of a partition from one epoch to a later one.
+/// Describes what is invalid about a partition's transition between two epochs, if anything.
 fn misstep(before: &Ring, after: &Ring, partition: Partition) -> Option<String> {
     let (old, new) = (before.slice(partition), after.slice(partition));
     if (&old.owners, &old.motion) == (&new.owners, &new.motion) {
@@ -101,7 +104,7 @@ fn misstep(before: &Ring, after: &Ring, partition: Partition) -> Option<String> 
     if new.since <= before.epoch || new.since > after.epoch {
         return Some(format!("changed after ring {}, and is said to have changed at {}", before.epoch, new.since));
     }
-    // Of what lies between, nobody has seen anything.
+    // No node observed the intermediate epochs.
     if after.epoch != (Epoch { counter: before.epoch.counter + 1, ..before.epoch }) {
         return None;
     }
@@ -134,7 +137,7 @@ mod tests {
         Some(Motion::Switched(others.to_vec()))
     }
 
-    /// What is found in the rings that follow the first one, epoch by epoch.
+    /// The findings for a sequence of rings, one per epoch after the initial ring.
     fn told(slices: &[Slice<u16>]) -> Vec<String> {
         let mut sketch = Sketch::new();
         slices.iter().enumerate().for_each(|(i, slice)| sketch.published(1, i as u64 + 1, slice.clone()));

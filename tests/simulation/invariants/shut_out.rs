@@ -1,5 +1,6 @@
-//! Once the removal of a user has been answered, nothing that it begins succeeds, on old connections or new ones, whichever nodes are restarted or
-//! cut off. Only a node that the answer named as missing may serve it still. Likewise nobody comes in with a certificate that has ended.
+//! Once a user's removal is acknowledged, none of its new requests succeeds, on existing or new connections, even if
+//! nodes restart or are partitioned. Only nodes that the response reported as missing may still serve the user.
+//! Likewise, an expired certificate cannot authenticate.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use super::Finding;
 use super::timeline::Timeline;
 use crate::history::What;
 
-/// All that users were served.
+/// Checks every request that a node served to a user.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let (mut shut_out, mut findings) = (BTreeMap::new(), vec![]);
     for (place, event) in timeline.history.events().iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Small histories made by hand: one key, owned by stores 1, 2 and 3 of nine, time that steps by one microsecond, strict quorums unless
-//! told otherwise.
+//! Builds small histories for unit tests. By default there is one key, whose primaries are stores 1, 2 and 3 of nine,
+//! quorums are strict, and each event takes one microsecond.
 
 use std::sync::Arc;
 
@@ -12,17 +12,16 @@ use crate::history::{Call, ClientId, Covering, Fault, History, Micros, Operation
 use crate::redis::Reply;
 use crate::{linearizability, redis_model};
 
-/// n=3 and majorities of owners.
+/// N = 3, with majorities of primaries.
 pub const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
-/// n=3 and majorities of anybody.
+/// N = 3, with majorities that may include fallbacks.
 pub const SLOPPY: Quorums = Quorums { pr: 0, pw: 0, sloppy: true, ..STRICT };
 
-/// A store by its number.
 pub fn store(number: u128) -> StoreId {
     StoreId(number << 96)
 }
 
-/// A ring of one partition; its slice names stores by their numbers.
+/// A ring with one partition. `slice` identifies stores by number.
 pub fn ring(counter: u64, slice: Slice<u16>) -> Arc<Ring> {
     let member = |number: u128| Member {
         store: store(number),
@@ -37,10 +36,9 @@ pub fn ring(counter: u64, slice: Slice<u16>) -> Arc<Ring> {
     Arc::new(Ring::of(epoch, 3, members, &[slice]).expect("a ring"))
 }
 
-/// A history in the making.
 pub struct Sketch {
     pub history: History,
-    /// Of the operations that follow.
+    /// The client, key and quorums apply to subsequent operations.
     pub client: u32,
     pub key: Key,
     pub quorums: Quorums,
@@ -55,7 +53,7 @@ impl Sketch {
         sketch
     }
 
-    /// A store's node works by this ring from now on.
+    /// Records that a store's node starts to use this ring.
     pub fn published(&mut self, of: u128, counter: u64, slice: Slice<u16>) {
         self.record(What::Published { store: store(of), ring: ring(counter, slice) });
     }
@@ -120,19 +118,19 @@ impl Sketch {
         self.end(operation, Outcome::Failed("overloaded".into()));
     }
 
-    /// A put that is acknowledged.
+    /// Records an acknowledged put.
     pub fn put(&mut self, write: u64, covering: Covering) -> OperationId {
         let put = self.begin_put(write, covering);
         self.written(put)
     }
 
-    /// A delete that is acknowledged.
+    /// Records an acknowledged delete.
     pub fn delete(&mut self, write: u64, covering: Covering) -> OperationId {
         let delete = self.begin_delete(write, covering);
         self.written(delete)
     }
 
-    /// A read that is answered.
+    /// Records a successful read.
     pub fn get(&mut self, values: &[u64]) -> OperationId {
         let get = self.begin_get();
         self.read(get, values)
@@ -182,7 +180,7 @@ impl Sketch {
         self.history.record(now, what);
     }
 
-    /// What one invariant finds wrong.
+    /// Runs one invariant and returns its messages.
     pub fn findings(&self, invariant: &str) -> Vec<String> {
         let (_, check) = INVARIANTS.iter().find(|(name, _)| *name == invariant).expect("an invariant of that name");
         check(&Timeline::new(&self.history)).into_iter().map(|finding| finding.what).collect()

@@ -1,7 +1,7 @@
-//! No store relies on its lease when the coordination service has ended its session: what it says then may be about a ring that is
-//! not the ring any more.
+//! No store relies on its lease after the coordination service has ended its session, because its ring may be outdated
+//! by then.
 //!
-//! A session has ended as soon as one replica of the service has applied that. A store may have opened another one by then.
+//! A session ends as soon as one replica of the service applies its end. The store may already have opened another.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,11 @@ use crate::history::What;
 #[derive(Default)]
 struct Sessions {
     open: BTreeSet<u64>,
-    /// Since when there is none.
+    /// The event since which the store has had no session.
     lost: Option<Place>,
 }
 
-/// Every reliance on a lease; for each gap between two sessions of a store, the first.
+/// Checks every use of a lease. Reports only the first violation in each gap between a store's sessions.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut stores: BTreeMap<StoreId, Sessions> = BTreeMap::new();
     let mut findings = Vec::new();

@@ -1,13 +1,13 @@
-//! With pr + pw > n, a read that begins after a write was acknowledged sees that write, or what may have covered it,
-//! and nothing that the write surely covered.
+//! With PR + PW > N, a read that starts after a write was acknowledged returns that write or a value that may have
+//! covered it, and nothing that the write surely covered.
 //!
-//! The quorums are of owners and so share one, whether fallbacks helped besides or not. pr is the read's, pw the
-//! write's.
+//! The read's PR and the write's PW count only primaries, so the quorums overlap whether or not fallbacks also took
+//! part.
 
 use super::Finding;
 use super::timeline::Timeline;
 
-/// Every read against every write acknowledged before it.
+/// Checks every read against every write acknowledged before it.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let mut findings = Vec::new();
     for key in timeline.sibling_keys() {
@@ -76,7 +76,7 @@ mod tests {
         assert_eq!(sketch.findings(NAME), ["#3 sees w1, covered by w2, acknowledged before it"]);
     }
 
-    /// pw and pr decide, not w and r: hints and fallbacks' answers prove nothing.
+    /// Only PW and PR matter, not W and R: hints and replies from fallbacks guarantee no overlap.
     #[test]
     fn only_overlapping_quorums_of_owners_promise() {
         for (write, read, promised) in [

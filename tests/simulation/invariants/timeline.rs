@@ -1,4 +1,4 @@
-//! A history, sorted for questions: invocations with their answers, by key.
+//! Indexes a history for the checks: pairs invocations with their responses and groups them by key.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use kv::core::ring::Ring;
 use super::causality::Causality;
 use crate::history::{Call, ClientId, Event, Fault, History, OperationId, Outcome, Quorums, What, WriteId};
 
-/// A place in the history: what has the smaller one happened earlier.
+/// An index into the history's events. Smaller means earlier.
 pub type Place = usize;
 
-/// An operation with its answer.
+/// An invocation and its response.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation<'h> {
     pub id: OperationId,
@@ -21,27 +21,25 @@ pub struct Operation<'h> {
     pub quorums: Quorums,
     pub call: &'h Call,
     pub invoked: Place,
-    /// When the client knew; `None` if it never did.
+    /// `None` if the client never got a response.
     pub answered: Option<(Place, &'h Outcome)>,
 }
 
 impl<'h> Operation<'h> {
-    /// The write, if it is one.
     pub fn write(&self) -> Option<WriteId> {
         self.call.write()
     }
 
-    /// Whether it is a put, the only thing that leaves a value.
+    /// Only puts store a value.
     pub fn is_put(&self) -> bool {
         matches!(self.call, Call::Put { .. })
     }
 
-    /// Whether it is a delete.
     pub fn is_delete(&self) -> bool {
         matches!(self.call, Call::Delete { .. })
     }
 
-    /// When a read was answered, and with which values.
+    /// The position and values of a successful read's response.
     pub fn read(&self) -> Option<(Place, &'h [WriteId])> {
         match self.answered {
             Some((place, Outcome::Read(values))) => Some((place, values)),
@@ -49,49 +47,46 @@ impl<'h> Operation<'h> {
         }
     }
 
-    /// When a write was acknowledged.
+    /// The position of a write's acknowledgement.
     pub fn acknowledged(&self) -> Option<Place> {
         self.answered.and_then(|(place, outcome)| (*outcome == Outcome::Written).then_some(place))
     }
 
-    /// Whether a write may have taken effect, whatever its client was told.
+    /// Whether a write may have taken effect, that is, it did not definitely fail.
     pub fn possible(&self) -> bool {
         !matches!(self.answered, Some((_, Outcome::Failed(_))))
     }
 
-    /// The places of its invocation and answer.
+    /// The positions of the invocation and the response.
     pub fn places(&self) -> impl Iterator<Item = Place> + use<> {
         [Some(self.invoked), self.answered.map(|(place, _)| place)].into_iter().flatten()
     }
 }
 
-/// A store's trace of a dot.
+/// The event at which a dot became durable on a store.
 #[derive(Clone, Copy, Debug)]
 pub struct Trace {
     pub place: Place,
     pub store: StoreId,
 }
 
-/// A history, sorted.
 pub struct Timeline<'h> {
     pub history: &'h History,
-    /// All, by invocation.
+    /// In invocation order.
     pub operations: Vec<Operation<'h>>,
-    /// What contexts covered.
     pub causality: Causality,
     by_key: BTreeMap<&'h Key, Vec<OperationId>>,
     by_write: BTreeMap<WriteId, OperationId>,
     faults: Vec<(Place, StoreId, Fault)>,
-    /// The rings by which stores' nodes worked, from when on.
+    /// When each store's node started to use each ring.
     published: Vec<(Place, StoreId, &'h Ring)>,
-    /// Where each write's dot became durable, first to last.
+    /// The stores on which each write's dot became durable, in order.
     durable: BTreeMap<WriteId, Vec<Trace>>,
     settled: Option<Place>,
 }
 
 impl<'h> Timeline<'h> {
-    /// Sorts a history. One that could not have been recorded (an answer to nothing, a write's number used twice) is a
-    /// fault of the recorder and panics.
+    /// Panics on a malformed history (a response without an invocation, a reused write ID), which is a recorder bug.
     pub fn new(history: &'h History) -> Timeline<'h> {
         let mut timeline = Timeline {
             history,
@@ -158,53 +153,51 @@ impl<'h> Timeline<'h> {
         timeline
     }
 
-    /// The keys whose siblings are kept.
+    /// The keys outside `lww` buckets.
     pub fn sibling_keys(&self) -> Vec<&'h Key> {
         self.by_key.keys().copied().filter(|key| !self.history.is_lww(key)).collect()
     }
 
-    /// The operation that made a write.
     pub fn write(&self, write: WriteId) -> Option<&Operation<'h>> {
         self.by_write.get(&write).map(|id| &self.operations[id.0])
     }
 
-    /// The writes of a key, by invocation.
+    /// The writes of a key, in invocation order.
     pub fn writes(&self, key: &'h Key) -> impl Iterator<Item = (WriteId, &Operation<'h>)> {
         self.of(key).filter_map(|operation| operation.write().map(|write| (write, operation)))
     }
 
-    /// The reads of a key that were answered, with their values, by invocation.
+    /// The successful reads of a key with their values, in invocation order.
     pub fn reads(&self, key: &'h Key) -> impl Iterator<Item = (&Operation<'h>, &'h [WriteId])> {
         self.of(key).filter_map(|operation| operation.read().map(|(_, values)| (operation, values)))
     }
 
-    /// The reads that began after all was settled.
+    /// The reads that started after the cluster settled.
     pub fn final_reads(&self, key: &'h Key) -> impl Iterator<Item = (&Operation<'h>, &'h [WriteId])> {
         self.reads(key).filter(|(read, _)| self.is_final(read))
     }
 
-    /// Whether an operation began after all was settled.
+    /// Whether an operation started after the cluster settled.
     pub fn is_final(&self, operation: &Operation) -> bool {
         self.settled.is_some_and(|settled| operation.invoked > settled)
     }
 
-    /// The operations on a key, by invocation.
+    /// The operations on a key, in invocation order.
     pub fn of(&self, key: &'h Key) -> impl Iterator<Item = &Operation<'h>> {
         self.by_key.get(key).into_iter().flatten().map(|id| &self.operations[id.0])
     }
 
-    /// Whether a read has a value, or may have had it covered.
+    /// Whether a read returned the write or may have covered it.
     pub fn accounts_for(&self, read: &Operation, write: WriteId) -> bool {
         read.read().is_some_and(|(_, values)| values.contains(&write))
             || self.causality.may_cover(read.id).contains(&write)
     }
 
-    /// Where a write became durable, first to last.
     pub fn durable(&self, write: WriteId) -> &[Trace] {
         self.durable.get(&write).map_or(&[], Vec::as_slice)
     }
 
-    /// The rings by which somebody worked at some time between two places: what was begun and ended there went by one of these.
+    /// The rings that any node used between two events. An operation within that interval was routed by one of them.
     pub fn rings(&self, from: Place, to: Place) -> Vec<&'h Ring> {
         let began = self.published.partition_point(|(place, ..)| *place < from);
         let (before, after) = self.published.split_at(began);
@@ -215,7 +208,7 @@ impl<'h> Timeline<'h> {
         rings.into_values().collect()
     }
 
-    /// The faults after one place and before another.
+    /// The faults between two events.
     pub fn faults(&self, after: Place, before: Place) -> impl Iterator<Item = (StoreId, Fault)> {
         let between = self.faults.iter().filter(move |(place, ..)| (after..before).contains(place));
         between.map(|(_, store, fault)| (*store, *fault))
