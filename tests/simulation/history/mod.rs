@@ -1,12 +1,11 @@
-//! What happened in a simulation, in order.
+//! The ordered record of a simulation's events.
 //!
-//! Clients record what they asked and what they were told; stores record, through a trace hook, which dots they minted
-//! and what became durable; the nemesis records its faults; the end is told by what each owner holds. Everything runs
-//! in one thread, so the order in which events are recorded is the order in which they happened; the virtual time is
-//! there for people.
+//! Clients record requests and responses. Stores record, through a trace hook, the dots that they mint and make
+//! durable. The nemesis records its faults, and the final events give each primary's contents. Everything runs on one
+//! thread, so the recorded order is the real order. Virtual time is included for readability.
 //!
-//! A history holds facts alone. In particular no client says what its context covers, only which answer it was part of;
-//! what it must and may have covered is derived (`invariants::causality`).
+//! A history contains only observations. In particular, a client records which response its context came from, not what
+//! the context covers. `invariants::causality` derives that.
 
 mod print;
 
@@ -28,26 +27,25 @@ pub type Micros = u64;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientId(pub u32);
 
-/// An operation, by the order of invocation.
+/// Operations are numbered in invocation order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct OperationId(pub usize);
 
-/// A put or delete. Each has a number of its own, never used twice in a history, and a put's value is made of it.
+/// Identifies a put or delete, uniquely within a history. A put's value is derived from it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WriteId(pub u64);
 
 impl WriteId {
-    /// What a value is read as that no write can have made.
+    /// Stands for a value that no write can have produced.
     pub const GARBAGE: WriteId = WriteId(u64::MAX);
 
-    /// The value that this write puts: the number and its hash, so that no damage turns one write's value into
-    /// another's.
+    /// The value to put: the ID and its hash, so that corruption cannot turn one write's value into another's.
     pub fn to_value(self) -> Bytes {
         let number = self.0.to_be_bytes();
         [number, xxh3_64(&number).to_be_bytes()].concat().into()
     }
 
-    /// The write that made this value; [`WriteId::GARBAGE`] if none did.
+    /// The write that produced this value, or [`WriteId::GARBAGE`] if none did.
     pub fn of_value(value: &[u8]) -> WriteId {
         let number = value.first_chunk().map(|number| WriteId(u64::from_be_bytes(*number)));
         number.filter(|write| write.to_value() == value).unwrap_or(WriteId::GARBAGE)
@@ -66,13 +64,13 @@ pub struct Quorums {
 }
 
 impl Quorums {
-    /// Whether a read with these quorums surely asks one of `holders` owners.
+    /// Whether a read with these quorums must reach at least one of `holders` primaries.
     pub fn meets(self, holders: u8) -> bool {
         u16::from(self.pr) + u16::from(holders) > u16::from(self.n)
     }
 }
 
-/// What a client asked for.
+/// A client's request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call {
     Get,
@@ -84,16 +82,14 @@ pub enum Call {
         write: WriteId,
         covering: Covering,
     },
-    /// One more. What it writes has no number of its own: only sums are judged.
+    /// Increments a counter. It has no write ID, because only the sums are checked.
     Count,
-    /// The key as a lock, which nobody else has.
+    /// Acquires the key as a lock, if it is free.
     Lock,
-    /// Gives it back.
     Unlock,
 }
 
 impl Call {
-    /// The write, if it is one.
     pub fn write(&self) -> Option<WriteId> {
         match self {
             Call::Get | Call::Count | Call::Lock | Call::Unlock => None,
@@ -101,7 +97,6 @@ impl Call {
         }
     }
 
-    /// What it covers, if it is a write.
     pub fn covering(&self) -> Option<Covering> {
         match self {
             Call::Get | Call::Count | Call::Lock | Call::Unlock => None,
@@ -110,58 +105,57 @@ impl Call {
     }
 }
 
-/// What a write was told to cover.
+/// What a write was requested to supersede.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Covering {
-    /// It had the context of this operation's answer: a read's, or that of an earlier write.
+    /// The write carried the context from this operation's response. The operation is a read or an earlier write.
     Answer(OperationId),
-    /// No context: what the coordinating replica holds (`blind_write = "supersede"`, and every delete without a
-    /// context).
+    /// No context; covers whatever the coordinating replica stores (`blind_write = "supersede"`, and every delete
+    /// without a context).
     WhatIsHeld,
     /// No context, and it covers nothing (`blind_write = "sibling"`).
     Nothing,
 }
 
-/// What a client was told. An operation without an outcome is as good as [`Outcome::Unknown`].
+/// The response that a client received. An operation without one counts as [`Outcome::Unknown`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// A read's siblings, in the order of the answer.
+    /// A read's siblings, in response order.
     Read(Vec<WriteId>),
-    /// W replicas hold the write.
+    /// W replicas have persisted the write.
     Written,
-    /// So many have been counted.
+    /// The counter's value after the increment.
     Sum(i64),
-    /// Surely not applied.
+    /// Definitely not applied.
     Failed(String),
-    /// Perhaps applied, perhaps later.
+    /// May have been applied, or may be applied later.
     Unknown(String),
 }
 
 /// What the nemesis did to a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// The process is gone.
+    /// The process is killed.
     Crash,
-    /// The process is gone, and every byte that was not synced.
+    /// The process is killed and unsynced data is lost.
     PowerLoss,
     /// A write or sync failed.
     DiskFailure,
-    /// The disk is empty.
+    /// The disk is erased.
     Wipe,
-    /// The disk is as it was some time ago.
+    /// The disk reverts to an earlier state.
     Rollback,
-    /// The machine is gone for good.
+    /// The machine is permanently lost.
     Gone,
 }
 
 impl Fault {
-    /// Whether the store may have forgotten what it held durably.
+    /// Whether the store may have lost durable data.
     pub fn loses_durable(self) -> bool {
         matches!(self, Fault::Wipe | Fault::Rollback | Fault::Gone)
     }
 }
 
-/// One thing that happened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum What {
     Invoked {
@@ -188,95 +182,94 @@ pub enum What {
         key: Key,
         outcome: linearizability::Outcome,
     },
-    /// A store made a dot for a write. `dot` in any form in which equal dots are equal.
+    /// A store minted a dot for a write. `dot` may use any format that preserves equality.
     Minted {
         store: StoreId,
         key: Key,
         dot: String,
         write: WriteId,
     },
-    /// From here on what the store has on stable storage covers this dot: it holds the value, or has it superseded.
+    /// The store's durable state covers this dot from this point: it has the value, or has superseded it.
     Durable {
         store: StoreId,
         key: Key,
         dot: String,
     },
-    /// A process begins with this store.
+    /// A process starts on this store.
     Started {
         store: StoreId,
     },
-    /// A store's node works by this ring from now on.
+    /// A store's node starts to use this ring.
     Published {
         store: StoreId,
         ring: Arc<Ring>,
     },
-    /// A store forgets a deleted key.
+    /// A store reaps a deleted key.
     Reaped {
         store: StoreId,
         key: Key,
     },
-    /// The nemesis did this.
+    /// An action of the nemesis.
     Struck(String),
-    /// An operator did something to the ring, or tried to.
+    /// The operator changed the ring, or tried to.
     Operated(String),
     Faulted {
         store: StoreId,
         fault: Fault,
     },
-    /// The coordination service has this session, and in it the live entry of a store.
+    /// The coordination service has this session, which owns the store's liveness entry.
     SessionBegan {
         store: StoreId,
         session: u64,
     },
-    /// The coordination service has ended this session of a store: some replica has applied it.
+    /// At least one replica of the coordination service has applied the end of this session.
     SessionEnded {
         store: StoreId,
         session: u64,
     },
-    /// A store relied on its lease: as a replica, in a reply, or as a coordinator, in answering a strict request.
+    /// A store relied on its lease, in a reply as a replica or in answering a strict request as a coordinator.
     StrictCounted {
         store: StoreId,
     },
-    /// A store was told that it was rolled back, and its bytes were put aside.
+    /// A store learned that it was rolled back, and its data was quarantined.
     SetAside {
         store: StoreId,
     },
-    /// Its node has ended since it has left the cluster. This is on its disk.
+    /// The store's node exited after leaving the cluster. `holds` lists what remains on its disk.
     Left {
         store: StoreId,
         holds: Vec<String>,
     },
-    /// What has become of a store that was rolled back, by the coordination service at the end: the store that its node serves
-    /// instead, if any.
+    /// The replacement, if any, that the coordination service records for a rolled-back store at the end.
     Replaced {
         store: StoreId,
         by: Option<StoreId>,
     },
-    /// A user's removal was answered, which named these nodes as missing; or its certificate has ended.
+    /// A user's removal was acknowledged with these nodes reported as missing, or its certificate expired.
     ShutOut {
         user: String,
         missing: Vec<NodeId>,
     },
-    /// A node has done what a user began to ask at that time.
+    /// A node served a request that the user started at `asked`.
     Served {
         user: String,
         node: NodeId,
         asked: Micros,
     },
-    /// Faults leave the coordination service no majority.
+    /// Faults leave the coordination service without a majority.
     MajorityLost,
-    /// They do not any more.
+    /// The coordination service can form a majority again.
     MajorityBack,
-    /// Faults and workload are over, anti-entropy and hints have had their time. Reads from here on are *final*.
+    /// Faults and workload have ended, and anti-entropy and handoff have had time to run. Later reads are *final*.
     Settled,
-    /// How many deleted or expired keys a node has at the end, and what it says why. Recorded where the grace is short.
+    /// A node's final count of deleted or expired keys, and its reason. Recorded only with a short grace period.
     Deleted {
         node: NodeId,
         keys: u64,
         why: String,
     },
-    /// What a store holds at the end: recorded for every owner of a key, also one that holds nothing, and for every
-    /// other store that holds something. `object` in any form in which equal objects, contexts included, are equal.
+    /// A store's final state for a key. Recorded for every primary, even an empty one, and for every other store that
+    /// has a copy. `object` may use any format that preserves equality, including that of contexts.
     Holds {
         store: StoreId,
         key: Key,
@@ -285,25 +278,23 @@ pub enum What {
     },
 }
 
-/// Something that happened, and when.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
     pub at: Micros,
     pub what: What,
 }
 
-/// Everything that happened, in order.
 #[derive(Clone, Default, Debug)]
 pub struct History {
     events: Vec<Event>,
     operations: usize,
-    /// Buckets whose conflicts the newest write wins.
+    /// Buckets that resolve conflicts by last-write-wins.
     lww_buckets: BTreeSet<Bytes>,
-    /// How far two nodes' clocks may be apart.
+    /// The maximum difference between two nodes' clocks.
     pub clock_skew_max: Micros,
-    /// How long what was deleted is kept at least.
+    /// The minimum time for which tombstones are kept.
     pub grace: Micros,
-    /// Whether only clients tell what happened, and no store what it minted and made durable, as with real processes.
+    /// Whether the history has only client events and no store traces, as with real processes.
     pub is_untraced: bool,
     /// The share of Redis operations that must succeed.
     pub redis_success_percent_min: usize,
@@ -315,12 +306,10 @@ impl History {
         self.lww_buckets.insert(bucket.into());
     }
 
-    /// Whether the newest of concurrent writes wins this key.
     pub fn is_lww(&self, key: &Key) -> bool {
         self.lww_buckets.contains(&key.bucket)
     }
 
-    /// A client asks for something.
     pub fn invoke(&mut self, at: Micros, client: ClientId, key: &Key, quorums: Quorums, call: Call) -> OperationId {
         let operation = OperationId(self.operations);
         self.operations += 1;
@@ -328,17 +317,14 @@ impl History {
         operation
     }
 
-    /// A client is told what came of it.
     pub fn answer(&mut self, at: Micros, operation: OperationId, outcome: Outcome) {
         self.record(at, What::Answered { operation, outcome });
     }
 
-    /// Anything else happens.
     pub fn record(&mut self, at: Micros, what: What) {
         self.events.push(Event { at, what });
     }
 
-    /// All events, in order.
     pub fn events(&self) -> &[Event] {
         &self.events
     }

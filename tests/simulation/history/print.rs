@@ -1,4 +1,4 @@
-//! How a history is printed: one line for each event.
+//! Formats a history, one line per event.
 
 use std::fmt;
 
@@ -67,7 +67,7 @@ impl fmt::Display for What {
     }
 }
 
-/// The partitions of which something is new in a ring, by their numbers, with the stores that have them.
+/// Describes each partition that changed in this ring's epoch: its number and its stores.
 fn moved(ring: &Ring) -> impl Iterator<Item = String> {
     let partitions = (0..ring.partitions()).map(|p| Partition(p as u16));
     partitions.filter(|partition| ring.since(*partition) == ring.epoch).map(|partition| {
