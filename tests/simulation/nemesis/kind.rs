@@ -1,6 +1,5 @@
 //! The kinds of faults.
 
-/// Something that goes wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A process is killed.
@@ -9,35 +8,36 @@ pub enum Kind {
     PowerLoss,
     /// Several machines lose power in one moment.
     PowerLossOfMany,
-    /// The hosts, clients included, fall into two groups that do not hear each other.
+    /// A network partition splits the hosts, including clients, into two groups.
     Split,
-    /// All owners of some partition are cut off from everybody else: only fallbacks are left.
+    /// All primaries of one partition are cut off from all other hosts, which leaves only fallbacks.
     IsolateOwners,
-    /// One host does not hear another, who hears it.
+    /// A one-way network partition between two hosts.
     Deaf,
-    /// Messages between two hosts wait, then all come at once.
+    /// Messages between two hosts are held, then delivered all at once.
     Hold,
-    /// The same between one node and everybody, as if it paused. Its clock goes on meanwhile; real processes are paused by `make chaos`.
+    /// Like `Hold`, between one node and all hosts, as if the node paused. Its clock keeps running; `make chaos` pauses
+    /// real processes.
     Stall,
-    /// Two hosts hear each other late.
+    /// The link between two hosts has high latency.
     SlowLink,
-    /// A disk takes a hundred times as long.
+    /// A disk is 100 times slower.
     SlowDisk,
     /// A sync fails.
     FailSync,
     /// A disk is full.
     FullDisk,
-    /// A wall clock is set, right or wrong.
+    /// A wall clock jumps to a random offset.
     SetClock,
-    /// The leader of the coordination service and another node hear each other late, then not at all.
+    /// The link between the Raft leader and another node becomes slow, then fails.
     LateLeader,
-    /// The voters of the coordination service do not hear each other, or most of them are down.
+    /// The Raft voters are partitioned from each other, or a majority of them is down.
     LoseMajority,
-    /// One owner hears the leader of the coordination service late, and so of everything that changes; its session lives.
+    /// One primary has a slow link to the Raft leader, so it learns of changes late. Its session stays alive.
     LateNews,
-    /// One node and the leader of the coordination service do not hear each other. All others hear both.
+    /// Only the link between one node and the Raft leader fails.
     Unled,
-    /// One node and the others do not hear each other. Clients reach them all.
+    /// One node is partitioned from the other nodes. Clients can reach all nodes.
     Lonely,
     /// A machine loses power and starts again at once, while requests that it has seen are still running.
     Reboot,
@@ -46,7 +46,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What plans draw from. The rest strikes where a plan names it.
+    /// The faults that random plans draw from. The others occur only in plans that name them.
     pub const ALL: [Kind; 15] = [
         Kind::Kill,
         Kind::PowerLoss,

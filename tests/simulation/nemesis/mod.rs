@@ -1,6 +1,6 @@
-//! What goes wrong, and when.
+//! The nemesis: schedules and injects faults.
 //!
-//! Each strike has a number and randomness of its own: one that is left out ([`Part`]) changes no other.
+//! Each fault has its own number and RNG, so omitting one ([`Part`]) does not change the others.
 
 mod jitter;
 mod kind;
@@ -22,29 +22,29 @@ pub use kind::Kind;
 
 /// The shortest pause between two faults.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The nodes that vote in the coordination service: the first ones.
+/// The number of Raft voters. They are the first nodes.
 const VOTERS: usize = 3;
-/// The shortest and the longest time that a message takes in a healthy network.
+/// The minimum message latency in a healthy network.
 pub const LATENCY_MIN: Duration = Duration::from_millis(1);
-/// See [`LATENCY_MIN`].
+/// The maximum message latency in a healthy network.
 pub const LATENCY_MAX: Duration = Duration::from_millis(10);
-/// The longest time that a message takes on a slow link.
+/// The maximum message latency on a slow link.
 const LATE_MAX: Duration = Duration::from_millis(400);
 
-/// What a nemesis may do, and how often.
+/// Which faults the nemesis injects, and how often.
 #[derive(Clone, Debug)]
 pub struct Temper {
     /// The longest pause between two faults.
     pub pause_max: Duration,
-    /// The shortest and the longest that a fault lasts.
+    /// The minimum duration of a fault.
     pub fault_min: Duration,
-    /// See `fault_min`.
+    /// The maximum duration of a fault.
     pub fault_max: Duration,
-    /// How long all is well after each fault, if they come one at a time.
+    /// If set, faults occur one at a time, each followed by this fault-free period.
     pub rest: Option<Duration>,
-    /// Which faults, each as often as it is named.
+    /// The faults to draw from. Repeating an entry increases its weight.
     pub faults: Vec<Kind>,
-    /// Whether one store forgets, once: so much can be asked of no write quorum of two, but no more.
+    /// A wipe or rollback to apply once, to one store. That is the most that a write quorum of two tolerates.
     pub forget: Option<Fault>,
     pub bursts: Option<Bursts>,
     /// Whether the latency between nodes keeps changing. Not for plans with faults that set a link's latency.
@@ -59,15 +59,15 @@ pub struct Bursts {
     pub calm: Duration,
 }
 
-/// A fault that will end.
+/// The action that ends a fault.
 #[derive(Debug)]
 enum Ending {
     Restart(Vec<usize>),
     Repair(Vec<(String, String)>),
     Release(Vec<(String, String)>),
-    /// From late to not at all.
+    /// Turns a slow link into a partition.
     Silence(String, String),
-    /// To nearly at once.
+    /// Restores a link with normal latency.
     Quicken(String, String),
     Majority(Box<Ending>),
     HealthyDisk(usize),
@@ -75,14 +75,14 @@ enum Ending {
     RepairDisk(usize),
 }
 
-/// Makes things go wrong, from a seed.
+/// Injects faults deterministically from a seed.
 pub struct Nemesis {
     temper: Temper,
     part: Part,
     seed: u64,
-    /// Of the last strike.
+    /// The RNG of the latest fault.
     rng: StdRng,
-    /// How many there were, left out ones among them.
+    /// The number of faults so far, including omitted ones.
     pub strikes: u64,
     clients: Vec<String>,
     next: Duration,
@@ -111,7 +111,7 @@ impl Nemesis {
         self.next
     }
 
-    /// Does what is due.
+    /// Ends and starts the faults that are due.
     pub fn tick(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster) {
         let now = sim.elapsed();
         if let Some(jitter) = &mut self.jitter {
@@ -121,7 +121,7 @@ impl Nemesis {
         self.endings = later;
         for (_, ending) in due {
             if let Some(next) = self.end(sim, cluster, ending) {
-                // Who is silent is silent for long enough to be taken for dead.
+                // The partition lasts long enough for the node's session to expire.
                 let lasts =
                     if let Ending::Quicken(..) = next { cluster.session().mul_f64(1.5) } else { self.lasting() };
                 self.endings.push((now + lasts, next));
@@ -155,11 +155,11 @@ impl Nemesis {
         self.temper.bursts.filter(|bursts| self.strikes.is_multiple_of(bursts.size))
     }
 
-    /// Does what the operator wishes: kills a node that stays dead, or starts one that was.
+    /// Carries out the operator's requests to kill a node and keep it down, or to revive one.
     pub fn obey(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, desk: &Desk, fault: Fault) {
         for id in desk.doomed.take() {
             let node = id.0 as usize - 1;
-            // Already down it must be told as well.
+            // Restart first, so that the fault is also recorded for a node that is already down.
             cluster.restart(sim, node);
             cluster.stop(sim, node, fault, &mut self.rng);
             cluster.nodes[node].is_dead = true;
@@ -186,7 +186,7 @@ impl Nemesis {
             sim.repair(a.as_str(), b.as_str());
             sim.release(a.as_str(), b.as_str());
         }
-        // A replica whose disk failed takes no writes until it is started again.
+        // A replica whose disk has failed accepts no writes until it restarts.
         for node in 0..cluster.nodes.len() {
             if cluster.may_stop().contains(&node) {
                 cluster.stop(sim, node, Fault::Crash, &mut self.rng);
@@ -196,7 +196,7 @@ impl Nemesis {
         }
     }
 
-    /// Ends a fault, or makes another one of it.
+    /// Ends a fault, or advances it to its next stage and returns the ending of that stage.
     fn end(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, ending: Ending) -> Option<Ending> {
         match ending {
             Ending::Silence(a, b) => {
@@ -228,7 +228,7 @@ impl Nemesis {
         }
     }
 
-    /// How long a fault lasts.
+    /// Draws a fault's duration.
     fn lasting(&mut self) -> Duration {
         self.between(self.temper.fault_min, self.temper.fault_max)
     }

@@ -1,4 +1,4 @@
-//! What each kind of fault does, and to whom.
+//! Chooses the targets of each kind of fault and injects it.
 
 use kv::core::id::StoreId;
 use rand::Rng;
@@ -9,7 +9,7 @@ use crate::cluster::SimCluster;
 use crate::history::{Fault, What};
 
 impl Nemesis {
-    /// Strikes. What is returned ends it.
+    /// Injects a fault. Returns the action that ends it, if it needs one.
     pub(super) fn strike(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, kind: Kind) -> Option<Ending> {
         let hosts = self.hosts(cluster);
         match kind {
@@ -84,17 +84,17 @@ impl Nemesis {
             }
             Kind::LateLeader => {
                 let leader = cluster.leader()?;
-                // A voter that hears the leader late would stand for election, and a new leader begins all sessions anew.
+                // A voter with a slow link to the leader would start an election, and a new leader renews all sessions.
                 let others: Vec<usize> = (VOTERS..cluster.nodes.len()).filter(|node| *node != leader).collect();
                 let name = |node: usize| cluster.nodes[node].machine.name.clone();
                 let (leader, other) = (name(leader), name(*others.choose(&mut self.rng)?));
-                // A sign of life is answered so late that it just still counts.
+                // Heartbeat replies arrive just early enough to count.
                 let latency = cluster.session().mul_f64(self.rng.random_range(0.105..0.12));
                 sim.set_link_latency(leader.as_str(), other.as_str(), latency);
                 Some(Ending::Silence(leader, other))
             }
             Kind::LateNews => {
-                // If most are late nothing happens that they could be late for.
+                // If most nodes lag, no change commits for them to lag behind.
                 if !self.endings.is_empty() {
                     return None;
                 }
@@ -102,7 +102,7 @@ impl Nemesis {
                 let mut others = self.owners(cluster);
                 others.retain(|other| *other != leader);
                 let other = others.choose(&mut self.rng)?.clone();
-                // Signs of life are answered soon enough all the same.
+                // Heartbeat replies still arrive in time.
                 let latency = cluster.session().mul_f64(self.rng.random_range(0.08..0.12));
                 sim.set_link_latency(leader.as_str(), other.as_str(), latency);
                 Some(Ending::Quicken(leader, other))
@@ -124,7 +124,7 @@ impl Nemesis {
                 Some(self.cut(sim, vec![lonely], nodes))
             }
             Kind::LoseMajority => {
-                // Together with another fault it may be that nobody is left to answer.
+                // Combined with another fault, this could leave no node able to respond.
                 if !self.endings.is_empty() {
                     return None;
                 }
@@ -158,7 +158,7 @@ impl Nemesis {
         }
     }
 
-    /// Takes a copy of the first disk that stops, and later puts it back, or wipes it, while the node is down.
+    /// Snapshots the disk of the first node that stops, so that `forget` can roll it back during a later stop.
     fn remember(&mut self, cluster: &mut SimCluster, node: usize) {
         if self.remembered.is_none() {
             cluster.remember(node);
@@ -168,7 +168,7 @@ impl Nemesis {
 
     fn forget(&mut self, cluster: &mut SimCluster, node: usize) {
         let Some(fault) = self.temper.forget.filter(|_| !self.forgotten) else { return };
-        // A rollback needs something to go back to, and something that is lost by it.
+        // A rollback needs an earlier snapshot, and newer data to lose.
         let is_due = fault == Fault::Wipe || self.remembered == Some(node);
         if is_due && self.rng.random_bool(0.5) {
             self.forgotten = cluster.forget(node, fault);
@@ -200,7 +200,7 @@ impl Nemesis {
         cluster.may_stop().choose(&mut self.rng).copied()
     }
 
-    /// Who is stopped. Whoever is to be rolled back must stop twice.
+    /// Picks the node to stop. A node must stop twice before it can be rolled back.
     fn victim(&mut self, cluster: &SimCluster) -> Option<usize> {
         let again = self.remembered.filter(|_| self.temper.forget == Some(Fault::Rollback) && !self.forgotten);
         match again.filter(|node| cluster.may_stop().contains(node) && self.rng.random_bool(0.5)) {
