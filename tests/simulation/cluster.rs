@@ -1,5 +1,5 @@
-//! Whole nodes in a simulated network: the same actors, frames and timeouts as in a process, the coordination service among
-//! them, with a watched drive below.
+//! A cluster of complete nodes on a simulated network. They use the same actors, frames, timeouts and coordination
+//! service as a real process, on top of an instrumented drive.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,50 +19,48 @@ use crate::machine::Machine;
 use crate::recorder::Recorder;
 use crate::sessions::Sessions;
 
-/// The bucket in which the newest write wins.
+/// The last-write-wins bucket.
 pub const LWW: &str = "lww";
 
-/// What the cluster is called.
 pub const NAME: &str = "simulation";
-/// Where nodes serve native frames.
+/// The native protocol's port.
 pub const PORT: u16 = 8000;
-/// Where nodes serve Redis's clients.
+/// The Redis protocol's port.
 pub const RESP_PORT: u16 = 6380;
-/// How long a node that has left the ring stays away.
+/// How long a node stays down after leaving the ring.
 const AWAY: Duration = Duration::from_secs(1);
-/// Where a copy of a node is reached.
+/// The address of the machine that runs on a copied drive.
 pub const COPY: &str = "copy:8000";
 
-/// What a simulated cluster is made of.
+/// The parameters of a simulated cluster.
 #[derive(Clone)]
 pub struct Shape {
     pub seed: u64,
-    /// Nodes that own something from the beginning.
+    /// The number of nodes that initially own partitions.
     pub nodes: u32,
-    /// Nodes that own nothing then, with the highest numbers.
+    /// The number of nodes that initially own none. They have the highest IDs.
     pub guests: u32,
-    /// How far clocks are off at most, in milliseconds.
+    /// The maximum clock offset.
     pub skew_max_ms: i64,
-    /// How far each node's is off in the beginning.
+    /// Each node's initial clock offset.
     pub skews_ms: Vec<i64>,
-    /// How long a session lives without a sign of life, in milliseconds.
+    /// The session timeout.
     pub session_ms: u64,
-    /// How long a voter hears no leader before it stands for election, in milliseconds.
+    /// The Raft election timeout.
     pub election_ms: u64,
-    /// After how many milliseconds a node that is down is removed, if by itself.
+    /// If set, a node is removed automatically after being down for this long.
     pub auto_remove_ms: Option<u64>,
-    /// How long tombstones are kept at least, in milliseconds, if not for as long as usual.
+    /// Overrides the tombstone grace period.
     pub grace_ms: Option<u64>,
-    /// Whether owners are compared without being asked, and how often, in milliseconds.
+    /// The anti-entropy interval. `None` disables anti-entropy.
     pub repair_ms: Option<u64>,
-    /// Whether nodes serve Redis's clients.
+    /// Whether nodes serve the Redis protocol.
     pub resp: bool,
-    /// Their file of certificates, if they are locked.
+    /// The nodes' certificate file, if TLS and authentication are required.
     pub tls: Option<PathBuf>,
 }
 
 impl Shape {
-    /// What a node is told.
     fn config(&self, id: u32) -> Config {
         let mut config = Config::default();
         config.cluster.name = NAME.into();
@@ -74,7 +72,7 @@ impl Shape {
         config.cluster.nodes = (1..=self.nodes + self.guests).map(entry).collect();
         let lww = Bucket { conflict: Conflict::Lww, ..Bucket::default() };
         config.cluster.buckets.insert(LWW.into(), lww);
-        // Quick, so that sessions end and leaders are elected within the time that a run has.
+        // Short timeouts, so that sessions expire and leaders are elected within a run.
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;
         coordination.heartbeat_ms = 150;
@@ -89,10 +87,11 @@ impl Shape {
         config.node.timing.request_timeout_ms = 2000;
         config.node.timing.handoff_interval_ms = 500;
         config.node.transfer.sweep_interval_ms = 2000;
-        // Partitions move while much else happens, not slowly in between.
+        // Transfers are unthrottled, so that partitions move while other events are happening.
         (config.node.transfer.busy_percent_max, config.node.transfer.page_bytes_max) = (100, 1 << 20);
         if let Some(grace_ms) = self.grace_ms {
-            // A silent link is given up early, so that what is under way is not waited for much longer than the grace.
+            // Time out silent links early, so that the wait for in-flight messages does not far exceed the grace
+            // period.
             (config.node.timing.peer_timeout_ms, config.node.timing.ping_interval_ms) = (200, 100);
             (config.node.reap.grace_ms, config.node.reap.interval_ms) = (grace_ms, 300);
             config.node.reap.context_entries_min = 1;
@@ -111,30 +110,31 @@ impl Shape {
 pub struct SimNode {
     pub machine: Arc<Machine>,
     pub running: bool,
-    /// Whether it stays down whatever ends.
+    /// Whether the node stays down even when faults end.
     pub is_dead: bool,
-    /// Whether its drive holds an earlier state of itself, and nobody has told it so yet. It would be believed if it were started more often
-    /// than it was since that state, without a word with the others: nobody stops it before.
+    /// Whether its drive was rolled back and the node has not learned that yet. Until then it must not be stopped: if
+    /// it restarted often enough to pass its former start count without contacting its peers, the rollback would go
+    /// undetected.
     pub is_rolled_back: bool,
     /// When it is started again after it has left the ring or stopped gracefully.
     returns: Option<Duration>,
-    /// What its drive held once, and which store that was.
+    /// An earlier snapshot of its drive, and the store that the drive had then.
     copy: Option<(StoreId, Copy)>,
 }
 
-/// All nodes. What happens to them is recorded.
+/// All nodes of a run. Their faults are recorded in the history.
 pub struct SimCluster {
     pub nodes: Vec<SimNode>,
     pub recorder: Arc<Recorder>,
     sessions: Sessions,
     rolled_back: Vec<StoreId>,
     shape: Shape,
-    /// A machine that runs on a copy of another one's drive.
+    /// A machine that runs on a copy of another machine's drive.
     copy: Option<Arc<Machine>>,
 }
 
 impl SimCluster {
-    /// Adds the nodes to a simulation; they start with it, and make the cluster.
+    /// Adds the nodes to a simulation. They start with it and form the cluster.
     pub fn start(sim: &mut turmoil::Sim, shape: &Shape, recorder: Arc<Recorder>) -> SimCluster {
         let machine = |id: u32| {
             let (seed, skew_ms) = (shape.seed ^ (u64::from(id) << 48), shape.skews_ms[id as usize - 1]);
@@ -160,27 +160,25 @@ impl SimCluster {
         }
     }
 
-    /// How long a session lives without a sign of life.
+    /// The session timeout.
     pub fn session(&self) -> Duration {
         Duration::from_millis(self.shape.session_ms)
     }
 
-    /// How far clocks are off at most, in milliseconds.
     pub fn skew_max_ms(&self) -> i64 {
         self.shape.skew_max_ms
     }
 
-    /// Where the nodes listen.
     pub fn servers(&self) -> Vec<String> {
         self.nodes.iter().map(|node| format!("{}:{PORT}", node.machine.name)).collect()
     }
 
-    /// Does what is due after each step: a node that learnt that it cannot go on as it is begins again, as the program does, and
-    /// sessions are watched. One that has left the ring is started again some time later, as an operator may.
+    /// Runs after each simulation step. Restarts nodes that stopped themselves, as `kv-server` does, and records
+    /// session changes. A node that has left the ring is restarted after a delay, as an operator might do.
     pub fn tend(&mut self, sim: &mut turmoil::Sim) {
         for machine in self.nodes.iter().map(|node| &node.machine).chain(&self.copy) {
             let Some((ending, home)) = machine.take_ending() else { continue };
-            // With the host all its tasks are gone, and with them all handles on the home but this one.
+            // Crashing the host drops its tasks, and with them every other handle to the data directory.
             sim.crash(machine.name.as_str());
             if matches!(ending, Ending::Left { .. }) {
                 machine.put_away(home);
@@ -204,7 +202,7 @@ impl SimCluster {
         }
     }
 
-    /// Starts a further machine, `copy`, on a copy of a running node's drive. `recorder` hears what it does.
+    /// Starts an extra machine, `copy`, on a copy of a running node's drive. Its events go to `recorder`.
     pub fn start_copy(&mut self, sim: &mut turmoil::Sim, node: usize, recorder: Arc<Recorder>) {
         let drive = Drive::new();
         drive.restore(&self.nodes[node].machine.drive.copy());
@@ -213,12 +211,11 @@ impl SimCluster {
         self.copy = Some(Machine::start(sim, config, drive, !self.shape.seed, 0, recorder));
     }
 
-    /// The machine that runs on a copy.
     pub fn copy(&self) -> Option<&Machine> {
         self.copy.as_deref()
     }
 
-    /// Records what the coordination service says at the end of the stores that were rolled back.
+    /// Records the final registry state of each store that was rolled back.
     pub fn record_registry(&self) {
         for store in &self.rolled_back {
             let by = self.record_of(*store).and_then(|record| record.replaced_by);
@@ -226,7 +223,7 @@ impl SimCluster {
         }
     }
 
-    /// What the coordination service says of a store, by the replica that knows most.
+    /// A store's registry record, from the most up-to-date replica of the coordination service.
     fn record_of(&self, store: StoreId) -> Option<StoreRecord> {
         let path = format!("{STORES}/{store}").parse().expect("a path");
         let mut latest = None;
@@ -243,7 +240,7 @@ impl SimCluster {
         serde_json::from_slice(&latest?.1?.data).ok()
     }
 
-    /// The node whose replica leads the coordination service, as the most recent leader believes.
+    /// The node that considers itself the Raft leader in the highest term.
     pub fn leader(&self) -> Option<usize> {
         let leads = |index: usize| {
             let mut term = None;
@@ -256,18 +253,18 @@ impl SimCluster {
         (0..self.nodes.len()).filter_map(leads).max().map(|(_, index)| index)
     }
 
-    /// What went wrong in a node that nothing was done to.
+    /// An unexpected failure of any node.
     pub fn trouble(&self) -> Option<String> {
         self.nodes.iter().find_map(|node| node.machine.trouble())
     }
 
-    /// The nodes that something may happen to.
+    /// The nodes that the nemesis may stop.
     pub fn may_stop(&self) -> Vec<usize> {
         let may_stop = |node: &usize| self.nodes[*node].running && !self.nodes[*node].is_rolled_back;
         (0..self.nodes.len()).filter(may_stop).collect()
     }
 
-    /// Kills a node's process; with its power, unsynced bytes go too.
+    /// Kills a node's process. A power loss also discards unsynced data.
     pub fn stop(&mut self, sim: &mut turmoil::Sim, node: usize, fault: Fault, rng: &mut StdRng) {
         let SimNode { machine, running, .. } = &mut self.nodes[node];
         if !*running {
@@ -286,9 +283,11 @@ impl SimCluster {
         }
     }
 
-    /// Empties the drive of a node that is down, or puts an earlier state of the same store on it. A rollback can be noticed if
-    /// the coordination service knows of a start since, and goes on knowing it if all others do: a voter that has forgotten what it
-    /// voted for and one that had not heard of it yet are a majority. Without that nothing happens. Answers whether something did.
+    /// Wipes or rolls back the drive of a stopped node. Returns whether it did.
+    ///
+    /// A rollback is detectable only if the coordination service knows of a later start, and that knowledge survives
+    /// only if all other replicas have it: a rolled-back voter and a voter that never saw the start form a majority.
+    /// Otherwise the rollback is skipped.
     pub fn forget(&mut self, node: usize, fault: Fault) -> bool {
         let SimNode { machine, copy, .. } = &self.nodes[node];
         let Some(store) = machine.store() else { return false };
@@ -311,7 +310,7 @@ impl SimCluster {
         true
     }
 
-    /// Remembers what the drive of a node that is down holds, for a rollback.
+    /// Snapshots the drive of a stopped node for a later rollback.
     pub fn remember(&mut self, node: usize) {
         let node = &mut self.nodes[node];
         node.copy = node.machine.store().map(|store| (store, node.machine.drive.copy()));

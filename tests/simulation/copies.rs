@@ -1,4 +1,4 @@
-//! A further machine on a copy of a node's drive, while that node runs: it vouches for nothing, and gives up.
+//! A machine started on a copy of a running node's drive must never rely on a lease, and must exit.
 
 use std::time::Duration;
 

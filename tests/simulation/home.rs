@@ -1,5 +1,5 @@
-//! What a simulated machine keeps: a data directory whose engine tells the history what it has for good, and the coordination
-//! service's file in it.
+//! A simulated machine's storage: a data directory that contains the Raft database and an engine that reports durable
+//! writes to the history.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,21 +15,20 @@ use rand::rngs::StdRng;
 use crate::recorder::Recorder;
 use crate::watched::WatchedEngine;
 
-/// A disk with a data directory on it, and nothing else. Clones are the same.
+/// A disk that contains one data directory. Clones share their state.
 #[derive(Clone)]
 pub struct Drive {
     directory: MemoryDirectory,
     file: SimulatedFile,
 }
 
-/// A copy of all that was on a drive.
+/// A snapshot of a whole drive.
 #[derive(Clone)]
 pub struct Copy {
     directory: Snapshot,
     file: FileCopy,
 }
 
-/// The coordination service's file.
 struct RaftFile(SimulatedFile);
 
 impl DatabaseFile for RaftFile {
@@ -43,65 +42,63 @@ impl DatabaseFile for RaftFile {
 }
 
 impl Drive {
-    /// An empty one.
     pub fn new() -> Drive {
         let file = SimulatedFile::new();
         Drive { directory: MemoryDirectory::new(MemoryDisk::new(), Arc::new(RaftFile(file.clone()))), file }
     }
 
-    /// Where the engine is.
+    /// The storage engine's disk.
     pub fn disk(&self) -> &MemoryDisk {
         self.directory.disk()
     }
 
-    /// The store on it.
     pub fn store(&self) -> Option<StoreId> {
         self.directory.identity().map(|identity| identity.store)
     }
 
-    /// How often that store was started.
+    /// How many times the store has started.
     pub fn start(&self) -> u64 {
         self.directory.identity().map_or(0, |identity| identity.start)
     }
 
-    /// The process that uses it is killed.
+    /// Simulates a crash of the process that uses the drive.
     pub fn crash(&self) {
         self.disk().crash();
         self.file.crash();
     }
 
-    /// It loses power: of what was not synced, any part is lost, of the engine and of the coordination service.
+    /// Simulates a power loss: any part of the unsynced engine and Raft data may be lost.
     pub fn power_loss(&self, rng: &mut StdRng) {
         self.disk().power_loss(rng);
         self.file.power_loss(rng);
     }
 
-    /// It is replaced by an empty one. No home may be open on it.
+    /// Erases the drive. The data directory must be closed.
     pub fn wipe(&self) {
         self.directory.wipe();
     }
 
-    /// What it holds for good. No home may be open on it.
+    /// Snapshots the durable contents. The data directory must be closed.
     pub fn copy(&self) -> Copy {
         Copy { directory: self.directory.snapshot(), file: self.file.snapshot() }
     }
 
-    /// It holds what was copied, and nothing else. No home may be open on it.
+    /// Replaces the contents with a snapshot. The data directory must be closed.
     pub fn restore(&self, copy: &Copy) {
         self.directory.restore(&copy.directory);
         self.file.restore(&copy.file);
     }
 
-    /// Opens the directory as a process does; an empty one gets the store `fresh`.
+    /// Opens the data directory as a process does. An empty one gets the store ID `fresh`.
     pub fn open(&self, fresh: StoreId, recorder: Arc<Recorder>) -> WatchedHome {
         WatchedHome { home: self.directory.open(fresh), engine: None, recorder }
     }
 }
 
-/// The home of one start of a store, with a watched engine.
+/// An open data directory with an instrumented engine. It lasts for one start of a store.
 pub struct WatchedHome {
     home: MemoryHome,
-    /// Once it was opened.
+    /// `None` until the engine is opened.
     engine: Option<Arc<dyn Engine>>,
     recorder: Arc<Recorder>,
 }

@@ -1,5 +1,5 @@
-//! The end of a simulation: the cluster is given time to heal and to end what changes of the ring are under way, then everything is
-//! looked at, and whoever counted counts once more.
+//! The final phase of a run: waits for the cluster to heal and finish its ring changes, then inspects and reads every
+//! key and increments each counter once more.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,14 +21,15 @@ use crate::workload::counted;
 /// How long healing may take.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// How long owners may take to become equal by themselves: a few rounds of all pairs.
+/// How long anti-entropy may take to converge: a few rounds over all pairs of primaries.
 const ROUNDS: Duration = Duration::from_secs(40);
 
-/// How often somebody counts before all is quiet.
+/// The maximum attempts to increment a counter while abandoned commands may still be in flight.
 const STRAGGLERS: u32 = 20;
 
-/// Waits until the cluster is whole and all owners hold the same, then records what every client would read and what every store
-/// holds. Where nodes `repair` by themselves nothing is read before that; elsewhere reads are what repairs.
+/// Waits until the cluster is healthy and has converged, then records a final read of each key and each store's
+/// contents. With `repair` (anti-entropy), nothing is read before convergence. Without it, convergence relies on read
+/// repair.
 pub async fn judge(
     client: Client,
     nodes: impl Fn() -> Vec<NodeId>,
@@ -43,10 +44,10 @@ pub async fn judge(
     let mut held = heal(&client, &ring, &keys, !repair).await?;
     if reaps {
         wait_until_reaped(&client, &nodes(), &recorder).await?;
-        // Whoever looks while contexts are pruned sees owners that differ.
+        // Primaries differ temporarily while contexts are pruned.
         held = heal(&client, &ring, &keys, !repair).await?;
     }
-    // Commands whose clients have given up may still be under way: whoever counts beside them is not sure.
+    // Commands whose clients gave up may still be in flight, which makes a concurrent increment's outcome unknown.
     for key in &recorder.counted_keys() {
         for _ in 0..STRAGGLERS {
             let operation = recorder.invoke(id, key, everybody(&ring), Call::Count);
@@ -76,13 +77,14 @@ pub async fn judge(
     Ok(())
 }
 
-/// Quorums of all owners.
+/// Quorums that require all primaries.
 fn everybody(ring: &Ring) -> Quorums {
     let all = ring.replication;
     Quorums { n: all, r: all, w: all, pr: all, pw: all, sloppy: false }
 }
 
-/// Waits until every node serves, reaches all others, and holds a lease by the same ring, which is at rest; answers that ring.
+/// Waits until every node is serving, reaches all its peers, holds a lease and uses the same ring, with no partition
+/// moving. Returns that ring.
 pub async fn wait_until_whole(client: &Client, nodes: impl Fn() -> Vec<NodeId>) -> Result<Ring, String> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -94,7 +96,7 @@ pub async fn wait_until_whole(client: &Client, nodes: impl Fn() -> Vec<NodeId>) 
     }
 }
 
-/// The ring that all nodes work with, or why the cluster is not whole.
+/// The ring that all nodes use, or the reason that the cluster is not healthy.
 async fn whole(client: &Client, nodes: &[NodeId]) -> Result<Ring, String> {
     let change = progress(client).await.map_err(|error| format!("how far changes are: {error}"))?;
     if let Some(running) = change.filter(|change| change.ended_ms.is_none()) {
@@ -137,7 +139,7 @@ async fn whole(client: &Client, nodes: &[NodeId]) -> Result<Ring, String> {
     Ok(ring)
 }
 
-/// Waits until nothing deleted is left, or for long enough, and records what is.
+/// Waits until all tombstones are reaped or the timeout expires, and records how many remain.
 async fn wait_until_reaped(client: &Client, nodes: &[NodeId], recorder: &Recorder) -> Result<(), String> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -160,8 +162,8 @@ async fn wait_until_reaped(client: &Client, nodes: &[NodeId], recorder: &Recorde
     }
 }
 
-/// Waits until all owners hold the same of each key and nobody else anything, or for long enough. Answers what they hold then: what is
-/// read later is repaired.
+/// Waits until each key's primaries agree and no other store has a copy, or until the timeout. Returns the replicas'
+/// contents at that point, because later reads would repair them.
 async fn heal(
     client: &Client,
     ring: &Ring,
@@ -215,7 +217,8 @@ fn tell(ring: &Ring, recorder: &Recorder, key: &Key, located: LocateReport) -> R
     for replica in located.replicas {
         let store = ring.node(replica.node).ok_or("a stranger")?.store;
         let held = replica.holds.map_err(|error| format!("{key} at node {}: {error}", replica.node))?;
-        // A record without an event is as good as none: what a mutant leaves in it must show by what it does.
+        // A record with an empty context counts as absent. Any state that a mutant leaves in it must be detected by its
+        // effects.
         let object = held.filter(|held| !held.context.is_empty()).map(|held| format!("{held:?}"));
         if replica.owner || object.is_some() {
             recorder.record(What::Holds { store, key: key.clone(), owner: replica.owner, object });

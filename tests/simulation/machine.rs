@@ -1,4 +1,4 @@
-//! One machine: its drive, and the node that runs on it as a program does.
+//! A simulated machine: a drive, and a node that runs on it as `kv-server` does.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,10 +25,9 @@ use crate::home::Drive;
 use crate::lock::lock;
 use crate::recorder::Recorder;
 
-/// How long a sync takes at most on a healthy disk, in microseconds.
+/// The maximum sync latency of a healthy disk.
 const SYNC_US_MAX: u64 = 5_000;
 
-/// A machine, running or not.
 pub struct Machine {
     pub name: String,
     pub drive: Drive,
@@ -36,31 +35,30 @@ pub struct Machine {
     skew_ms: Arc<AtomicI64>,
     sync_us_max: Arc<AtomicU64>,
     recorder: Arc<Recorder>,
-    /// Every start has randomness of its own, or two lives would be one.
+    /// Seeds each start differently. Otherwise a restarted process would repeat the same random choices.
     rng: Mutex<StdRng>,
     life: Mutex<Life>,
 }
 
-/// What a process shows of itself.
+/// The externally visible state of the machine's process.
 #[derive(Default)]
 struct Life {
-    /// Once it serves.
+    /// Set once the node is serving.
     nookeeper: Option<Nookeeper>,
-    /// It has stopped because it cannot go on as it is.
+    /// Set when the node has stopped itself because it cannot continue in its current state.
     ending: Option<(Ending, SharedHome)>,
     /// Stops the serving node gracefully. The message is the downtime before the next start.
     restart: Option<oneshot::Sender<Duration>>,
     /// The downtime and the data directory, once a graceful stop has completed.
     shutdown: Option<(Duration, SharedHome)>,
     is_restarting: bool,
-    /// It has left the ring.
+    /// Whether the node has left the ring.
     is_away: bool,
-    /// It should not have ended.
+    /// An unexpected failure.
     trouble: Option<String>,
 }
 
 impl Machine {
-    /// Adds it to a simulation.
     pub fn start(
         sim: &mut turmoil::Sim,
         config: Config,
@@ -84,22 +82,22 @@ impl Machine {
         machine
     }
 
-    /// The store on its drive; `None` if nothing has run on it since it was empty.
+    /// The store on the drive. `None` if no node has run on it since it was created or wiped.
     pub fn store(&self) -> Option<StoreId> {
         self.drive.store()
     }
 
-    /// Makes its disk slower than it was by this factor; 1 is healthy.
+    /// Multiplies the disk's healthy sync latency by `factor`.
     pub fn slow_disk(&self, factor: u64) {
         self.sync_us_max.store(SYNC_US_MAX * factor, Ordering::Relaxed);
     }
 
-    /// Sets its wall clock: so far off is it from now on, in milliseconds.
+    /// Sets the wall clock's offset.
     pub fn set_clock(&self, skew_ms: i64) {
         self.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
-    /// Empties its drive. Under [`Mutant::ContinueAfterWipe`](kv::mutants::Mutant) the store keeps its name.
+    /// Erases the drive. Under [`Mutant::ContinueAfterWipe`](kv::mutants::Mutant), the store keeps its ID.
     pub fn wipe(&self) {
         if mutant!(ContinueAfterWipe) {
             self.drive.disk().wipe();
@@ -108,7 +106,7 @@ impl Machine {
         }
     }
 
-    /// Its process is gone.
+    /// Clears the state of a killed process.
     pub fn stopped(&self) {
         let mut life = lock(&self.life);
         (life.nookeeper, life.ending) = (None, None);
@@ -141,12 +139,12 @@ impl Machine {
         Some(downtime)
     }
 
-    /// Why the process that has stopped by itself did so, and its home.
+    /// Takes the exit reason and the data directory of a node that has stopped itself.
     pub fn take_ending(&self) -> Option<(Ending, SharedHome)> {
         lock(&self.life).ending.take()
     }
 
-    /// Makes the home ready for another start, as the program does; whether there is to be one.
+    /// Prepares the data directory for a restart, as `kv-server` does. Returns whether to restart.
     pub fn make_ready(&self, ending: Ending, home: SharedHome) -> bool {
         let fresh = self.draw();
         let home = Arc::into_inner(home).and_then(|home| home.into_inner().ok());
@@ -173,18 +171,18 @@ impl Machine {
         }
     }
 
-    /// It has left the ring and has ended as it should: its home stays as it is.
+    /// Closes the data directory, unchanged, after the node has left the ring and exited normally.
     pub fn put_away(&self, home: SharedHome) {
         match Arc::into_inner(home).and_then(|home| home.into_inner().ok()).map(|home| home.close()) {
             Some(Ok(())) => self.tell_what_is_left(),
-            // A disk that failed: the process ends all the same.
+            // The process exits even if its disk has failed.
             Some(Err(_)) => self.drive.crash(),
             None => return self.complain("its home is still in use after its end".into()),
         }
         lock(&self.life).is_away = true;
     }
 
-    /// Records what is on its disk.
+    /// Records the objects and hints that remain on the disk.
     fn tell_what_is_left(&self) {
         let Some(store) = self.store() else { return };
         let engine = self.drive.disk().open();
@@ -197,17 +195,17 @@ impl Machine {
         self.recorder.record(What::Left { store, holds });
     }
 
-    /// Whether it has left since this was last asked.
+    /// Whether the node has left the ring since the last call.
     pub fn take_away(&self) -> bool {
         std::mem::take(&mut lock(&self.life).is_away)
     }
 
-    /// Shows the coordination service's replica, if there is one.
+    /// Calls `look` with the node's replica of the coordination service, if it has one.
     pub fn with_nookeeper(&self, look: impl FnOnce(&Nookeeper)) {
         lock(&self.life).nookeeper.as_ref().map(look).unwrap_or_default();
     }
 
-    /// What should not have happened here.
+    /// The first unexpected failure on this machine.
     pub fn trouble(&self) -> Option<String> {
         lock(&self.life).trouble.clone()
     }
@@ -221,7 +219,7 @@ impl Machine {
         let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer });
         match Server::start(self.config.clone(), home.clone(), None, env).await {
             Ok(server) => self.serve(server, home).await,
-            // The others may tell it at the door, before it serves.
+            // A peer may give the node a reason to stop during the handshake, before it starts serving.
             Err(error) => match error.ending() {
                 Ok(ending) => lock(&self.life).ending = Some((ending, home)),
                 Err(error) => self.complain(format!("does not start: {error}")),

@@ -1,7 +1,8 @@
-//! The simulation: whole nodes, a workload, a nemesis, an operator who changes the ring, one seed; then the [`invariants`] judge the [`history`].
+//! Deterministic cluster simulation. One seed drives complete nodes, a workload, a nemesis and an operator that changes
+//! the ring. The resulting [`history`] is checked against the [`invariants`].
 //!
-//! `make sim SEEDS=200` runs many seeds; a failure prints its seed and how to run it again. The tests here run a few, show
-//! that a seed fixes everything, and that each planted mutant is caught on its recorded seed.
+//! `make sim SEEDS=200` runs many seeds, and a failure prints its seed and how to reproduce it. The tests here run a
+//! few seeds, and check that runs are deterministic and that each mutant is caught on its recorded seed.
 
 mod history;
 mod invariants;

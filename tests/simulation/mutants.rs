@@ -1,7 +1,8 @@
-//! The checker is checked: each planted mutant must break an invariant, on its recorded seed and within a search.
+//! Mutation tests for the checker: each mutant must violate an invariant, on its recorded seed and in a seed search.
 //!
-//! `make sim` searches anew, for the one that `KV_SIM_MUTANT` names or for all; what it prints belongs into [`RECORDED`] when a change of
-//! the code has moved the seeds. `KV_SIM_SEED` tries one seed alone, and `KV_SIM_TRACE=1` prints its history.
+//! `make sim` repeats the search, for all mutants or the one named by `KV_SIM_MUTANT`. Copy its output into
+//! [`RECORDED`] when a code change invalidates the seeds. `KV_SIM_SEED` tries one seed, and `KV_SIM_TRACE=1` prints its
+//! history.
 
 use std::time::Duration;
 
@@ -15,13 +16,13 @@ use crate::redis_workload::scenarios;
 use crate::run::{Plan, Report, run};
 use crate::workload::Character;
 
-/// Seeds that a search tries.
+/// The number of seeds that a search tries.
 const SEARCH: u64 = 200;
 
-/// After so many a search stops.
+/// A search stops once this many seeds have caught the mutant.
 const ENOUGH: usize = 5;
 
-/// Each mutant and seeds that caught it; more than one where a change of the code elsewhere easily moves them.
+/// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
 const RECORDED: [(Mutant, &[u64]); 43] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
@@ -65,11 +66,11 @@ const RECORDED: [(Mutant, &[u64]); 43] = [
     (Mutant::AnswerFromCache, &[20, 22, 38]),
     (Mutant::SkipStrictRewrite, &[0]),
     (Mutant::ForgetBallotCeiling, &[1, 4, 5]),
-    // Few seeds catch it. The one that is known stands twice, which leaves it to `make sim`.
+    // Few seeds catch this mutant. The known one is listed twice so that only `make sim` runs it.
     (Mutant::ConfirmUsersUnsaved, &[1, 1]),
 ];
 
-/// A plan that gives the mutant something to do: the rest is up to the seed.
+/// A plan that exercises the mutated code. The seed determines the rest.
 fn plan(mutant: Mutant, seed: u64) -> Plan {
     if Mutant::MOVING.contains(&mutant) {
         return moving_plan(mutant, seed);
@@ -95,7 +96,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         return plan;
     }
     if Mutant::PLAIN.contains(&mutant) {
-        // A clock that is far behind is not yet put right by others when its node begins.
+        // When a node starts, its peers have not yet corrected a clock that is far behind.
         let mut plan = Plan::plain(seed);
         plan.skew_max_ms = 20_000;
         (plan.temper.faults, plan.temper.forget, plan.habits.forgetful) = (vec![Kind::Kill], None, false);
@@ -103,14 +104,14 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         return plan;
     }
     let mut plan = Plan::of(seed);
-    // What others repair in passing would hide what is planted.
+    // Anti-entropy would mask the injected bug.
     plan.repair_ms = plan.repair_ms.filter(|_| Mutant::REPAIR.contains(&mutant));
     let faults = |plan: &mut Plan, faults: &[Kind]| {
         plan.temper.faults = faults.to_vec();
         plan.temper.forget = None;
         plan.habits.forgetful = false;
     };
-    // Whose dots are minted twice cannot hide behind a context that knows them.
+    // Without contexts, a reused dot cannot be masked by a context that already covers it.
     let blindly = |plan: &mut Plan| plan.habits.characters = &[Character::Blind];
     match mutant {
         Mutant::ContinueAfterWipe => {
@@ -119,7 +120,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             plan.temper.forget = Some(Fault::Wipe);
             plan.habits.forgetful = true;
         }
-        // What was lost must have reached others before: power fails, and the network does not.
+        // The lost write must have reached other replicas first, so power fails but the network does not.
         Mutant::ContinueForeignMark => {
             blindly(&mut plan);
             faults(&mut plan, &[Kind::PowerLoss, Kind::SlowDisk]);
@@ -129,12 +130,12 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             faults(&mut plan, &[Kind::IsolateOwners]);
             plan.nodes = 5;
         }
-        // It shows between the end of a session and that of a lease that was counted from a late answer.
+        // The bug shows after a session ends and before a lease measured from a late reply expires.
         Mutant::LeaseFromReply => {
             faults(&mut plan, &[Kind::LateLeader]);
             // Leases need no clients.
             plan.habits.pause_max = Duration::from_secs(2);
-            // Long enough for a sign of life that is answered late, which is the last one.
+            // Long enough for the last heartbeat to get a late reply.
             plan.temper.fault_min = Duration::from_secs(6);
             plan.temper.fault_max = Duration::from_secs(12);
             plan.habits.duration = Duration::from_secs(60);
@@ -144,12 +145,12 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             return plan;
         }
         Mutant::RetryPut => faults(&mut plan, &[Kind::Kill, Kind::Split]),
-        // Strict writes leave no hint for an owner that is down.
+        // Strict writes leave no hint for a primary that is down.
         Mutant::SkipLastLeaf => {
             faults(&mut plan, &[Kind::Kill, Kind::Split]);
             plan.habits.characters = &[Character::Strict];
         }
-        // Soon noticed.
+        // The remaining mutants are detected quickly.
         _ => {
             plan.habits.duration = Duration::from_secs(8);
             return plan;
@@ -159,17 +160,17 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     plan
 }
 
-/// Reads that ask one owner of writes that all have: the promise breaks as soon as one owner lacks something.
+/// Writes to all primaries and reads from one, so recency is violated as soon as one primary lacks a write.
 const READ_ONE: Quorums = Quorums { n: 3, r: 1, w: 3, pr: 1, pw: 3, sloppy: false };
-/// Reads that ask all owners of writes that one has: the promise breaks as soon as that one is not asked.
+/// Writes to one primary and reads from all, so recency is violated as soon as a read skips that primary.
 const WRITE_ONE: Quorums = Quorums { n: 3, r: 3, w: 1, pr: 3, pw: 1, sloppy: false };
-/// Reads see what was written, and what owners miss is kept for them all the same.
+/// Overlapping quorums of primaries, with hints for the writes that a primary misses.
 const OWNERS_AND_HINTS: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: true };
-/// One holder is enough: what it alone has nobody else can give back.
+/// One replica is enough, so no other replica may be able to restore a write that it loses.
 const ONE_HOLDS: Quorums = Quorums { n: 3, r: 1, w: 1, pr: 0, pw: 0, sloppy: true };
 
-/// The same for mutants of ring changes: no faults but those, and no deeds but those in which the rule matters that is switched off. Each
-/// plan says what must come together for the fault to show.
+/// Plans for the ring change mutants. Each has only the faults and operator actions that exercise the disabled rule,
+/// and its comment gives the conditions that expose the bug.
 fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
     let mut plan = Plan::moving(seed);
     plan.repair_ms = None;
@@ -189,13 +190,14 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
         plan.temper.fault_max = Duration::from_millis(most_ms);
     };
     match mutant {
-        // A new owner that lacks something is asked alone. It is sent whatever is written again meanwhile: many keys, so that some are not.
+        // A read reaches only a new primary that lacks data. It receives every new write, so use enough keys that some
+        // are not rewritten.
         Mutant::SwitchBeforeProof | Mutant::ReadFromNewOwnersEarly | Mutant::ReportArrivedEarly => {
             plan.deeds = vec![Deed::Replace; 2];
             plan.habits.quorums = Some(READ_ONE);
             plan.habits.keys = 24;
         }
-        // The owner to be replaced hears late that others are read from, and writes alone what these are not asked for.
+        // The outgoing primary learns late that reads have switched, and alone accepts a write that those reads miss.
         Mutant::SwitchBeforeAcknowledged => {
             faults(&mut plan, Kind::LateNews, 2000, 5000);
             (plan.session_ms, plan.election_ms) = (4000, 1500);
@@ -205,7 +207,8 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.keys = 2;
             plan.habits.duration = Duration::from_secs(10);
         }
-        // The owner that was replaced hears late that others are read from, and reads alone what it is not sent any more.
+        // The replaced primary learns late that reads have switched, and alone serves a key whose writes it no longer
+        // receives.
         Mutant::RetireBeforeAcknowledged => {
             faults(&mut plan, Kind::LateNews, 2000, 5000);
             (plan.session_ms, plan.election_ms) = (4000, 1500);
@@ -215,7 +218,7 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.keys = 2;
             plan.habits.duration = Duration::from_secs(10);
         }
-        // What the owner to be replaced was sent in the last moment is on its disk only after it has been copied.
+        // A last-moment write to the outgoing primary reaches its disk only after the partition was copied.
         Mutant::AcknowledgeWithWritesInFlight => {
             faults(&mut plan, Kind::SlowDisk, 1000, 4000);
             plan.deeds = vec![Deed::Replace; 6];
@@ -224,7 +227,7 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.keys = 6;
             plan.habits.duration = Duration::from_secs(12);
         }
-        // An owner was alone with clients, then it is removed: when it comes back it has what nobody was copied from.
+        // A primary accepts writes while isolated and is then removed. It returns with data that was never transferred.
         Mutant::DropBeforeDrained => {
             faults(&mut plan, Kind::Lonely, 1000, 2500);
             (plan.nodes, plan.guests) = (4, 1);
@@ -236,8 +239,8 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.pause_max = Duration::from_millis(60);
             plan.habits.duration = Duration::from_secs(15);
         }
-        // Who leaves stands in for an owner that is down until after the change, which is done without that one as it gets nothing new. That
-        // one counts as an owner again only when it has been compared with the others.
+        // The leaving node is a fallback for a primary that is down until after the change. The change completes
+        // without that primary, which gains no partitions. It counts as a primary again only after anti-entropy.
         Mutant::LeaveBeforeEmpty => {
             plan.repair_ms = Some(3000);
             faults(&mut plan, Kind::Kill, 5000, 9000);
@@ -273,7 +276,7 @@ fn ordering_plan(mutant: Mutant, seed: u64) -> Option<Plan> {
     Some(Plan::redis_scenario(seed, scenario, success_percent_min))
 }
 
-/// The same for mutants of edits: two owners count apart as long as possible.
+/// The plan for the edit mutants: two primaries increment independently for as long as possible.
 fn counting_plan(seed: u64) -> Plan {
     let mut plan = Plan::counting(seed);
     plan.temper.faults = vec![Kind::Deaf];
@@ -282,7 +285,6 @@ fn counting_plan(seed: u64) -> Plan {
     plan
 }
 
-/// The same for mutants of reaping.
 fn reaping_plan(mutant: Mutant, seed: u64) -> Plan {
     let mut plan = Plan::reaping(seed);
     (plan.temper.forget, plan.habits.forgetful) = (None, false);
@@ -290,7 +292,7 @@ fn reaping_plan(mutant: Mutant, seed: u64) -> Plan {
     plan.habits.duration = Duration::from_secs(30);
     plan.habits.pause_max = Duration::from_millis(100);
     match mutant {
-        // What an owner missed waits with somebody who is down for longer than the grace.
+        // A write that a primary missed is stored on a node that stays down for longer than the grace period.
         Mutant::ReapWithoutAskingAll => {
             plan.nodes = 5;
             plan.temper.faults = vec![Kind::Kill];
@@ -301,7 +303,7 @@ fn reaping_plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.keys = 60;
             plan.grace_ms = Some(1000);
         }
-        // One owner is asked late: the others take writes between what they answer and what they are told then.
+        // One primary is queried late, so the others accept writes between their reply and the reap request.
         Mutant::ReapUnconditionally => {
             plan.temper.faults = vec![Kind::SlowLink];
             (plan.temper.fault_min, plan.temper.fault_max) = (Duration::from_secs(2), Duration::from_secs(8));
@@ -309,13 +311,13 @@ fn reaping_plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.keys = 30;
             plan.grace_ms = Some(2000);
         }
-        // It needs no help.
+        // This mutant needs no faults.
         _ => plan.temper.faults = vec![],
     }
     plan
 }
 
-/// Backups alone bring something back: there are no faults.
+/// There are no faults, so only a restored backup can resurrect a value.
 fn restoring_plan(seed: u64) -> Plan {
     let mut plan = Plan::restoring(seed);
     (plan.temper.faults, plan.temper.forget, plan.habits.forgetful) = (vec![], None, false);
@@ -326,7 +328,7 @@ fn restoring_plan(seed: u64) -> Plan {
     plan
 }
 
-/// Nodes are without the service for long, and for one mutant start so.
+/// Nodes lose the coordination service for long periods. For one mutant, they also start without it.
 fn locked_plan(mutant: Mutant, seed: u64) -> Plan {
     let mut plan = Plan::locked(seed);
     (plan.nodes, plan.temper.forget, plan.habits.forgetful) = (3, None, false);
@@ -351,12 +353,12 @@ fn run_mutant(mutant: Mutant, seed: u64) -> Report {
     report
 }
 
-/// A mutant counts as caught by an invariant, not by a cluster that never becomes whole.
+/// Only an invariant violation counts as catching a mutant. A cluster that never heals does not.
 fn is_caught(report: &Report) -> bool {
     !report.violations.is_empty()
 }
 
-/// Those that one seed is enough for. What needs more time without optimisation is for the next two.
+/// Covers the mutants that need only one seed. The next two tests cover those that are slow in debug builds.
 #[test]
 fn every_mutant_that_is_easily_seen_is_caught_on_its_seed() {
     are_caught(|mutant, seeds| !Mutant::MOVING.contains(mutant) && seeds.len() == 1);
@@ -407,7 +409,7 @@ fn seeds_pass_with_redis_scenarios() {
     }
 }
 
-/// The plans of the mutants are not what breaks the invariants.
+/// The violations come from the mutants, not from their plans.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes minutes without optimisation; `make sim` runs it")]
 fn without_the_mutant_its_seed_passes() {

@@ -1,8 +1,8 @@
-//! The operator: changes who owns what while clients work.
+//! A simulated operator that changes the ring while clients run.
 //!
-//! He does one deed after the other, through any node that answers, as `kv-cli cluster` does: he looks who is in the cluster, stages, looks
-//! at the plan, commits. What comes in between, another change or a fault, makes him try again until the clients are done. To remove a
-//! node he first has it killed.
+//! It performs one action at a time through any available node, as `kv-cli cluster` does: list the members, stage,
+//! review the plan, commit. If another change or a fault interferes, it retries until the clients finish. Before
+//! removing a node, it has the nemesis kill that node.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -23,51 +23,50 @@ use tokio::time::sleep;
 use crate::history::What;
 use crate::recorder::Recorder;
 
-/// Between two attempts.
+/// The delay between attempts.
 const AGAIN: Duration = Duration::from_millis(300);
-/// The share of a node, unless told otherwise.
+/// A node's default weight.
 const WEIGHT: u32 = 100;
-/// Owners that must be left when one is killed.
+/// The number of owners that must remain after one is killed.
 const REPLICATION: usize = 3;
 
-/// What an operator does.
+/// An operator action. An owner is a member with partitions, and a guest is a member without any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deed {
     /// A guest becomes an owner.
     Join,
-    /// An owner hands over all it has, ends, and comes back as a guest.
+    /// An owner hands off all its data, exits, and returns as a guest.
     Leave,
-    /// A guest takes the places of an owner.
+    /// A guest takes over an owner's partitions.
     Replace,
-    /// An owner gets another share.
+    /// An owner's weight changes.
     SetWeight,
-    /// Any of these is committed, and turned back some time later.
+    /// A join, leave or replacement is committed, then rolled back after a delay.
     TurnBack,
-    /// An owner is killed, and removed when it is gone.
+    /// An owner is killed, then removed.
     Remove,
 }
 
 impl Deed {
-    /// Each of them.
     pub const ALL: [Deed; 6] = [Deed::Join, Deed::Leave, Deed::Replace, Deed::SetWeight, Deed::TurnBack, Deed::Remove];
 }
 
-/// What operator, nemesis and judge tell each other.
+/// State shared by the operator, the nemesis and the judge.
 #[derive(Default)]
 pub struct Desk {
-    /// Whom the operator wants dead, in this order.
+    /// The nodes that the nemesis should kill, in order.
     pub doomed: RefCell<Vec<NodeId>>,
-    /// Whom he wants back.
+    /// The nodes that the nemesis should revive.
     pub revived: RefCell<Vec<NodeId>>,
-    /// Nodes that are dead at his wish.
+    /// The nodes that are down at the operator's request.
     pub dead: RefCell<BTreeSet<NodeId>>,
-    /// The clients are done: nothing new is begun.
+    /// Set when the clients finish. No new action starts after that.
     pub closing: Cell<bool>,
-    /// Nothing more is to come.
+    /// Set when the operator has finished.
     pub closed: Cell<bool>,
 }
 
-/// Asks any node about ring changes.
+/// Sends a ring change request to any node.
 pub async fn ask(client: &Client, request: ChangeRequest) -> Result<ChangeAnswer, ClientError> {
     match client.tree(TreeRequest::Change(request)).await? {
         TreeAnswer::Change(answer) => Ok(*answer),
@@ -75,7 +74,7 @@ pub async fn ask(client: &Client, request: ChangeRequest) -> Result<ChangeAnswer
     }
 }
 
-/// How the change is that runs, or the last one was.
+/// The status of the running change, or else of the latest one.
 pub async fn progress(client: &Client) -> Result<Option<Box<ChangeReport>>, ClientError> {
     match ask(client, ChangeRequest::Progress).await? {
         ChangeAnswer::Change(report) => Ok(report),
@@ -90,13 +89,12 @@ async fn plan(client: &Client) -> Result<PlanReport, ClientError> {
     }
 }
 
-/// What came of an attempt.
 enum Attempt {
-    /// This change was begun.
+    /// The change with this number has started.
     Committed(u64),
-    /// It may work later.
+    /// A retry may succeed.
     Later(String),
-    /// There is nobody to do it with.
+    /// No suitable node exists.
     Impossible,
 }
 
@@ -106,17 +104,16 @@ impl From<ClientError> for Attempt {
     }
 }
 
-/// The operator.
 pub struct Operator {
     client: Client,
     recorder: Arc<Recorder>,
     desk: Rc<Desk>,
     rng: StdRng,
-    /// The longest pause between two deeds.
+    /// The longest pause between two actions.
     pause_max: Duration,
-    /// Whether those whom he has killed come back.
+    /// Whether killed nodes are revived.
     returns: bool,
-    /// Whether he leaves it to the cluster to remove them.
+    /// Whether the cluster removes killed nodes automatically.
     is_automatic: bool,
 }
 
@@ -127,7 +124,7 @@ impl Operator {
         Operator { client, recorder, desk, rng, pause_max, returns, is_automatic }
     }
 
-    /// Does all of it, or as much as there is time for.
+    /// Performs the actions in order until the clients finish.
     pub async fn run(mut self, deeds: Vec<Deed>) {
         for deed in deeds {
             let pause = self.rng.random_range(Duration::ZERO..=self.pause_max);
@@ -149,7 +146,7 @@ impl Operator {
         self.recorder.record(What::Operated(what));
     }
 
-    /// Tries until it is committed, or cannot be.
+    /// Retries until the change is committed, is impossible, or the clients finish.
     async fn commit(&mut self, deed: Deed) -> Option<u64> {
         while !self.desk.closing.get() {
             match self.attempt(deed).await {
@@ -195,7 +192,7 @@ impl Operator {
         }
     }
 
-    /// What is staged for a deed; `None` if there is nobody to do it with.
+    /// The actions to stage, or `None` if no suitable node exists.
     fn actions(&mut self, deed: Deed, nodes: &[NodePlanReport]) -> Option<Vec<Action>> {
         let of = |standing| nodes.iter().filter(move |node| node.is_live && node.standing.0 == standing);
         let guests: Vec<&NodePlanReport> = of(Standing::Guest).collect();
@@ -204,7 +201,7 @@ impl Operator {
         let owner = owners.choose(&mut self.rng)?.node;
         Some(match deed {
             Deed::Join => joins(guest?),
-            // With nobody to spare, somebody has to come instead.
+            // With no spare owner, a guest must join in the same change.
             Deed::Leave if owners.len() <= REPLICATION => [vec![Action::Leave { node: owner }], joins(guest?)].concat(),
             Deed::Leave => vec![Action::Leave { node: owner }],
             Deed::Replace => {
@@ -229,7 +226,7 @@ impl Operator {
         loop {
             match ask(&self.client, ChangeRequest::TurnBack { number }).await {
                 Ok(_) => return self.tell(format!("change {number} is turned back")),
-                // It has ended by now.
+                // The change has already finished.
                 Err(ClientError::Tree(TreeFailure::Change(failure))) => {
                     return self.tell(format!("change {number}: {failure}"));
                 }
@@ -239,7 +236,7 @@ impl Operator {
         }
     }
 
-    /// Once it is dead it has to be removed, whatever comes, unless it returns: others could not settle.
+    /// A killed node must be either removed or revived. Otherwise the cluster cannot settle.
     async fn kill_and_remove(&mut self) {
         let Some(victim) = self.victim().await else { return };
         self.desk.doomed.borrow_mut().push(victim.node);
@@ -263,7 +260,7 @@ impl Operator {
         }
     }
 
-    /// Says that what a removed node held is destroyed: as long as it might return, deletes are kept for it.
+    /// Declares a removed node's data permanently lost. Tombstones are kept for as long as it might return.
     async fn forget(&self, victim: &NodePlanReport) {
         while let Err(error) = ask(&self.client, ChangeRequest::Forget { store: victim.store }).await {
             self.tell(format!("node {} is not forgotten: {error}", victim.node));
@@ -272,7 +269,7 @@ impl Operator {
         self.tell(format!("node {} is forgotten", victim.node));
     }
 
-    /// An owner whom the others can do without, when nothing else is under way.
+    /// Waits until no change is running, then picks an owner that the cluster can spare.
     async fn victim(&mut self) -> Option<NodePlanReport> {
         while !self.desk.closing.get() {
             if let Ok(report) = plan(&self.client).await
@@ -306,18 +303,18 @@ impl Operator {
     }
 }
 
-/// How an operator goes about it.
+/// The operator's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct OperatorHabits {
-    /// The longest pause between two deeds.
+    /// The longest pause between two actions.
     pub pause_max: Duration,
-    /// Whether nodes that he has killed come back.
+    /// Whether killed nodes are revived.
     pub returns: bool,
-    /// Whether he leaves it to the cluster to remove nodes that are gone.
+    /// Whether the operator relies on the cluster to remove dead nodes automatically.
     pub is_automatic: bool,
 }
 
-/// A guest becomes an owner. One that was none before has no share yet.
+/// Makes a guest an owner. Also sets its weight, which is zero if it has never been an owner.
 fn joins(guest: &NodePlanReport) -> Vec<Action> {
     [Action::Join { node: guest.node }].into_iter().chain(weighs(guest)).collect()
 }

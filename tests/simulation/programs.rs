@@ -1,4 +1,4 @@
-//! A client of Redis's protocol: it counts by transactions and scripts, and takes turns with others at locks.
+//! A Redis client that increments counters with transactions and scripts, and competes for locks.
 
 use std::time::Duration;
 
@@ -13,31 +13,31 @@ use crate::recorder::Recorder;
 use crate::redis::{Redis, Reply};
 use crate::workload::N;
 
-/// How long an answer is waited for.
+/// The reply timeout.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long somebody has a lock.
+/// How long a client holds a lock.
 const TURN: Duration = Duration::from_millis(20);
-/// How long a node is given to take a connection: most cannot be reached.
+/// The connect timeout. Most nodes are unreachable from any one client.
 const DIAL: Duration = Duration::from_millis(500);
-/// How often a lock is given back whose holder does not know whether it is.
+/// The maximum attempts to release a lock while the outcome is unknown.
 const ATTEMPTS: u32 = 5;
 
-/// What edits need.
+/// The quorums of an atomic read-modify-write.
 const MAJORITY: Quorums = Quorums { n: N, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
 
-/// Adds three and takes two away again: half of it would show.
+/// Adds three and subtracts two, so that partial execution shows in the sum.
 const SCRIPT: &str = "redis.call('incrby', KEYS[1], 3) if ARGV[1] == 'fail' then error('no') end return redis.call('decrby', KEYS[1], 2)";
 
-/// One client. It stays with the first node that it reaches.
+/// Keeps its connection to the first node that it reaches.
 #[derive(Default)]
 pub struct Programmer {
     connection: Option<Redis>,
-    /// Locks that it took.
+    /// The number of lock attempts so far, which makes each token unique.
     locks: u64,
 }
 
 impl Programmer {
-    /// One more, or a script that fails in the middle of it.
+    /// Increments the counter by one, or runs a script that fails halfway.
     pub async fn count(&mut self, key: &Key, id: ClientId, recorder: &Recorder, rng: &mut StdRng) {
         let name = String::from_utf8_lossy(&key.name).into_owned();
         let operation = recorder.invoke(id, key, MAJORITY, Call::Count);
@@ -58,7 +58,7 @@ impl Programmer {
         recorder.answer(operation, outcome);
     }
 
-    /// Takes a lock, if it is free, has it for a moment, and gives it back.
+    /// Acquires the lock if it is free, holds it briefly, and releases it.
     pub async fn take_turns(&mut self, key: &Key, id: ClientId, recorder: &Recorder) {
         let name = String::from_utf8_lossy(&key.name).into_owned();
         self.locks += 1;
@@ -85,7 +85,7 @@ impl Programmer {
         recorder.answer(unlock, Outcome::Unknown("nobody says".into()));
     }
 
-    /// The answer to the last of some commands; an error if the connection ended before.
+    /// Sends the commands and returns the last reply. Fails if the connection is lost or times out.
     async fn ask(&mut self, commands: &[&str]) -> Result<Reply, ()> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -98,7 +98,7 @@ impl Programmer {
     }
 }
 
-/// The first node that is reached.
+/// Connects to the first reachable node.
 async fn dial() -> Option<Redis> {
     for node in 1..=N {
         let address = format!("n{node}:{RESP_PORT}");
@@ -109,7 +109,6 @@ async fn dial() -> Option<Redis> {
     None
 }
 
-/// Of an answer, if there was one.
 fn outcome(reply: Option<Reply>) -> Outcome {
     match reply {
         Some(Reply::Integer(sum)) => Outcome::Sum(sum),

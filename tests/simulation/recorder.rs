@@ -1,4 +1,4 @@
-//! Writes the history down, for clients, stores and nemesis alike.
+//! Records the events of clients, stores and the nemesis in one history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,7 +22,6 @@ impl State {
     }
 }
 
-/// The history in the making.
 pub struct Recorder {
     state: Mutex<State>,
 }
@@ -30,17 +29,16 @@ pub struct Recorder {
 #[derive(Default)]
 struct State {
     history: History,
-    /// The newest that any node has worked by.
+    /// The newest ring that any node has used.
     ring: Option<Arc<Ring>>,
     writes: u64,
-    /// What each store has told to be durable.
+    /// The dots that each store has already reported as durable.
     told: BTreeSet<(StoreId, Key, Dot)>,
-    /// A tombstone carries no number, so a key has at most one delete that may still be minted.
+    /// A tombstone carries no write ID, so each key may have only one delete that can still be minted.
     deletes: BTreeMap<Key, WriteId>,
 }
 
 impl Recorder {
-    /// For a cluster that has not formed yet.
     pub fn new(lww_bucket: &'static str, clock_skew_max: Micros, grace: Micros) -> Arc<Recorder> {
         let mut history = History::default();
         (history.clock_skew_max, history.grace) = (clock_skew_max, grace);
@@ -48,19 +46,18 @@ impl Recorder {
         Arc::new(Recorder { state: Mutex::new(State { history, ..State::default() }) })
     }
 
-    /// The newest ring that any node has worked by. There is one as soon as there are clients.
+    /// The newest ring that any node has used. One exists by the time clients start.
     pub fn ring(&self) -> Arc<Ring> {
         self.state().ring.clone().expect("the cluster has formed")
     }
 
-    /// A number for a write.
     pub fn next_write(&self) -> WriteId {
         let mut state = self.state();
         state.writes += 1;
         WriteId(state.writes)
     }
 
-    /// Claims the key for a delete; false while another one may still be minted.
+    /// Reserves the key for a delete. Returns false while another delete may still be minted.
     pub fn claim_delete(&self, key: &Key, write: WriteId) -> bool {
         let mut state = self.state();
         let free = !state.deletes.contains_key(key);
@@ -70,26 +67,23 @@ impl Recorder {
         free
     }
 
-    /// The delete was acknowledged, or surely not applied.
+    /// Call once the delete is acknowledged or has definitely failed.
     pub fn release_delete(&self, key: &Key) {
         self.state().deletes.remove(key);
     }
 
-    /// A client asks.
     pub fn invoke(&self, client: ClientId, key: &Key, quorums: Quorums, call: Call) -> OperationId {
         let mut state = self.state();
         let at = now(&state.history);
         state.history.invoke(at, client, key, quorums, call)
     }
 
-    /// A client is told.
     pub fn answer(&self, operation: OperationId, outcome: Outcome) {
         let mut state = self.state();
         let at = now(&state.history);
         state.history.answer(at, operation, outcome);
     }
 
-    /// The nemesis struck.
     pub fn fault(&self, store: StoreId, fault: Fault) {
         let mut state = self.state();
         if fault.loses_durable() {
@@ -99,14 +93,13 @@ impl Recorder {
         state.history.record(at, What::Faulted { store, fault });
     }
 
-    /// Anything else.
     pub fn record(&self, what: What) {
         let mut state = self.state();
         let at = now(&state.history);
         state.history.record(at, what);
     }
 
-    /// A store has this object on its disk for good.
+    /// Records that this object is durable on a store.
     pub fn durable(&self, store: StoreId, key: &Key, object: &Object) {
         if is_edited(key) {
             return;
@@ -122,7 +115,7 @@ impl Recorder {
         }
     }
 
-    /// All keys that anybody wrote.
+    /// All keys that any client has put or deleted.
     pub fn written_keys(&self) -> BTreeSet<Key> {
         let state = self.state();
         let keys = state.history.events().iter().filter_map(|event| match &event.what {
@@ -132,7 +125,7 @@ impl Recorder {
         keys.collect()
     }
 
-    /// All keys that anybody counted with.
+    /// All keys that any client has incremented.
     pub fn counted_keys(&self) -> BTreeSet<Key> {
         let state = self.state();
         let keys = state.history.events().iter().filter_map(|event| match &event.what {
@@ -152,7 +145,6 @@ impl Recorder {
         keys.collect()
     }
 
-    /// The history so far.
     pub fn history(&self) -> History {
         self.state().history.clone()
     }
@@ -189,7 +181,7 @@ impl Observer for Recorder {
     fn published(&self, store: StoreId, ring: &Ring) {
         let mut state = self.state();
         let is_newer = state.ring.as_ref().is_none_or(|newest| newest.epoch < ring.epoch);
-        // Many nodes work by one ring, which is kept once; one that differs from it is evidence.
+        // Equal rings share one allocation. A ring that differs is kept as evidence.
         let same = state.ring.as_ref().filter(|newest| ***newest == *ring);
         let ring = same.cloned().unwrap_or_else(|| Arc::new(ring.clone()));
         if is_newer {
@@ -205,7 +197,7 @@ fn is_edited(key: &Key) -> bool {
     ["counter", "lock", KEY_PREFIX].iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))
 }
 
-/// The virtual time; of what happens to hosts and not in one, that of the last event.
+/// The current virtual time. Outside a simulated host, the time of the last event.
 fn now(history: &History) -> Micros {
     let last = || history.events().last().map_or(0, |event| event.at);
     turmoil::sim_elapsed().map_or_else(last, |elapsed| elapsed.as_micros() as Micros)

@@ -1,6 +1,7 @@
-//! Somebody who backs the cluster up and brings back what he has, again and again, sometimes too late.
+//! Repeatedly backs up the cluster and restores the backup, sometimes after the grace period.
 //!
-//! None of it is in the history: what a backup holds was written once, and merging it again must change nothing that an invariant could see.
+//! None of this is recorded in the history. A backup contains only earlier writes, so merging it must not change
+//! anything that an invariant can observe.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use tokio::time::sleep;
 
 use crate::operator::Desk;
 
-/// Between two attempts at a backup.
+/// The delay between backup attempts.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// Goes on until the clients are done. A backup is restored up to `age_max` after it was made.
+/// Runs until the clients finish. Each backup is restored up to `age_max` after it was taken.
 pub async fn restore_again_and_again(client: Client, desk: Rc<Desk>, seed: u64, age_max: Duration) {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x6261_636b);
     while !desk.closing.get() {
@@ -27,13 +28,13 @@ pub async fn restore_again_and_again(client: Client, desk: Rc<Desk>, seed: u64, 
         };
         sleep(rng.random_range(Duration::ZERO..=age_max)).await;
         for (key, object) in objects {
-            // Refused if it is too late; what a fault keeps from arriving is not missed.
+            // Errors are harmless: the backup is too old, or a fault blocked a merge that is redundant anyway.
             let _ = client.merge(key, object, Some(held_ms)).await;
         }
     }
 }
 
-/// A backup, and when it was made.
+/// Takes a backup. Returns its timestamp and objects.
 async fn copy(client: &Client) -> Result<(u64, Vec<(Key, Bytes)>), ClientError> {
     let mut backup = client.backup(&[]).await?;
     let held_ms = backup.snapshots().iter().map(|snapshot| snapshot.taken_ms).min().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! One simulation, from one seed.
+//! Derives a plan from a seed and runs one simulation.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,52 +30,51 @@ use crate::simulated_net;
 use crate::warden::{self, Papers};
 use crate::workload::{Character, Habits, Worker};
 
-/// Wall time of the first event: 2026, so that clocks may be wrong in both directions.
+/// The wall time at which a run starts: 2026, so that clocks can be skewed in both directions.
 pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);
-/// Clients at work.
+/// The number of workload clients.
 pub const CLIENTS: u32 = 4;
-/// How long the operator may take to end what he has begun, in peace.
+/// How long the operator may take to finish its current action after faults end.
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(120);
 
-/// What a seed stands for.
+/// The parameters of a run, derived from a seed.
 pub struct Plan {
     pub seed: u64,
-    /// What of it is carried out.
+    /// The parts of the plan to execute.
     pub part: Part,
-    /// Nodes that own something from the beginning.
+    /// The number of nodes that initially own partitions.
     pub nodes: u32,
-    /// Nodes that own nothing then.
+    /// The number of nodes that initially own none.
     pub guests: u32,
     pub temper: Temper,
     pub habits: Habits,
     pub skew_max_ms: i64,
-    /// How long a session lives without a sign of life, in milliseconds.
+    /// The session timeout.
     pub session_ms: u64,
-    /// How long a voter hears no leader before it stands for election, and how long a silent link is waited for, in
-    /// milliseconds.
+    /// The Raft election timeout, which is also the timeout for a silent link.
     pub election_ms: u64,
-    /// Whether a further machine starts on a copy of the first node's drive while that runs.
+    /// Whether an extra machine starts on a copy of the first node's drive while that node runs.
     pub copy: bool,
-    /// What an operator does to the ring.
+    /// The operator's ring changes.
     pub deeds: Vec<Deed>,
     pub operator: OperatorHabits,
-    /// After how many milliseconds a node that is down is removed, if by itself.
+    /// If set, a node is removed automatically after being down for this long.
     pub auto_remove_ms: Option<u64>,
-    /// How long tombstones are kept at least, in milliseconds, if not for as long as usual; then all of them must go in the end.
+    /// Overrides the tombstone grace period. If set, all tombstones must be reaped by the end.
     pub grace_ms: Option<u64>,
-    /// In what time each pair of owners is compared once, in milliseconds. Otherwise nobody compares, and in the end all is read until
-    /// it is repaired.
+    /// The time in which anti-entropy compares each pair of primaries once. `None` disables it, and the final phase
+    /// reads every key until read repair converges.
     pub repair_ms: Option<u64>,
-    /// Up to how long after it was made a backup is restored, if any is.
+    /// The maximum age of a backup when it is restored. `None` disables backups.
     pub restore_after: Option<Duration>,
-    /// Whether all links are encrypted, and users come and go.
+    /// Whether all links use TLS, and users are added and removed during the run.
     pub is_locked: bool,
     /// Replaces the usual clients with the Redis workload.
     pub redis: Option<redis_workload::Settings>,
 }
 
 impl Plan {
-    /// Everything about a run follows from its seed: three nodes or five, which faults, how fast.
+    /// The base plan. The seed selects three or five nodes, the faults and the pace.
     pub fn of(seed: u64) -> Plan {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
         let nodes = if rng.random_bool(0.4) { 3 } else { 5 };
@@ -84,7 +83,7 @@ impl Plan {
             1 => Some(Fault::Rollback),
             _ => None,
         };
-        // A run with few kinds of faults goes deeper into each.
+        // With fewer kinds of faults, a run tests each more thoroughly.
         let faults: Vec<Kind> = match rng.random_range(0..3) {
             0 => Kind::ALL.to_vec(),
             _ => (0..3).map(|_| Kind::ALL[rng.random_range(0..Kind::ALL.len())]).collect(),
@@ -137,7 +136,7 @@ impl Plan {
         }
     }
 
-    /// The same with many keys, of which many are deleted, a short grace, and faults that outlast it.
+    /// The base plan with many keys, many deletes, a short grace period, and faults that outlast it.
     pub fn reaping(seed: u64) -> Plan {
         let mut plan = Plan::of(seed);
         let mut rng = StdRng::seed_from_u64(seed ^ 0x7265_6170);
@@ -150,7 +149,7 @@ impl Plan {
         plan
     }
 
-    /// Everything at once: a ring that changes, deletes that are forgotten, owners that are compared, and every fault.
+    /// Combines ring changes, reaping, anti-entropy and every fault.
     pub fn all(seed: u64) -> Plan {
         let mut plan = Plan::moving(seed);
         plan.temper.faults = Kind::ALL.to_vec();
@@ -162,8 +161,8 @@ impl Plan {
         plan
     }
 
-    /// The same, shorter, with backups that are restored up to twice as long after they were made as deletes are remembered. Their age is
-    /// judged by clocks, so these are right.
+    /// A shorter reaping plan that restores backups up to twice as old as the grace period. A backup's age is measured
+    /// by wall clocks, so there is no skew.
     pub fn restoring(seed: u64) -> Plan {
         let mut plan = Plan::reaping(seed);
         plan.skew_max_ms = 0;
@@ -172,8 +171,8 @@ impl Plan {
         plan
     }
 
-    /// The same with clients that count, each through a node of its own, while two nodes at a time do not hear each other: both may take
-    /// themselves for the first owner that is up.
+    /// Clients increment counters, each through its own node, under one-way partitions. Two nodes may then both act as
+    /// a key's first live primary.
     pub fn counting(seed: u64) -> Plan {
         let mut plan = Plan::of(seed);
         plan.nodes = 3;
@@ -186,14 +185,14 @@ impl Plan {
         plan
     }
 
-    /// The same with clients of Redis's protocol that count by transactions and scripts, and take turns with locks.
+    /// The counting plan with Redis clients that use transactions, scripts and locks.
     pub fn programs(seed: u64) -> Plan {
         let mut plan = Plan::counting(seed);
         plan.habits.characters = &[Character::Program, Character::Lock];
         plan
     }
 
-    /// The same with clients that write without contexts, each through a node of its own, while clocks differ.
+    /// Clients write without contexts, each through its own node, under clock skew.
     pub fn plain(seed: u64) -> Plan {
         let mut plan = Plan::of(seed);
         plan.skew_max_ms = 500;
@@ -202,7 +201,8 @@ impl Plan {
         plan
     }
 
-    /// The same with locked doors. A disk that is rolled back brings its users with it, as it does its ring, so none is.
+    /// Requires TLS and authentication. Rollbacks are disabled, because a rolled-back disk restores its old users along
+    /// with its old ring.
     pub fn locked(seed: u64) -> Plan {
         let mut plan = Plan::of(seed);
         plan.is_locked = true;
@@ -211,7 +211,7 @@ impl Plan {
         plan
     }
 
-    /// The same with a ring that changes: three or four owners and one or two guests.
+    /// The base plan with ring changes, three or four owners, and one or two guests.
     pub fn moving(seed: u64) -> Plan {
         let mut plan = Plan::of(seed);
         let mut rng = StdRng::seed_from_u64(seed ^ 0x6d6f_7665);
@@ -222,7 +222,7 @@ impl Plan {
         plan.auto_remove_ms = rng.random_bool(0.3).then(|| rng.random_range(1500..6000));
         plan.operator.is_automatic = plan.auto_remove_ms.is_some();
         plan.habits.duration = Duration::from_secs(30);
-        // One disk is lost in a run, not two.
+        // A run loses at most one disk.
         if plan.temper.forget.is_none() && plan.deeds.contains(&Deed::Remove) && rng.random_bool(0.5) {
             let mut lost = false;
             plan.deeds.retain(|deed| *deed != Deed::Remove || !std::mem::replace(&mut lost, true));
@@ -233,25 +233,24 @@ impl Plan {
     }
 }
 
-/// What came of it.
+/// The result of a run.
 pub struct Report {
     pub history: History,
     pub violations: Vec<Violation>,
-    /// How often the nemesis struck.
+    /// The number of faults that the nemesis scheduled.
     pub strikes: u64,
-    /// What went wrong outside the history: the cluster never became whole.
+    /// A failure outside the history, such as a cluster that never healed.
     pub trouble: Option<String>,
-    /// What a machine on a copy did, and why it ended.
+    /// The history of the machine on a copied drive, and why it exited.
     pub copy: Option<(History, Option<String>)>,
 }
 
 impl Report {
-    /// Whether every check held.
     pub fn passes(&self) -> bool {
         self.violations.is_empty() && self.trouble.is_none()
     }
 
-    /// What failed, for people.
+    /// A readable summary of the failures.
     pub fn failure(&self) -> String {
         let mut lines: Vec<String> = self.violations.iter().take(5).map(Violation::to_string).collect();
         lines.extend(self.trouble.clone());
@@ -259,26 +258,24 @@ impl Report {
     }
 }
 
-/// How far a run is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Phase {
-    /// The nodes make the cluster.
+    /// The nodes form the cluster.
     Forming,
-    /// Clients work, the nemesis strikes.
+    /// Clients run and the nemesis injects faults.
     Working,
-    /// There is peace.
+    /// All faults have ended.
     Settling,
 }
 
-/// What the hosts of a run and whoever drives it tell each other.
+/// State shared by the simulated hosts and the driver loop.
 struct Stage {
     phase: watch::Sender<Phase>,
-    /// Clients that are done.
+    /// The number of clients that have finished.
     done: RefCell<u32>,
-    /// The ring of the cluster that has formed, or why none has.
+    /// The initial ring, or the reason that the cluster did not form.
     formed: RefCell<Option<Result<Ring, String>>>,
     verdict: RefCell<Option<Result<(), String>>>,
-    /// Where the operator leaves word.
     desk: Rc<Desk>,
     redis: Option<Rc<Workload>>,
 }
@@ -290,7 +287,6 @@ impl Stage {
     }
 }
 
-/// Runs a plan to its end.
 pub fn run(plan: Plan) -> Report {
     let _alone = alone();
     let mut rng = StdRng::seed_from_u64(plan.seed);
@@ -377,12 +373,12 @@ pub fn run(plan: Plan) -> Report {
     drop((sim, cluster));
     let mut history = recorder.history();
     history.redis_success_percent_min = success_percent_min;
-    // A history without an end is judged by its trouble alone.
+    // An incomplete history is not checked, so only its failure is reported.
     let violations = if trouble.is_none() { invariants::check(&history) } else { vec![] };
     Report { history, violations, strikes: nemesis.strikes, trouble, copy }
 }
 
-/// Lets it happen; answers what went wrong outside the history.
+/// Drives the simulation through its phases. Returns any failure outside the history.
 fn play(
     sim: &mut turmoil::Sim,
     cluster: &mut SimCluster,
@@ -409,7 +405,7 @@ fn play(
     if let Some(copied) = copied {
         cluster.start_copy(sim, 0, copied.clone());
         sim.client("stray", stray(plan.seed, copied, plan.habits));
-        // What it is told of the ring leads it nowhere else.
+        // Keep this client from reaching the other nodes, which it learns about from the ring.
         cluster.nodes.iter().for_each(|node| sim.partition("stray", node.machine.name.as_str()));
     }
     if plan.habits.apart {
@@ -454,7 +450,7 @@ fn play(
     stage.verdict.take().and_then(Result::err)
 }
 
-/// Does what is planned.
+/// The operator host's task: runs the planned restores and ring changes.
 fn operating(
     servers: Builder,
     plan: &Plan,
@@ -511,14 +507,14 @@ fn judging(
     }
 }
 
-/// A client that knows nobody but the machine on a copy.
+/// A client that connects only to the machine on the copied drive.
 async fn stray(seed: u64, recorder: Arc<Recorder>, habits: Habits) -> turmoil::Result {
     let client = connect(Client::builder().servers([COPY]), !seed).await;
     Worker::new(ClientId(0), client, recorder, !seed, habits, Part::default()).run().await;
     Ok(())
 }
 
-/// Nodes may be down when a client comes.
+/// Retries until connected, because nodes may be down when a client starts.
 async fn connect(servers: Builder, seed: u64) -> Client {
     loop {
         let builder = servers.clone().timeout(Duration::from_secs(2)).seed(seed);

@@ -1,4 +1,4 @@
-//! Watches the coordination service's replicas: which store holds which session, and which sessions have ended.
+//! Observes the coordination service's replicas and records when each store's sessions begin and end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,17 +12,16 @@ use kv::core::id::StoreId;
 use crate::history::What;
 use crate::recorder::Recorder;
 
-/// What was seen so far.
 pub struct Sessions {
     recorder: Arc<Recorder>,
     live: Path,
-    /// The revision at which each running replica was looked at, and the sessions that were open. A replica that starts again
-    /// shows old ones once more.
+    /// For each running replica, the last revision inspected and the sessions open at it. A restarted replica shows old
+    /// sessions again.
     seen: BTreeMap<String, (Revision, BTreeSet<SessionId>)>,
-    /// Of the sessions that hold a live entry, the store.
+    /// The store of each session that owns a liveness entry.
     holders: BTreeMap<SessionId, StoreId>,
     ended: BTreeSet<SessionId>,
-    /// By replica, the latest start of each store that it has seen hold a session.
+    /// For each replica, the latest start of each store that it has seen hold a session.
     starts: BTreeMap<String, BTreeMap<StoreId, u64>>,
 }
 
@@ -39,7 +38,7 @@ impl Sessions {
         }
     }
 
-    /// A replica's process is gone.
+    /// Discards the last observation of a replica whose process has stopped.
     pub fn stopped(&mut self, replica: &str) {
         self.seen.remove(replica);
     }
@@ -50,8 +49,8 @@ impl Sessions {
         latest.is_some_and(|latest| *latest >= start)
     }
 
-    /// Looks at what a replica has applied. When a session ends its live entry goes, so the tree's revision tells whether there is
-    /// anything to see.
+    /// Inspects a replica's applied state. Ending a session deletes its liveness entry, so an unchanged tree revision
+    /// means that there is nothing to record.
     pub fn look(&mut self, replica: &str, nookeeper: &Nookeeper) {
         nookeeper.with_state(|state| {
             let revision = state.tree().revision();

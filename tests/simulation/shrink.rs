@@ -1,8 +1,8 @@
-//! From a plan that fails to the least of it that fails likewise.
+//! Shrinks a failing plan to a minimal one that violates the same invariant.
 //!
-//! A plan has parts: clients, keys, seconds of their work, strikes of the nemesis, deeds of the operator. Each has a name and randomness of
-//! its own, so that a part that is left out disturbs the others little. [`shrink`] leaves out half of them, then a quarter, and so on, as
-//! long as the same invariant is broken. `KV_SIM_ONLY` takes the names of what is left.
+//! A plan consists of parts: clients, keys, seconds of workload, faults and operator actions. Each has a name and its
+//! own randomness, so omitting one has little effect on the others. [`shrink`] omits half of the parts, then a quarter,
+//! and so on, as long as the same invariant fails. `KV_SIM_ONLY` accepts the names of the remaining parts.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use crate::run::{CLIENTS, Plan, Report, run};
 
-/// For how long a smaller plan is sought.
+/// The time limit for shrinking.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What of a plan is carried out: all, or what is named.
+/// The parts of a plan to execute: all of them, or only the named ones.
 #[derive(Clone, Default, Debug)]
 pub struct Part(Option<Rc<BTreeSet<String>>>);
 
@@ -22,18 +22,17 @@ impl Part {
         Part(Some(Rc::new(names.iter().cloned().collect())))
     }
 
-    /// What `KV_SIM_ONLY` names; all without it.
+    /// The parts named by `KV_SIM_ONLY`, or all parts if it is unset.
     pub fn wanted() -> Part {
         let names = std::env::var("KV_SIM_ONLY").ok();
         names.map_or(Part::default(), |names| Part(Some(Rc::new(names.split_whitespace().map(String::from).collect()))))
     }
 
-    /// Whether that is carried out.
     pub fn has(&self, name: &str) -> bool {
         self.0.as_ref().is_none_or(|names| names.contains(name))
     }
 
-    /// Until when there is anything to do for clients, who would work for so long.
+    /// Shortens the workload's `duration` to end with its last selected second.
     pub fn lasts(&self, duration: Duration) -> Duration {
         let seconds = seconds(duration).filter(|second| self.has(&format!("second{second}")));
         seconds.last().map_or(Duration::ZERO, |last| duration.min(Duration::from_secs(last + 1)))
@@ -44,7 +43,7 @@ fn seconds(duration: Duration) -> impl Iterator<Item = u64> {
     0..duration.as_secs_f64().ceil() as u64
 }
 
-/// The names of all parts of a plan in which the nemesis strikes so often.
+/// The names of all parts of a plan with `strikes` faults.
 fn parts(plan: &Plan, strikes: u64) -> Vec<String> {
     let clients = (0..CLIENTS).map(|client| format!("client{client}"));
     let keys = plan.habits.characters.iter().flat_map(|character| (0..plan.habits.keys).map(|n| character.key(n)));
@@ -52,12 +51,12 @@ fn parts(plan: &Plan, strikes: u64) -> Vec<String> {
     let deeds = (0..plan.deeds.len()).map(|deed| format!("deed{deed}"));
     let strikes = (1..=strikes).map(|strike| format!("strike{strike}"));
     let seconds = seconds(plan.habits.duration).map(|second| format!("second{second}"));
-    // Fewer seconds make all further runs quicker.
+    // Seconds come first, because removing them speeds up all later runs.
     let all = seconds.chain(strikes).chain(keys).chain(clients).chain(deeds);
     all.filter(|name| plan.part.has(name)).collect()
 }
 
-/// Leaves out of these whatever can be left out while the rest still `fails`.
+/// Removes as many names as possible while the rest still `fails`.
 fn shrink(mut names: Vec<String>, mut fails: impl FnMut(&[String]) -> bool) -> Vec<String> {
     let mut size = names.len().div_ceil(2);
     while size > 0 {
@@ -72,12 +71,12 @@ fn shrink(mut names: Vec<String>, mut fails: impl FnMut(&[String]) -> bool) -> V
     names
 }
 
-/// What a report accuses first.
+/// The first invariant that a report lists as violated.
 fn accused(report: &Report) -> Option<&'static str> {
     report.violations.first().map(|violation| violation.invariant)
 }
 
-/// The least of a plan that breaks the invariant that `report` accuses first, and what comes of it.
+/// Finds a minimal plan that violates the first invariant in `report`. Returns its part names and its report.
 pub fn smallest(plan: impl Fn() -> Plan, report: &Report) -> Option<(String, Report)> {
     let (invariant, until) = (accused(report)?, Instant::now() + PATIENCE);
     let mut least = None;

@@ -1,7 +1,8 @@
-//! Who looks after a locked cluster: he renews the nodes' certificates before they end, adds users, and removes them while they work.
+//! The administrator of a cluster with TLS and authentication. It renews the nodes' certificate before it expires, adds
+//! users, and removes them while they are active.
 //!
-//! Each user reads at every node, by one door or the other, and goes on trying long after it was removed. No fault parts it from a node: one that
-//! is cut off from the others is asked all the same.
+//! Each user reads from every node, over the native or the Redis protocol, and keeps trying long after its removal.
+//! Faults never separate users from nodes, so even a partitioned node receives their requests.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -36,18 +37,18 @@ use crate::recorder::Recorder;
 use crate::redis::{Redis, Reply};
 use crate::run::{EPOCH, Plan, run};
 
-/// How long the first certificate of the nodes lasts: less than a run.
+/// The validity of the nodes' first certificate, which is shorter than a run.
 const BRIEFLY: Duration = Duration::from_secs(15);
-/// How long all others do, but one.
+/// The validity of all other certificates except the guest user's.
 const LONG: Duration = Duration::from_secs(3600);
-/// How long that of a guest does.
+/// The validity of the guest user's certificate.
 const GUEST: Duration = Duration::from_secs(5);
-/// How long a user tries, how often, and how patiently.
+/// How long a user keeps trying, the pause between its requests, and their timeout.
 const LIFE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(300);
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// An authority, and the files that it has made.
+/// A CA and the certificate files that it has issued.
 pub struct Papers {
     authority: Authority,
     folder: TempDir,
@@ -61,12 +62,12 @@ impl Papers {
         }
     }
 
-    /// The file of all nodes.
+    /// Issues the certificate file that all nodes share.
     pub fn for_nodes(&self) -> PathBuf {
         self.issue(&Holder::node(NAME, &[]), EPOCH + BRIEFLY)
     }
 
-    /// That of who may do everything.
+    /// Issues an administrator's certificate file.
     pub fn for_admins(&self) -> PathBuf {
         self.issue(&Holder::admin(NAME), EPOCH + LONG)
     }
@@ -82,7 +83,7 @@ impl Papers {
     }
 }
 
-/// Does so until it is `closing`.
+/// Renews the nodes' certificate, then adds and removes users until `closing` is set.
 pub async fn keep(client: Client, papers: Rc<Papers>, recorder: Arc<Recorder>, seed: u64, closing: &Cell<bool>) {
     let (mut rng, mut visits) = (StdRng::seed_from_u64(seed ^ 0x7761_7264), JoinSet::new());
     papers.issue(&Holder::node(NAME, &[]), EPOCH + LONG);
@@ -90,7 +91,7 @@ pub async fn keep(client: Client, papers: Rc<Papers>, recorder: Arc<Recorder>, s
         let (user, is_guest) = (format!("user{number}"), number == 0);
         let login =
             (!is_guest && rng.random()).then(|| Login::of(user.as_bytes(), format!("secret{number}").as_bytes()));
-        // Whatever comes of these, the removal has to hold.
+        // The removal must take effect whether or not these succeed.
         _ = client.change_user(&user, UserChange::Add(login.as_ref().map(|login| login.secret.digest()))).await;
         _ = client.change_user(&user, UserChange::Grant(Grants::all().0)).await;
         let file = match login {
@@ -120,14 +121,14 @@ pub async fn keep(client: Client, papers: Rc<Papers>, recorder: Arc<Recorder>, s
     }
 }
 
-/// A user at one node.
+/// One user's client for one node.
 struct Visitor {
     user: String,
     login: Option<Login>,
     transport: Transport,
     node: NodeId,
     is_native: bool,
-    /// Whether it keeps its connection. A certificate's end is for new ones.
+    /// Whether it reuses its connection. Certificate expiry affects only new connections.
     stays: bool,
 }
 
@@ -151,7 +152,7 @@ impl Visitor {
         }
     }
 
-    /// Asks for what a node can do alone.
+    /// Sends a read that the node can serve without its peers.
     async fn read(&self, open: Option<Line>) -> io::Result<(Line, bool)> {
         let mut line = if let Some(line) = open { line } else { self.dial().await? };
         let is_served = match &mut line {
@@ -194,7 +195,8 @@ impl Visitor {
     }
 }
 
-/// The invariant would hold as well if nobody were ever let in. Keys are drawn anew for each run, and change nothing.
+/// Guards against the invariant passing vacuously because no user is ever served. Also checks that the TLS keys, which
+/// differ in each run, do not affect the history.
 #[test]
 fn users_are_served_until_they_are_shut_out() {
     let events = || {

@@ -1,7 +1,7 @@
-//! A disk that tells the history what it has for good.
+//! A storage engine that reports durable writes to the history.
 //!
-//! It wraps the memory engine and reads the records that a sync covered, so it says what is durable whatever the node above
-//! believes: a replica that acknowledges too early is caught by its own disk.
+//! It wraps the memory engine and decodes the records that each sync covered. Its reports are independent of the node's
+//! own state, so a replica that acknowledges too early is caught.
 
 use std::sync::{Arc, Mutex};
 
@@ -23,7 +23,7 @@ pub struct WatchedEngine {
 }
 
 impl WatchedEngine {
-    /// Watches an engine that was just opened. What is in it now is durable.
+    /// Wraps a newly opened engine and reports its existing contents as durable.
     pub fn open(store: StoreId, engine: Arc<dyn Engine>, recorder: Arc<Recorder>) -> WatchedEngine {
         let held = engine.scan(Space::Objects, &[], None, usize::MAX).expect("an open engine");
         held.iter().for_each(|(key, record)| report(store, key, record, &recorder));

@@ -1,9 +1,8 @@
-//! What clients do: one operation at a time, each recorded as it was asked and as it was answered.
+//! The client workload. Each client runs one operation at a time and records its request and response.
 //!
-//! Keys have characters. `context` keys see only reads and writes with the context of an earlier answer, so that what covers
-//! what is known exactly; `strict` keys the same with strict quorums; `blind` keys everything that is allowed; `lww` keys live in a bucket
-//! where the newest write wins; `plain` keys see reads and writes without a context, as from Redis's clients; with `counter` keys clients count. Redis's clients
-//! ([`crate::programs`]) count as well, and have locks.
+//! A key's [`Character`] determines its operations. `context` and `strict` keys are written with the context of an
+//! earlier response, so that the checker knows exactly which writes cover which. `plain` keys are written as Redis
+//! clients write them. Redis clients ([`crate::programs`]) also increment counters and take locks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,53 +20,54 @@ use crate::programs::Programmer;
 use crate::recorder::Recorder;
 use crate::shrink::Part;
 
-/// Replicas of every key.
+/// The replication factor.
 pub const N: u8 = 3;
 
-/// What the workload may ask for.
+/// The workload's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
-    /// How long clients go on.
+    /// How long clients run.
     pub duration: Duration,
     /// The longest pause between two operations.
     pub pause_max: Duration,
-    /// Keys of each character.
+    /// The number of keys of each character.
     pub keys: u32,
-    /// Which keys there are, each as often as it is named.
+    /// The characters to draw from. Repeating an entry increases its weight.
     pub characters: &'static [Character],
-    /// Of a hundred operations, how many are deletes.
+    /// The percentage of operations that are deletes.
     pub deletes: u32,
-    /// A store will forget: nothing is asked that only one holder would keep.
+    /// Whether a store will lose its data. If so, no write uses W = 1.
     pub forgetful: bool,
-    /// Quorums of all operations, if not those that are usual for each key's character.
+    /// Overrides the quorums that each key's character would select.
     pub quorums: Option<Quorums>,
-    /// Each client reaches one node alone, whatever that knows. Else all prefer the same owner of a key, who hides what others lack.
+    /// Whether each client can reach only one node, however stale. Otherwise all clients prefer the same primary of a
+    /// key, which hides what the others lack.
     pub apart: bool,
 }
 
-/// What is done with a key.
+/// The access pattern of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Character {
-    /// Reads, and writes with the context of an earlier answer.
+    /// Reads, and writes with the context of an earlier response.
     Context,
-    /// The same with strict quorums.
+    /// Like `Context`, with strict quorums.
     Strict,
-    /// Everything that is allowed.
+    /// Reads, and writes with or without a context.
     Blind,
-    /// The newest write wins.
+    /// The key is in the last-write-wins bucket.
     Lww,
-    /// Reads, and writes without a context that replace what is there.
+    /// Reads, and overwrites without a context.
     Plain,
-    /// Everybody adds one.
+    /// Increments by one.
     Counter,
-    /// The same by transactions and scripts of Redis's clients.
+    /// Increments by Redis transactions and scripts.
     Program,
-    /// Redis's clients take it in turns.
+    /// Redis clients use the key as a lock.
     Lock,
 }
 
 impl Character {
-    /// What every run has, unless it says otherwise.
+    /// The default mix.
     pub const USUAL: &[Character] =
         &[Character::Context, Character::Context, Character::Strict, Character::Blind, Character::Lww];
 
@@ -84,7 +84,7 @@ impl Character {
         }
     }
 
-    /// Whether it needs a door for Redis's clients.
+    /// Whether nodes must serve the Redis protocol.
     pub fn is_of_redis(self) -> bool {
         matches!(self, Character::Program | Character::Lock)
     }
@@ -98,7 +98,7 @@ pub struct Worker {
     rng: StdRng,
     habits: Habits,
     part: Part,
-    /// The last answer with a context, for each key.
+    /// The latest response with a context, for each key.
     seen: BTreeMap<Key, (OperationId, Context)>,
     programmer: Programmer,
 }
@@ -225,7 +225,7 @@ impl Worker {
         self.written(key, operation, result);
     }
 
-    /// What a put covers: the last answer seen where there is one and the key's character does not want otherwise.
+    /// Chooses what a put covers: the latest response's context, if there is one and the key's character allows it.
     fn covering(&mut self, key: &Key, character: Character) -> (Covering, Option<Context>, Option<BlindWrite>) {
         if character == Character::Plain {
             return (Covering::WhatIsHeld, None, None);
@@ -253,7 +253,7 @@ impl Worker {
     }
 }
 
-/// What came of an addition.
+/// Converts an increment's result to an outcome.
 pub fn counted(result: Result<i64, ClientError>) -> Outcome {
     match result {
         Ok(sum) => Outcome::Sum(sum),

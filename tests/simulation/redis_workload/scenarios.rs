@@ -1,7 +1,7 @@
 //! Scripted schedules for interleavings that random faults rarely produce.
 //!
 //! Each uses one key and its primaries. The seed still varies disk latency, heartbeat phases and the Raft leader, and
-//! the same invariants judge the history.
+//! the history is checked against the same invariants.
 
 use std::time::Duration;
 
