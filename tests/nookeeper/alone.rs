@@ -1,8 +1,8 @@
-//! One run at a time, each from the same beginning.
+//! Serializes simulation runs and aligns their task IDs, so that they are deterministic.
 //!
-//! A runtime that is dropped, as that of a host that crashes, drops its tasks by their numbers, and in that order they close their
-//! connections. Tasks are numbered through the whole process, so a run must not share its numbers with another one, and must
-//! begin with a number that leads to the same order.
+//! When a host crashes, its runtime drops its tasks in an order that depends on their IDs, and their connections close
+//! in that order. Task IDs are process-wide, so a run must not overlap another run, and must start from an ID that
+//! gives the same order.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -10,10 +10,10 @@ use tokio::runtime::Builder;
 
 use crate::lock::lock;
 
-/// A multiple of the number of lists that tokio spreads the tasks of a runtime over.
+/// A multiple of the number of shards in a tokio runtime's task list.
 const LISTS: u64 = 64;
 
-/// Held during a run.
+/// Returns a guard to hold for the whole run.
 pub fn alone() -> MutexGuard<'static, ()> {
     static RUNNING: Mutex<()> = Mutex::new(());
     let alone = lock(&RUNNING);

@@ -1,8 +1,8 @@
-//! Does the coordination service keep its promises?
+//! Checks the guarantees of the coordination service.
 //!
-//! Clients of a [`Service`](kv::coordination::api::Service) write down what they ask and are told ([`history`]); the
-//! [`invariants`] judge that history, the foremost being that it is [`linear`]izable. The checks themselves are checked first,
-//! on a service that lies ([`lying`]); then the replicated service is simulated while its machines fail ([`sim`]).
+//! Clients of a [`Service`](kv::coordination::api::Service) record their calls and responses in a [`history`]. The
+//! [`invariants`] check that history, above all for [`linear`]izability. The checks are first validated against a
+//! service with injected bugs ([`lying`]). The replicated service is then simulated under machine failures ([`sim`]).
 
 mod alone;
 mod distant;

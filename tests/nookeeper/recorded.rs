@@ -1,4 +1,4 @@
-//! A service that writes down what its client asks and is told, whoever provides it.
+//! Wraps any coordination service and records a client's calls and responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::history::{Answer, Call, ClientId, WatchNumber};
 use crate::recorder::Recorder;
 
-/// The service as one client uses it.
+/// One client's handle to the service.
 pub struct Recorded {
     service: Arc<dyn Service>,
     recorder: Arc<Recorder>,
@@ -51,7 +51,7 @@ struct RecordedSession {
 }
 
 impl RecordedSession {
-    /// Records a call when it is first polled, and its answer when there is one.
+    /// Records a call when it is first polled, and its response when it arrives.
     fn record<'a, T: 'a>(
         &'a self,
         call: Call,
@@ -109,7 +109,7 @@ impl Session for RecordedSession {
         self.record(call, self.session.delete(path, expected), |()| Answer::Done)
     }
 
-    /// Not recorded: no check knows of writes to several nodes.
+    /// Not recorded, because no check models writes to several nodes.
     fn multi(&self, changes: Vec<Change>) -> api::Answer<'_, Vec<Outcome>> {
         self.session.multi(changes)
     }

@@ -1,4 +1,4 @@
-//! Writes the history down, for all clients.
+//! Records one history for all clients.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -9,10 +9,9 @@ use kv::coordination::tree::SessionId;
 use crate::history::{Answer, Call, ClientId, History, Micros, OperationId, Replica, WatchNumber};
 use crate::lock::lock;
 
-/// Says how many microseconds the run is old; never less than before.
+/// Returns the microseconds since the run began. Must be monotonic.
 pub type Clock = Box<dyn Fn() -> Micros + Send + Sync>;
 
-/// The history in the making.
 pub struct Recorder {
     clock: Clock,
     state: Mutex<State>,
@@ -27,49 +26,45 @@ struct State {
 }
 
 impl Recorder {
-    /// A history without an event.
     pub fn new(clock: Clock) -> Arc<Recorder> {
         Arc::new(Recorder { clock, state: Mutex::default() })
     }
 
-    /// How old the run is.
     pub fn now(&self) -> Micros {
         (self.clock)()
     }
 
-    /// A client that was not there before.
     pub fn next_client(&self) -> ClientId {
         let mut state = self.state();
         state.clients += 1;
         ClientId(state.clients)
     }
 
-    /// Data that no other write brings.
+    /// Returns data that no other write uses.
     pub fn next_data(&self) -> Bytes {
         let mut state = self.state();
         state.writes += 1;
         format!("w{}", state.writes).into()
     }
 
-    /// A name for a watch.
     pub fn next_watch(&self) -> WatchNumber {
         let mut state = self.state();
         state.watches += 1;
         WatchNumber(state.watches)
     }
 
-    /// Somebody asks. Dropped without an answer, the call counts as given up.
+    /// Records the start of a call. Dropping the result without a response marks the call as abandoned.
     pub fn invoke(self: &Arc<Self>, client: ClientId, session: Option<SessionId>, call: Call) -> Asked {
         let operation = self.state().history.invoke(self.now(), client, session, call);
         Asked { recorder: self.clone(), operation }
     }
 
-    /// A replica is looked at.
+    /// Records a snapshot of a replica.
     pub fn replica(&self, replica: Replica) {
         self.state().history.replica(replica);
     }
 
-    /// Something happens to the service.
+    /// Records an event in the service.
     pub fn note(&self, what: String) {
         let now = self.now();
         self.state().history.note(now, what);
@@ -85,20 +80,19 @@ impl Recorder {
     }
 }
 
-/// A call that is under way.
+/// A pending call.
 pub struct Asked {
     recorder: Arc<Recorder>,
     operation: OperationId,
 }
 
 impl Asked {
-    /// It is answered.
     pub fn answered(self, answer: Answer) {
         let now = self.recorder.now();
         self.recorder.state().history.answer(now, self.operation, answer);
     }
 
-    /// It opened a session.
+    /// Records the response that opened a session.
     pub fn opened(self, session: SessionId, timeout: Duration) {
         let now = self.recorder.now();
         self.recorder.state().history.opened(now, self.operation, session, timeout);

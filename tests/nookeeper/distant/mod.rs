@@ -1,7 +1,8 @@
-//! A service as a network makes it look, from the one in this process: calls take time, are lost on the way there or back, and
-//! reads are answered by a copy that is behind, where the session and its syncs allow that.
+//! Makes the in-process service behave like a remote one: calls have latency, requests and responses get lost, and a
+//! lagging copy serves reads where the session's guarantees and syncs allow it.
 //!
-//! It keeps all promises; or it breaks the one that a [`Lie`] names, now and then. The checks must notice.
+//! The service is correct unless it is given a [`Lie`]. It then occasionally violates that guarantee, and the checks
+//! must detect it.
 
 mod session;
 
@@ -18,38 +19,37 @@ use tokio::time::{Instant, sleep};
 use crate::lock::lock;
 use session::DistantSession;
 
-/// The longest that a call takes one way.
+/// The maximum one-way latency.
 const DELAY_MAX: Duration = Duration::from_millis(20);
-/// The longest that the copy is behind.
+/// The maximum lag of the copy.
 const BEHIND_MAX: Duration = Duration::from_millis(300);
-/// How often a call is lost.
+/// The probability that a message is lost.
 const LOSS: f64 = 0.03;
-/// How often a lie is told where one can be.
+/// The probability of injecting the bug at each opportunity.
 const LYING: f64 = 0.05;
 
-/// A promise that is broken.
+/// An injected bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lie {
-    /// A set is acknowledged and forgotten.
+    /// A set is acknowledged but not applied.
     LoseWrite,
     /// A set is applied twice.
     ApplyTwice,
-    /// A set whose caller gave up is applied long after, though later writes were answered.
+    /// An abandoned set is applied much later, after later writes were acknowledged.
     ApplyLate,
-    /// The expected version is not looked at.
+    /// The expected version is ignored.
     IgnoreVersion,
-    /// After a sync a read may be old all the same.
+    /// A read after a sync may be stale.
     ReadOldAfterSync,
-    /// Reads of a session go back.
+    /// A session's reads are not monotonic.
     ReadBack,
-    /// Sessions end before their time.
+    /// Sessions expire before their timeout.
     ExpireEarly,
-    /// A watcher is not told.
+    /// A watch notification is dropped.
     SkipWatch,
 }
 
 impl Lie {
-    /// All of them.
     pub const ALL: [Lie; 8] = [
         Lie::LoseWrite,
         Lie::ApplyTwice,
@@ -62,7 +62,7 @@ impl Lie {
     ];
 }
 
-/// The service. Clones are the same.
+/// A handle to the service. Clones share its state.
 #[derive(Clone)]
 pub struct Distant(Arc<Shared>);
 
@@ -70,19 +70,19 @@ struct Shared {
     local: Local,
     lie: Option<Lie>,
     rng: Mutex<StdRng>,
-    /// What reads may be answered from.
+    /// The lagging copy that may serve reads.
     copy: Mutex<State>,
 }
 
 impl Distant {
-    /// Over a new service in this process.
+    /// Wraps a new in-process service.
     pub fn new(seed: u64, lie: Option<Lie>) -> Distant {
         let (local, rng) = (Local::new(), Mutex::new(StdRng::seed_from_u64(seed)));
         let copy = Mutex::new(local.state());
         Distant(Arc::new(Shared { local, lie, rng, copy }))
     }
 
-    /// Keeps its clock and its copy, for ever.
+    /// Advances the clock and refreshes the copy. Never returns.
     pub async fn run(self) {
         let start = Instant::now();
         let mut ahead_ms = 0;
@@ -100,12 +100,12 @@ impl Distant {
 }
 
 impl Shared {
-    /// Whether this lie is told now.
+    /// Whether to inject this bug on this occasion.
     fn lies(&self, lie: Lie) -> bool {
         self.lie == Some(lie) && lock(&self.rng).random_bool(LYING)
     }
 
-    /// One way to the service or back; false if it leads nowhere.
+    /// Simulates a message to or from the service. Returns false if it is lost.
     async fn travel(&self) -> bool {
         let delay = self.random(DELAY_MAX);
         sleep(delay).await;

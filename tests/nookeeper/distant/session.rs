@@ -1,4 +1,4 @@
-//! A session with the distant service.
+//! A session with the simulated remote service.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,13 +15,13 @@ use tokio::time::sleep;
 use super::{Lie, Shared, lost, unknown};
 use crate::lock::lock;
 
-/// After that a write that was given up should be long over.
+/// The delay of [`Lie::ApplyLate`]. An abandoned write should be settled long before this.
 const LATE: Duration = Duration::from_secs(2);
 
 pub struct DistantSession {
     shared: Arc<Shared>,
     session: Arc<dyn Session>,
-    /// What its reads have to contain.
+    /// The minimum revision for this session's reads.
     floor: Arc<Mutex<Revision>>,
 }
 
@@ -30,7 +30,7 @@ impl DistantSession {
         DistantSession { shared, session, floor: Arc::default() }
     }
 
-    /// There and back, and what became of the call.
+    /// Simulates a round trip, in which the request or the response may be lost.
     async fn call<T>(&self, answer: api::Answer<'_, T>) -> Result<T, Error> {
         if !self.shared.travel().await {
             return Err(lost());
@@ -44,7 +44,7 @@ impl DistantSession {
         if !self.shared.travel().await {
             return Err(lost());
         }
-        // The one in this process knows whether the session lives.
+        // The in-process service checks whether the session is alive.
         self.session.exists(&Path::root()).await?;
         let copy = lock(&self.shared.copy).clone();
         let state = match copy.tree().revision() >= *lock(&self.floor) || self.shared.lies(Lie::ReadBack) {
@@ -69,7 +69,7 @@ impl DistantSession {
             let session = self.session.clone();
             tokio::spawn(async move {
                 sleep(LATE).await;
-                // Nobody waits for it.
+                // No caller waits for the result.
                 let _ = session.set(&path, data, expected).await;
             });
             return Err(unknown());
@@ -176,7 +176,7 @@ impl Watch for DistantWatch {
     }
 }
 
-/// From now on reads contain everything.
+/// Makes the session's later reads reflect all writes so far.
 fn see_all(shared: &Shared, floor: &Mutex<Revision>) {
     raise(floor, shared.local.state().tree().revision());
 }

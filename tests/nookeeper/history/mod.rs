@@ -1,7 +1,7 @@
-//! What clients asked of the service, what they were told, and when.
+//! The history of client calls and their responses.
 //!
-//! Things that happen get rising [`Place`]s, whoever they happen to, so *before* is one comparison; the time of each is kept
-//! beside it, for promises that are about time.
+//! Events of all clients get increasing [`Place`]s, so ordering two events is one comparison. Each event's time is also
+//! stored, for guarantees about time.
 
 mod print;
 
@@ -15,22 +15,20 @@ use kv::coordination::watch::Watched;
 /// Microseconds since the history began.
 pub type Micros = u64;
 
-/// Where in the history something happened.
+/// The position of an event in the history.
 pub type Place = usize;
 
-/// One thread of control: it asks, waits for the answer or gives up, and asks again.
+/// One thread of control: it makes a call, waits for the response or abandons the call, and repeats.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClientId(pub u32);
 
-/// Names a watch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct WatchNumber(pub u32);
 
-/// Names an operation: its place in the list of them.
+/// An index into the history's operations.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct OperationId(pub usize);
 
-/// What was asked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call {
     Open { timeout: Duration },
@@ -53,7 +51,7 @@ impl Call {
         matches!(self, Call::Create { .. } | Call::Set { .. } | Call::Delete { .. })
     }
 
-    /// The data that it would put into the tree.
+    /// The data that the call writes.
     pub fn data(&self) -> Option<&Bytes> {
         match self {
             Call::Create { data, .. } | Call::Set { data, .. } => Some(data),
@@ -61,7 +59,6 @@ impl Call {
         }
     }
 
-    /// The node it is about.
     pub fn path(&self) -> Option<&Path> {
         match self {
             Call::Create { path, .. }
@@ -76,7 +73,6 @@ impl Call {
     }
 }
 
-/// What was answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     Opened { timeout: Duration },
@@ -89,22 +85,21 @@ pub enum Answer {
     Failed(Error),
 }
 
-/// How an operation ended for who asked.
+/// How an operation ended, as seen by its caller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
-    /// It has not: who asked is waiting still.
+    /// The caller is still waiting.
     Pending,
-    /// Who asked waits no longer, or died.
+    /// The caller stopped waiting or crashed.
     Abandoned(Place),
-    /// By an answer.
     Answered(Place, Answer),
 }
 
-/// Something that was asked.
+/// A call and its outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
     pub client: ClientId,
-    /// Through which session; of [`Call::Open`] the one that was opened.
+    /// The session used. For [`Call::Open`], the session that was opened.
     pub session: Option<SessionId>,
     pub call: Call,
     pub invoked: Place,
@@ -112,7 +107,7 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// The answer, and where it came.
+    /// The response and its position.
     pub fn answer(&self) -> Option<(Place, &Answer)> {
         match &self.end {
             End::Answered(place, answer) => Some((*place, answer)),
@@ -120,7 +115,7 @@ impl Operation {
         }
     }
 
-    /// Where it ended for who asked.
+    /// The position at which the operation was answered or abandoned.
     pub fn ended(&self) -> Option<Place> {
         match self.end {
             End::Pending => None,
@@ -128,12 +123,12 @@ impl Operation {
         }
     }
 
-    /// Where it was answered that it was done.
+    /// The position of a successful response.
     pub fn succeeded(&self) -> Option<Place> {
         self.answer().filter(|(_, answer)| !matches!(answer, Answer::Failed(_))).map(|(place, _)| place)
     }
 
-    /// The revision of a write that was acknowledged. A delete is not told it.
+    /// The revision of an acknowledged write. Deletes do not return one.
     pub fn written(&self) -> Option<Revision> {
         match self.answer()?.1 {
             Answer::Created { stat, .. } | Answer::Set(stat) => Some(stat.modified),
@@ -141,7 +136,7 @@ impl Operation {
         }
     }
 
-    /// At which revision it read.
+    /// The revision at which a read was served.
     pub fn read(&self) -> Option<Revision> {
         match self.answer()?.1 {
             Answer::Content(read) => Some(read.revision),
@@ -151,7 +146,7 @@ impl Operation {
         }
     }
 
-    /// Whether what it asked was surely not done: the service said so.
+    /// Whether the service reported that the operation definitely had no effect.
     pub fn surely_failed(&self) -> bool {
         match self.answer() {
             Some((_, Answer::Failed(error))) => !may_have_happened(error),
@@ -160,7 +155,7 @@ impl Operation {
     }
 }
 
-/// Whether a write that was answered so may have changed something all the same.
+/// Whether a write that failed with this error may still have been applied.
 fn may_have_happened(error: &Error) -> bool {
     match error {
         Error::OutcomeUnknown { .. } | Error::Refused(Refusal::GivenUp { .. }) => true,
@@ -168,48 +163,46 @@ fn may_have_happened(error: &Error) -> bool {
     }
 }
 
-/// A replica's whole state.
+/// A snapshot of one replica's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replica {
     pub name: String,
-    /// The last entry of the log in it.
+    /// The index of the last applied log entry.
     pub applied: u64,
-    /// Its bytes.
     pub state: Bytes,
 }
 
-/// All of it.
 #[derive(Clone, Default, Debug)]
 pub struct History {
     operations: Vec<Operation>,
-    /// When each place was.
+    /// The time of each event, indexed by [`Place`].
     times: Vec<Micros>,
     replicas: Vec<Replica>,
-    /// What happened to the service, for people.
+    /// Human-readable notes on events in the service.
     notes: Vec<(Place, String)>,
 }
 
 impl History {
-    /// Somebody asks.
+    /// Records the start of a call.
     pub fn invoke(&mut self, at: Micros, client: ClientId, session: Option<SessionId>, call: Call) -> OperationId {
         let invoked = self.place(at);
         self.operations.push(Operation { client, session, call, invoked, end: End::Pending });
         OperationId(self.operations.len() - 1)
     }
 
-    /// Is answered.
+    /// Records a response.
     pub fn answer(&mut self, at: Micros, operation: OperationId, answer: Answer) {
         let place = self.place(at);
         self.operations[operation.0].end = End::Answered(place, answer);
     }
 
-    /// A session was opened, by the answer to that call.
+    /// Records the response that opened a session.
     pub fn opened(&mut self, at: Micros, operation: OperationId, session: SessionId, timeout: Duration) {
         self.answer(at, operation, Answer::Opened { timeout });
         self.operations[operation.0].session = Some(session);
     }
 
-    /// Or waits no longer; an operation that has ended stays as it is.
+    /// Records that the caller stopped waiting. Does nothing if the operation has ended.
     pub fn abandon(&mut self, at: Micros, operation: OperationId) {
         if self.operations[operation.0].end == End::Pending {
             let place = self.place(at);
@@ -217,49 +210,46 @@ impl History {
         }
     }
 
-    /// A replica was looked at.
+    /// Records a snapshot of a replica.
     pub fn replica(&mut self, replica: Replica) {
         self.replicas.push(replica);
     }
 
-    /// Something happened to the service.
+    /// Records an event in the service.
     pub fn note(&mut self, at: Micros, what: String) {
         let place = self.place(at);
         self.notes.push((place, what));
     }
 
-    /// All operations, in the order in which they were asked.
+    /// All operations, in invocation order.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
-    /// One of them.
     pub fn operation(&self, id: OperationId) -> &Operation {
         &self.operations[id.0]
     }
 
-    /// All operations with their names.
+    /// All operations with their IDs.
     pub fn named(&self) -> impl Iterator<Item = (OperationId, &Operation)> {
         self.operations.iter().enumerate().map(|(index, operation)| (OperationId(index), operation))
     }
 
-    /// All replicas that were looked at.
     pub fn replicas(&self) -> &[Replica] {
         &self.replicas
     }
 
-    /// When something happened.
     pub fn time(&self, place: Place) -> Micros {
         self.times[place]
     }
 
-    /// The first place that is not before that time; the end if there is none.
+    /// The first position at or after `time`, or the end of the history.
     pub fn first_at(&self, time: Micros) -> Place {
         self.times.partition_point(|at| *at < time)
     }
 
     fn place(&mut self, at: Micros) -> Place {
-        // A host that is being torn down has no clock any more.
+        // A host that is being torn down has no clock.
         self.times.push(self.times.last().map_or(at, |last| at.max(*last)));
         self.times.len() - 1
     }

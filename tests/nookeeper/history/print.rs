@@ -1,4 +1,4 @@
-//! How a history is printed: one line for each thing that happened.
+//! Formats a history with one line per event.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +25,7 @@ impl fmt::Display for History {
 }
 
 impl History {
-    /// One operation on one line, with its beginning and end.
+    /// Formats one operation on one line, with its start and end.
     pub fn story(&self, id: OperationId) -> String {
         let operation = self.operation(id);
         let began = self.time(operation.invoked);
@@ -89,7 +89,7 @@ impl fmt::Display for Answer {
     }
 }
 
-/// What of a node's stat says which write made it.
+/// Formats the fields of a stat that identify the write.
 struct Brief<'a>(&'a Stat);
 
 impl fmt::Display for Brief<'_> {

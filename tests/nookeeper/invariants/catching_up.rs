@@ -1,4 +1,4 @@
-//! After `sync` a read sees all writes that were acknowledged to anyone before it was called.
+//! A read after `sync` sees every write that was acknowledged to any client before the `sync` was called.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use kv::coordination::tree::{Revision, SessionId};
 use super::Finding;
 use crate::history::{Call, History, OperationId, Place};
 
-/// What a session has to see: a revision, the write that made it, and the sync that promised it.
+/// The revision that a session must see, the write that created it, and the sync that requires it.
 type Promise = (Revision, OperationId, OperationId);
 
-/// Every read that began after its session's sync was answered.
+/// Checks every read that began after a sync of its session returned.
 pub fn check(history: &History) -> Vec<Finding> {
     let mut acknowledged = BTreeMap::<Place, (Revision, OperationId)>::new();
     for (id, operation) in history.named() {

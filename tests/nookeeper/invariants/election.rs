@@ -1,5 +1,5 @@
-//! The recipe for electing a leader holds: of the sequential nodes below a path, whose lowest is the leader's, one is the
-//! lowest at each revision, and the lowest never falls back to a lower one.
+//! The leader election recipe works. The leader owns the lowest sequential node under a path. Clients agree on that
+//! node at each revision, and its number never decreases.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use kv::coordination::tree::{Path, Revision};
 use super::Finding;
 use crate::history::{Answer, Call, History, OperationId};
 
-/// Every listing of a path below which sequential nodes were made.
+/// Checks every listing of a path under which sequential nodes were created.
 pub fn check(history: &History) -> Vec<Finding> {
     let sequential = |call: &Call| match call {
         Call::Create { path, mode, .. } if mode.is_sequential() => path.parent(),

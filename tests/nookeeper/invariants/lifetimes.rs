@@ -1,6 +1,6 @@
-//! No session ends before its timeout has passed since its last confirmed sign of life was asked for, but by its holder.
+//! Unless its client closes it, a session lasts for its timeout after its last confirmed open or renewal.
 //!
-//! This is what a lease is counted from, so it is judged from the moment of the call, by the clock of the one who called.
+//! Leases depend on this, so the timeout is counted from the start of the call, on the caller's clock.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,27 @@ use kv::coordination::tree::{Path, SessionId, Stat};
 use super::Finding;
 use crate::history::{Answer, Call, History, Micros, OperationId, Place};
 
-/// The service counts in whole milliseconds: it may take a moment for up to one earlier than it was, at both ends.
+/// Tolerance for rounding: the service counts whole milliseconds, so each end of an interval can be off by up to 1 ms.
 const GRAIN_US: Micros = 2_000;
 
-/// What is known of a session's life.
+/// The known bounds of a session's lifetime.
 pub(super) struct Life {
-    /// It may not end earlier, unless it is closed.
+    /// The earliest time at which the session may expire.
     deadline: Micros,
-    /// The sign of life that says so.
+    /// The open or renewal that set the deadline.
     sign: OperationId,
     closed: Option<Place>,
 }
 
 impl Life {
-    /// From where on it may have ended.
+    /// The earliest position at which the session may have ended.
     pub(super) fn may_end_from(&self, history: &History) -> Place {
         let expires = history.first_at(self.deadline);
         self.closed.map_or(expires, |closed| closed.min(expires))
     }
 }
 
-/// All sessions whose opening was answered.
+/// All sessions that were opened successfully.
 pub(super) fn lives(history: &History) -> BTreeMap<SessionId, Life> {
     let mut timeouts = BTreeMap::<SessionId, Micros>::new();
     let mut lives = BTreeMap::<SessionId, Life>::new();
@@ -57,7 +57,7 @@ pub(super) fn lives(history: &History) -> BTreeMap<SessionId, Life> {
     lives
 }
 
-/// Every sight of a session's end: a call that is told so, and an ephemeral node that is gone though nobody deleted it.
+/// Checks every observed end of a session: an expiry error, or an ephemeral node that vanished without a delete.
 pub fn check(history: &History) -> Vec<Finding> {
     let lives = lives(history);
     let gone = vanished(history);
@@ -77,7 +77,7 @@ pub fn check(history: &History) -> Vec<Finding> {
     findings
 }
 
-/// Reads that miss an ephemeral node which no delete can have removed: whose it was, and where that was seen.
+/// Reads that miss an ephemeral node which no delete can have removed. Returns the owner, the position and the read.
 fn vanished(history: &History) -> Vec<(SessionId, Place, OperationId)> {
     let mut deletes = BTreeMap::<&Path, Place>::new();
     let mut ephemerals = BTreeMap::<&Path, Vec<&Stat>>::new();
@@ -131,7 +131,7 @@ mod tests {
         Answer::Failed(Error::SessionExpired)
     }
 
-    /// A session that was opened and, after half its timeout, renewed.
+    /// A session that was renewed after half its timeout.
     fn renewed() -> Sketch {
         let mut sketch = Sketch::default();
         sketch.open(1, TIMEOUT);

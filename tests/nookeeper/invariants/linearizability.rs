@@ -1,7 +1,7 @@
-//! Each node of the tree alone is linearizable: its writes, and the reads that directly follow a `sync`.
+//! Each znode is linearizable on its own, over its writes and the reads that directly follow a `sync`.
 //!
-//! Sessions that had an ephemeral node there end in its history too, at any moment from which on they may. Sequential nodes
-//! are left out, as an unknown outcome hides which they are.
+//! The end of a session that owned an ephemeral node at the path is also an operation, which can take effect at any
+//! time after the session may have ended. Sequential nodes are excluded, because an unknown outcome hides their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::history::{Answer, Call, ClientId, History, Operation, OperationId, Pl
 use crate::linear::node::{Held, Node, Op, Ret};
 use crate::linear::search::{End, Flaw, Step, check as search};
 
-/// Every node that was created under its own name.
+/// Checks every non-sequential node.
 pub fn check(history: &History) -> Vec<Finding> {
     let histories = Histories::new(history);
     let named = history.operations().iter().filter_map(|operation| match &operation.call {
@@ -25,7 +25,7 @@ pub fn check(history: &History) -> Vec<Finding> {
     paths.into_iter().filter_map(|path| histories.judge(path)).collect()
 }
 
-/// Between an event and the next; what happens at a place itself is odd.
+/// The position just before an event. Events have odd positions, and the gaps between them even ones.
 fn before(place: Place) -> Place {
     2 * place
 }
@@ -37,9 +37,9 @@ fn at(place: Place) -> Place {
 struct Histories<'a> {
     history: &'a History,
     lives: BTreeMap<SessionId, Life>,
-    /// Reads that directly follow a sync of their session, and where the sync began.
+    /// Reads that directly follow a sync of their session, with the position at which the sync began.
     current: BTreeMap<OperationId, Place>,
-    /// Until when writes of unknown outcome can happen, if not for ever.
+    /// The last position at which each write of unknown outcome can take effect, if there is one.
     settled: BTreeMap<OperationId, Place>,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Histories<'a> {
             Err(Flaw::Unexplained { step }) => (format!("no order of all that was done to {path} explains"), step),
             Err(Flaw::TooMany { step }) => (format!("{path} was not judged: too many orders are left at"), step),
         };
-        // An unexplained end of a session has no operation: something else must happen before it.
+        // The end of a session has no operation of its own. If it is unexplained, another step had to precede it.
         let operation = origins.get(step).map_or("a session's end".into(), OperationId::to_string);
         let near = self.around(path, steps[step].invoked / 2);
         Some(Finding {
@@ -76,7 +76,7 @@ impl<'a> Histories<'a> {
         })
     }
 
-    /// What was done to a node shortly before a place.
+    /// The last few operations on a node before a position.
     fn around(&self, path: &Path, place: Place) -> impl Iterator<Item = OperationId> {
         let concerned = |operation: &Operation| operation.call.path() == Some(path) && operation.invoked <= place;
         let mut near: Vec<_> = self.history.named().filter(|(_, it)| concerned(it)).map(|(id, _)| id).collect();
@@ -127,7 +127,7 @@ impl<'a> Histories<'a> {
     }
 }
 
-/// What a node answered; `None` if the answer says nothing of it.
+/// Converts a response to the model's result. Returns `None` if the response says nothing about the node.
 fn ret(call: &Call, answer: &Answer) -> Option<Ret> {
     Some(match answer {
         Answer::Created { .. } | Answer::Done => Ret::Done,
@@ -151,7 +151,7 @@ fn ret(call: &Call, answer: &Answer) -> Option<Ret> {
     })
 }
 
-/// Reads whose client did nothing between a sync and them: together they are one read that is current.
+/// Reads that directly follow a sync by the same client. The pair counts as one linearizable read.
 fn current_reads(history: &History) -> BTreeMap<OperationId, Place> {
     let mut synced = BTreeMap::<ClientId, (Option<SessionId>, Place)>::new();
     let mut current = BTreeMap::new();
@@ -169,7 +169,8 @@ fn current_reads(history: &History) -> BTreeMap<OperationId, Place> {
     current
 }
 
-/// A write that was given up cannot happen any more once a later write that overlapped no other of its session was answered.
+/// An abandoned write cannot take effect after the response to a later write that overlapped no other write of the
+/// session.
 fn settled(history: &History) -> BTreeMap<OperationId, Place> {
     let mut by_session = BTreeMap::<SessionId, Vec<(OperationId, &Operation)>>::new();
     for (id, operation) in history.named().filter(|(_, operation)| operation.call.is_write()) {
@@ -180,7 +181,7 @@ fn settled(history: &History) -> BTreeMap<OperationId, Place> {
     let mut settled = BTreeMap::new();
     for writes in by_session.values() {
         let mut unsettled = vec![];
-        // Where the last of those that began so far ends; `None` if one waits still.
+        // The latest end of the writes begun so far, or `None` if one is still pending.
         let mut busy_until = Some(0);
         for (index, (id, operation)) in writes.iter().enumerate() {
             let alone_before = busy_until.is_some_and(|until| until < operation.invoked);
@@ -201,7 +202,7 @@ fn settled(history: &History) -> BTreeMap<OperationId, Place> {
     settled
 }
 
-/// Whether the replicated state gave the answer: it was changed, or it is why it was not.
+/// Whether the response came from the replicated state machine, which either applied or rejected the write.
 fn was_looked_at(answer: &Answer) -> bool {
     match answer {
         Answer::Failed(Error::Refused(refusal)) => {

@@ -1,20 +1,20 @@
-//! What must be true of every history, whatever the faults were.
+//! Invariants that every history must satisfy, whatever faults occurred.
 //!
 //! | invariant | what it checks |
 //! |---|---|
-//! | [`linearizability`] | each node alone: all writes, and reads after `sync`, happened at one moment each |
-//! | [`revisions`] | writes have revisions of their own, higher than those of all writes that were answered before they began |
-//! | [`versions`] | each write that is seen made one version of one node, and versions come from nowhere else |
-//! | [`snapshots`] | what is read at a revision is what acknowledged writes had made it at that revision |
-//! | [`sessions`] | reads of a session do not go back, and see its own answered writes |
-//! | [`catching_up`] | after `sync` a read sees all writes that were acknowledged to anyone before |
-//! | [`lifetimes`] | no session ends before its timeout has passed since its last confirmed sign of life was *asked* for |
-//! | [`election`] | the lowest of an election's nodes is one at each revision, and no lower one follows |
-//! | [`watches`] | who waits at a watch has been told of every change, and has read it |
-//! | [`replicas`] | replicas that applied as much of the log hold the same bytes |
+//! | [`linearizability`] | per node, each write and each read after `sync` takes effect atomically |
+//! | [`revisions`] | each write has a unique revision, higher than that of any write acknowledged before it began |
+//! | [`versions`] | each observed write created one version of one node, and every version comes from a write |
+//! | [`snapshots`] | a read at a revision reflects the acknowledged writes up to that revision |
+//! | [`sessions`] | a session's reads are monotonic and see its own acknowledged writes |
+//! | [`catching_up`] | a read after `sync` sees all writes acknowledged to any client before the `sync` |
+//! | [`lifetimes`] | a session lasts for its timeout, counted from the *start* of its last confirmed renewal |
+//! | [`election`] | an election has one lowest node at each revision, and no lower node follows |
+//! | [`watches`] | a waiting watcher has been notified of every change and has read it |
+//! | [`replicas`] | replicas at the same log index have byte-identical state |
 //!
-//! All of it is judged by what clients were told, so a service is free to be wrong where nobody can notice. Who wants it to be
-//! noticed makes the workload read.
+//! The checks rely on what clients observed, so they miss errors that no client sees. To expose such an error, add
+//! reads to the workload.
 
 mod catching_up;
 mod election;
@@ -35,7 +35,6 @@ use crate::history::{History, OperationId};
 
 type Check = fn(&History) -> Vec<Finding>;
 
-/// Every invariant, by name.
 const INVARIANTS: [(&str, Check); 10] = [
     ("revisions", revisions::check),
     ("versions", versions::check),
@@ -49,7 +48,7 @@ const INVARIANTS: [(&str, Check); 10] = [
     ("linearizability", linearizability::check),
 ];
 
-/// Checks every invariant; no violation is a pass.
+/// Checks every invariant. An empty result is a pass.
 pub fn check(history: &History) -> Vec<Violation> {
     let named = |(invariant, check): &(&'static str, Check)| {
         let invariant = *invariant;
@@ -58,12 +57,12 @@ pub fn check(history: &History) -> Vec<Violation> {
     INVARIANTS.iter().flat_map(named).collect()
 }
 
-/// What a check found.
+/// A problem reported by one check.
 #[derive(Debug)]
 struct Finding {
-    /// What is wrong, in a sentence.
+    /// A one-sentence description.
     what: String,
-    /// The operations that show it.
+    /// The operations that demonstrate the problem.
     operations: Vec<OperationId>,
 }
 
@@ -76,14 +75,12 @@ impl Finding {
     }
 }
 
-/// An invariant that a history breaks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Its name.
     pub invariant: &'static str,
-    /// What is wrong, in a sentence.
+    /// A one-sentence description.
     pub what: String,
-    /// The operations that show it, in order.
+    /// The operations that demonstrate the violation, in order.
     pub operations: Vec<String>,
 }
 

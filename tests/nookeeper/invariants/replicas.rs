@@ -1,11 +1,11 @@
-//! Replicas that applied as much of the log hold the same bytes.
+//! Replicas at the same log index have byte-identical state.
 
 use std::collections::BTreeMap;
 
 use super::Finding;
 use crate::history::History;
 
-/// Every sight of a replica's state.
+/// Checks every recorded snapshot of a replica.
 pub fn check(history: &History) -> Vec<Finding> {
     let mut states = BTreeMap::new();
     let mut findings = vec![];

@@ -1,4 +1,4 @@
-//! Revisions are one order of all writes, and it is the one in which they happened.
+//! Revisions order all writes totally, and that order is consistent with real time.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::Finding;
 use crate::history::{History, OperationId, Place};
 use kv::coordination::tree::Revision;
 
-/// Every acknowledged write that is told its revision.
+/// Checks every acknowledged write that returned a revision.
 pub fn check(history: &History) -> Vec<Finding> {
     let mut findings = vec![];
     let mut writes = BTreeMap::<Revision, OperationId>::new();

@@ -1,4 +1,4 @@
-//! Reads of a session do not go back, and see its own answered writes.
+//! A session's reads are monotonic and see its own acknowledged writes.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use kv::coordination::tree::{Revision, SessionId};
 use super::Finding;
 use crate::history::{History, OperationId, Place};
 
-/// Every read: its revision is that of the newest thing its session had been told before, or higher.
+/// Checks that each read's revision is at least the highest that its session had seen when the read began.
 pub fn check(history: &History) -> Vec<Finding> {
     let mut events = BTreeMap::<Place, (OperationId, SessionId)>::new();
     for (id, operation) in history.named() {

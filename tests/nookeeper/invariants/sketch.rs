@@ -1,4 +1,4 @@
-//! Histories by hand, for the tests of the checks.
+//! Builds small histories for testing the checks.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use kv::coordination::tree::{Content, CreateMode, Listing, Path, Revision, Sessi
 use super::{Check, INVARIANTS};
 use crate::history::{Answer, Call, ClientId, History, OperationId};
 
-/// A history in the making. Each thing that happens takes a microsecond; sessions and clients have the same numbers.
+/// A history under construction. Each event takes one microsecond, and a client has the same number as its session.
 #[derive(Default)]
 pub struct Sketch {
     pub history: History,
@@ -17,44 +17,44 @@ pub struct Sketch {
 }
 
 impl Sketch {
-    /// A client asks.
+    /// Records the start of a call.
     pub fn ask(&mut self, session: u64, call: Call) -> OperationId {
         self.at += 1;
         self.history.invoke(self.at, ClientId(session as u32), Some(SessionId(session)), call)
     }
 
-    /// And is told.
+    /// Records a response.
     pub fn tell(&mut self, operation: OperationId, answer: Answer) {
         self.at += 1;
         self.history.answer(self.at, operation, answer);
     }
 
-    /// Or gives up.
+    /// Abandons a call.
     pub fn give_up(&mut self, operation: OperationId) {
         self.at += 1;
         self.history.abandon(self.at, operation);
     }
 
-    /// Asked and answered.
+    /// Records a call and its response.
     pub fn did(&mut self, session: u64, call: Call, answer: Answer) -> OperationId {
         let operation = self.ask(session, call);
         self.tell(operation, answer);
         operation
     }
 
-    /// A session begins.
+    /// Opens a session.
     pub fn open(&mut self, session: u64, timeout: Duration) {
         let operation = self.ask(session, Call::Open { timeout });
         self.at += 1;
         self.history.opened(self.at, operation, SessionId(session), timeout);
     }
 
-    /// Time passes.
+    /// Advances the clock.
     pub fn pass(&mut self, time: Duration) {
         self.at += time.as_micros() as u64;
     }
 
-    /// What an invariant says of it.
+    /// Runs the named invariant and returns its messages.
     pub fn findings(&self, name: &str) -> Vec<String> {
         let (_, check): &(_, Check) = INVARIANTS.iter().find(|(known, _)| *known == name).expect("an invariant");
         check(&self.history).into_iter().map(|finding| finding.what).collect()
@@ -93,7 +93,7 @@ pub fn children(at: &str) -> Call {
     Call::Children { path: path(at) }
 }
 
-/// A persistent node, created at revision 1, and at this version by the write of this revision.
+/// The stat of a persistent node that was created at revision 1 and last written at revision `modified`.
 pub fn stat(version: u64, modified: u64) -> Stat {
     Stat {
         created: Revision(1),

@@ -1,4 +1,4 @@
-//! A read that says *at revision r* shows what the acknowledged writes up to r had made of the node.
+//! A read at revision r reflects exactly the node's acknowledged writes up to r.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use kv::coordination::tree::{Path, Revision};
 use super::Finding;
 use crate::history::{Answer, History, OperationId};
 
-/// Every read that found a node: its last write is the last one before the revision that was read at.
+/// Checks that each read of an existing node shows the last write at or before the read's revision.
 pub fn check(history: &History) -> Vec<Finding> {
     let mut writes = BTreeMap::<(&Path, Revision), OperationId>::new();
     for (id, operation) in history.named() {

@@ -1,7 +1,7 @@
-//! A version of a node is one write, and a write is one version: none is applied twice, and none comes from nowhere.
+//! A node's versions and writes correspond one to one: no write is applied twice, and no version lacks a write.
 //!
-//! Writes bring data that no other brings, so each sighting says which write it shows. A version that nobody saw was made by
-//! a write as well: there must be one for it, acknowledged for another version of the same node or of unknown outcome.
+//! Every write has unique data, so each observation identifies its write. A version that no client observed also needs
+//! a write: one that was acknowledged for another version of the same node, or one with an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use kv::coordination::tree::{Path, Revision, Stat};
 use super::Finding;
 use crate::history::{Answer, Call, History, Operation, OperationId};
 
-/// One life of a node, from its creation to its deletion.
+/// One incarnation of a node: its path and creation revision.
 type Life = (Path, Revision);
 
-/// Every sighting of a node, by a write or a read.
+/// Checks every observation of a node by a write or a read.
 pub fn check(history: &History) -> Vec<Finding> {
     let mut findings = vec![];
     let mut told = |what: String, operations: Vec<OperationId>| findings.push(Finding { what, operations });
@@ -55,7 +55,7 @@ pub fn check(history: &History) -> Vec<Finding> {
     findings
 }
 
-/// What shows a node: who saw it, where, and its data if it was seen.
+/// Every observation of a node: the operation, path and stat, and the data if known.
 fn sightings(history: &History) -> impl Iterator<Item = (OperationId, &Path, &Stat, Option<Bytes>)> {
     history.named().filter_map(|(id, operation)| match operation.answer()?.1 {
         Answer::Created { path, stat } => Some((id, path, stat, operation.call.data().cloned())),
@@ -68,7 +68,7 @@ fn sightings(history: &History) -> impl Iterator<Item = (OperationId, &Path, &St
 
 type ByVersion = BTreeMap<(Life, u64), (Revision, Option<Bytes>, OperationId)>;
 
-/// Higher versions are of higher revisions.
+/// Checks that higher versions have higher revisions.
 fn out_of_order(by_version: &ByVersion) -> Vec<Finding> {
     let mut findings = vec![];
     for (lower, higher) in by_version.iter().zip(by_version.iter().skip(1)) {
@@ -85,7 +85,7 @@ fn out_of_order(by_version: &ByVersion) -> Vec<Finding> {
     findings
 }
 
-/// There are as many writes as versions.
+/// Checks that there are enough writes to account for each node's version.
 fn from_nowhere(history: &History, by_version: &ByVersion) -> Vec<Finding> {
     let mut lives = BTreeMap::<&Life, (u64, OperationId)>::new();
     for ((life, version), (.., id)) in by_version {

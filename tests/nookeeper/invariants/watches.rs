@@ -1,7 +1,7 @@
-//! Who waits at a watch has been told of every change that was acknowledged, and has read it since.
+//! A waiting watcher has been notified of every acknowledged change, and has read it since.
 //!
-//! *Eventually*, the promise says; so the history must end in peace, long enough for everybody to be told, and only watchers
-//! that wait at its end are asked.
+//! Notification is only guaranteed eventually. The history must therefore end with a fault-free period long enough to
+//! notify every watcher, and only watchers that are still waiting at the end are checked.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,15 @@ use kv::coordination::watch::Watched;
 use super::Finding;
 use crate::history::{Answer, Call, End, History, Operation, OperationId, Place, WatchNumber};
 
-/// A watcher that waits.
 struct Waiting<'a> {
     began: Place,
     path: &'a Path,
     watched: Watched,
-    /// When it was told something last.
+    /// The position of the last notification.
     told: Option<Place>,
 }
 
-/// Every watcher that waits at the end.
+/// Checks every watcher that is waiting at the end of the history.
 pub fn check(history: &History) -> Vec<Finding> {
     let mut findings = vec![];
     for (id, waiting) in waiting(history) {
@@ -69,7 +68,7 @@ fn reads_of<'a>(history: &'a History, watch: OperationId, waiting: &Waiting) -> 
     reads.filter(|read| read.invoked > waiting.began && read.call.path() == Some(waiting.path)).collect()
 }
 
-/// Whether an operation surely changed what is watched.
+/// Whether an operation definitely changed what is watched.
 fn concerns(operation: &Operation, waiting: &Waiting) -> bool {
     let changed = match (operation.answer(), &operation.call) {
         (Some((_, Answer::Created { path, .. })), _) => path,
@@ -94,7 +93,7 @@ mod tests {
     const NAME: &str = "watches";
     const WATCH: WatchNumber = WatchNumber(1);
 
-    /// A watch on `/a`, and what was there when it began.
+    /// A watch on `/a`, followed by an initial read.
     fn watching(watched: Watched) -> Sketch {
         let mut sketch = Sketch::default();
         sketch.did(1, Call::Watch { path: path("/a"), watched, watch: WATCH }, Answer::Done);

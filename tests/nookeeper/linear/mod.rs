@@ -1,8 +1,7 @@
-//! Whether a history of one object is linearizable: whether each operation can be given a moment between its beginning and
-//! its end at which it happened at once, so that all answers are those of the object used by one alone.
+//! A linearizability checker for one object. A history is linearizable if each operation can be assigned an instant
+//! between its invocation and its response, so that all responses match a sequential execution in that order.
 //!
-//! - [`search`] decides it, and says which answer cannot be explained;
-//! - [`node`] is the object here: one node of the tree.
+//! [`search`] finds such an order or reports the response that none explains. [`node`] models one znode.
 
 pub mod node;
 pub mod search;

@@ -1,25 +1,24 @@
-//! One node of the tree, as the object that a history must be explained by.
+//! The sequential model of one znode.
 //!
-//! What only the whole tree can know is left out: revisions, and whether the parent is there (the workload never deletes one).
+//! It omits what depends on the whole tree: revisions, and whether the parent exists (the workload never deletes one).
 
 use bytes::Bytes;
 use kv::coordination::tree::SessionId;
 use stateright::semantics::SequentialSpec;
 
-/// The node, if it is there.
+/// The node, or `None` if it does not exist.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Node(pub Option<Held>);
 
-/// What a node holds.
+/// The state of an existing node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Held {
     pub data: Bytes,
     pub version: u64,
-    /// The session that it vanishes with.
+    /// The owning session, if the node is ephemeral.
     pub owner: Option<SessionId>,
 }
 
-/// What is done to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
     Create {
@@ -39,24 +38,24 @@ pub enum Op {
     End(SessionId),
 }
 
-/// What comes of it.
+/// The result of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ret {
-    /// To a set: the version after it.
+    /// The version after a set.
     Version(u64),
-    /// To a create, a delete and an end.
+    /// The result of a create, a delete or the end of a session.
     Done,
-    /// To a get.
+    /// The result of a get.
     Held(Held),
-    /// To an exists: version and owner.
+    /// The result of an exists: version and owner.
     Stat(Option<(u64, Option<SessionId>)>),
-    /// A node to be created was there.
+    /// The node to create already exists.
     Exists,
-    /// A node that had to be there was not.
+    /// The node does not exist.
     Missing,
-    /// It had another version than the one expected.
+    /// The node's version is not the expected one.
     BadVersion,
-    /// What a lone node never answers.
+    /// A result that the single-node model never returns.
     Strange,
 }
 

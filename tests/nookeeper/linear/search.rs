@@ -1,15 +1,17 @@
-//! The search for an order.
+//! Searches for a linearization.
 //!
-//! Lowe's just-in-time linearization (*Testing for linearizability*, 2017), which Knossos and Porcupine are kin of: walk through
-//! the history and keep every state that the object may be in, with the operations under way that have happened in it. At an
-//! answer, let operations under way happen in every order until the answered one has; no state left, no explanation. Equal
-//! states with equal operations are one, so the work is bounded by what is under way at once and not by the history's length.
+//! This is Lowe's just-in-time linearization (*Testing for linearizability*, 2017), which is related to Knossos and
+//! Porcupine. It walks the history and keeps every possible state of the object, each with the pending operations that
+//! have already taken effect. At a response, it applies pending operations in every order until the responding one has
+//! taken effect. If no state remains, the history is not linearizable. Duplicates are merged, so the work per response
+//! depends on the number of concurrent operations and not on the length of the history.
 //!
-//! An operation whose outcome is unknown may happen at any later time or never. One that can not happen any more after some
-//! place (the service promises that of writes given up, once a later one was answered) is let go there, so that a long
-//! history does not gather them without end.
+//! An operation with an unknown outcome may take effect at any later time, or never. If it cannot take effect after
+//! some position, it is dropped there, so that such operations do not accumulate. The service guarantees this for an
+//! abandoned write once a later write is answered.
 //!
-//! An operation that would answer right and change nothing happens as soon as it can: no order without that is better.
+//! An operation that would return the right result without changing the state is applied as early as possible, since
+//! delaying it never helps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +20,14 @@ use stateright::semantics::SequentialSpec;
 /// The position of an event in a history.
 pub type Place = usize;
 
-/// More possibilities than this at once are not looked through.
+/// The search gives up beyond this many possibilities at one response.
 pub const POSSIBILITIES_MAX: usize = 20_000;
 
 /// An operation on the object.
 #[derive(Clone, Debug)]
 pub struct Step<Op, Ret> {
     pub op: Op,
-    /// It happened after this, if at all.
+    /// The operation took effect after this position, if at all.
     pub invoked: Place,
     pub end: End<Ret>,
 }
@@ -33,11 +35,11 @@ pub struct Step<Op, Ret> {
 /// What is known of an operation's end.
 #[derive(Clone, Debug)]
 pub enum End<Ret> {
-    /// It happened before this place, with this answer.
+    /// It took effect before this position, with this result.
     Returned(Place, Ret),
-    /// It happened before this place, or never.
+    /// It took effect before this position, or never.
     SettledBy(Place),
-    /// It happens at any time, or never.
+    /// It may take effect at any time, or never.
     Open,
 }
 
@@ -50,19 +52,19 @@ impl<Ret> End<Ret> {
     }
 }
 
-/// Why there is no order.
+/// Why no linearization was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Flaw {
-    /// No order explains the answer to this step.
+    /// No order explains this step's result.
     Unexplained { step: usize },
-    /// The search was given up at this step, without a verdict.
+    /// The search gave up at this step, without a verdict.
     TooMany { step: usize },
 }
 
-/// What the object may be like: its state, and which operations under way have happened already.
+/// A possible state of the object, and the pending operations that have already taken effect in it.
 type Possibility<S> = (S, BTreeSet<usize>);
 
-/// Searches an order that explains all answers, from that state.
+/// Searches for an order that explains all results, starting from `start`.
 pub fn check<S>(start: S, steps: &[Step<S::Op, S::Ret>]) -> Result<(), Flaw>
 where
     S: SequentialSpec + Clone + Ord,
@@ -122,7 +124,7 @@ impl<S: SequentialSpec + Clone + Ord> Search<'_, S> {
         if self.possible.is_empty() { Err(Flaw::Unexplained { step }) } else { Ok(()) }
     }
 
-    /// Adds those that change nothing in this state and answer right.
+    /// Applies the pending operations that return the right result without changing this state.
     fn make_quiet_ones_happen(&self, state: &S, happened: &mut BTreeSet<usize>) {
         for step in &self.under_way {
             let answers = matches!(self.steps[*step].end, End::Returned(..));
@@ -132,8 +134,8 @@ impl<S: SequentialSpec + Clone + Ord> Search<'_, S> {
         }
     }
 
-    /// The state after an operation; `None` if it would not have answered so, or is of unknown outcome and changes nothing,
-    /// which is as if it never happened.
+    /// The state after an operation. Returns `None` if its result would not match, or if it has an unknown outcome and
+    /// changes nothing, which is the same as never taking effect.
     fn happen(&self, state: &S, step: usize) -> Option<S> {
         let mut after = state.clone();
         let Step { op, end, .. } = &self.steps[step];

@@ -98,7 +98,7 @@ fn an_ephemeral_goes_with_its_session_alone() {
     assert_eq!(check(Node(None), &steps(yours)), Err(Flaw::Unexplained { step: 2 }));
 }
 
-/// Ten thousand operations by four clients, each write of which is blind: what is under way bounds the work.
+/// 10,000 operations by four clients, with blind writes. The number of concurrent operations bounds the work.
 #[test]
 fn long_histories_are_cheap() {
     let steps = random(7, 4, 10_000, Lies::Never);
@@ -113,7 +113,7 @@ fn too_many_possibilities_are_no_verdict() {
     assert_eq!(check(start(), &steps), Err(Flaw::TooMany { step: 24 }));
 }
 
-/// The same verdict as the tester of `stateright`, which tries every order.
+/// Compares verdicts with the `stateright` tester, which tries every order.
 #[test]
 fn agrees_with_another_search() {
     let (mut good, mut bad) = (0, 0);
@@ -126,7 +126,7 @@ fn agrees_with_another_search() {
     assert!(good > 500 && bad > 500, "{good} linearizable, {bad} not");
 }
 
-/// Each operation is a thread there, as one whose outcome is unknown never returns.
+/// Gives each operation its own `stateright` thread, because one with an unknown outcome never returns.
 fn tried_every_way(steps: &[NodeStep]) -> bool {
     let mut events = BTreeMap::new();
     for (index, step) in steps.iter().enumerate() {
@@ -154,12 +154,12 @@ enum Lies {
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// What clients of one node may see: each operation happens at a place between its beginning and its end. With lies some
-/// answers are another operation's, and some operations have none.
+/// Generates a history in which each operation takes effect between its invocation and its response. With
+/// `Lies::Sometimes`, some results are wrong and some are missing.
 fn random(seed: u64, clients: usize, operations: usize, lies: Lies) -> Vec<NodeStep> {
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut node, mut place, mut steps) = (start(), 0, Vec::<NodeStep>::new());
-    // For each client its operation under way, and the answer once it has happened.
+    // Each client's pending operation, and its result once it has taken effect.
     let mut under_way: Vec<Option<(usize, Option<Ret>)>> = vec![None; clients];
     while steps.len() < operations || under_way.iter().any(Option::is_some) {
         let client = rng.random_range(0..clients);

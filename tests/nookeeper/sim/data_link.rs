@@ -1,7 +1,7 @@
-//! Links for data, without data: each node keeps one to each other node, and the door knows who is there by them.
+//! Stub data links. Each node keeps one to every other node, and the listener uses them to track which peers are up.
 //!
-//! A second host on a copy of a store shows itself beside the links of the original (`bootstrap::Callers`). The greeting is
-//! short, the judgement and the waiting are those of a node.
+//! A second host on a copied data directory is detected because its links coexist with the original's
+//! (`bootstrap::Callers`). The handshake is simplified, but the admission checks and timeouts are those of a real node.
 
 use std::io;
 use std::sync::Arc;
@@ -16,14 +16,13 @@ use kv::wire::net::{self, Listener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-/// Where data links lead.
 pub const PORT: u16 = 9001;
-/// Between two attempts.
+/// The delay between connection attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Welcomes links of other nodes.
+/// Accepts links from other nodes.
 pub async fn accept(listener: Listener, reception: Arc<Reception>, config: Arc<Config>) {
-    // A caller that was silent for so long has given the link up.
+    // A peer that is silent for this long has abandoned the link.
     let silence = Duration::from_millis(config.node.timing.peer_timeout_ms * 3);
     while let Ok((stream, from)) = listener.accept().await {
         let reception = reception.clone();
@@ -41,10 +40,10 @@ pub async fn accept(listener: Listener, reception: Arc<Reception>, config: Arc<C
     }
 }
 
-/// Keeps a link to the node at an address.
+/// Maintains a link to the node at `address`.
 pub async fn keep(address: String, reception: Arc<Reception>, config: Arc<Config>) {
     loop {
-        // Why it ended makes no difference to the next attempt.
+        // Reconnect whatever the error was.
         let _ = carry(&address, &reception, &config).await;
         sleep(PAUSE).await;
     }

@@ -1,7 +1,7 @@
-//! The leader is killed again and again under a stream of versioned writes: none that was acknowledged is lost, none is applied
-//! twice, revisions only rise.
+//! Kills the leader repeatedly during a stream of versioned writes. No acknowledged write may be lost or applied twice,
+//! and revisions must only increase.
 //!
-//! `KV_LEADER_KILLS` says how often; it prints how long there was no leader, from each kill to the next acknowledged write.
+//! `KV_LEADER_KILLS` sets the number of kills. The test prints the time from a kill to the next acknowledged write.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::lock::lock;
 use crate::numbers::number;
 use crate::workload::Habits;
 
-/// Kills in the short form.
+/// The default number of kills.
 const FEW: u64 = 3;
-/// How long a leader leads in peace before it is killed.
+/// How long a leader runs undisturbed before it is killed.
 const LEADS: Duration = Duration::from_secs(2);
-/// How long finding the next one may take.
+/// The timeout for electing the next leader.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[test]
@@ -40,7 +40,7 @@ fn acknowledged_writes_survive_the_leaders() {
         let leader = lead(&mut sim, &world).unwrap_or_else(|| panic!("nobody leads after {kill} kills"));
         let now = sim.elapsed().as_micros() as Micros;
         world.kill(&mut sim, leader);
-        // One that comes back at once goes on leading.
+        // Wait for a successor, because a leader that restarts immediately keeps its leadership.
         lead(&mut sim, &world);
         world.restart(&mut sim, leader);
         without.extend(next_write(&recorder.history(), now).map(|written| written - now));
@@ -61,14 +61,14 @@ fn acknowledged_writes_survive_the_leaders() {
     );
 }
 
-/// Lets somebody lead for a while.
+/// Waits for a leader and lets it run for `LEADS`.
 fn lead(sim: &mut turmoil::Sim, world: &World) -> Option<usize> {
     run_until(sim, world, sim.elapsed() + PATIENCE, |world| world.leader().is_some());
     run_until(sim, world, sim.elapsed() + LEADS, |_| false);
     world.leader()
 }
 
-/// When the first write was acknowledged that was asked for after that time.
+/// The earliest acknowledgement of a write invoked at or after `after`.
 fn next_write(history: &History, after: Micros) -> Option<Micros> {
     let late = |operation: &&Operation| history.time(operation.invoked) >= after && operation.call.is_write();
     let answered = history.operations().iter().filter(late).filter_map(Operation::succeeded);

@@ -1,4 +1,4 @@
-//! One machine: its disk, and what runs on it.
+//! One simulated machine: its disk, replica and clients.
 
 use std::error::Error;
 use std::path::Path;
@@ -29,43 +29,40 @@ use crate::history::Replica;
 use crate::lock::lock;
 use crate::workload::{Client, Role as ClientRole};
 
-/// After so many looks around, a machine's state is kept for the checks.
+/// A replica's state is recorded for the checks once per this many polls.
 const LOOKS_PER_COPY: u32 = 10;
 
-/// The name of the host that runs on a copy of another one's disk.
+/// The name of the host that runs on a copy of another host's disk.
 pub const CLONE: &str = "clone";
-/// No machine starts so often; a clone's lives are counted from here.
+/// More starts than any machine reaches. A clone's start count begins here.
 const LIVES_MAX: u64 = 1 << 10;
 
-/// A machine, running or not.
 pub struct Machine {
     pub name: String,
     pub node: NodeId,
     oracle: Arc<Oracle>,
     running: AtomicBool,
-    /// How often it was started.
+    /// The number of starts.
     lives: AtomicU64,
     disk: Disk,
-    /// The replica that runs on it.
     replica: Mutex<Option<Nookeeper>>,
-    /// The term in which its replica believes to lead.
+    /// The term in which its replica considers itself the leader.
     leads_in: Mutex<Option<u64>>,
-    /// Why its node could not go on.
+    /// Why its node had to stop.
     ended: Mutex<Option<Ending>>,
 }
 
-/// A data directory and, in it, the coordination service's file.
+/// A data directory, including the coordination service's file.
 struct Disk {
     directory: MemoryDirectory,
     file: SimulatedFile,
 }
 
-/// What was on a disk at one moment.
+/// A point-in-time copy of a disk.
 #[derive(Clone)]
 pub struct DiskCopy {
-    /// The store on it.
     pub store: StoreId,
-    /// Its latest start.
+    /// The store's latest start number.
     pub start: u64,
     directory: Snapshot,
     file: FileCopy,
@@ -83,7 +80,7 @@ impl DatabaseFile for OnFile {
     }
 }
 
-/// Nobody looks inside: there is no data.
+/// A no-op observer, because this simulation stores no key-value data.
 struct Unobserved;
 
 impl Observer for Unobserved {
@@ -96,7 +93,7 @@ impl Machine {
         Machine::add(sim, format!("n{node}"), node, oracle, None)
     }
 
-    /// Adds a machine whose disk is a copy of another one's to a simulation that runs.
+    /// Adds a machine with a copy of another machine's disk to a running simulation.
     pub fn start_clone(sim: &mut turmoil::Sim, original: &Machine, copy: &DiskCopy) -> Arc<Machine> {
         Machine::add(sim, CLONE.into(), original.node, original.oracle.clone(), Some(copy))
     }
@@ -134,7 +131,7 @@ impl Machine {
         &self.disk.file
     }
 
-    /// A copy of its disk; `None` if it is empty.
+    /// Copies the disk. Returns `None` if it is empty.
     pub fn copy(&self) -> Option<DiskCopy> {
         let Disk { directory, file } = &self.disk;
         let identity = directory.identity()?;
@@ -142,13 +139,13 @@ impl Machine {
         Some(DiskCopy { store, start, directory: directory.snapshot(), file: file.snapshot() })
     }
 
-    /// Takes its disk back to a copy. It must be down.
+    /// Restores the disk from a copy. The machine must be down.
     pub fn restore(&self, copy: &DiskCopy) {
         self.disk.directory.restore(&copy.directory);
         self.disk.file.restore(&copy.file);
     }
 
-    /// Replaces its disk by an empty one. It must be down.
+    /// Replaces the disk with an empty one. The machine must be down.
     pub fn wipe(&self) {
         match kv::mutant!(WipedVoterVotesAgain) {
             true => self.disk.file.wipe(),
@@ -156,13 +153,12 @@ impl Machine {
         }
     }
 
-    /// Sets its store aside, as a node does that was told that it is not the latest. It must be down.
+    /// Quarantines the store, as a node does on learning that it was rolled back. The machine must be down.
     pub fn set_aside(&self) -> Result<(), StorageError> {
         let fresh = self.fresh();
         self.disk.directory.open(fresh).set_aside(fresh)
     }
 
-    /// The store that is on its disk.
     pub fn store(&self) -> Option<StoreId> {
         self.disk.directory.identity().map(|identity| identity.store)
     }
@@ -171,38 +167,37 @@ impl Machine {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// It is down.
+    /// Marks the machine as down.
     pub fn stopped(&self) {
         self.running.store(false, Ordering::Relaxed);
         (*lock(&self.leads_in), *lock(&self.replica), *lock(&self.ended)) = (None, None, None);
     }
 
-    /// It is about to start.
+    /// Marks the machine as running, just before it starts.
     pub fn starts(&self) {
         self.running.store(true, Ordering::Relaxed);
     }
 
-    /// The term in which it believes to lead.
+    /// The term in which its replica considers itself the leader.
     pub fn leads_in(&self) -> Option<u64> {
         *lock(&self.leads_in)
     }
 
-    /// The replica that runs on it.
     pub fn replica(&self) -> Option<Nookeeper> {
         lock(&self.replica).clone()
     }
 
-    /// Whether it was not let in, or is told by those that it calls that it should not have been.
+    /// Whether the machine was denied admission, or was later rejected by the peers that it connects to.
     pub fn is_refused(&self) -> bool {
         self.replica().is_none_or(|replica| replica.refused().borrow().is_some())
     }
 
-    /// Why its node cannot go on, if it cannot.
+    /// Why its node had to stop, if it did.
     pub fn ended(&self) -> Option<Ending> {
         lock(&self.ended).clone()
     }
 
-    /// A store id that nobody has.
+    /// An unused store ID.
     fn fresh(&self) -> StoreId {
         StoreId(u128::from(self.node.0) << 96 | u128::from(self.lives.load(Ordering::Relaxed)))
     }
@@ -212,10 +207,10 @@ impl Machine {
         let (_open, closed) = watch::channel(false);
         match self.serve(closed).await {
             Ok(member) => self.look_after(member).await,
-            // Nothing is wrong with a machine that has no power.
+            // Errors are expected after a power loss.
             Err(_) if self.file().is_without_power() => {}
             Err(error) => match error.downcast_ref() {
-                // It was told so when it showed itself to the others, before it had a replica.
+                // Peers rejected the node during bootstrap, before it had a replica.
                 Some(BootstrapError::Ended(ending)) => self.ends(ending.clone()),
                 _ => self.oracle.complain(format!("{} does not start: {error}", self.name)),
             },
@@ -223,12 +218,12 @@ impl Machine {
         std::future::pending().await
     }
 
-    /// Opens the door, becomes a member as a node does, and brings up the clients.
+    /// Opens the listener, joins the cluster as a real node does, and starts the clients.
     async fn serve(&self, closed: watch::Receiver<bool>) -> Result<Member, Box<dyn Error>> {
         let Oracle { shape, recorder, .. } = &*self.oracle;
         let config = shape.config(self.node, &self.name);
         let home: SharedHome = Arc::new(Mutex::new(Box::new(self.disk.directory.open(self.fresh()))));
-        // Every start has randomness of its own, or two lives would be one.
+        // Each start needs its own seed, or two starts would be indistinguishable.
         let seed = shape.seed ^ (u64::from(self.node.0) << 48) ^ (self.lives.load(Ordering::Relaxed) << 32);
         let observer = Arc::new(Unobserved);
         let env = Env::simulated(1, Simulated { seed, skew_ms: Arc::default(), sync_us_max: Arc::default(), observer });
@@ -236,7 +231,7 @@ impl Machine {
         let bootstrap = Bootstrap::new(config.clone(), home, env.clone())?;
         let reception = bootstrap.reception();
         let own = Arc::new(config.node.clone());
-        // There is no data behind this door: the node never serves.
+        // The node never serves data requests.
         let node = watch::channel(None).1;
         let door = Frontend::new(reception.clone(), node, own, Arc::default(), env.clone());
         acceptor::open(&door, listener, closed);
@@ -259,7 +254,7 @@ impl Machine {
         Ok(Member { nookeeper, reception, config: member.config, env })
     }
 
-    /// Keeps the node a member, and tells how its replica is.
+    /// Maintains the node's membership and reports its replica's status.
     async fn look_after(&self, member: Member) {
         let nookeeper = member.nookeeper.clone();
         let ending = tokio::select! {
@@ -271,13 +266,13 @@ impl Machine {
         self.ends(ending);
     }
 
-    /// Its node cannot go on.
+    /// Records that the node had to stop.
     fn ends(&self, ending: Ending) {
         self.oracle.recorder.note(format!("{} ends: {ending}", self.name));
         *lock(&self.ended) = Some(ending);
     }
 
-    /// Until the replica fails.
+    /// Polls the replica until it fails.
     async fn watch(&self, nookeeper: &Nookeeper) {
         for looks in 0.. {
             let status = nookeeper.status();
@@ -296,7 +291,7 @@ impl Machine {
     }
 }
 
-/// When there is peace.
+/// Does the final reads once the faults have ended.
 async fn look_at_all(nookeeper: Nookeeper, oracle: Arc<Oracle>) {
     // The oracle outlives every machine.
     let _ = oracle.peace.subscribe().wait_for(|peace| *peace).await;

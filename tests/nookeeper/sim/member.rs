@@ -1,6 +1,5 @@
-//! What the node above a replica does for it: registers its start, and says who should take part.
-//!
-//! It stands for the MembershipWatcher, which follows the same registry.
+//! A stand-in for `MembershipWatcher`, using the same registry: registers the node's start and sets the replica's
+//! roster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +12,9 @@ use kv::node::bootstrap::{Ending, Reception};
 use kv::node::env::Env;
 use tokio::time::sleep;
 
-/// Between two looks at the registry.
+/// The interval between registry polls.
 const PAUSE: Duration = Duration::from_millis(400);
 
-/// A node that belongs to the cluster.
 pub struct Member {
     pub nookeeper: Nookeeper,
     pub reception: Arc<Reception>,
@@ -25,7 +23,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Until the cluster takes the node no more.
+    /// Runs until the cluster rejects the node.
     pub async fn belong(&self) -> Ending {
         let timeout = Duration::from_millis(self.config.cluster.coordination.session_timeout_ms);
         loop {
@@ -38,13 +36,13 @@ impl Member {
         }
     }
 
-    /// Until the session has ended; answers why, if the node has as well.
+    /// Runs until the session expires (`None`) or the node is rejected.
     async fn follow(&self, session: &dyn Session) -> Option<Ending> {
         loop {
             match self.look(session).await {
                 Err(registry::Error::Verdict(verdict)) => return Some(verdict.into()),
                 Err(registry::Error::Service(api::Error::SessionExpired)) => return None,
-                // The service has no leader, or there is no cluster yet.
+                // Other errors mean that there is no leader, or no cluster yet.
                 Err(_) | Ok(()) => sleep(PAUSE).await,
             }
         }

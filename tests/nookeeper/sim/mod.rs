@@ -1,24 +1,26 @@
-//! The service alone, replicated, under a simulated network and virtual time from one seed.
+//! Deterministic simulation of the replicated service alone, with a simulated network and virtual time.
 //!
-//! Each [`machine`] is a host with a disk that can lose power; on it run a replica and some clients of it, which come and go
-//! with it. Three or five machines vote, up to two more learn ([`world`]). While a [`nemesis`] makes things go wrong, the clients
-//! write their history down; then all is repaired, every node is read once more, and the history is judged ([`run`]).
+//! Each [`machine`] is a host with a disk that can lose power. It runs a replica and some clients, which stop and start
+//! with it. There are three or five voters and up to two learners ([`world`]). The clients record a history while the
+//! [`nemesis`] injects faults. Then all faults end, every znode is read again, and the history is checked ([`run`]).
 //!
-//! Who takes part is decided by what decides it in a node: each machine has a home, finds or makes the cluster
-//! (`node::bootstrap`), registers its start in the tree (`coordination::registry`) and judges by it whoever calls
-//! (`bootstrap::Reception`, behind the door of `api::acceptor`). Only the MembershipWatcher is replaced, by [`member`]. So a store
-//! that was wiped comes back as another one, and one that was rolled back is refused, sets its bytes aside and does the same.
-//! In the end each vote is held by the store that is then on the machine it was given to, and nothing that forgot went unnoticed
-//! ([`tally`]).
+//! Membership uses the production code: each machine has a data directory, joins or creates the cluster
+//! (`node::bootstrap`), registers its start (`coordination::registry`), and checks incoming connections against the
+//! registry (`bootstrap::Reception`, behind `api::acceptor`). Only `MembershipWatcher` is replaced, by [`member`]. A
+//! wiped machine therefore returns with a new store ID. A rolled-back store is rejected and quarantined, and its
+//! machine also returns with a new ID. At the end, the voters must be exactly the stores on the voting machines, and
+//! every rollback and clone must have been detected ([`tally`]).
 //!
-//! # What a rollback may do
+//! # Limits of rollback detection
 //!
-//! A start that is behind is refused by those who know a later one, and by nobody else. So the promise holds for copies that a
-//! majority of the voters, *without* the voter that is taken back, knows to be old: a later start of it was registered, and they
-//! have applied that. Then it and those who do not know make no majority. The nemesis takes a disk back only then. A copy of the
-//! latest start itself, put back when that has ended, looks like any restart and cannot be told; who restores backups of a voter
-//! has to start it with an empty directory instead. As after a wipe, one disk per run forgets: more than a majority's spare
-//! copies cannot be lost without loss.
+//! Only replicas that know of a later start reject a stale one. The guarantee therefore covers a copy only if a
+//! majority of the voters, *not counting* the restored voter, has applied the registration of a later start. The
+//! restored voter and the uninformed voters then cannot form a majority. The nemesis rolls a disk back only in that
+//! case.
+//!
+//! Restoring a copy made during the latest start looks like a normal restart and cannot be detected, so an operator
+//! must start a voter with an empty directory instead of restoring its backup. At most one disk per run is wiped or
+//! rolled back, because losing more copies than a majority can spare loses data.
 
 mod data_link;
 mod leader_killed;

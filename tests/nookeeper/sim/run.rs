@@ -1,4 +1,4 @@
-//! One simulation, from one seed.
+//! Runs one simulation from a seed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use crate::recorder::Recorder;
 use crate::simulated_net;
 use crate::workload::Habits;
 
-/// When the nemesis relents. Many short runs find more than few long ones.
+/// When the faults end. Many short runs find more bugs than a few long ones.
 const RELENTS: Duration = Duration::from_secs(12);
-/// When the clients write no more.
+/// When the clients stop writing.
 const WRITTEN: Duration = Duration::from_secs(15);
-/// How long everybody may take to be told of the last change.
+/// The time allowed for notifying all watchers of the last change.
 const PEACE: Duration = Duration::from_secs(5);
-/// When the service must be whole again.
+/// The deadline for the service to recover.
 const WHOLE: Duration = Duration::from_secs(120);
 
-/// What a seed stands for.
+/// The parameters of a run.
 pub struct Plan {
     pub shape: Shape,
     pub temper: Temper,
 }
 
 impl Plan {
-    /// Everything about a run follows from its seed: how many vote and learn, which faults, how fast.
+    /// Derives all parameters from the seed: voters, learners, faults and rates.
     pub fn of(seed: u64) -> Plan {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
         let voters = if rng.random_bool(0.6) { 3 } else { 5 };
-        // A run with few kinds of faults goes deeper into each.
+        // A run with few kinds of fault exercises each more thoroughly.
         let faults = match rng.random_range(0..3) {
             0 => Kind::ALL.to_vec(),
             _ => (0..3).map(|_| Kind::ALL[rng.random_range(0..Kind::ALL.len())]).collect(),
@@ -58,36 +58,35 @@ impl Plan {
             patience: Duration::from_secs(3),
             session: Duration::from_secs(rng.random_range(2..8)),
         };
-        // Some runs make snapshots all the time.
+        // Some runs take snapshots very often.
         let snapshot_every = if rng.random_bool(0.5) { 50 } else { 5000 };
         Plan { shape: Shape { seed, voters, learners: rng.random_range(0..3), snapshot_every, habits }, temper }
     }
 }
 
-/// What came of it.
+/// The result of a run.
 pub struct Report {
     pub history: History,
     pub violations: Vec<Violation>,
-    /// What went wrong outside the history.
+    /// Failures detected outside the history.
     pub trouble: Vec<String>,
-    /// What happened to the disks.
+    /// Counts of disk faults.
     pub tally: Tally,
 }
 
 impl Report {
-    /// Whether every check held.
     pub fn passes(&self) -> bool {
         self.violations.is_empty() && self.trouble.is_empty()
     }
 
-    /// What failed, for people.
+    /// A human-readable description of the failures.
     pub fn failure(&self) -> String {
         let lines = self.violations.iter().take(5).map(Violation::to_string);
         Vec::from_iter(lines.chain(self.trouble.iter().cloned())).join("\n")
     }
 }
 
-/// A network without a host.
+/// A simulated network with no hosts yet.
 pub fn network(seed: u64) -> turmoil::Sim<'static> {
     runtime::seed(Some(seed));
     simulated_net::builder()
@@ -101,26 +100,25 @@ pub fn network(seed: u64) -> turmoil::Sim<'static> {
         .build()
 }
 
-/// A history of what happens in a simulation.
+/// A recorder that uses the simulation's clock.
 pub fn recorder() -> Arc<Recorder> {
     Recorder::new(Box::new(|| turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_micros() as Micros)))
 }
 
-/// Runs a plan to its end.
 pub fn run(plan: Plan) -> Report {
     let _alone = alone();
     let mut sim = network(plan.shape.seed);
     let recorder = recorder();
     let world = World::start(&mut sim, plan.shape, recorder.clone());
     let mut nemesis = Nemesis::new(plan.shape.seed, plan.temper);
-    // A replica that panics takes its host and the simulation with it. What was told until then is judged all the same.
+    // A panic in a replica aborts the simulation. The history up to that point is still checked.
     let ran = catch_unwind(AssertUnwindSafe(|| play(&mut sim, &world, &mut nemesis)));
     let history = recorder.history();
     match ran {
         Ok(()) => drop(sim),
         Err(_) => {
             world.oracle.complain("a replica panicked".into());
-            // Half of it is torn down; the rest may panic as well.
+            // The simulation is partly torn down, and dropping the rest could panic too.
             std::mem::forget(sim);
         }
     }
@@ -149,7 +147,7 @@ fn play(sim: &mut turmoil::Sim, world: &World, nemesis: &mut Nemesis) {
     tally.trouble().into_iter().for_each(|trouble| world.oracle.complain(trouble));
 }
 
-/// Until that time, or until it is so.
+/// Steps the simulation until `time`, or until `is_so` holds.
 pub fn run_until(sim: &mut turmoil::Sim, world: &World, time: Duration, is_so: impl Fn(&World) -> bool) {
     while sim.elapsed() < time && !is_so(world) {
         world.attend(sim);

@@ -1,25 +1,23 @@
-//! How often the disks of a run forgot or doubled, and that it was noticed each time.
+//! Counts wiped, rolled-back and cloned disks, and checks that every rollback and clone was detected.
 
 use std::fmt;
 use std::ops::AddAssign;
 
-/// Counts, of one run or of many.
+/// Counts for one or more runs.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Tally {
-    /// Disks that were replaced by an empty one.
     pub wiped: u64,
-    /// Disks that were taken back to an old copy.
+    /// Disks restored from an old copy.
     pub rolled_back: u64,
-    /// Nodes that were told that their store is not the latest of its name, and set it aside.
+    /// Stores that were quarantined after being detected as stale.
     pub set_aside: u64,
-    /// Disks that were copied to a second host, while the first one ran.
+    /// Disks copied to a second host while the first was running.
     pub cloned: u64,
-    /// Second hosts that were refused.
     pub clones_refused: u64,
 }
 
 impl Tally {
-    /// What was not noticed, or noticed where it had not happened.
+    /// Reports a missed or false detection.
     pub fn trouble(&self) -> Option<String> {
         let is_right = self.rolled_back == self.set_aside && self.cloned == self.clones_refused;
         (!is_right).then(|| format!("stores were taken for what they are not: {self}"))

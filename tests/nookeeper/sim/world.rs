@@ -1,4 +1,4 @@
-//! All machines, and what they share.
+//! The simulated machines and their shared state.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,24 +20,23 @@ use crate::workload::Habits;
 
 const PORT: u16 = 9000;
 
-/// What a world is made of.
+/// The parameters of a simulated cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub seed: u64,
     pub voters: u32,
     pub learners: u32,
-    /// After so many entries of the log a snapshot is made.
+    /// Log entries between snapshots.
     pub snapshot_every: u64,
     pub habits: Habits,
 }
 
 impl Shape {
-    /// All nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         (1..=self.voters + self.learners).map(NodeId)
     }
 
-    /// The configuration of a node on the host of that name.
+    /// The configuration of `node` when it runs on `host`.
     pub fn config(&self, node: NodeId, host: &str) -> Config {
         let entry = |node| NodeEntry::new(node, format!("n{node}:{PORT}"));
         let mut config = Config::default();
@@ -56,17 +55,17 @@ impl Shape {
     }
 }
 
-/// What all machines share.
+/// State shared by all machines.
 pub struct Oracle {
     pub shape: Shape,
     pub recorder: Arc<Recorder>,
-    /// No more faults.
+    /// Set when the faults have ended.
     pub peace: watch::Sender<bool>,
-    /// Everything was read once more.
+    /// Set when the final reads are done.
     pub looked_at: watch::Sender<bool>,
-    /// What should never happen.
+    /// Failures detected outside the history.
     pub trouble: Mutex<Vec<String>>,
-    /// What has happened to the disks.
+    /// Counts of disk faults.
     pub tally: Mutex<Tally>,
 }
 
@@ -76,14 +75,13 @@ impl Oracle {
         Oracle { shape, recorder, peace, looked_at, trouble: Mutex::default(), tally: Mutex::default() }
     }
 
-    /// Something that should never happen has happened.
+    /// Records a failure.
     pub fn complain(&self, what: String) {
         self.recorder.note(what.clone());
         lock(&self.trouble).push(what);
     }
 }
 
-/// All machines.
 pub struct World {
     pub oracle: Arc<Oracle>,
     pub machines: Vec<Arc<Machine>>,
@@ -92,14 +90,15 @@ pub struct World {
 }
 
 impl World {
-    /// Adds the machines to a simulation; they start with it.
+    /// Adds the machines to a simulation. They start when it does.
     pub fn start(sim: &mut turmoil::Sim, shape: Shape, recorder: Arc<Recorder>) -> World {
         let oracle = Arc::new(Oracle::new(shape, recorder));
         let machines = shape.nodes().map(|node| Machine::start(sim, node, oracle.clone())).collect();
         World { oracle, machines, clone: Mutex::default() }
     }
 
-    /// Nodes that cannot go on begin again, as the program does.
+    /// Quarantines and restarts rolled-back nodes, as the server does. A node that stops for another reason fails the
+    /// run.
     pub fn attend(&self, sim: &mut turmoil::Sim) {
         for machine in 0..self.machines.len() {
             match self.machines[machine].ended() {
@@ -128,7 +127,7 @@ impl World {
         self.stop(sim, machine, "is killed");
     }
 
-    /// A machine loses power, and of what it had not synced, any part.
+    /// Cuts a machine's power, which loses a random part of its unsynced writes.
     pub fn lose_power(&self, sim: &mut turmoil::Sim, machine: usize, rng: &mut StdRng) {
         self.machines[machine].file().power_loss(rng);
         self.stop(sim, machine, "loses power");
@@ -151,15 +150,15 @@ impl World {
         }
     }
 
-    /// Replaces the disk of a machine that is down by an empty one. It takes part as another one from now on, in the place of
-    /// the one that is lost; under [`Mutant::WipedVoterVotesAgain`](kv::mutants::Mutant) it keeps its name.
+    /// Wipes the disk of a machine that is down. It rejoins with a new store ID that replaces the lost one, except
+    /// under [`Mutant::WipedVoterVotesAgain`](kv::mutants::Mutant), where it keeps its ID.
     pub fn wipe(&self, machine: usize) {
         self.machines[machine].wipe();
         lock(&self.oracle.tally).wiped += 1;
         self.oracle.recorder.note(format!("{} is wiped", self.machines[machine].name));
     }
 
-    /// Takes the disk of a machine that is down back to a copy.
+    /// Restores the disk of a machine that is down from a copy.
     pub fn roll_back(&self, machine: usize, copy: &DiskCopy) {
         self.machines[machine].restore(copy);
         lock(&self.oracle.tally).rolled_back += 1;
@@ -168,7 +167,7 @@ impl World {
             .note(format!("{} is rolled back to its start {}", self.machines[machine].name, copy.start));
     }
 
-    /// Starts a second host on a copy of the disk of a machine that runs.
+    /// Starts a second host on a copy of a running machine's disk.
     pub fn clone_disk(&self, sim: &mut turmoil::Sim, machine: usize) {
         let original = &self.machines[machine];
         let Some(copy) = original.copy() else { return };
@@ -177,7 +176,7 @@ impl World {
         *lock(&self.clone) = Some(Machine::start_clone(sim, original, &copy));
     }
 
-    /// Ends that host.
+    /// Stops the host that `clone_disk` started.
     pub fn end_clone(&self, sim: &mut turmoil::Sim) {
         if let Some(clone) = lock(&self.clone).take() {
             lock(&self.oracle.tally).clones_refused += u64::from(clone.is_refused());
@@ -186,8 +185,8 @@ impl World {
         }
     }
 
-    /// Whether a majority of the voters, not counting the machine itself, knows of a start of the copied store that is later
-    /// than the copy: then no majority can be made of the machine and of those who do not know.
+    /// Whether a majority of the voters, not counting this machine, knows of a start of the store that is later than
+    /// the copy. If so, this machine and the uninformed voters cannot form a majority.
     pub fn is_known_to_be_old(&self, machine: usize, copy: &DiskCopy) -> bool {
         let voters = &self.machines[..self.oracle.shape.voters as usize];
         let others = voters.iter().filter(|other| other.node != self.machines[machine].node);
@@ -195,13 +194,13 @@ impl World {
         self.machines[machine].store() == Some(copy.store) && knowing.count() > voters.len() / 2
     }
 
-    /// Who leads, of those that think they do, the one in the latest term.
+    /// Of the machines that consider themselves the leader, the one with the highest term.
     pub fn leader(&self) -> Option<usize> {
         let terms = self.machines.iter().enumerate().map(|(index, machine)| (machine.leads_in(), index));
         terms.filter_map(|(term, index)| Some((term?, index))).max().map(|(_, index)| index)
     }
 
-    /// Whether exactly those stores vote that are now on the machines that were given a vote, by what the leader knows.
+    /// Whether the leader's voter set is exactly the stores currently on the voting machines.
     pub fn votes_are_in_place(&self) -> bool {
         let leader = self.leader().and_then(|leader| self.machines[leader].replica());
         let voters = self.machines[..self.oracle.shape.voters as usize].iter().map(|machine| machine.store());
@@ -211,18 +210,17 @@ impl World {
         })
     }
 
-    /// Those that run.
+    /// The indices of the running machines.
     pub fn running(&self) -> Vec<usize> {
         (0..self.machines.len()).filter(|index| self.machines[*index].is_running()).collect()
     }
 
-    /// Names of all machines.
     pub fn names(&self) -> Vec<String> {
         self.machines.iter().map(|machine| machine.name.clone()).collect()
     }
 }
 
-/// The latest start of the copied store that a machine knows.
+/// The latest start of the copied store that `machine` knows of.
 fn latest_start(machine: &Machine, copy: &DiskCopy) -> Option<u64> {
     let path: Path = format!("{STORES}/{}", copy.store).parse().expect("a path");
     let record = |content: &[u8]| serde_json::from_slice::<StoreRecord>(content).ok();
@@ -230,5 +228,5 @@ fn latest_start(machine: &Machine, copy: &DiskCopy) -> Option<u64> {
     Some(machine.replica()?.with_state(read)?.start)
 }
 
-/// How often machines look around.
+/// How often a machine polls its replica.
 pub const LOOK: Duration = Duration::from_millis(50);

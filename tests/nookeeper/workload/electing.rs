@@ -1,4 +1,4 @@
-//! Clients that compete for the lead: each makes a sequential ephemeral node, and the lowest leads.
+//! Clients that run a leader election: each creates an ephemeral sequential node, and the lowest is the leader.
 
 use kv::coordination::tree::CreateMode;
 use rand::Rng;
@@ -6,7 +6,7 @@ use rand::Rng;
 use super::{Client, ELECTION, Held, below, has_expired, path, patiently};
 
 impl Client {
-    /// Stands for election, looks who leads for a while, and resigns or vanishes.
+    /// Becomes a candidate, polls the leader for a while, then closes or abandons the session.
     pub(super) async fn elect(&mut self, held: &mut Held) {
         let candidate = below(ELECTION, "candidate-");
         let patience = self.patience();
@@ -26,7 +26,7 @@ impl Client {
             }
         }
         if self.rng.random_bool(0.5) {
-            // It ends by its timeout otherwise.
+            // If closing fails, the session times out.
             let _ = patiently(self.habits.patience, held.session.close()).await;
         }
     }

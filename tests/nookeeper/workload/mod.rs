@@ -1,8 +1,8 @@
-//! Clients of the service, each from a seed.
+//! Seeded clients of the coordination service.
 //!
-//! They share few nodes, so that they meet: [`writing`] clients change them in all ways and read them back, [`electing`] clients
-//! compete for the lead by the recipe, [`watching`] clients wait to be told. Each holds a session, renews it, opens another
-//! when it has ended, and now and then drops a call half-way or leaves a session to die.
+//! The clients share a few znodes to create contention. [`writing`] clients modify and read them, [`electing`] clients
+//! run the leader election recipe, and [`watching`] clients wait for notifications. Each client holds and renews a
+//! session, and opens another when it ends. Occasionally a client cancels a call midway or lets its session expire.
 
 mod electing;
 mod watching;
@@ -22,27 +22,26 @@ use crate::history::Micros;
 use crate::recorded::Recorded;
 use crate::recorder::Recorder;
 
-/// Below this are the nodes that are written.
+/// The parent of the nodes that clients write.
 const WRITTEN: &str = "/written";
-/// Below this are the candidates.
+/// The parent of the election candidates.
 const ELECTION: &str = "/election";
-/// Names of nodes that are written.
+/// The children of `WRITTEN`.
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// How clients behave.
+/// The clients' timing parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
-    /// Until when they write.
+    /// When the clients stop writing.
     pub until: Micros,
     /// The longest pause between two calls.
     pub pause_max: Duration,
-    /// How long they wait for an answer.
+    /// The timeout of a call.
     pub patience: Duration,
-    /// The timeout of their sessions.
+    /// The session timeout.
     pub session: Duration,
 }
 
-/// What a client does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     Writing,
@@ -50,7 +49,6 @@ pub enum Role {
     Watching,
 }
 
-/// A client.
 pub struct Client {
     service: Recorded,
     recorder: Arc<Recorder>,
@@ -65,7 +63,7 @@ impl Client {
         Client { service: Recorded::new(service, recorder.clone(), id), recorder, rng, habits }
     }
 
-    /// Lives until its time is over; who watches lives for ever, so that it can be told of the last change.
+    /// Runs until `Habits::until`. A watcher runs indefinitely, so that it is notified of the last change.
     pub async fn run(mut self, role: Role) {
         self.prepare().await;
         while role == Role::Watching || self.has_time() {
@@ -82,7 +80,7 @@ impl Client {
         }
     }
 
-    /// Reads every node that was written, for the checks; tries until each has been read.
+    /// Reads every written node for the checks, retrying until each read succeeds.
     pub async fn look_at_all(mut self) {
         self.prepare().await;
         for name in NAMES {
@@ -97,12 +95,12 @@ impl Client {
         let Some(Ok(session)) = patiently(patience, self.service.open(wanted)).await else { return false };
         let synced = patiently(patience, session.sync()).await.is_some_and(|synced| synced.is_ok());
         let read = synced && patiently(patience, session.exists(path)).await.is_some_and(|read| read.is_ok());
-        // Whether it is closed or left to die is the same to the checks.
+        // The checks do not depend on whether the session is closed or expires.
         let _ = patiently(patience, session.close()).await;
         read
     }
 
-    /// Makes the nodes that others stand below.
+    /// Creates the parent nodes.
     async fn prepare(&mut self) {
         while !self.prepared().await {
             self.pause().await;
@@ -135,7 +133,7 @@ impl Client {
         self.recorder.next_data()
     }
 
-    /// Mostly as long as usual; sometimes so short that the call is dropped half-way.
+    /// The timeout for the next call. Occasionally it is so short that the call is cancelled midway.
     fn patience(&mut self) -> Duration {
         match self.rng.random_bool(0.05) {
             true => Duration::from_millis(self.rng.random_range(0..20)),
@@ -143,7 +141,7 @@ impl Client {
         }
     }
 
-    /// Renews a session if it is time to; false if it has ended.
+    /// Renews the session if that is due. Returns false if it has expired.
     async fn keep(&self, held: &mut Held) -> bool {
         if held.renewed.elapsed() < held.session.timeout() / 3 {
             return true;
@@ -153,13 +151,13 @@ impl Client {
     }
 }
 
-/// A session, and when it was renewed.
+/// A session and the time of its last renewal.
 struct Held {
     session: Box<dyn Session>,
     renewed: Instant,
 }
 
-/// An answer, if it comes in time.
+/// Awaits a response. Returns `None` on a timeout.
 async fn patiently<T>(patience: Duration, answer: Answer<'_, T>) -> Option<Result<T, Error>> {
     timeout(patience, answer).await.ok()
 }

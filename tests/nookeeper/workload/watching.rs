@@ -1,4 +1,4 @@
-//! Clients that wait to be told, and then read.
+//! Clients that wait for a watch notification and then read.
 
 use kv::coordination::api::{Error, Watch};
 use kv::coordination::tree::{Path, Refusal};
@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom;
 use super::{Client, ELECTION, Held, NAMES, WRITTEN, below, path, patiently};
 
 impl Client {
-    /// Until the session ends, or a read has no answer: what was told is then gone, and a new watch begins.
+    /// Watches one path and reads it after each notification, until the session or the watch ends.
     pub(super) async fn watch(&mut self, held: &mut Held) {
         let (path, watched) = match self.rng.random_bool(0.3) {
             true => (path(ELECTION), Watched::Children),
@@ -36,7 +36,7 @@ impl Client {
         }
     }
 
-    /// Renews the session while there is nothing to tell; false if it has ended.
+    /// Waits for a notification, renewing the session meanwhile. Returns false if the session has ended.
     async fn told(&self, held: &mut Held, watch: &mut dyn Watch) -> bool {
         let mut changed = watch.changed();
         loop {

@@ -1,4 +1,4 @@
-//! Clients that change nodes in all ways, and read them back.
+//! Clients that create, set, delete and read nodes.
 
 use kv::coordination::api::Error;
 use kv::coordination::tree::{CreateMode, Path};
@@ -7,11 +7,11 @@ use rand::seq::IndexedRandom;
 
 use super::{Client, Held, NAMES, WRITTEN, below, has_expired, patiently};
 
-/// How many calls a session lives.
+/// The limit on actions per session.
 const CALLS_MAX: u32 = 200;
 
 impl Client {
-    /// Until the session ends, or is closed or left alone.
+    /// Runs until the session expires, is closed or is abandoned.
     pub(super) async fn write(&mut self, held: &mut Held) {
         for _ in 0..self.rng.random_range(1..CALLS_MAX) {
             if !self.has_time() || !self.keep(held).await || !self.act(held).await {
@@ -20,12 +20,12 @@ impl Client {
             self.pause().await;
         }
         if self.rng.random_bool(0.5) {
-            // It ends by its timeout otherwise.
+            // If closing fails, the session times out.
             let _ = patiently(self.habits.patience, held.session.close()).await;
         }
     }
 
-    /// One thing that a client does; false if the session has ended.
+    /// Performs one random action. Returns false if the session has expired.
     async fn act(&mut self, held: &mut Held) -> bool {
         let (path, data) = (self.any(), self.data());
         let patience = self.patience();
@@ -63,7 +63,7 @@ impl Client {
         !expired
     }
 
-    /// Reads, perhaps something old, and sets if nobody else did.
+    /// A possibly stale read, followed by a compare-and-set on the version read.
     async fn increment(&mut self, held: &mut Held, path: &Path) -> bool {
         let patience = self.patience();
         let expected = match patiently(patience, held.session.get(path)).await {
@@ -75,7 +75,7 @@ impl Client {
         !has_expired(&patiently(patience, set).await)
     }
 
-    /// Several writes at once.
+    /// Issues two concurrent writes.
     async fn overlap(&mut self, held: &mut Held, path: &Path) -> bool {
         let (other, patience, impatience) = (self.any(), self.patience(), self.patience());
         let (one, two) = (held.session.set(path, self.data(), None), held.session.set(&other, self.data(), None));

@@ -1,26 +1,26 @@
-//! Faults that last, and how they end.
+//! Ends the faults that have a duration.
 
 use super::super::machine::DiskCopy;
 use super::super::world::World;
 use crate::hosts::{Pair, apart_from, cut as cut_off, repair};
 
-/// A fault that will end.
+/// The action that ends a fault.
 pub enum Ending {
     Restart(Vec<usize>),
     EndClone,
     Repair(Vec<Pair>),
     Release(Vec<Pair>),
-    /// The second half of [`Kind::WipeApart`] and [`Kind::RollBackApart`], after these were cut.
+    /// The second half of [`Kind::WipeApart`] and [`Kind::RollBackApart`], after the links in `cut` were cut.
     Forget {
         apart: usize,
         lost: usize,
-        /// What the lost disk is taken back to; `None`: nothing.
+        /// The copy to restore on the `lost` machine, or `None` to wipe it.
         copy: Option<Box<DiskCopy>>,
         cut: Vec<Pair>,
     },
 }
 
-/// Ends a fault; answers one that begins then.
+/// Ends a fault. If that starts another fault, returns its ending.
 pub fn end(sim: &mut turmoil::Sim, world: &World, ending: Ending) -> Option<Ending> {
     match ending {
         Ending::Restart(machines) => machines.into_iter().for_each(|machine| world.restart(sim, machine)),

@@ -1,56 +1,53 @@
-//! What may go wrong.
+//! The kinds of fault.
 
 use std::time::Duration;
 
-/// What a nemesis may do, and how often.
+/// Which faults a nemesis injects, and how often.
 #[derive(Clone, Debug)]
 pub struct Temper {
     /// The longest pause between two faults.
     pub pause_max: Duration,
-    /// The longest that a fault lasts.
+    /// The maximum duration of a fault.
     pub fault_max: Duration,
-    /// Which faults, each as often as it is named.
+    /// The faults to choose from. Repeating a kind increases its weight.
     pub faults: Vec<Kind>,
-    /// Whether one disk is lost, once.
+    /// Whether one disk may be wiped, once per run.
     pub wipe: bool,
 }
 
-/// Something that goes wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A machine's processes are killed.
     Kill,
-    /// Those of the leader are.
+    /// The leader's processes are killed.
     KillLeader,
-    /// A machine loses power, perhaps in the middle of a write.
+    /// A machine loses power, possibly during a write.
     PowerLoss,
-    /// All machines do.
     PowerLossOfAll,
-    /// The machines fall into two groups that do not hear each other.
+    /// The machines are partitioned into two groups.
     Split,
-    /// The leader is cut off from everybody else.
+    /// The leader is partitioned from all other machines.
     IsolateLeader,
-    /// One machine does not hear another, who hears it.
+    /// A one-way partition between two machines.
     Deaf,
-    /// Messages between two machines wait, then all come at once.
+    /// Messages between two machines are held, then delivered at once.
     Hold,
-    /// A machine neither hears nor is heard for a while, and misses nothing: it is paused.
+    /// Models a paused machine: all of its messages are held, and none is lost.
     Pause,
-    /// One that follows misses what the others acknowledge; then another one that follows loses its disk, and comes back to
-    /// the first one while the leader, who alone still holds it, is cut off. Once in a run, like all that forgets.
+    /// One follower is partitioned and misses committed writes. Another follower is then wiped and rejoins the first,
+    /// while the leader, which has the only remaining copy, is partitioned. Like all data loss, at most once per run.
     WipeApart,
-    /// The disk of a machine is copied, and the machine is killed. The copy is of its past as soon as it has started again.
+    /// A machine's disk is copied and the machine is killed. The copy becomes stale when the machine restarts.
     Copy,
-    /// The machine whose disk was copied is taken back to the copy.
+    /// The machine whose disk was copied is restored from the copy.
     RollBack,
-    /// As [`Kind::WipeApart`], but the disk is not lost: it is taken back to the copy.
+    /// Like [`Kind::WipeApart`], but the disk is restored from the copy instead of wiped.
     RollBackApart,
-    /// A second host runs on a copy of a machine's disk while the machine runs. Nothing else goes wrong meanwhile. Once in a run.
+    /// A second host runs on a copy of a running machine's disk, with no other fault active. At most once per run.
     Clone,
 }
 
 impl Kind {
-    /// Each of them.
     pub const ALL: [Kind; 14] = [
         Kind::Kill,
         Kind::KillLeader,

@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! Schedules and injects faults.
 
 mod ending;
 mod kind;
@@ -16,27 +16,27 @@ use crate::hosts::{apart_from, cut, pairs};
 use ending::{Ending, end};
 pub use kind::{Kind, Temper};
 
-/// So long after the last fault all links for data are there again.
+/// All data links have reconnected this long after the last fault.
 const CALM: Duration = Duration::from_secs(2);
 
 /// How long a clone runs.
 const CLONED: Duration = Duration::from_secs(3);
 
-/// Makes things go wrong, from a seed.
+/// A seeded fault injector.
 pub struct Nemesis {
     temper: Temper,
     rng: StdRng,
     next: Duration,
     endings: Vec<(Duration, Ending)>,
-    /// Machines whose power ends in the middle of a write, and how long the fault then lasts.
+    /// Machines that will lose power during a write, each with the duration of the outage.
     failing: Vec<(usize, Duration)>,
-    /// A disk of the past, and whose.
+    /// A machine and an earlier copy of its disk.
     copy: Option<(usize, DiskCopy)>,
-    /// One disk has forgotten something.
+    /// Whether a disk has been wiped or rolled back.
     forgot: bool,
-    /// Since when nothing goes wrong.
+    /// When a fault was last active.
     calm_since: Duration,
-    /// A disk is to be cloned as soon as it is calm.
+    /// Whether a clone is waiting for a fault-free period.
     clones: bool,
     cloned: bool,
 }
@@ -50,7 +50,7 @@ impl Nemesis {
         Nemesis { temper, rng, next, endings: vec![], failing: vec![], copy: None, forgot, calm_since, clones, cloned }
     }
 
-    /// Does what is due.
+    /// Starts and ends the faults that are due.
     pub fn tick(&mut self, sim: &mut turmoil::Sim, world: &World) {
         let now = sim.elapsed();
         let (due, later) = self.endings.drain(..).partition(|(at, _)| *at <= now);
@@ -92,7 +92,7 @@ impl Nemesis {
         (0..world.machines.len()).for_each(|machine| world.restart(sim, machine));
     }
 
-    /// Machines whose power has ended stop.
+    /// Stops the machines whose power has failed.
     fn darken(&mut self, sim: &mut turmoil::Sim, world: &World) {
         let is_dark = |(machine, _): &(usize, Duration)| world.machines[*machine].file().is_without_power();
         let (dark, failing) = self.failing.drain(..).partition(is_dark);
@@ -185,7 +185,7 @@ impl Nemesis {
             }
             Kind::Clone => {
                 let is_calm = sim.elapsed() > self.calm_since + CALM && world.running().len() == world.machines.len();
-                // First nothing else goes wrong for a while.
+                // A clone first needs a fault-free period.
                 self.clones = !self.cloned && !is_calm;
                 let machine = self.any(world).filter(|_| is_calm && !self.cloned)?;
                 self.cloned = true;
@@ -195,7 +195,7 @@ impl Nemesis {
         }
     }
 
-    /// Cuts off one machine; then another one forgets.
+    /// Partitions `apart`. When the fault ends, `lost` is wiped or rolled back.
     fn forget_apart(
         &mut self,
         sim: &mut turmoil::Sim,
@@ -211,13 +211,13 @@ impl Nemesis {
         Some(Ending::Forget { apart, lost, copy: copy.map(Box::new), cut: cut(sim, &[one], &others) })
     }
 
-    /// The copy that was made, if its machine runs and may be taken back to it.
+    /// The disk copy, if its machine is running and may be rolled back to it.
     fn old_copy(&self, world: &World) -> Option<(usize, DiskCopy)> {
         let copy = self.copy.clone().filter(|_| !self.forgot);
         copy.filter(|(machine, copy)| world.machines[*machine].is_running() && world.is_known_to_be_old(*machine, copy))
     }
 
-    /// Perhaps the disk of a machine that is down is lost.
+    /// Randomly wipes the disk of a machine that is down.
     fn forget(&mut self, world: &World, machine: usize) {
         if self.temper.wipe && !self.forgot && self.rng.random_bool(0.5) {
             self.forgot = true;
