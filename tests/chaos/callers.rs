@@ -1,8 +1,9 @@
-//! How long callers wait while one node after the other fails.
+//! Measures how long callers wait while nodes fail one at a time.
 //!
-//! An application often has no more than a list of nodes: it asks one, and the next one if that refuses, is silent or gone. So do these, by
-//! every door and with every kind of request, while nodes are killed, paused and cut off in turn. What counts is the time from the first attempt to the
-//! first success, whatever was answered in between. In the end each asks for every key once more: none may be stuck.
+//! Many applications have only a list of nodes, and try the next one after an error or a timeout. These callers do the
+//! same, for every protocol and kind of request, while nodes are killed, paused and partitioned in turn. The measure is
+//! the time from the first attempt to the first success, whatever errors came in between. Finally, each caller requests
+//! every key once more to check that no key is stuck.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -27,22 +28,22 @@ use crate::run::{READY_WITHIN, keep_logs};
 use crate::schedule::{Round, in_turn};
 
 const NODES: u32 = 5;
-/// Callers of each door and kind.
+/// Callers per protocol and kind of request.
 const ALIKE: u32 = 2;
-/// Keys of each kind, which all callers share.
+/// Keys per kind of request, shared by all callers.
 const KEYS: u32 = 30;
-/// How long a caller listens to a silent node.
+/// The timeout of one attempt.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The pause before the next node is asked.
+/// The delay before trying the next node.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// The longest pause between two requests of a caller.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// A caller who has waited so long gives up.
+/// A caller abandons a request after this long.
 const GIVE_UP: Duration = Duration::from_secs(30);
-/// Nobody may wait for longer.
+/// A longer wait fails the test.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// By what protocol a caller asks.
+/// The protocol that a caller uses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Door {
     Native,
@@ -50,42 +51,40 @@ enum Door {
     Http,
 }
 
-/// What he asks for.
+/// The kind of request that a caller sends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Kind {
-    /// A plain write.
+    /// A write without a causal context.
     Write,
-    /// A read.
     Read,
-    /// A write that depends on what is there.
+    /// A write that depends on the current value.
     Condition,
 }
 
-/// One success, and what came before it.
+/// The time that one request took, including retries.
 struct Wait {
     began: Instant,
     took: Duration,
-    /// What the last attempt that failed was told, and where.
+    /// The address and error of the last failed attempt.
     told: String,
 }
 
-/// One caller.
 struct Caller {
-    /// Which of those that are alike.
+    /// Distinguishes callers with the same protocol and kind.
     number: u32,
     door: Door,
     kind: Kind,
     client: Client,
-    /// Where the nodes serve his door.
+    /// Each node's address for this caller's protocol.
     nodes: Vec<String>,
-    /// Whom he asks.
+    /// The index of the node currently in use.
     node: usize,
     rng: StdRng,
     requests: u32,
     longest: Wait,
 }
 
-/// Runs for so long with the faults of this seed. Panics if somebody waited too long, and then keeps the logs.
+/// Runs for `length` with the faults of `seed`. If a caller waited too long, saves the logs and panics.
 pub async fn run(seed: u64, length: Duration) {
     println!("chaos: callers, seed {seed}");
     let network = Network::of(NODES).await;
@@ -141,7 +140,7 @@ pub async fn run(seed: u64, length: Duration) {
     }
 }
 
-/// Adds Redis's port and HTTP's to the nodes' files; where each door is served, by node.
+/// Adds Redis and HTTP listeners to the nodes' configuration files. Returns the nodes' addresses per protocol.
 fn open_doors(cluster: &Cluster, sites: &BTreeMap<u32, Site>) -> io::Result<BTreeMap<Door, Vec<String>>> {
     let mut doors = BTreeMap::from([(Door::Native, vec![]), (Door::Redis, vec![]), (Door::Http, vec![])]);
     let mut free = free_addresses(2 * sites.len())?.into_iter();
@@ -159,7 +158,7 @@ fn open_doors(cluster: &Cluster, sites: &BTreeMap<u32, Site>) -> io::Result<BTre
     Ok(doors)
 }
 
-/// What was struck while somebody waited.
+/// Describes the faults that overlapped a wait.
 fn faults(round: &Round, began: Instant, wait: &Wait) -> String {
     let (from, until) = (wait.began - began, wait.began + wait.took - began);
     let overlaps = round.strikes.iter().filter(|strike| strike.from <= until && strike.until >= from);
@@ -184,7 +183,7 @@ impl Caller {
         self
     }
 
-    /// Asks one node after the other until one does it.
+    /// Tries the nodes in turn until the request succeeds or `GIVE_UP` has passed.
     async fn succeed(&mut self, key: u32) {
         self.requests += 1;
         let (began, mut told) = (Instant::now(), String::new());
@@ -220,7 +219,7 @@ impl Caller {
         let answer = answer.map_err(|error| error.to_string())?;
         let first = answer.lines().next().unwrap_or_default();
         let is_refused = match self.door {
-            // Not found, or there already, are answers as good as any.
+            // "Not found" and "already exists" count as successes.
             Door::Http => !["200", "204", "300", "404", "412"].iter().any(|status| first.contains(status)),
             _ => first.is_empty() || first.starts_with('-'),
         };
@@ -246,7 +245,7 @@ fn http(method: &str, key: &str, condition: &str, value: u32) -> String {
     format!("{method} /buckets/default/keys/{key} HTTP/1.1\r\n{head}{condition}Content-Length: {length}\r\n\r\n{value}")
 }
 
-/// Sends a request on a connection of its own, which ends with the answer.
+/// Sends a request on a new connection and reads until the server closes it.
 async fn exchange(at: &str, request: String) -> io::Result<String> {
     let (mut stream, mut answer) = (TcpStream::connect(at).await?, vec![]);
     stream.write_all(request.as_bytes()).await?;

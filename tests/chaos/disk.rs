@@ -1,4 +1,4 @@
-//! A small disk that can be filled: a tmpfs, with a ballast file beside a node's data.
+//! A small tmpfs for one node's data, which a ballast file can fill.
 
 use std::fs::File;
 use std::io;
@@ -9,21 +9,21 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-/// Its size: room for a node's data, its journals and its log of the coordination service.
+/// Enough for a node's data, its journals and its coordination log.
 const BYTES: u64 = 512 << 20;
-/// What is taken at once, as long as there is so much: at last a page.
+/// Allocation sizes: large steps while they fit, then single pages.
 const STEPS: [u64; 2] = [1 << 20, 4096];
 
-/// A file system of its own, in memory. Dropped, it is unmounted.
+/// An in-memory file system, unmounted on drop.
 pub struct SmallDisk {
     directory: TempDir,
 }
 
 impl SmallDisk {
-    /// Mounts it, which only root may.
+    /// Mounts the file system, which requires root.
     ///
     /// # Errors
-    /// Why it cannot be mounted, in a line.
+    /// A one-line reason why it cannot be mounted.
     pub fn mount() -> Result<SmallDisk, String> {
         let directory = TempDir::with_prefix("kv-chaos-disk-").map_err(|error| error.to_string())?;
         let size = format!("size={BYTES}");
@@ -36,12 +36,11 @@ impl SmallDisk {
         Ok(SmallDisk { directory })
     }
 
-    /// Where it is mounted.
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Takes room until no more than `left` bytes are free.
+    /// Allocates space until at most `left` bytes are free.
     pub fn fill(&self, left: u64) -> io::Result<()> {
         let ballast = File::create(self.ballast())?;
         let mut taken = 0;
@@ -49,7 +48,7 @@ impl SmallDisk {
             while self.free()? >= left + step {
                 match fallocate(&ballast, FallocateFlags::empty(), taken, step) {
                     Ok(()) => taken += step,
-                    // Whoever else writes meanwhile was quicker.
+                    // A concurrent writer took the space first.
                     Err(Errno::NOSPC) => break,
                     Err(error) => return Err(error.into()),
                 }
@@ -63,7 +62,7 @@ impl SmallDisk {
         Ok(disk.f_bavail * disk.f_frsize)
     }
 
-    /// Gives the room back.
+    /// Frees the space that `fill` allocated.
     pub fn empty(&self) -> io::Result<()> {
         std::fs::remove_file(self.ballast())
     }

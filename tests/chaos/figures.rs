@@ -1,4 +1,4 @@
-//! A run in numbers.
+//! Summary statistics of a run.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,18 +6,15 @@ use std::time::Duration;
 use crate::nemesis::Nemesis;
 use crate::recorder::Tally;
 
-/// What happened so far.
 pub struct Figures<'n> {
-    /// What was struck.
     pub nemesis: &'n Nemesis,
-    /// What clients did.
     pub tally: Tally,
-    /// How long the cluster took to become whole, after each round.
+    /// How long the cluster took to converge after each round.
     pub convergence: Vec<Duration>,
 }
 
 impl Figures<'_> {
-    /// The most important ones, in a line.
+    /// A one-line summary.
     pub fn line(&self) -> String {
         let failed: u64 = self.tally.failures.values().sum();
         let faults: u64 = self.nemesis.counts.values().sum();

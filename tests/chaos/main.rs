@@ -1,17 +1,19 @@
-//! The promises, checked against real processes while a nemesis strikes them: `make chaos MINUTES=10`.
+//! Checks KV's guarantees against real processes under injected faults: `make chaos MINUTES=10`.
 //!
-//! Five nodes on real disks, behind a [`network`] that can be cut, held and delayed, serve a [`workload`] of reads, writes and deletes,
-//! sloppy and strict. From a seed the [`schedule`] says what goes wrong and when; the [`nemesis`] does it: kills, pauses, wiped
-//! stores, full disks, splits, cuts, deaf and slow ways. After each round there is [`peace`]: faults are over, clients rest, and the
-//! cluster must become whole by itself. At the end every key is read and looked at on every node, and the invariants of the simulation
-//! judge what clients saw: nothing acknowledged is lost, nothing covered came back, no value came from nowhere, no strict read was
-//! stale, the owners hold the same and nobody else holds anything. (What only a store can tell, such as its dots, stays to the
-//! simulation.)
+//! Five nodes on real disks serve a [`workload`] of sloppy and strict reads, writes and deletes, over a [`network`]
+//! that can be cut, stalled and delayed. The [`schedule`] derives faults from a seed, and the [`nemesis`] injects them:
+//! kills, pauses, wiped data directories, full disks, partitions, and cut, one-way or slow links. After each round,
+//! faults and clients stop, and the cluster must converge without intervention ([`peace`]).
 //!
-//! A second run strikes one node at a time, and measures how long [`callers`] wait who ask another node.
+//! At the end every key is read, and inspected on every node. The simulation's invariants then check the client
+//! history: no acknowledged write is lost, no superseded value is resurrected, every value was written by a client, no
+//! strict read is stale, primaries hold identical data, and other nodes hold none. Invariants that need internal state,
+//! such as dots, are checked only in the simulation.
 //!
-//! `KV_CHAOS_MINUTES` is the length, less than half a minute by default. `KV_CHAOS_SEED` is the seed, by default always the same for
-//! the short form and at random for another length. It fixes the faults; what a real machine makes of them is new each time.
+//! A second test fails one node at a time and measures how long [`callers`] take to succeed on another node.
+//!
+//! `KV_CHAOS_MINUTES` sets the duration (default: 20 seconds). `KV_CHAOS_SEED` sets the seed (default: fixed for the
+//! default duration, random otherwise). The seed determines the faults, but their effects on real processes vary.
 
 mod callers;
 mod disk;
@@ -43,7 +45,6 @@ use std::time::Duration;
 
 /// Long enough for a wipe and half a dozen other faults.
 const SHORT: Duration = Duration::from_secs(20);
-/// Its seed.
 const SHORT_SEED: u64 = 3;
 
 fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
@@ -55,7 +56,7 @@ fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
 fn plan() -> (u64, Duration) {
     let minutes: Option<f64> = setting("KV_CHAOS_MINUTES");
     let length = minutes.map_or(SHORT, |minutes| Duration::from_secs_f64(60.0 * minutes));
-    // A test that is run on every change should fail for the change, not for its luck.
+    // The default run uses a fixed seed, so that a failure points to the change under test and not to chance.
     let otherwise = if minutes.is_some() { u64::from(rand::random::<u32>()) } else { SHORT_SEED };
     (setting("KV_CHAOS_SEED").unwrap_or(otherwise), length)
 }

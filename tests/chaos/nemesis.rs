@@ -1,4 +1,4 @@
-//! Makes go wrong what the schedule says.
+//! Injects the scheduled faults.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,32 +12,30 @@ use crate::network::Network;
 use crate::process::Cluster;
 use crate::schedule::{Fault, Round};
 
-/// How often processes are looked at.
+/// How often the processes are polled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// What is left on a disk that is nearly full: less than `storage.disk_free_bytes_min`.
+/// Free space on a nearly full disk: less than `storage.disk_free_bytes_min`.
 const NEARLY_FULL_LEFT: u64 = 24 << 20;
-/// Until a full disk is emptied again nothing that a node does can help it; afterwards this is what an operator waits.
+/// A node cannot recover while its disk is full. This models an operator's delay between freeing space and restarting.
 const EMPTIED_BEFORE_RESTART: Duration = Duration::from_millis(500);
 
-/// Who strikes, and what can be struck.
+/// The fault injector and its targets.
 pub struct Nemesis {
-    /// The processes.
     pub cluster: Cluster,
-    /// What is between them.
     pub network: Network,
-    /// The disk that can be filled, and the node that lives on it. Unmounted when the processes have ended.
+    /// The fillable disk and the node that uses it. Unmounted after the processes have exited.
     pub small_disk: Option<(u32, SmallDisk)>,
-    /// How often what was done.
+    /// Injected faults, by kind.
     pub counts: BTreeMap<&'static str, u64>,
-    /// The most kilobytes of memory that a process had in use.
+    /// The highest peak resident memory of any process.
     pub resident_kb_max: u64,
 }
 
 impl Nemesis {
-    /// Strikes for a round, at the end of which everything is as it should be, though nodes may not serve yet.
+    /// Injects one round of faults. All of them have ended on return, but nodes may not be ready yet.
     ///
     /// # Errors
-    /// If a process has ended by itself, or cannot be struck.
+    /// If a process exits unexpectedly or a fault cannot be injected.
     pub async fn strike(&mut self, round: &Round) -> Result<(), String> {
         let began = Instant::now();
         let mut deeds: Vec<(Duration, bool, usize)> = vec![];
@@ -58,10 +56,10 @@ impl Nemesis {
         self.watch_until(began + round.length).await
     }
 
-    /// Looks at the processes for ever.
+    /// Monitors the processes indefinitely.
     ///
     /// # Errors
-    /// If one has ended by itself.
+    /// If a process exits unexpectedly.
     pub async fn watch(&mut self) -> Result<Infallible, String> {
         loop {
             self.look()?;
@@ -121,14 +119,14 @@ impl Nemesis {
         &self.small_disk.as_ref().expect("no schedule fills a disk that is not there").1
     }
 
-    /// Bytes that all processes have said.
+    /// The total size of all nodes' logs.
     pub fn log_bytes(&self) -> u64 {
         let sizes = self.cluster.ids().into_iter().filter_map(|node| fs::metadata(self.cluster.log_path(node)).ok());
         sizes.map(|file| file.len()).sum()
     }
 }
 
-/// The most that a process had in use, if it lives.
+/// The peak resident memory of a process, if it is running.
 fn resident_kb(process: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

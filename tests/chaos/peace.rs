@@ -1,6 +1,6 @@
-//! Waiting until a cluster whose faults are over is whole, and all owners of a key hold the same.
+//! Waits, after the faults have ended, until the cluster is healthy and all primaries of each key agree.
 //!
-//! Until owners compare what they hold by themselves it is reads of all owners that repair what differs.
+//! Differences that anti-entropy has not fixed yet are repaired by reading from all primaries.
 
 use std::time::{Duration, Instant};
 
@@ -13,28 +13,27 @@ use kv::wire::report::{Inspect, Inspection, StatusReport};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// How long it may take on a busy machine.
+/// The convergence timeout, sized for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(240);
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// Keys that are looked at at once.
+/// Keys inspected concurrently.
 const AT_ONCE: usize = 16;
-/// Owners of every key.
+/// Primary replicas per key.
 const OWNERS: u8 = 3;
 
-/// What a store holds of a key.
+/// One replica's copy of a key.
 pub struct Holding {
-    /// The store.
     pub store: StoreId,
-    /// Whether it owns the key.
+    /// Whether the replica is a primary for the key.
     pub is_owner: bool,
-    /// The object, so that equal ones have equal texts.
+    /// The object as text. Equal objects have equal text.
     pub object: Option<String>,
 }
 
-/// Waits until the cluster of these nodes is whole and the owners of these keys hold the same; how long that took.
+/// Waits until the cluster is healthy and the primaries of `keys` agree. Returns how long that took.
 ///
 /// # Errors
-/// What is still missing when patience ends.
+/// On a timeout, the condition that is still unmet.
 pub async fn converge(client: &Client, nodes: &[u32], keys: &[Key]) -> Result<Duration, String> {
     let began = Instant::now();
     loop {
@@ -56,8 +55,8 @@ pub async fn converge(client: &Client, nodes: &[u32], keys: &[Key]) -> Result<Du
     }
 }
 
-/// The ring by which all nodes work, or why the cluster is not whole: somebody is not reached, has no lease, takes no writes or keeps
-/// hints; or the ring changes.
+/// Returns the ring that all nodes use, or why the cluster is unhealthy: a node is unreachable, has no lease, is
+/// read-only or holds hints, or the ring is changing.
 pub async fn whole(client: &Client, nodes: &[u32]) -> Result<Ring, String> {
     match client.change(ChangeRequest::Progress).await {
         Ok(ChangeAnswer::Change(Some(change))) if change.ended_ms.is_none() => {
@@ -102,7 +101,7 @@ fn healthy(node: NodeId, status: &StatusReport) -> Result<(), String> {
     if status.leased { Ok(()) } else { Err(format!("node {node} has no lease")) }
 }
 
-/// The keys of which not all owners hold the same, or somebody else holds something, or who holds what cannot be said.
+/// The keys whose primaries disagree, that a non-primary holds, or that cannot be inspected.
 async fn unlike(client: &Client, keys: &[Key]) -> Vec<Key> {
     let mut unlike = vec![];
     for some in keys.chunks(AT_ONCE) {
@@ -125,10 +124,10 @@ fn alike(holdings: &[Holding]) -> bool {
         && holdings.iter().all(|holding| holding.is_owner || holding.object.is_none())
 }
 
-/// What all members hold of a key.
+/// Every member's copy of a key.
 ///
 /// # Errors
-/// If one of them cannot be asked.
+/// If a member cannot be queried.
 pub async fn holdings(client: &Client, key: &Key) -> Result<Vec<Holding>, String> {
     let located = match client.inspect_any(Inspect::Locate(key.clone())).await {
         Ok(Inspection::Located(located)) => located,
@@ -145,7 +144,7 @@ pub async fn holdings(client: &Client, key: &Key) -> Result<Vec<Holding>, String
 
 async fn repair(client: &Client, keys: &[Key]) {
     for key in keys {
-        // Whether it succeeded shows when it is looked at again.
+        // The next inspection shows whether the repair worked.
         let _ = client.get(&key.name).r(OWNERS).pr(OWNERS).await;
     }
 }

@@ -1,7 +1,7 @@
-//! Writes down what clients asked and were told, and counts it.
+//! Records and counts client requests and responses.
 //!
-//! Each key has a history of its own, since nothing is promised about two keys together. An invocation is recorded before the
-//! request leaves, and an answer after it came, all under one lock: so what a history has in this order happened in this order.
+//! Each key has its own history, because no guarantee spans keys. An invocation is recorded before the request is sent
+//! and a response after it arrives, all under one lock, so the order in a history is the real-time order.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -12,16 +12,16 @@ use kv::core::key::Key;
 
 use crate::history::{Call, ClientId, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
 
-/// What clients have done, in numbers.
+/// Request statistics.
 #[derive(Clone, Default, Debug)]
 pub struct Tally {
-    /// Requests that were answered, whatever the answer.
+    /// Completed requests, successful or not.
     pub requests: u64,
-    /// Those that failed, by how.
+    /// Failed requests, by kind of failure.
     pub failures: BTreeMap<&'static str, u64>,
-    /// The longest time in which no sloppy write succeeded, of the times in which clients worked.
+    /// The longest time without a successful sloppy write while clients were active.
     pub longest_without_write: Duration,
-    /// When the last one did, or clients began.
+    /// When the last sloppy write succeeded, or when the clients started.
     last_write: Option<Instant>,
 }
 
@@ -32,7 +32,6 @@ impl Tally {
     }
 }
 
-/// The histories in the making.
 pub struct Recorder {
     began: Instant,
     state: Mutex<State>,
@@ -46,31 +45,29 @@ struct State {
 }
 
 impl Recorder {
-    /// Nothing has happened yet.
     pub fn new() -> Recorder {
         Recorder { began: Instant::now(), state: Mutex::default() }
     }
 
-    /// A number for a write.
     pub fn next_write(&self) -> WriteId {
         let mut state = self.state();
         state.writes += 1;
         WriteId(state.writes)
     }
 
-    /// Clients begin to work, after a rest.
+    /// Records that the clients start or resume.
     pub fn work_begins(&self) {
         self.state().tally.last_write = Some(Instant::now());
     }
 
-    /// Clients rest.
+    /// Records that the clients pause.
     pub fn work_ends(&self) {
         let mut state = self.state();
         state.tally.wrote(Instant::now());
         state.tally.last_write = None;
     }
 
-    /// A client asks.
+    /// Records the start of a request.
     pub fn invoke(&self, client: ClientId, key: &Key, quorums: Quorums, call: Call) -> OperationId {
         let mut state = self.state();
         let at = self.now();
@@ -79,14 +76,14 @@ impl Recorder {
         history.invoke(at, client, key, quorums, call)
     }
 
-    /// A client has read.
+    /// Records a successful read.
     pub fn read(&self, key: &Key, operation: OperationId, values: Vec<WriteId>) {
         let mut state = self.state();
         state.tally.requests += 1;
         self.answer(&mut state, key, operation, Outcome::Read(values));
     }
 
-    /// A client's write was acknowledged.
+    /// Records an acknowledged write.
     pub fn written(&self, key: &Key, operation: OperationId, is_sloppy: bool) {
         let mut state = self.state();
         state.tally.requests += 1;
@@ -96,7 +93,7 @@ impl Recorder {
         self.answer(&mut state, key, operation, Outcome::Written);
     }
 
-    /// A client was told that it failed, or that it may have.
+    /// Records a failure or an unknown outcome.
     pub fn failed(&self, key: &Key, operation: OperationId, is_sloppy: bool, error: &ClientError) {
         let mut state = self.state();
         state.tally.requests += 1;
@@ -106,7 +103,7 @@ impl Recorder {
         self.answer(&mut state, key, operation, outcome);
     }
 
-    /// Anything else happens to a key that somebody asked for.
+    /// Records any other event, if the key has a history.
     pub fn record(&self, key: &Key, what: What) {
         let at = self.now();
         if let Some(history) = self.state().histories.get_mut(key) {
@@ -114,17 +111,16 @@ impl Recorder {
         }
     }
 
-    /// All keys that anybody asked for.
+    /// All keys that were requested.
     pub fn keys(&self) -> Vec<Key> {
         self.state().histories.keys().cloned().collect()
     }
 
-    /// What has been done so far.
     pub fn tally(&self) -> Tally {
         self.state().tally.clone()
     }
 
-    /// The histories, at the end.
+    /// Takes the histories at the end of a run.
     pub fn histories(&self) -> BTreeMap<Key, History> {
         std::mem::take(&mut self.state().histories)
     }
@@ -143,7 +139,7 @@ impl Recorder {
     }
 }
 
-/// What a failure is called where failures are counted.
+/// The label under which a failure is counted.
 fn kind(error: &ClientError, is_sloppy: bool) -> &'static str {
     match error {
         error if error.outcome_unknown() => "outcome unknown",
@@ -170,7 +166,7 @@ mod tests {
     const STRICT: Quorums = Quorums { n: 3, r: 2, w: 2, pr: 2, pw: 2, sloppy: false };
     const CLIENT: ClientId = ClientId(1);
 
-    /// One key, and clients whose requests do not overlap.
+    /// A history of non-overlapping requests for one key.
     struct Story {
         recorder: Recorder,
         key: Key,
@@ -202,7 +198,7 @@ mod tests {
         }
     }
 
-    /// The invariants that a story breaks.
+    /// The invariants that a scenario violates.
     fn broken(tell: impl FnOnce(&Story)) -> Vec<&'static str> {
         let story = Story { recorder: Recorder::new(), key: Key::bare("k") };
         tell(&story);
@@ -222,7 +218,7 @@ mod tests {
         assert_eq!(broken(told), [""; 0]);
     }
 
-    /// None of these needs a word of a store.
+    /// These violations are detected without any internal trace from a replica.
     #[test]
     fn what_clients_see_is_enough_to_accuse() {
         let lost = |story: &Story| {

@@ -1,4 +1,4 @@
-//! One run: rounds of faults under a workload, peace after each, and the checks at the end.
+//! One run: rounds of faults under a workload, convergence after each round, and the final checks.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,30 +26,30 @@ use crate::schedule::{Targets, schedule};
 use crate::workload::Worker;
 
 const NODES: u32 = 5;
-/// Clients that work at once.
+/// Concurrent clients.
 const CLIENTS: u32 = 10;
-/// Who reads when all is over.
+/// The client that does the final reads.
 const JUDGE: ClientId = ClientId(CLIENTS);
-/// Quorums of all owners.
+/// Quorums that require every primary.
 const EVERYBODY: Quorums = Quorums { n: 3, r: 3, w: 3, pr: 3, pw: 3, sloppy: false };
-/// How long the nodes may take to make the cluster.
+/// The timeout for the cluster to form.
 pub const READY_WITHIN: Duration = Duration::from_secs(60);
-/// How long a client waits for an answer: fewer faults than answers are as long.
+/// The clients' request timeout: long enough for responses, and shorter than most faults.
 const CLIENT_PATIENCE: Duration = Duration::from_millis(2500);
 const JUDGE_PATIENCE: Duration = Duration::from_secs(20);
-/// How often a final read is tried.
+/// Attempts per final read.
 const FINAL_READS: usize = 5;
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
-/// Violations that are told in full.
+/// How many violations are printed.
 const TOLD_MAX: usize = 10;
-/// What lies where it does not belong is found, and who refused a hint is asked again, soon after a round; less room than the small disk
-/// has is enough.
+/// Node settings: sweep misplaced data and retry rejected hints soon after a round, and require less free space than
+/// the small disk has.
 const OWN: &str =
     "disk_free_bytes_min = 67108864\n[transfer]\nsweep_interval_ms = 5000\n[hints]\nretry_max_ms = 2000\n";
-/// Sessions end within the longer faults, and nobody is removed.
+/// Sessions expire during the longer faults, and no node is removed automatically.
 const COORDINATION: &str = "session_timeout_ms = 3000\nauto_remove_after = \"never\"\n";
 
-/// Runs for so long with the faults of this seed. Panics if a promise was broken, and then keeps the logs.
+/// Runs for `length` with the faults of `seed`. If a guarantee was violated, saves the logs and panics.
 pub async fn run(seed: u64, length: Duration) {
     let recorder = Arc::new(Recorder::new());
     let mut nemesis = set_up(seed).await;
@@ -72,7 +72,7 @@ pub async fn run(seed: u64, length: Duration) {
     }
 }
 
-/// Five nodes in a network that can be struck, one of them on a small disk if that can be mounted.
+/// Prepares the network and five nodes, one of them on a small disk if that can be mounted.
 async fn set_up(seed: u64) -> Nemesis {
     println!("chaos: seed {seed}");
     let network = Network::of(NODES).await;
@@ -95,7 +95,8 @@ async fn set_up(seed: u64) -> Nemesis {
     Nemesis { cluster: Cluster::prepare(setup), network, small_disk, counts: BTreeMap::new(), resident_kb_max: 0 }
 }
 
-/// All rounds, until peace does not come, and the reading at the end; how long each peace took to come, and why one did not.
+/// Runs the rounds, stopping at the first that does not converge, and then the final reads. Returns each round's
+/// convergence time and the reason for a failure to converge.
 async fn play(
     nemesis: &mut Nemesis,
     recorder: &Arc<Recorder>,
@@ -153,7 +154,7 @@ async fn connect(nodes: &BTreeMap<NodeId, String>, patience: Duration, seed: u64
     builder.connect().await.map_err(|error| error.to_string())
 }
 
-/// Records what everybody would read of every key, and what every store holds.
+/// For every key, records a read from all primaries and each replica's copy.
 async fn read_all(client: &Client, recorder: &Recorder) -> Result<(), String> {
     for key in recorder.keys() {
         recorder.record(&key, What::Settled);
@@ -190,20 +191,20 @@ async fn read_finally(client: &Client, recorder: &Recorder, key: &Key) -> Result
     }
 }
 
-/// Checks every history; what is wrong with them.
+/// Checks every history and returns the violations.
 fn judge(recorder: &Recorder) -> Vec<String> {
     let histories = recorder.histories();
     let violations = histories.values().flat_map(invariants::check);
     violations.map(|violation| violation.to_string()).collect()
 }
 
-/// Copies what nodes said to where it stays.
+/// Copies the nodes' logs to a directory that outlives the test.
 pub fn keep_logs(cluster: &Cluster, seed: u64) -> PathBuf {
     let kept = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-{seed}"));
     fs::create_dir_all(&kept).unwrap();
     for node in cluster.ids() {
         let log = cluster.log_path(node);
-        // A node that never started has none.
+        // A node that never started has no log.
         if log.exists() {
             fs::copy(&log, kept.join(log.file_name().expect("a file"))).unwrap();
         }

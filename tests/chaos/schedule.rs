@@ -1,7 +1,7 @@
-//! What goes wrong, and when: from the seed alone, so that a run that failed can be begun again.
+//! Derives the fault schedule from the seed alone, so that a failed run can be repeated.
 //!
-//! A run has rounds. In each, faults strike and overlap; at its end all of them are over. At most one store is wiped in a round,
-//! and between two rounds the cluster becomes whole: so of no write are as many holders wiped as its W, which is at least two.
+//! A run consists of rounds. Faults overlap within a round, and all end with it. Each round wipes at most one data
+//! directory, and the cluster converges between rounds. Since W is at least 2, no write loses all of its copies.
 
 use std::time::Duration;
 
@@ -9,48 +9,48 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
-/// The longest round. A longer run has more of them.
+/// The maximum length of a round. Longer runs have more rounds.
 const ROUND_MAX: Duration = Duration::from_secs(60);
-/// Before the first fault of a round, and between two faults at least.
+/// The delay before a round's first fault, and between the starts of two faults.
 const PAUSE_MIN_MS: u64 = 500;
 const PAUSE_MAX_MS: u64 = 4000;
-/// How long a fault lasts. The longest outlive a session with the coordination service.
+/// The duration of a fault. The longest exceed the coordination session timeout.
 const LASTS_MIN_MS: u64 = 500;
 const LASTS_MAX_MS: u64 = 7000;
-/// How long a fault lasts where nothing else goes wrong: longer than a session by default.
+/// The maximum duration of a fault in [`in_turn`], which exceeds the default session timeout.
 const LASTS_IN_TURN_MAX_MS: u64 = 15_000;
-/// How long all is well after it.
+/// The fault-free time after such a fault.
 const REST_MIN_MS: u64 = 2_000;
 const REST_MAX_MS: u64 = 5_000;
-/// How much a slow way delays.
+/// The latency of a slow link.
 const DELAY_MIN_MS: u64 = 20;
 const DELAY_MAX_MS: u64 = 600;
 
-/// Something that goes wrong for a time.
+/// A temporary fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// These nodes are killed, and start again with what their disks hold.
+    /// The nodes are killed, then restarted with their data.
     Kill(Vec<u32>),
-    /// These nodes do nothing, and go on where they were.
+    /// The nodes are suspended, then resumed.
     Pause(Vec<u32>),
-    /// A node is killed, loses its data, and starts again with none.
+    /// The node is killed, then restarted with an empty data directory.
     Wipe(u32),
-    /// The node with a small disk has less room than it wants to keep free.
+    /// Free space on the small disk drops below the node's minimum.
     NearlyFullDisk,
-    /// It has no room at all, until it is emptied and the node started again.
+    /// The small disk is completely full, until space is freed and the node is restarted.
     FullDisk,
-    /// These nodes, or what they say to these nodes, do not reach the others, nor the others them: connections stay, silent.
+    /// The nodes are partitioned from all other nodes and from the clients. Connections stay open but silent.
     Split(Vec<u32>),
-    /// Two nodes do not reach each other; where the network can break connections, it does.
+    /// Two nodes cannot reach each other. Their connections are closed if the network supports that.
     Cut(u32, u32),
-    /// What the first says does not reach the second, who is heard by the first.
+    /// Traffic from the first node to the second is blocked. The reverse direction works.
     Deaf(u32, u32),
-    /// What the first says reaches the second late.
+    /// Traffic from the first node to the second is delayed.
     Slow(u32, u32, Duration),
 }
 
 impl Fault {
-    /// What it is called where faults are counted.
+    /// The label under which the fault is counted.
     pub fn name(&self) -> &'static str {
         match self {
             Fault::Kill(_) => "kills",
@@ -65,7 +65,7 @@ impl Fault {
         }
     }
 
-    /// The nodes whose processes it strikes.
+    /// The nodes whose processes the fault affects.
     fn processes(&self, small_disk: Option<u32>) -> Vec<u32> {
         match self {
             Fault::Kill(nodes) | Fault::Pause(nodes) => nodes.clone(),
@@ -76,34 +76,32 @@ impl Fault {
     }
 }
 
-/// A fault, and when.
+/// A scheduled fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Strike {
-    /// Since the round began.
+    /// Relative to the start of the round.
     pub from: Duration,
-    /// Likewise; within the round.
+    /// Relative to the start of the round, and at most its length.
     pub until: Duration,
-    /// What.
     pub fault: Fault,
 }
 
-/// The faults of one round, by when they begin.
+/// The faults of one round, ordered by start time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Round {
-    /// How long clients work.
+    /// How long the clients run.
     pub length: Duration,
-    /// What meanwhile goes wrong.
     pub strikes: Vec<Strike>,
 }
 
-/// What there is to strike.
+/// The available fault targets.
 #[derive(Clone, Copy, Debug)]
 pub struct Targets {
-    /// Nodes 1 to this.
+    /// Node IDs are `1..=nodes`.
     pub nodes: u32,
-    /// The node whose disk can be filled, if one can.
+    /// The node whose disk can be filled, if any.
     pub small_disk: Option<u32>,
-    /// Whether the network can make a way slow.
+    /// Whether the network can add latency to a link.
     pub delays: bool,
 }
 
@@ -114,7 +112,7 @@ pub fn schedule(seed: u64, length: Duration, targets: Targets) -> Vec<Round> {
     (0..rounds).map(|_| round(&mut rng, length / rounds, targets)).collect()
 }
 
-/// One node after the other fails, and is back before the next one does.
+/// A round in which one node fails at a time, and each fault ends before the next starts.
 pub fn in_turn(seed: u64, length: Duration, nodes: u32) -> Round {
     let (mut rng, mut strikes, mut last) = (StdRng::seed_from_u64(seed), vec![], 0);
     let mut from = milliseconds(&mut rng, REST_MIN_MS, REST_MAX_MS);
@@ -123,7 +121,7 @@ pub fn in_turn(seed: u64, length: Duration, nodes: u32) -> Round {
         if from + lasts > length {
             return Round { length, strikes };
         }
-        // Not the same twice: it may still be busy with coming back.
+        // Never pick the same node twice in a row: it may still be recovering.
         let node = (last + rng.random_range(0..nodes - 1)) % nodes + 1;
         let other = node % nodes + 1;
         let fault = match rng.random_range(0..4) {
@@ -140,12 +138,12 @@ pub fn in_turn(seed: u64, length: Duration, nodes: u32) -> Round {
 
 fn round(rng: &mut StdRng, length: Duration, targets: Targets) -> Round {
     let mut strikes: Vec<Strike> = vec![];
-    // When in the round a store is wiped, so that what follows strikes while it is made good.
+    // Wipe early enough that later faults hit while the data is being repaired.
     let mut wipe_from = Some(length.mul_f64(rng.random_range(0.05..0.6)));
     let mut from = milliseconds(rng, PAUSE_MIN_MS, PAUSE_MAX_MS);
     while from + Duration::from_millis(LASTS_MIN_MS) < length {
         let lasts = milliseconds(rng, LASTS_MIN_MS, LASTS_MAX_MS);
-        // A process that is struck, or has hardly come back, is left alone.
+        // Skip processes that are still affected by an earlier fault.
         let struck = strikes.iter().filter(|strike| strike.until > from);
         let struck: Vec<u32> = struck.flat_map(|strike| strike.fault.processes(targets.small_disk)).collect();
         let mut free: Vec<u32> = (1..=targets.nodes).filter(|node| !struck.contains(node)).collect();
@@ -160,14 +158,14 @@ fn round(rng: &mut StdRng, length: Duration, targets: Targets) -> Round {
     Round { length, strikes }
 }
 
-/// A fault of some kind, on processes in this order; `None` if they are all struck already.
+/// Picks a fault, taking processes from `free` in order. Returns `None` if the chosen kind has no available target.
 fn fault(rng: &mut StdRng, mut free: Vec<u32>, targets: Targets) -> Option<Fault> {
     let mut nodes: Vec<u32> = (1..=targets.nodes).collect();
     nodes.shuffle(rng);
     let (one, other) = (nodes[0], nodes[1]);
     match rng.random_range(0..100) {
         0..20 => {
-            // Mostly one, sometimes two, seldom all.
+            // Usually one node, sometimes two, rarely all.
             let many = *[1, 1, 1, 1, 1, 1, 2, 2, targets.nodes as usize].choose(rng)?;
             free.truncate(many);
             (!free.is_empty()).then_some(Fault::Kill(free))
@@ -248,7 +246,7 @@ mod tests {
             strikes.map(|strike| strike.fault.name()).collect::<BTreeSet<_>>()
         };
         assert_eq!(all(TARGETS).len(), 9);
-        // Where nothing can be mounted no disk is filled.
+        // Without a small disk there are no disk faults.
         assert_eq!(all(Targets { small_disk: None, ..TARGETS }).len(), 7);
         assert_eq!(all(Targets { delays: false, ..TARGETS }).len(), 8);
     }

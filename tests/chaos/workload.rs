@@ -1,10 +1,11 @@
-//! What clients do: one operation at a time each, recorded as it was asked and as it was answered.
+//! The client workload. Each client runs one operation at a time and records its invocation and response.
 //!
-//! Keys have characters, as in the simulation. Those of one client alone and those that all share see only reads and writes with the
-//! context of an earlier answer, so that what covers what is known exactly; strict ones the same with owners' quorums that overlap;
-//! blind ones everything. No write asks for fewer than two holders: one store may be wiped.
+//! Keys have access patterns, as in the simulation. Private and shared keys get only reads and writes with the context
+//! of an earlier response, so it is known exactly which write supersedes which. Strict keys are the same, with
+//! overlapping quorums of primaries. Blind keys get every kind of request. Every write has W of at least 2, because one
+//! data directory may be wiped.
 //!
-//! Keys are worked with for a while and then left to rest, so that much lies in the cluster that nobody heals by reading.
+//! Keys are used for a while and then left idle, so that much of the data is never fixed by read repair.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,48 +21,46 @@ use tokio::time::{Instant, sleep};
 use crate::history::{Call, ClientId, Covering, OperationId, Quorums, WriteId};
 use crate::recorder::Recorder;
 
-/// Owners of every key.
+/// Primary replicas per key.
 const N: u8 = 3;
 /// The longest pause between two operations of a client.
 const PAUSE_MAX: Duration = Duration::from_millis(25);
-/// How long keys are worked with.
+/// How long a set of keys is used.
 const GENERATION: Duration = Duration::from_secs(10);
-/// Shared keys of each character, in a generation.
+/// Shared keys per access pattern and generation.
 const SHARED_KEYS: u32 = 8;
-/// Keys of each client's own.
+/// Private keys per client.
 const OWN_KEYS: u32 = 2;
 
-/// What is done with a key.
+/// A key's access pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Character {
-    /// One client reads, and writes with the context of an earlier answer.
+    /// One client reads, and writes with the context of an earlier response.
     Own,
-    /// All clients do.
+    /// Like `Own`, but used by all clients.
     Shared,
-    /// The same with strict quorums.
+    /// Like `Shared`, with strict quorums.
     Strict,
-    /// Everything that is allowed.
+    /// Any valid request, including writes without a context.
     Blind,
 }
 
-/// One client.
 pub struct Worker {
     id: ClientId,
     client: Client,
     recorder: Arc<Recorder>,
     rng: StdRng,
-    /// The last answer with a context, for each key of the generation.
+    /// The last response with a context, for each key of the generation.
     seen: BTreeMap<Key, (OperationId, Context)>,
 }
 
 impl Worker {
-    /// A client that draws what it does from a seed.
     pub fn new(id: ClientId, client: Client, recorder: Arc<Recorder>, seed: u64) -> Worker {
         let rng = StdRng::seed_from_u64(seed ^ ((id.0 as u64 + 1) << 40));
         Worker { id, client, recorder, rng, seen: BTreeMap::new() }
     }
 
-    /// Works for a round, with keys of that round.
+    /// Runs for one round, with keys unique to that round.
     pub async fn work(mut self, round: usize, length: Duration) -> Worker {
         let (began, mut generation) = (Instant::now(), 0);
         while began.elapsed() < length {
@@ -150,7 +149,7 @@ impl Worker {
         self.written(key, operation, quorums, result);
     }
 
-    /// What a put covers: the last answer seen where there is one and the key's character does not want otherwise.
+    /// What a put supersedes: the last response, if there is one and the put is not chosen to be blind.
     fn covering(&mut self, key: &Key, character: Character) -> (Covering, Option<Context>, Option<BlindWrite>) {
         let blind_now = character == Character::Blind && self.rng.random_bool(0.5);
         match self.seen.get(key).filter(|_| !blind_now) {

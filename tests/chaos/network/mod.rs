@@ -1,7 +1,8 @@
-//! The network between the nodes and their clients, which can be struck.
+//! The network between nodes and clients, with fault injection.
 //!
-//! Where root may make them, every node has a network [`namespace`](namespaces) of its own, and what does not arrive is really lost: the
-//! kernel sends it again, connections hang. Elsewhere [`relays`] hold it back. `KV_CHAOS_NETWORK` asks for one of the two.
+//! With root privileges, each node runs in its own network [`namespace`](namespaces) and packets are really dropped:
+//! the kernel retransmits them and connections hang. Otherwise [`relays`] hold traffic back. `KV_CHAOS_NETWORK` selects
+//! one of the two explicitly.
 
 mod namespaces;
 mod relays;
@@ -15,27 +16,26 @@ use self::relays::Relays;
 use crate::process::Site;
 use crate::schedule::Fault;
 
-/// What carries all that nodes and clients say to each other.
+/// A transport for all traffic between nodes and clients.
 pub trait Carrier {
-    /// Where each node is, and is reached.
+    /// Each node's listen and advertised addresses.
     fn sites(&self) -> &BTreeMap<u32, Site>;
 
-    /// Whether it can make a way slow.
+    /// Whether it can add latency to a link.
     fn delays(&self) -> bool;
 
-    /// These faults strike it from now on, and no others.
+    /// Replaces the set of active faults.
     fn strike(&self, faults: Vec<Fault>) -> io::Result<()>;
 }
 
-/// A carrier, and the faults that strike it now, each with its number.
+/// A carrier and its active faults, by number.
 pub struct Network {
-    /// What carries.
     pub carrier: Box<dyn Carrier>,
     faults: BTreeMap<usize, Fault>,
 }
 
 impl Network {
-    /// For so many nodes, and for whatever this thread connects from now on. Says what it is, and why.
+    /// Builds a network for `nodes` nodes and for this thread's later connections. Prints the chosen carrier and why.
     pub async fn of(nodes: u32) -> Network {
         let wanted = std::env::var("KV_CHAOS_NETWORK").ok();
         let namespaces = match wanted.as_deref() {
@@ -57,29 +57,26 @@ impl Network {
         Network { carrier, faults: BTreeMap::new() }
     }
 
-    /// A fault begins; its number is one that no other has now.
+    /// Starts a fault. `number` must be unique among the active faults.
     pub fn begin(&mut self, number: usize, fault: Fault) -> io::Result<()> {
         self.faults.insert(number, fault);
         self.carrier.strike(self.faults.values().cloned().collect())
     }
 
-    /// A fault ends.
     pub fn end(&mut self, number: usize) -> io::Result<()> {
         self.faults.remove(&number);
         self.carrier.strike(self.faults.values().cloned().collect())
     }
 }
 
-/// Who speaks.
+/// An endpoint of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Party {
-    /// A node, to another.
     Node(u32),
-    /// An application.
     Client,
 }
 
-/// How it is with what one party says to another, from the best to the worst.
+/// The state of a link in one direction, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Way {
     Open,

@@ -1,8 +1,8 @@
-//! A network namespace for each node, and one for all clients, joined by a bridge in one more.
+//! One network namespace per node and one for all clients, connected by a bridge in a further namespace.
 //!
-//! On the bridge stand the rules that drop what does not reach whom it is for. Connections then hang, and the kernel sends again what was
-//! lost, later each time, as between machines. It takes root, and a kernel with bridges and their filters; nothing outside of the
-//! namespaces is touched. Their names carry the id of this process, so that what a killed run left behind is found and removed.
+//! Filter rules on the bridge drop packets. Connections then hang and the kernel retransmits with backoff, as between
+//! real machines. This requires root and kernel support for bridges and bridge filtering. Nothing outside the
+//! namespaces is changed. Their names include this process's ID, so that leftovers of a killed run can be removed.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -14,28 +14,27 @@ use super::{Carrier, Party, Way, way};
 use crate::process::{Site, enter};
 use crate::schedule::Fault;
 
-/// Where the system keeps the names.
+/// The directory of named network namespaces.
 const NAMED: &str = "/run/netns";
-/// What all names begin with.
+/// The prefix of every namespace name.
 const PREFIX: &str = "kv-chaos";
-/// Where each node listens, in a network that only these namespaces know.
+/// Every node's port, on a network private to these namespaces.
 const PORT: u16 = 8000;
 
-/// The namespaces. Dropped, they are removed with all that is in them.
+/// On drop, the namespaces are removed with their contents.
 pub struct Namespaces {
     sites: BTreeMap<u32, Site>,
     bridge: Namespace,
     _members: Vec<Namespace>,
 }
 
-/// One of them.
 struct Namespace(String);
 
 impl Namespaces {
-    /// For so many nodes, and for this thread, which is moved into that of the clients.
+    /// Creates the namespaces and moves the calling thread into the clients' namespace.
     ///
     /// # Errors
-    /// Why that cannot be had here, in a line.
+    /// A one-line reason why namespaces are unavailable.
     pub fn of(nodes: u32) -> Result<Namespaces, String> {
         static NETWORKS: AtomicU32 = AtomicU32::new(0);
         remove_leftovers();
@@ -66,7 +65,7 @@ impl Carrier for Namespaces {
         &self.sites
     }
 
-    /// That needs a part of the kernel which many lack.
+    /// Adding latency needs a kernel feature that is often missing.
     fn delays(&self) -> bool {
         false
     }
@@ -82,7 +81,7 @@ impl Carrier for Namespaces {
             }
         }
         rules += "}\n}\n";
-        // All of it or nothing.
+        // `nft -f` applies all rules atomically.
         let mut nft = Command::new("ip");
         run(nft.args(["netns", "exec", &self.bridge.0, "nft", "-f", "-"]), &rules).map_err(io::Error::other)
     }
@@ -96,7 +95,7 @@ impl Namespace {
         Ok(made)
     }
 
-    /// Makes one with an address of its own, and plugs it into this one's bridge.
+    /// Creates a namespace with its own address and attaches it to this namespace's bridge.
     fn join(&self, name: String, party: Party) -> Result<Namespace, String> {
         let made = Namespace::make(name)?;
         let port = format!("port{}", host(party));
@@ -120,7 +119,7 @@ impl Drop for Namespace {
     }
 }
 
-/// Its last byte of an address.
+/// The last byte of a party's IP address.
 fn host(party: Party) -> u32 {
     match party {
         Party::Node(node) => node,
@@ -132,7 +131,7 @@ fn ip(party: Party) -> String {
     format!("10.0.0.{}", host(party))
 }
 
-/// Ends and removes what runs that were killed have left behind: nodes, and the namespaces in which they still run.
+/// Kills the nodes and removes the namespaces that killed runs left behind.
 fn remove_leftovers() {
     let names = std::fs::read_dir(NAMED).into_iter().flatten().flatten();
     for name in names.filter_map(|entry| entry.file_name().into_string().ok()) {
@@ -140,18 +139,18 @@ fn remove_leftovers() {
         if process.is_some_and(|process| !Path::new("/proc").join(process).exists()) {
             let nodes = Command::new("ip").args(["netns", "pids", &name]).output();
             let nodes = nodes.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-            // They may have ended meanwhile.
+            // They may have exited already.
             let _ = Command::new("kill").arg("-KILL").args(nodes.split_whitespace()).output();
             drop(Namespace(name));
         }
     }
 }
 
-/// Runs a command to its end, or tells what it complained of.
+/// Runs a command to completion. On failure, returns its error output.
 fn run(command: &mut Command, input: &str) -> Result<(), String> {
     let output =
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().and_then(|mut child| {
-            // Who does not read it says why.
+            // A command that exits without reading its input explains why on stderr.
             let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
             child.wait_with_output()
         });

@@ -1,8 +1,8 @@
-//! Relays, which can hold, delay and break what they carry.
+//! TCP relays that can hold, delay and break connections.
 //!
-//! Each node listens where nobody else looks, and is known to all by the address of its relay. The relay learns from the
-//! greeting who calls, so that it can treat each way between two parties by itself. What is held is not lost: like what TCP sends
-//! again, it arrives in order when the way is open. That needs no rights, and works wherever there are sockets.
+//! Each node listens on a private address and advertises the address of its relay. The relay identifies the caller from
+//! the handshake, so it can treat each direction between two parties separately. Held data is not lost: like TCP
+//! retransmissions, it arrives in order once the link reopens. Relays need no privileges, only sockets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,12 +24,12 @@ use super::{Carrier, Party, Way, way};
 use crate::process::Site;
 use crate::schedule::Fault;
 
-/// Bytes that are read at once.
+/// The size of the read buffer.
 const CHUNK: usize = 16 << 10;
-/// Chunks that are under way in each direction of a connection; beyond: the sender waits, as for a full window.
+/// Chunks in flight per direction of a connection. Beyond this the sender blocks, as with a full TCP window.
 const CHUNKS_MAX: usize = 64;
 
-/// The relays of all nodes. Dropped, they take no more connections.
+/// The relays of all nodes. They stop accepting connections on drop.
 pub struct Relays {
     faults: watch::Sender<Vec<Fault>>,
     sites: BTreeMap<u32, Site>,
@@ -37,12 +37,12 @@ pub struct Relays {
 }
 
 impl Relays {
-    /// Before so many nodes, which do not listen yet.
+    /// Starts relays for `nodes` nodes that are not listening yet.
     pub async fn before(nodes: u32) -> io::Result<Relays> {
         Relays::between((1..).zip(free_addresses(nodes as usize)?).collect()).await
     }
 
-    /// Before these nodes, given with the address where each listens.
+    /// Starts a relay for each node, given its listen address.
     async fn between(nodes: BTreeMap<u32, String>) -> io::Result<Relays> {
         let (mut listeners, mut sites) = (vec![], BTreeMap::new());
         for (node, listen) in nodes {
@@ -77,12 +77,12 @@ impl Carrier for Relays {
     }
 }
 
-/// What stands before one node.
+/// The relay in front of one node.
 #[derive(Clone)]
 struct Relay {
     node: u32,
     target: String,
-    /// Where all nodes are reached.
+    /// The advertised addresses of all nodes.
     known: Arc<BTreeMap<u32, String>>,
     faults: watch::Receiver<Vec<Fault>>,
 }
@@ -92,12 +92,12 @@ impl Relay {
         let mut connections = JoinSet::new();
         while let Ok((caller, _)) = listener.accept().await {
             connections.spawn(self.clone().carry(caller));
-            // Those that have ended are forgotten.
+            // Reap finished tasks.
             while connections.try_join_next().is_some() {}
         }
     }
 
-    /// Carries a connection to its end. Whatever breaks it, both sides see it end.
+    /// Forwards a connection until it ends. Any failure closes both sides.
     async fn carry(self, mut caller: TcpStream) {
         let Some((party, greeting)) = self.greeting(&mut caller).await else { return };
         let there = Path { from: party, to: Party::Node(self.node), faults: self.faults.clone() };
@@ -122,14 +122,14 @@ impl Relay {
         }
     }
 
-    /// Who calls, and the bytes that said it.
+    /// Reads the handshake. Returns the caller and the bytes read.
     async fn greeting(&self, caller: &mut TcpStream) -> Option<(Party, Bytes)> {
         let mut said = BytesMut::new();
         loop {
             if caller.read_buf(&mut said).await.ok()? == 0 {
                 return None;
             }
-            // What is no greeting is for the node to refuse.
+            // An invalid handshake is forwarded for the node to reject.
             let message = match Splitter::new(GREETING).next(&mut said.clone()) {
                 Ok(None) => continue,
                 Ok(Some(message)) => message,
@@ -150,7 +150,7 @@ impl Relay {
     }
 }
 
-/// One way between two parties.
+/// One direction between two parties.
 #[derive(Clone)]
 struct Path {
     from: Party,
@@ -170,19 +170,19 @@ impl Path {
         }
     }
 
-    /// Until it holds nothing back.
+    /// Waits until the link is not held.
     async fn passable(mut self) {
-        // The network is gone with its sender, and every connection with it.
+        // An error means that the network was dropped, and all connections with it.
         let _ = self.faults.wait_for(|faults| way(faults, self.from, self.to) != Way::Held).await;
     }
 
-    /// Until it is broken.
+    /// Waits until the link is broken.
     async fn broken(mut self) {
         let _ = self.faults.wait_for(|faults| way(faults, self.from, self.to) == Way::Broken).await;
     }
 }
 
-/// Carries what is said on a way to its end, which arrives as late as all else.
+/// Forwards one direction until EOF. The EOF is held back like data.
 async fn pipe(first: Bytes, mut input: OwnedReadHalf, mut output: OwnedWriteHalf, way: Path, back: Path) {
     let (sender, mut under_way) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_MAX);
     let read = async move {
@@ -194,7 +194,7 @@ async fn pipe(first: Bytes, mut input: OwnedReadHalf, mut output: OwnedWriteHalf
                 Ok(_) => chunk = buffer.freeze(),
             }
         }
-        // What is under way still arrives.
+        // Data in flight is still delivered.
         drop(sender);
         std::future::pending().await
     };
@@ -203,7 +203,7 @@ async fn pipe(first: Bytes, mut input: OwnedReadHalf, mut output: OwnedWriteHalf
             sleep_until(said + way.delay()).await;
             way.clone().passable().await;
             if output.write_all(&chunk).await.is_err() {
-                // Who refuses it can be heard refusing only on the way back.
+                // The sender can only learn of the failure through the reverse direction.
                 return back.passable().await;
             }
         }
@@ -224,9 +224,9 @@ mod tests {
 
     use super::*;
 
-    /// Longer than anything takes that nothing holds back.
+    /// The timeout for traffic that is not held.
     const PROMPT: Duration = Duration::from_secs(20);
-    /// How long is listened for what must not come.
+    /// How long to wait when checking that nothing arrives.
     const SILENCE: Duration = Duration::from_millis(200);
     const NODE: u32 = 2;
     const CALLER: u32 = 1;
@@ -257,7 +257,7 @@ mod tests {
         (caller, greeting)
     }
 
-    /// So many bytes; `None` if they do not come.
+    /// Reads exactly `bytes` bytes. Returns `None` on an error or a timeout.
     async fn heard(stream: &mut TcpStream, bytes: usize) -> Option<Vec<u8>> {
         let mut received = vec![0; bytes];
         timeout(PROMPT, stream.read_exact(&mut received)).await.ok()?.ok()?;
@@ -289,7 +289,7 @@ mod tests {
         callee.write_all(b"two").await.unwrap();
         assert_eq!(heard(&mut caller, 3).await.as_deref(), Some(&b"two"[..]));
         assert!(is_silent(&mut callee).await);
-        // Others are heard: it depends on who calls.
+        // The fault depends on the caller, so other parties still get through.
         assert_eq!(way(&network.faults.borrow(), Party::Client, Party::Node(NODE)), Way::Open);
     }
 
