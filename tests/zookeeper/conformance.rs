@@ -1,4 +1,4 @@
-//! What every provider must do.
+//! Runs the conformance suite for coordination providers against ZooKeeper.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +10,7 @@ use crate::server::Server;
 
 static ROOTS: AtomicU64 = AtomicU64::new(0);
 
-/// The shared server, as one case sees it.
+/// One test case's view of the shared server.
 struct Shared {
     server: &'static Server,
     service: ZooKeeper,

@@ -1,4 +1,4 @@
-//! How sessions end, and how long they live.
+//! Session timeouts and expiry.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn until_state(session: &dyn Session, wanted: SessionState) {
     within(SOON, "the state in time", reached).await.expect("a living keeper");
 }
 
-/// A holder that is cut off is not told more than is known: its session may live. When it is back it learns the truth.
+/// A disconnected session may still be alive, so it is reported as suspended. Expiry is reported after reconnecting.
 #[tokio::test]
 async fn a_session_that_expired_behind_a_cut_is_seen_as_expired() {
     let Some(server) = Server::start().await else { return };
@@ -36,7 +36,7 @@ async fn a_session_that_expired_behind_a_cut_is_seen_as_expired() {
     relay.cut();
     until_state(&*session, SessionState::Suspended).await;
     server.until_ended(session.id()).await;
-    // The library takes the session for expired after 7/5 of its timeout; nobody has told it.
+    // The client library assumes expiry after 7/5 of the timeout, without confirmation from a server.
     tokio::time::sleep(TIMEOUT * 2).await;
     assert_eq!(*session.state().borrow(), SessionState::Suspended);
     let lost = session.get(&path("/mine")).await.expect_err("no server is reached");
@@ -51,7 +51,7 @@ async fn a_session_that_expired_behind_a_cut_is_seen_as_expired() {
     assert_eq!(other.exists(&path("/mine")).await.expect("an answer").value, None);
 }
 
-/// The library gives a session up by its own clock, but a server that was down has expired nothing.
+/// The client library abandons a session by its own clock, but a server expires no sessions while it is down.
 #[tokio::test]
 async fn a_session_that_the_service_kept_is_taken_up_again() {
     let Some(mut server) = Server::start().await else { return };
@@ -84,7 +84,7 @@ async fn timeouts_are_those_that_the_servers_grant() {
     assert_eq!(granted(Duration::MAX).await, Duration::from_secs(600), "maxSessionTimeout");
 }
 
-/// A renewal that comes late proves itself by a second write; all are answered while the session lives.
+/// A late renewal is confirmed by a second write. Every renewal succeeds while the session is alive.
 #[tokio::test]
 async fn renewals_are_answered_in_time_and_late() {
     let Some(server) = Server::start().await else { return };
@@ -95,7 +95,7 @@ async fn renewals_are_answered_in_time_and_late() {
     }
 }
 
-/// Dropping a session's handle is no close: the service waits for its timeout.
+/// Dropping the handle does not close a session: it lasts until its timeout.
 #[tokio::test]
 async fn a_dropped_session_is_left_to_its_timeout() {
     let Some(server) = Server::start().await else { return };

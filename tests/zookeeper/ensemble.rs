@@ -1,4 +1,4 @@
-//! Three servers, of which clients do not meet the leader.
+//! Tests against a three-server ensemble, with clients connected to followers.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,8 @@ fn path(text: &str) -> Path {
     text.parse().expect("a path")
 }
 
-/// What another server's client was answered is read after a sync, and a renewed session lives for its timeout from the call.
+/// After a sync, a read sees writes acknowledged through another server. A renewed session lasts for its timeout,
+/// counted from the call.
 #[tokio::test]
 async fn followers_serve_as_the_leader_would() {
     let Some(servers) = Server::start_ensemble().await else { return };
@@ -32,7 +33,7 @@ async fn followers_serve_as_the_leader_would() {
         assert_eq!(reader.get(&node).await.expect("the node").value.stat, written);
     }
 
-    // The follower's next ping may come up to half a tick later; dropping the session stops the client's own signs of life.
+    // The follower's next ping may come up to half a tick later. Dropping the session stops the client's heartbeats.
     for _ in 0..5 {
         let session = one.service("/followers").open(timeout).await.expect("a session");
         let called = Instant::now();
@@ -44,7 +45,7 @@ async fn followers_serve_as_the_leader_would() {
     }
 }
 
-/// When the leader dies, sessions move to the others with all that they own and watch.
+/// When the leader dies, sessions move to the other servers with their ephemeral nodes and watches.
 #[tokio::test]
 async fn sessions_outlive_the_leader() {
     let Some(mut servers) = Server::start_ensemble().await else { return };
@@ -63,7 +64,7 @@ async fn sessions_outlive_the_leader() {
     let mine = session.exists(&path("/mine")).await.expect("an answer").value.expect("the session moved");
     assert_eq!(mine.owner, Some(session.id()));
 
-    // All servers drop their clients when they lose the leader.
+    // All servers disconnect their clients when they lose the leader.
     within(SOON, "word of the reconnect", watch.changed()).await.expect("the session lives");
     let other = servers[0].service("/leader").open(timeout).await.expect("a session");
     other.set(&path("/mine"), "new".into(), None).await.expect("the node");

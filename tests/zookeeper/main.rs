@@ -1,7 +1,7 @@
-//! The coordination service kept by a real ZooKeeper.
+//! Tests the coordination service against a real ZooKeeper.
 //!
-//! The suite of all providers runs on one server, each case below a root of its own; stories in which the server fails have
-//! one for themselves. `support/zookeeper.rs` says what is needed.
+//! The conformance suite shares one server, with a separate root per case. Tests that make the server fail start their
+//! own. See `support/zookeeper.rs` for the requirements.
 
 #[path = "../support/zookeeper.rs"]
 mod server;

@@ -1,4 +1,4 @@
-//! Writes whose replies never come.
+//! The outcome of writes that get no reply.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ async fn node(session: &dyn Session) -> Path {
     node
 }
 
-/// A write that a stopped server was sent may yet happen, and the caller is told so; it happens at most once, and not after a
-/// later write was answered.
+/// A write sent to a paused server may still be applied, and the error says so. It is applied at most once, and never
+/// after a later write was acknowledged.
 #[tokio::test]
 async fn a_write_to_a_stopped_server_has_an_unknown_outcome() {
     let Some(server) = Server::start().await else { return };
@@ -31,7 +31,7 @@ async fn a_write_to_a_stopped_server_has_an_unknown_outcome() {
     server.pause();
     let unknown = session.set(&node, "unknown".into(), None).await.expect_err("nobody answers");
     assert!(unknown.outcome_unknown() && unknown.to_string().contains(server.address()), "{unknown}");
-    // It was not sent, for there is no connection.
+    // This write is never sent, because there is no connection.
     let lost = session.set(&node, "never".into(), None).await.expect_err("nobody answers");
     assert!(matches!(lost, Error::ConnectionLoss { .. }), "{lost}");
     server.resume();
@@ -47,7 +47,7 @@ async fn a_write_to_a_stopped_server_has_an_unknown_outcome() {
     assert_eq!((&read.value.data[..], read.value.stat), (&b"last"[..], last));
 }
 
-/// Of a write that was under way when the server was killed nobody knows; what was not sent has not happened.
+/// A write in flight when the server is killed has an unknown outcome. A write that was not sent is not applied.
 #[tokio::test]
 async fn a_write_to_a_killed_server_has_an_unknown_outcome() {
     let Some(mut server) = Server::start().await else { return };
@@ -55,7 +55,7 @@ async fn a_write_to_a_killed_server_has_an_unknown_outcome() {
     let node = node(&*session).await;
     server.pause();
     let killing = async {
-        // The write is on its way before this is polled.
+        // The write is sent before this future is polled.
         server.kill();
     };
     let (written, ()) = tokio::join!(biased; session.set(&node, "unknown".into(), None), killing);
@@ -67,7 +67,6 @@ async fn a_write_to_a_killed_server_has_an_unknown_outcome() {
     assert!(read.data.is_empty() || &read.data[..] == b"unknown", "{read:?}");
 }
 
-/// A call does nothing until it is polled.
 #[tokio::test]
 async fn a_call_that_is_never_polled_does_nothing() {
     let Some(server) = Server::start().await else { return };

@@ -1,4 +1,4 @@
-//! Stands between a client and its server, and can be cut.
+//! A TCP relay between a client and its server, which can be disconnected.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// A relay to one server. Dropped, it takes no more connections.
+/// Stops accepting connections on drop.
 pub struct Relay {
     address: String,
     is_cut: Arc<watch::Sender<bool>>,
@@ -14,7 +14,6 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Relays connections to a server.
     pub async fn to(server: &str) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address").to_string();
@@ -23,17 +22,17 @@ impl Relay {
         Relay { address, is_cut, listening }
     }
 
-    /// Where clients connect.
+    /// The address that clients connect to.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Ends all connections, and lets new ones reach nobody.
+    /// Closes all connections, and closes new ones without forwarding them.
     pub fn cut(&self) {
         self.is_cut.send_replace(true);
     }
 
-    /// Lets new connections through again.
+    /// Resumes forwarding new connections.
     pub fn mend(&self) {
         self.is_cut.send_replace(false);
     }
@@ -58,7 +57,7 @@ async fn listen(listener: TcpListener, server: String, is_cut: Arc<watch::Sender
     }
 }
 
-/// Until one side ends.
+/// Forwards in both directions until the connection ends.
 async fn carry(mut client: TcpStream, server: &str) {
     if let Ok(mut server) = TcpStream::connect(server).await {
         let _ = copy_bidirectional(&mut client, &mut server).await;

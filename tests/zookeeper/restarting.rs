@@ -1,4 +1,4 @@
-//! A server that is killed and started again.
+//! Sessions across server restarts and lost connections.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn told(watch: &mut dyn Watch) {
     within(SOON, "word in time", watch.changed()).await.expect("the session lives");
 }
 
-/// Sessions, what they own, and their watches outlive the server that they are connected to.
+/// Sessions, their ephemeral nodes and their watches survive a restart of their server.
 #[tokio::test]
 async fn sessions_and_watches_outlive_a_restart() {
     let Some(mut server) = Server::start().await else { return };
@@ -54,7 +54,7 @@ async fn sessions_and_watches_outlive_a_restart() {
     let mine = session.exists(&path("/mine")).await.expect("an answer").value.expect("the session lived on");
     assert_eq!(mine.owner, Some(session.id()));
 
-    // The watches are there on the new connection, too.
+    // The watches also work on the new connection.
     let other = service.open(TIMEOUT).await.expect("a session");
     other.set(&node, "new".into(), None).await.expect("a node");
     other.create(&path("/other"), Bytes::new(), CreateMode::Persistent).await.expect("a new node");
@@ -85,7 +85,7 @@ async fn reads_wait_for_the_next_connection() {
     assert_eq!(&read.expect("an answer").value.data[..], b"data");
 }
 
-/// A session that nobody renewed for long is renewed again, though its holder waits for an answer less long than a late renewal takes.
+/// A long-unrenewed session is eventually renewed, even if the caller's timeout is shorter than a late renewal takes.
 #[tokio::test]
 async fn late_renewals_succeed_though_they_are_given_up() {
     let Some(server) = Server::start().await else { return };
@@ -96,7 +96,7 @@ async fn late_renewals_succeed_though_they_are_given_up() {
     until("the session is renewed", renewed).await;
 }
 
-/// A session can be closed after the server has come back, and while it is away it says that it could not be reached.
+/// Closing fails with a connection loss while the server is down, and succeeds once it is back.
 #[tokio::test]
 async fn closing_tells_whether_it_was_possible() {
     let Some(mut server) = Server::start().await else { return };

@@ -1,4 +1,4 @@
-//! Services that share an ensemble.
+//! Services that share an ensemble under different root paths.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn path(text: &str) -> Path {
     text.parse().expect("a path")
 }
 
-/// Each sees what is below its root and nothing else, under the names that it gave.
+/// Each service sees only its own subtree, with paths relative to its root.
 #[tokio::test]
 async fn services_see_what_is_below_their_root() {
     let Some(server) = Server::start().await else { return };
@@ -37,7 +37,7 @@ async fn services_see_what_is_below_their_root() {
     within(SOON, "word of what is made below the root", watch.changed()).await.expect("the session lives");
 }
 
-/// The root is no node to be made or deleted by who lives below it, also as a part of a larger write.
+/// A service cannot create or delete its own root, even as part of a multi-operation write.
 #[tokio::test]
 async fn the_root_of_a_service_stays() {
     let Some(server) = Server::start().await else { return };
@@ -54,7 +54,7 @@ async fn the_root_of_a_service_stays() {
     assert_eq!(session.children(&Path::root()).await.expect("the root").value.names, [""; 0]);
 }
 
-/// What a write of several steps says of the nodes that it made is what is read of them.
+/// The stats that a multi-operation write returns for new nodes match a later read.
 #[tokio::test]
 async fn nodes_made_in_one_write_are_as_it_says() {
     let Some(server) = Server::start().await else { return };

@@ -1,4 +1,4 @@
-//! What the tests of the service ask of its servers, beyond their running.
+//! Helpers for starting ensembles and querying ZooKeeper servers.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -12,7 +12,8 @@ use crate::server::Server;
 use crate::wait::{SOON, patient, until_ok};
 
 impl Server {
-    /// Starts an ensemble of three and waits until it has a leader, which comes first; `None` as of one server.
+    /// Starts three servers and waits for a leader, which is returned first. Returns `None` if ZooKeeper is
+    /// unavailable.
     pub async fn start_ensemble() -> Option<Vec<Server>> {
         let class_path = Server::find()?;
         let links = free_addresses(6).expect("free ports");
@@ -34,20 +35,19 @@ impl Server {
         Some(servers)
     }
 
-    /// Whether the server leads an ensemble.
     pub fn is_leader(&self) -> bool {
         self.ask("srvr").is_some_and(|answer| answer.contains("Mode: leader"))
     }
 
-    /// The service below a root.
+    /// A service on this server, rooted at `root`.
     pub fn service(&self, root: &str) -> ZooKeeper {
         service(self.address(), root)
     }
 
-    /// Waits until a leader or lonely server has ended a session; answers when it was first missing.
+    /// Waits until a leader or standalone server has ended a session. Returns when the session was first missing.
     ///
-    /// The server lists its sessions while it moves them from one time of expiry to the next, and may so leave out one that
-    /// lives. It has ended if it is missing twice.
+    /// The server's listing can omit a live session that is moving between expiry buckets, so a session counts as ended
+    /// only when it is missing twice in a row.
     pub async fn until_ended(&self, session: SessionId) -> Instant {
         let start = Instant::now();
         let mut missing = None;
@@ -63,7 +63,7 @@ impl Server {
         }
     }
 
-    /// Whether a session is listed; a server that does not answer may have it.
+    /// Whether a session is listed. Returns true if the server does not respond.
     fn has(&self, session: SessionId) -> bool {
         let id = session.to_string();
         let dump = self.ask("dump").filter(|dump| dump.contains("Session Sets"));
@@ -77,7 +77,6 @@ pub async fn until_reconnected(session: &dyn Session) {
     until_ok("the session reconnects", sync).await;
 }
 
-/// The service at an address, below a root.
 pub fn service(address: &str, root: &str) -> ZooKeeper {
     let root: Path = root.parse().expect("a path");
     ZooKeeper::new(address, root).expect("an address")
