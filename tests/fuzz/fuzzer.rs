@@ -1,4 +1,4 @@
-//! What all targets of libFuzzer have in common.
+//! Code shared by the libFuzzer targets.
 
 #[path = "memory.rs"]
 mod memory;
@@ -10,7 +10,7 @@ use std::path::Path;
 
 pub use target::check;
 
-/// Puts good inputs into the folder that fuzzing begins with: the first that the command line names.
+/// Writes valid inputs to the initial corpus, which is the first directory on the command line.
 pub fn plant(name: &str) {
     let Some(folder) = std::env::args().skip(1).find(|argument| Path::new(argument).is_dir()) else { return };
     for (i, seed) in (target::find(name).seeds)().into_iter().enumerate() {

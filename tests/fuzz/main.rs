@@ -1,4 +1,4 @@
-//! A second of what `make fuzz` does for as long as it is told, so that its targets stay true.
+//! Runs the targets of `make fuzz` for about a second, so that they keep working.
 
 mod memory;
 mod target;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 
-/// A good input with some bytes changed, and the end of another one behind it.
+/// A valid input with some bytes changed, followed by the tail of another one.
 fn nearly_good(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let changes = proptest::collection::vec((any::<Index>(), any::<u8>()), 0..4);
     let seed = || proptest::sample::select(seeds.clone());

@@ -1,4 +1,4 @@
-//! How much memory something takes at once, on its thread.
+//! Measures peak heap usage per thread.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -13,7 +13,7 @@ struct Counted;
 #[global_allocator]
 static COUNTED: Counted = Counted;
 
-// SAFETY: the system's allocator does it all; counting allocates nothing.
+// SAFETY: every call is delegated to the system allocator, and counting does not allocate.
 unsafe impl GlobalAlloc for Counted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let held = HELD.get() + layout.size() as isize;
@@ -28,7 +28,7 @@ unsafe impl GlobalAlloc for Counted {
     }
 }
 
-/// The most bytes that `work` holds at once.
+/// The peak number of bytes that `work` has allocated at one time.
 pub fn taken_by(work: impl FnOnce()) -> usize {
     let before = HELD.get();
     MOST.set(before);

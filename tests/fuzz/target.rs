@@ -1,20 +1,19 @@
-//! What every target has in common.
+//! Runs a fuzz target under a memory limit.
 
 use kv::fuzzing::{TARGETS, Target};
 
 use super::memory;
 
-/// Bytes that reading may take whatever comes: lengths are believed that far, and no further.
+/// The memory that parsing any input may use. Declared lengths are trusted only up to this size.
 const MEMORY_BASE: usize = 32 << 20;
-/// Bytes that it may take for each byte that came.
+/// Additional bytes allowed per input byte.
 const MEMORY_FACTOR: usize = 1000;
 
-/// The target of this name.
 pub fn find(name: &str) -> &'static Target {
     TARGETS.iter().find(|target| target.name == name).expect("a target")
 }
 
-/// Has a target read an input: no promise may be broken, and a few bytes may not cost much memory.
+/// Runs a target on one input. Its assertions must hold, and a small input must not cause large allocations.
 pub fn check(name: &str, input: &[u8]) {
     let target = find(name);
     let taken = memory::taken_by(|| (target.check)(input));
