@@ -1,7 +1,7 @@
-//! The harness that takes the power away, tested on itself: what was synced stays, what was not is gone.
+//! Tests the power-loss harness itself: synced data survives and unsynced data is lost.
 //!
-//! Each test runs its steps in processes of their own, this program started again with the library preloaded; each process is killed
-//! when its step is done. Then the power is cut and the check looks at what is left.
+//! Each step of a test runs in a child process, which is this program with the harness library preloaded. The process
+//! is killed when its step is done. The test then simulates a power loss and checks what remains.
 
 #[path = "support/powerloss.rs"]
 mod powerloss;
@@ -23,15 +23,15 @@ use powerloss::{PowerLoss, Skip};
 use rustix::fs::OFlags;
 use tempfile::{NamedTempFile, TempDir};
 
-/// Set in a step's process: its root, and which step it is.
+/// Environment variables that give a child process its root directory and step number.
 const STEP_ROOT: &str = "KV_TEST_POWERLOSS_ROOT";
 const STEP: &str = "KV_TEST_POWERLOSS_STEP";
-/// What a step's process says when it has done its step.
+/// Printed by a child process when its step is done.
 const DONE: &str = "step done";
 
 type Step = fn(&Path);
 
-/// Runs each step of the test called `test` in a process, kills it, and at last cuts the power. `None`: skipped.
+/// Runs each step of `test` in a process and kills it, then cuts the power. Returns `None` if the test is skipped.
 fn lose_power_after(test: &str, steps: &[Step]) -> Option<Scene> {
     let powerloss = prepare(steps)?;
     let scene = Scene::new();
@@ -42,7 +42,7 @@ fn lose_power_after(test: &str, steps: &[Step]) -> Option<Scene> {
     Some(scene)
 }
 
-/// The same with a cut after each step.
+/// Like [`lose_power_after`], but cuts the power after each step.
 fn lose_power_after_each(test: &str, steps: &[Step]) -> Option<Scene> {
     let powerloss = prepare(steps)?;
     let scene = Scene::new();
@@ -53,13 +53,14 @@ fn lose_power_after_each(test: &str, steps: &[Step]) -> Option<Scene> {
     Some(scene)
 }
 
-/// In a step's process takes that step and never returns; else builds the library, or says why the test is skipped.
+/// In a child process, runs the step and never returns. Otherwise builds the library, or reports why the test is
+/// skipped.
 fn prepare(steps: &[Step]) -> Option<PowerLoss> {
     if let Some(root) = std::env::var_os(STEP_ROOT) {
         let step: usize = std::env::var(STEP).expect("set with the root").parse().expect("a number");
         steps[step](Path::new(&root));
         println!("\n{DONE}");
-        // Until it is killed; or the test is, which must not leave it behind.
+        // Wait to be killed. If the parent dies first, stdin closes and this process exits.
         std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
         std::process::exit(0);
     }
@@ -72,7 +73,7 @@ fn prepare(steps: &[Step]) -> Option<PowerLoss> {
     }
 }
 
-/// A root and its shadow.
+/// A root directory and the shadow directory that holds its durable state.
 struct Scene {
     directory: TempDir,
 }
@@ -255,7 +256,7 @@ fn names_are_durable_with_their_directory() {
     assert_eq!(scene.read("empty").as_deref(), Some(""));
 }
 
-/// As fjall replaces its manifest; `persist` renames by a raw system call.
+/// This is how fjall replaces its manifest. `persist` renames with a raw system call.
 #[test]
 fn a_file_replaced_by_rename_is_old_or_new() {
     fn replace(path: &Path, content: &str) {
@@ -296,7 +297,7 @@ fn a_directory_is_renamed_and_removed_with_its_files() {
     assert_eq!((scene.read("removed/file"), scene.read("kept/file").as_deref()), (None, Some("synced")));
 }
 
-/// Killing a process loses nothing; a later one may make it durable.
+/// Killing a process loses no writes, and a later process can make them durable.
 #[test]
 fn the_page_cache_survives_a_process() {
     let steps: [Step; 2] = [
@@ -333,7 +334,7 @@ fn what_cannot_be_followed_is_said() {
             fn mmap(wanted: *mut u8, bytes: usize, protection: i32, flags: i32, fd: i32, at: i64) -> *mut u8;
         }
         let file = OpenOptions::new().read(true).write(true).open(root.join("before")).unwrap();
-        // Safety: a new mapping, at an address of the system's choice, that nobody uses.
+        // SAFETY: this creates a new mapping at an address chosen by the kernel, and it is never accessed.
         unsafe { mmap(std::ptr::null_mut(), 1, PROT_WRITE, MAP_SHARED, file.as_raw_fd(), 0) };
     }];
     let Some(powerloss) = prepare(&steps) else { return };
@@ -357,7 +358,8 @@ fn insert_batch(database: &Database, keyspace: &Keyspace, number: u32) {
     batch.commit().unwrap();
 }
 
-/// What the store stands on, with a cut between the steps, since opening a database syncs what the last process left: a batch that was persisted is there, one that was not is gone, none is there by half.
+/// The store relies on this: persisted batches survive, unpersisted ones can be lost, and no batch is partial. The
+/// power is cut between the steps, because opening a database syncs what the previous process left.
 #[test]
 fn fjall_keeps_what_it_persisted() {
     const PERSISTED: u32 = 500;
@@ -396,13 +398,13 @@ fn fjall_keeps_what_it_persisted() {
     assert!(left.contains(&[false, false]), "not one batch that was never persisted is gone");
 }
 
-/// The kill comes in the middle of writes, syncs, flushes and compactions; what had been acknowledged by then is there.
+/// The kill interrupts writes, syncs, flushes and compactions. Every acknowledged batch must survive.
 #[test]
 fn fjall_may_be_killed_at_any_moment() {
     const ACKNOWLEDGED_MIN: u32 = 300;
     let steps: [Step; 1] = [|root| {
         let (database, keyspace) = open_database(root);
-        // Outside the root: the power does not fail where the test keeps its notes.
+        // This file is outside the root, so the power loss does not affect it.
         let acknowledged = File::create(root.with_file_name("acknowledged")).unwrap();
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
@@ -413,7 +415,7 @@ fn fjall_may_be_killed_at_any_moment() {
                 if number % 20 == 19 {
                     keyspace.rotate_memtable().unwrap();
                 }
-                // Nobody listens when the step is done.
+                // The receiver is dropped when the step is done.
                 let _ = sender.send(number);
             }
         });

@@ -1,4 +1,4 @@
-//! What a store is left with by a disk that fails and a power that goes.
+//! Tests what a store retains after failed fsyncs and power losses.
 
 use std::fs::{self, File};
 use std::mem::ManuallyDrop;
@@ -22,7 +22,7 @@ fn open(root: &Path) -> FjallEngine {
     FjallEngine::open(&root.join("engine"), &Settings::default()).unwrap()
 }
 
-/// Several pages that nothing makes smaller.
+/// Several pages of incompressible data.
 fn value(number: u8) -> Vec<u8> {
     (0..10_000u32).flat_map(|at| (at + u32::from(number)).wrapping_mul(2_654_435_761).to_le_bytes()).collect()
 }
@@ -37,12 +37,12 @@ fn holds(engine: &FjallEngine, number: u8) -> bool {
     engine.get(Space::Objects, &[number]).unwrap().is_some_and(|found| found == value(number))
 }
 
-/// Lets the next sync of a file whose name ends so fail, and what it was to write be lost: see `powerloss.h`.
+/// Makes the next sync of a file whose name ends with `name_end` fail and lose its data. See `powerloss.h`.
 fn fail_next_sync(root: &Path, name_end: &str) {
     fs::write(root.with_file_name("shadow/failing"), name_end).unwrap();
 }
 
-/// The directories below the root whose names no sync has made durable.
+/// The directories under the root whose directory entries were never synced.
 fn nameless_directories(scene: &Scene) -> Vec<PathBuf> {
     const READ_BY_OTHERS: u32 = 0o004;
     let (mut nameless, mut left) = (Vec::new(), vec![PathBuf::new()]);
@@ -61,7 +61,7 @@ fn nameless_directories(scene: &Scene) -> Vec<PathBuf> {
     nameless
 }
 
-/// The disk lacks what the system still shows. Whoever starts then takes it for durable.
+/// After a failed sync, the page cache has data that the disk lacks. A restarted process treats that data as durable.
 #[test]
 fn what_a_failed_sync_leaves_is_durable_once_it_is_shown() {
     let steps: [fn(&Path); 2] = [
@@ -87,7 +87,7 @@ fn what_a_failed_sync_leaves_is_durable_once_it_is_shown() {
     assert!(holds(&engine, 1) && holds(&engine, 2));
 }
 
-/// The engine syncs its journal in the background, too. Who waits for that must not take its failure for success.
+/// The engine also syncs its journal in the background. If that fails, a sync waiting on it must not report success.
 #[test]
 fn a_sync_behind_a_failed_one_fails() {
     let steps: [fn(&Path); 1] = [|root| {
@@ -104,7 +104,7 @@ fn a_sync_behind_a_failed_one_fails() {
         let descriptors: Vec<i32> = written.map(|entry| entry.file_name().to_str().unwrap().parse().unwrap()).collect();
         assert!(!descriptors.is_empty());
         for descriptor in descriptors {
-            // Safety: the engine has it open, and it is not closed here.
+            // SAFETY: the engine keeps the descriptor open, and `ManuallyDrop` prevents closing it here.
             let journal = ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) });
             journal.sync_all().unwrap_err();
         }
@@ -165,7 +165,7 @@ fn every_folder_of_a_new_store_has_a_durable_name() {
     assert_eq!(nameless_directories(&scene), Vec::<PathBuf>::new());
 }
 
-/// A vote that was shown once must not be forgotten: the store would vote again.
+/// A Raft vote that has been read once must not be lost, or the node could vote twice.
 #[test]
 fn what_the_coordination_service_reads_after_a_failed_sync_is_durable() {
     fn read(home: &mut DiskHome) -> u8 {
