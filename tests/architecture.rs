@@ -1,12 +1,12 @@
-//! Who may name whom.
+//! Enforces the import rules between the library's top-level modules.
 //!
 //! ```text
 //! bin ─▶ api ─▶ node ─▶ { wire, storage, coordination } ─▶ core          client ─▶ wire ─▶ core
 //! ```
 //!
-//! Each part of the library may name the parts and packages that stand here, and nothing else. `config` stands beside
-//! them: what an operator writes, in words of `core` and `wire`, read by `coordination`, `node` and `api`. The rules
-//! hold for tests inside `src` as well.
+//! Each top-level module may use only the modules and crates listed in its rule. `config` is outside the diagram: it
+//! depends on `core` and `wire`, and is used by `coordination`, `node` and `api`. The rules also apply to tests in
+//! `src`.
 
 #[path = "architecture/paths.rs"]
 mod paths;
@@ -16,17 +16,16 @@ use std::path::Path;
 
 use paths::{Named, module_of, named};
 
-/// What one part of the library may name.
+/// The allowed dependencies of one top-level module.
 struct Rule {
-    /// The part: a module at the top.
     part: &'static str,
-    /// Parts that it may name, beside itself.
+    /// Other top-level modules that it may use.
     parts: &'static [&'static str],
-    /// What it may not name all the same.
+    /// Paths that are forbidden even if otherwise allowed.
     except: &'static [&'static str],
-    /// Packages that it may name, beside the standard library.
+    /// Crates that it may use besides the standard library.
     packages: Packages,
-    /// Why, for whoever meets the failure.
+    /// The explanation printed with a violation.
     reason: &'static str,
 }
 
@@ -126,7 +125,7 @@ const RULES: [Rule; 9] = [
     },
 ];
 
-/// Parts at the top that are no layer, and may name anything.
+/// Top-level modules that are not layers and may use anything.
 const FREE: [&str; 4] = ["lib", "mutants", "fuzzing", "bin"];
 
 impl Rule {
@@ -134,9 +133,9 @@ impl Rule {
         RULES.iter().find(|rule| rule.part == part_of(file))
     }
 
-    /// Whether the rule has nothing against this path. `packages` are those that the crate depends on at all.
+    /// Whether the rule allows `path`. `packages` lists all dependencies of the crate.
     fn allows(&self, path: &str, packages: &[String]) -> bool {
-        // Naming what is around the forbidden opens the way to it.
+        // Importing a parent module would give access to the forbidden path.
         let around = format!("{}::", path.trim_end_matches("::*"));
         let inside = |except: &str| path == except || path.starts_with(&format!("{except}::"));
         if self.except.iter().any(|except| inside(except) || except.starts_with(&around)) {
@@ -159,19 +158,19 @@ impl Rule {
     }
 }
 
-/// `core` for `src/core/ring/mod.rs`, `core.rs` alike.
+/// The top-level module of a file: `core` for both `src/core/ring/mod.rs` and `src/core.rs`.
 fn part_of(file: &str) -> &str {
     file.trim_start_matches("src/").split(['/', '.']).next().unwrap_or_default()
 }
 
-/// What is wrong with one file.
+/// Returns the rule violations in one file.
 fn check(file: &str, source: &str, packages: &[String]) -> Vec<String> {
     let Some(rule) = Rule::of(file) else { return vec![] };
     let named = named(&module_of(file), source);
     named.iter().filter(|n| !rule.allows(&n.path, packages)).map(|n| rule.complain(file, n)).collect()
 }
 
-/// All packages of the manifest, as they are named in source.
+/// All dependencies in the manifest, spelled as in source code.
 fn packages() -> Vec<String> {
     let manifest = include_str!("../Cargo.toml");
     let mut packages = vec![];
