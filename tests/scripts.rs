@@ -1,9 +1,9 @@
-//! Decisions of the core as scripts that can be read.
+//! Data-driven tests of the core logic, written as readable scripts.
 //!
-//! A script is a text file in a folder of `tests/scripts`: blocks of commands, each followed by a line `---` and by
-//! what the commands answer, up to an empty line. Lines that start with `#` tell the story. Each folder has an
-//! [`Interpreter`] that knows its commands; each script starts with a new one. `UPDATE=1 cargo test --test scripts`
-//! writes the answers anew; read the difference before you commit it.
+//! A script is a text file in a subdirectory of `tests/scripts`. It consists of blocks of commands, each followed by a
+//! `---` line and the expected output, up to an empty line. Lines that start with `#` are comments. Each directory has
+//! an [`Interpreter`] for its commands, and each script gets a new instance. `UPDATE=1 cargo test --test scripts`
+//! rewrites the expected output; review the diff before committing it.
 
 #[path = "scripts/placement.rs"]
 mod placement;
@@ -15,20 +15,19 @@ mod version;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-/// What runs the commands of one folder's scripts.
+/// Runs the commands of one directory's scripts.
 trait Interpreter {
-    /// Runs one command. The answer's lines are what the script expects; none is fine. An error is printed as an
-    /// answer, so that scripts can show refusals.
+    /// Runs one command and returns its output, which may be empty. Errors are printed as output, so that scripts can
+    /// test rejections.
     fn run(&mut self, command: &Command) -> Result<String, String>;
 }
 
 /// A line of a script: `name argument key=value …`.
 struct Command<'a> {
-    /// The first word.
     name: &'a str,
     /// The words without `=`.
     arguments: Vec<&'a str>,
-    /// The words with it.
+    /// The `key=value` words.
     options: Vec<(&'a str, &'a str)>,
 }
 
@@ -40,13 +39,11 @@ impl<'a> Command<'a> {
         Command { name, arguments, options: options.iter().filter_map(|word| word.split_once('=')).collect() }
     }
 
-    /// The nth argument, parsed.
     fn argument<T: std::str::FromStr>(&self, nth: usize) -> Result<T, String> {
         let text = self.arguments.get(nth).ok_or_else(|| format!("{}: argument {} is missing", self.name, nth + 1))?;
         text.parse().map_err(|_| format!("{}: bad argument '{text}'", self.name))
     }
 
-    /// An option, parsed; `default` if it is not given.
     fn option<T: std::str::FromStr>(&self, key: &str, default: T) -> Result<T, String> {
         match self.options.iter().find(|(k, _)| *k == key) {
             Some((_, text)) => text.parse().map_err(|_| format!("{}: bad {key} '{text}'", self.name)),
@@ -54,13 +51,14 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// The error for a command that nobody knows.
+    /// The error message for an unknown command.
     fn unknown(&self) -> String {
         format!("unknown command '{}'", self.name)
     }
 }
 
-/// Runs every script of a folder, each with an interpreter of its own; panics with all differences, or rewrites them.
+/// Runs each script in a directory with a new interpreter. Panics on differences, or rewrites the scripts if `UPDATE`
+/// is set.
 fn run_folder<I: Interpreter>(folder: &str, new_interpreter: impl Fn() -> I) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts").join(folder);
     let mut scripts: Vec<PathBuf> = std::fs::read_dir(&folder)
@@ -87,7 +85,7 @@ fn run_folder<I: Interpreter>(folder: &str, new_interpreter: impl Fn() -> I) {
     assert!(differences.is_empty(), "{differences}\n`UPDATE=1 cargo test --test scripts` accepts these answers");
 }
 
-/// The script with every block's answers as the interpreter gives them now.
+/// Returns the script with each block's expected output replaced by the actual output.
 fn answer(script: &str, interpreter: &mut impl Interpreter) -> String {
     let mut answered = String::new();
     let mut answers = String::new();
@@ -132,7 +130,7 @@ fn version() {
     run_folder("version", version::Version::default);
 }
 
-/// Bugs that stores of this kind have had, each named for what it is. Those of reaping are in `core/reap/tests/bugs.rs`.
+/// Known bugs of similar stores, one per script. Tombstone reaping bugs are in `core/reap/tests/bugs.rs`.
 #[test]
 fn bugs() {
     run_folder("bugs", version::Version::default);
@@ -143,7 +141,7 @@ fn quorum() {
     run_folder("quorum", quorum::Quorum::default);
 }
 
-/// The runner itself: answers replace what stood there, and a difference is told with its line.
+/// Tests the runner itself: actual output replaces expected output, and a difference is reported with its line.
 #[test]
 fn answers_are_compared() {
     struct Echo;
