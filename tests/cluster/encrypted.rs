@@ -277,7 +277,7 @@ async fn an_open_cluster_is_locked_and_gets_other_certificates_while_it_runs() {
                     &cluster,
                     &format!("{CERTS} --retire-authority"),
                     2,
-                    "node 3: its certificate was issued by an untrusted CA",
+                    "node 3: TLS error: its certificate was issued by an untrusted CA",
                 );
             }
         }

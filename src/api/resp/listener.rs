@@ -114,7 +114,7 @@ impl Incoming {
         let mut stream = frontend.secure(stream).await?;
         let caller = Caller::new(&frontend.guard, NAME, *from, &stream);
         if caller.is_heard().is_err() {
-            refuse(stream, "-ERR This port takes only TLS: rediss:// in an address, or redis-cli --tls.\r\n").await?;
+            refuse(stream, "-ERR This port requires TLS. Use a rediss:// address or redis-cli --tls.\r\n").await?;
             return Ok(None);
         }
         let Some((node, mut input)) = until_served(frontend, &mut stream).await? else { return Ok(None) };
