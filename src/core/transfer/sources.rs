@@ -3,7 +3,7 @@
 //! The new primary inherits its predecessor's role in past quorums, so it needs every write that the predecessor
 //! acknowledged. It copies from the predecessor if possible. Otherwise it copies from all other primaries, because it
 //! is unknown which of them also acknowledged each write. A permanently lost store is not waited for, and data that
-//! only it had is gone. An empty set of sources never completes a transfer.
+//! only it had is gone. An empty set of sources never completes a transfer to a store that has no copy.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +74,10 @@ pub fn has_arrived(
 ) -> bool {
     let predecessor = predecessor(slice, store, place);
     if predecessor.is_some_and(|owner| done.contains(&owner)) {
+        return true;
+    }
+    // A primary moves up when the list gets shorter. If all others are lost, it already has everything that is left.
+    if slice.owners.contains(&store) && slice.owners.iter().all(|&owner| owner == store || is_lost(owner)) {
         return true;
     }
     let remaining = remaining(slice, store, predecessor, is_lost);
@@ -166,6 +170,13 @@ mod tests {
             assert!(!has_arrived(&slice, NEW, 0, &BTreeSet::new(), |_| false));
             assert!(!has_arrived(&slice, NEW, 0, &BTreeSet::new(), |_| true));
         }
+    }
+
+    #[test]
+    fn the_last_primary_moves_up_without_a_source() {
+        let slice = pending(&[1, 2, 9], &[9, 4]);
+        let arrived = |lost: &[u128]| has_arrived(&slice, NEW, 0, &BTreeSet::new(), |store| lost.contains(&store.0));
+        assert_eq!([arrived(&[]), arrived(&[1]), arrived(&[2]), arrived(&[1, 2])], [false, false, false, true]);
     }
 
     #[test]
