@@ -47,7 +47,7 @@ fn describe(waits: &Waits, names: &Names) -> String {
         }
         Waits::Transfer { to } => waiting_for(to, "to finish copying", "start it, or roll back the rebalance", names),
         Waits::Drain { of } => {
-            waiting_for(of, "to hand off and delete its data", "start it, or remove it if it is lost", names)
+            waiting_for(of, "to hand off and delete its data", "start it, or remove and forget it if it is lost", names)
         }
         Waits::ArrivalDrains { store } => {
             format!("until {} has deleted its previous copy", names.name(*store))
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(words(Waits::Transfer { to: vec![(store, true)] }), "for node 4 to finish copying");
         let both = vec![(StoreId(1), true), (store, false)];
         let expected = "for node 1 to hand off and delete its data, and for node 4 (down) to hand off and delete its \
-            data: start it, or remove it if it is lost";
+            data: start it, or remove and forget it if it is lost";
         assert_eq!(words(Waits::Drain { of: both }), expected);
         assert_eq!(words(Waits::ArrivalDrains { store }), "until node 4 has deleted its previous copy");
         let gone = words(Waits::NotAMember { store: StoreId(9 << 96) });

@@ -64,6 +64,7 @@ impl fmt::Display for Action {
             Action::Join { node } => write!(f, "node {node} joins"),
             Action::Leave { node } => write!(f, "node {node} leaves"),
             Action::Remove { node } => write!(f, "node {node} is removed"),
+            Action::Replace { node, by } if node == by => write!(f, "node {node} has a new store"),
             Action::Replace { node, by } => write!(f, "node {by} replaces node {node}"),
             Action::Set { node, weight, zone } => {
                 write!(f, "node {node} gets")?;

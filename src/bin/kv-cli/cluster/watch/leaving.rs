@@ -17,7 +17,7 @@ pub async fn reasons(client: &Client, change: &ChangeReport) -> Vec<String> {
         let node = leaving.node;
         if !leaving.is_live {
             reasons.push(format!(
-                "node {node} is down and may still have data to hand off: start it, or remove it if it is lost"
+                "node {node} is down and may still have data to hand off: start it, or remove and forget it if it is lost"
             ));
         } else if let Ok(Ok(Inspection::Hints(report))) =
             timeout(QUERY_TIMEOUT, client.inspect(node, Inspect::Hints)).await
