@@ -14,10 +14,10 @@ pub fn advise(node: NodeId, partitions: u32, down: Option<&DownReport>, cluster:
         0 => format!("Node {node} is down; it has no partitions."),
         _ => format!("Node {node} is down; it is a primary for {partitions} partitions."),
     };
-    let hints = "Other nodes store its writes as hints and hand them off when it returns. Start it.".to_string();
+    let start = "Start it. It then receives the writes that it missed.".to_string();
     let (removal, command) = down.map(|down| removal(down, cluster)).unzip();
     let command = command.unwrap_or_else(|| format!("kv-cli{cluster} status"));
-    Advice { summary, details: [hints].into_iter().chain(removal).collect(), commands: vec![command] }
+    Advice { summary, details: [start].into_iter().chain(removal).collect(), commands: vec![command] }
 }
 
 /// Describes the state of automatic removal and returns a command to suggest.
