@@ -70,7 +70,7 @@ fix: ## format the code and apply clippy's suggestions
 
 sim: ## check the invariants on SEEDS simulation seeds, then search for a seed that exposes each injected bug
 	KV_SIM_SEEDS=$(SEEDS) $(SIMULATION) --nocapture
-	$(SIMULATION) --nocapture --ignored every_mutant_is_found
+	$(SIMULATION) --nocapture --ignored every_mutant_is_found every_lie_is_found
 
 chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \

@@ -12,6 +12,7 @@ use crate::alone::alone;
 use crate::distant::{Distant, Lie};
 use crate::history::History;
 use crate::invariants::{self, Violation};
+use crate::numbers::number;
 use crate::recorder::Recorder;
 use crate::workload::{Client, Habits, Role};
 
@@ -27,8 +28,8 @@ const HABITS: Habits = Habits {
 /// After the last call: everybody has been told of everything, and who is left alone has ended.
 const PEACE: Duration = Duration::from_secs(10);
 
-/// Seeds that an honest service is tried with.
-const HONEST: u64 = 20;
+/// Seeds for the honest service, unless `KV_SIM_SEEDS` is set.
+const HONEST: u64 = 3;
 /// Seeds that a search tries.
 const SEARCH: u64 = 50;
 
@@ -71,7 +72,7 @@ fn caught(lie: Lie, seed: u64) -> Vec<Violation> {
 
 #[test]
 fn an_honest_service_passes() {
-    for seed in 0..HONEST {
+    for seed in 0..number("KV_SIM_SEEDS").unwrap_or(HONEST) {
         let history = run(None, seed);
         if let Some(violation) = invariants::check(&history).first() {
             println!("{history}");
@@ -97,7 +98,7 @@ fn a_seed_fixes_everything() {
 }
 
 #[test]
-#[ignore = "a search for the recorded seeds"]
+#[ignore = "searches for new seeds: `make sim`"]
 fn every_lie_is_found() {
     for lie in Lie::ALL {
         let seeds = (0..SEARCH).map(|seed| (seed, caught(lie, seed))).filter(|(_, violations)| !violations.is_empty());

@@ -1,4 +1,4 @@
-//! While the coordination service has no majority, sloppy requests go on, and strict ones end. While one node fails all others serve.
+//! Without a majority of voters, sloppy requests succeed and strict ones are refused. One failed node causes no outage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::nemesis::Kind;
 use crate::run::{Plan, run};
 use crate::workload::Character;
 
-/// Until the nodes have noticed whom they do not reach, requests may fail; and leases may be held.
+/// Until the nodes detect a failure, requests may fail and leases may still be valid.
 const NOTICED: Micros = 4_000_000;
 
 /// The majority is lost for long, and nothing else happens.
@@ -66,10 +66,10 @@ fn sloppy_requests_need_no_majority() {
     assert!(sloppy > 100 && refused > 10, "{sloppy} sloppy requests were served and {refused} strict ones refused");
 }
 
-/// What a caller may wait, who tries again.
+/// The longest that a retrying client may go without a success.
 const WAIT_MAX: Micros = 2_000_000;
 
-/// One node after the other is gone, silent or out of touch, some for longer than sessions last.
+/// One node at a time is killed, stalled or isolated, sometimes for longer than the session timeout.
 fn in_turn(seed: u64) -> Plan {
     let mut plan = plan(seed);
     plan.temper.faults = vec![Kind::Kill, Kind::Stall, Kind::Lonely, Kind::Unled];
@@ -104,6 +104,7 @@ fn longest_wait(history: &History) -> (Micros, String) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn one_failure_at_a_time_is_soon_over_for_callers() {
     for seed in 0..3 {
         let report = run(in_turn(seed));

@@ -358,20 +358,26 @@ fn is_caught(report: &Report) -> bool {
     !report.violations.is_empty()
 }
 
-/// Covers the mutants that need only one seed. The next two tests cover those that are slow in debug builds.
+/// One mutant of replication and one of the Redis ordering protocol, which are quick enough for every test run.
 #[test]
+fn the_checker_catches_mutants() {
+    are_caught(|mutant, _| [Mutant::AnswerBeforeDurable, Mutant::SkipWriteBack].contains(mutant));
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn every_mutant_that_is_easily_seen_is_caught_on_its_seed() {
     are_caught(|mutant, seeds| !Mutant::MOVING.contains(mutant) && seeds.len() == 1);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "takes minutes without optimisation; `make sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn every_mutant_of_data_is_caught_on_its_seeds() {
     are_caught(|mutant, seeds| !Mutant::MOVING.contains(mutant) && seeds.len() > 1);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "takes minutes without optimisation; `make sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn every_mutant_of_ring_changes_is_caught_on_its_seed() {
     are_caught(|mutant, _| Mutant::MOVING.contains(mutant));
 }
@@ -398,6 +404,7 @@ fn every_mutant_is_in_the_table_of_invariants() {
 
 /// Every scripted schedule passes on the seed where it exposes its mutant, and on `KV_SIM_SEEDS` others.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn seeds_pass_with_redis_scenarios() {
     let is_scripted = |plan: &Plan| plan.redis.as_ref().is_some_and(|redis| !redis.scenario.is_empty());
     for (mutant, recorded) in RECORDED {
@@ -411,7 +418,7 @@ fn seeds_pass_with_redis_scenarios() {
 
 /// The violations come from the mutants, not from their plans.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "takes minutes without optimisation; `make sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn without_the_mutant_its_seed_passes() {
     for (mutant, seeds) in RECORDED {
         let report = run(plan(mutant, seeds[0]));
@@ -420,7 +427,7 @@ fn without_the_mutant_its_seed_passes() {
 }
 
 #[test]
-#[ignore = "searches for minutes; `make sim` runs it"]
+#[ignore = "searches for new seeds: `make sim`"]
 fn every_mutant_is_found() {
     let mut missed = vec![];
     let only = std::env::var("KV_SIM_MUTANT").ok();

@@ -1,40 +1,18 @@
-//! Seeds that must pass, and that a seed fixes everything.
+//! Runs each plan on a range of seeds, and checks that a seed determines a run.
 //!
-//! `KV_SIM_SEEDS` says how many, and `KV_SIM_SEED` from which on, or which one alone; `KV_SIM_TRACE=1` prints their histories. Of the first
-//! one that fails the least is sought that still does ([`crate::shrink`]), and `KV_SIM_ONLY` runs that alone.
-//! `KV_SIM_SHRINK=0` skips that search.
+//! | variable | meaning |
+//! |---|---|
+//! | `KV_SIM_SEEDS` | how many seeds to run; one by default |
+//! | `KV_SIM_SEED` | the first seed |
+//! | `KV_SIM_TRACE=1` | print the histories |
+//! | `KV_SIM_SHRINK=0` | do not [shrink](crate::shrink) the first failing run |
+//! | `KV_SIM_ONLY` | replay only this part of a run, as printed after shrinking |
 
 use std::time::Duration;
 
 use crate::numbers::number;
 use crate::run::{Plan, Report, run};
 use crate::shrink::{Part, smallest};
-
-/// Seeds in the short form.
-const FEW: u64 = 2;
-/// With ring changes a run takes many times as long. Seed 0 once had a write forwarded to two nodes.
-const FEW_MOVING: u64 = 1;
-
-/// Clients that count are quick to judge.
-const FEW_COUNTING: u64 = 2;
-
-/// So are those who write plainly.
-const FEW_PLAIN: u64 = 2;
-
-/// With a short grace and many keys a run takes a few times as long.
-const FEW_REAPING: u64 = 1;
-
-/// Ring changes and a short grace together.
-const FEW_OF_ALL: u64 = 1;
-
-/// Shorter ones.
-const FEW_RESTORING: u64 = 1;
-
-/// Handshakes take long without optimisation.
-const FEW_LOCKED: u64 = 1;
-
-/// A run has thousands of operations.
-const FEW_REDIS: u64 = 1;
 
 fn replay(seed: u64, test: &str) -> String {
     format!(
@@ -44,83 +22,87 @@ fn replay(seed: u64, test: &str) -> String {
 
 #[test]
 fn seeds_pass() {
-    pass(Plan::of, FEW, "seeds_pass");
+    pass(Plan::of, "seeds_pass");
 }
 
-/// Owners come and go while clients work and the nemesis strikes.
+/// Nodes join and leave under load and faults.
 #[test]
 fn seeds_pass_while_the_ring_changes() {
-    pass(Plan::moving, FEW_MOVING, "seeds_pass_while_the_ring_changes");
+    pass(Plan::moving, "seeds_pass_while_the_ring_changes");
 }
 
 /// Every mechanism against every fault.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn seeds_pass_with_everything_at_once() {
-    pass(Plan::all, FEW_OF_ALL, "seeds_pass_with_everything_at_once");
+    pass(Plan::all, "seeds_pass_with_everything_at_once");
 }
 
-/// No two who count are told the same sum, whichever nodes take themselves for the first.
+/// No two increments return the same value, even if several nodes act as the first primary.
 #[test]
 fn seeds_pass_while_clients_count() {
-    pass(Plan::counting, FEW_COUNTING, "seeds_pass_while_clients_count");
+    pass(Plan::counting, "seeds_pass_while_clients_count");
 }
 
-/// Transactions and scripts are done once and whole or not at all, and no two have a lock.
+/// Transactions and scripts are atomic and run at most once, and no two clients hold a lock.
 #[test]
 fn seeds_pass_while_clients_send_programs() {
-    pass(Plan::programs, FEW_COUNTING, "seeds_pass_while_clients_send_programs");
+    pass(Plan::programs, "seeds_pass_while_clients_send_programs");
 }
 
 /// Strict Redis commands are linearizable under every fault.
 #[test]
 fn seeds_pass_with_redis_strict() {
-    pass(Plan::redis_strict, FEW_REDIS, "seeds_pass_with_redis_strict");
+    pass(Plan::redis_strict, "seeds_pass_with_redis_strict");
 }
 
 /// With default quorums, Redis commands are linearizable and never fail while nodes restart gracefully.
 #[test]
 fn seeds_pass_with_redis_healthy() {
-    pass(Plan::redis_healthy, FEW_REDIS, "seeds_pass_with_redis_healthy");
+    pass(Plan::redis_healthy, "seeds_pass_with_redis_healthy");
 }
 
-/// Of plain writes the last one is read, whoever took them.
+/// The last write without a context wins, whichever nodes coordinated the writes.
 #[test]
 fn seeds_pass_while_clients_write_plainly() {
-    pass(Plan::plain, FEW_PLAIN, "seeds_pass_while_clients_write_plainly");
+    pass(Plan::plain, "seeds_pass_while_clients_write_plainly");
 }
 
-/// What is deleted is forgotten while faults last longer than the grace.
+/// Tombstones are reaped while faults outlast the grace period.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn seeds_pass_while_deletes_are_reaped() {
-    pass(Plan::reaping, FEW_REAPING, "seeds_pass_while_deletes_are_reaped");
+    pass(Plan::reaping, "seeds_pass_while_deletes_are_reaped");
 }
 
-/// Old copies of everything are merged again and again, as long as deletes are remembered.
+/// Backups are restored repeatedly within the grace period.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn seeds_pass_while_backups_are_restored() {
-    pass(Plan::restoring, FEW_RESTORING, "seeds_pass_while_backups_are_restored");
+    pass(Plan::restoring, "seeds_pass_while_backups_are_restored");
 }
 
-/// All links are encrypted, certificates end, and users are removed while they work.
+/// All links use TLS, certificates expire, and active users are removed.
 #[test]
-fn seeds_pass_behind_locked_doors() {
-    pass(Plan::locked, FEW_LOCKED, "seeds_pass_behind_locked_doors");
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn seeds_pass_with_tls_and_users() {
+    pass(Plan::locked, "seeds_pass_with_tls_and_users");
 }
 
-/// A node that is no voter came back on an old copy of its disk. The leader did not call it any more, and as it asked nobody else it was not told why.
+/// On this seed a learner restarts on an old copy of its disk. The leader no longer contacts it, so it must ask a voter.
 #[test]
-fn whoever_is_on_an_old_copy_is_told() {
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn a_learner_detects_that_its_disk_was_rolled_back() {
     let report = run(Plan::all(154));
     assert!(report.passes(), "{}", report.failure());
 }
 
-fn pass(plan: fn(u64) -> Plan, few: u64, test: &str) {
+fn pass(plan: fn(u64) -> Plan, test: &str) {
     // `RUST_LOG=kv=debug` shows the nodes' logs in the order of events.
     let _ =
         env_logger::builder().filter_level(log::LevelFilter::Off).parse_default_env().format_timestamp(None).try_init();
-    let first = number("KV_SIM_SEED");
-    let count = number("KV_SIM_SEEDS").unwrap_or(if first.is_some() { 1 } else { few });
-    let first = first.unwrap_or(0);
+    let count = number("KV_SIM_SEEDS").unwrap_or(1);
+    let first = number("KV_SIM_SEED").unwrap_or(0);
     let seeds = first..first + count;
     let (mut failed, mut operations) = (vec![], 0);
     for seed in seeds.clone() {

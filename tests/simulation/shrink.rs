@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(debug_assertions, ignore = "takes minutes without optimisation; `make sim` runs it")]
+    #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
     fn a_broken_history_becomes_a_short_one() {
         use kv::mutants::{Mutant, activate};
         activate(Some(Mutant::DropDot));

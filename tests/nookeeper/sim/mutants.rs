@@ -90,6 +90,7 @@ fn seeds(mutant: Mutant) -> &'static [u64] {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn session_expiry_by_local_clock_is_caught() {
     assert_caught(Mutant::SessionExpiryByLocalClock);
 }
@@ -100,18 +101,20 @@ fn learner_read_as_current_is_caught() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn wiped_voter_votes_again_is_caught() {
     assert_caught(Mutant::WipedVoterVotesAgain);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn rolled_back_voter_takes_part_is_caught() {
     assert_caught(Mutant::RolledBackVoterTakesPart);
 }
 
 /// The plans of the mutants are not what breaks the invariants.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "takes minutes without optimisation: run it with --release")]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn without_the_mutant_its_seed_passes() {
     for mutant in Mutant::COORDINATION {
         let seed = *seeds(mutant).first().expect("a recorded seed");
@@ -121,7 +124,7 @@ fn without_the_mutant_its_seed_passes() {
 }
 
 #[test]
-#[ignore = "searches for minutes; `make sim` runs it"]
+#[ignore = "searches for new seeds: `make sim`"]
 fn every_mutant_is_found() {
     let mut missed = vec![];
     for mutant in Mutant::COORDINATION {
