@@ -61,7 +61,7 @@ const RECORDED: [(Mutant, &[u64]); 43] = [
     (Mutant::HedgeToFallback, &[0]),
     (Mutant::SkipWriteBack, &[0]),
     (Mutant::StandInSkipsClaim, &[0]),
-    (Mutant::StopWithoutHandover, &[0, 2, 7]),
+    (Mutant::StopWithoutHandover, &[3, 9, 10]),
     (Mutant::ContinueFencedClaim, &[20, 22, 47]),
     (Mutant::AnswerFromCache, &[20, 22, 38]),
     (Mutant::SkipStrictRewrite, &[0]),
