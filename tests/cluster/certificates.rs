@@ -1,0 +1,1 @@
+//! Validation of certificates by `check`, at startup and on reload.

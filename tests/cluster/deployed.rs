@@ -1,0 +1,1 @@
+//! The deployment files in `config/`, run as local processes.

@@ -1,0 +1,1 @@
+//! What expired keys cost, and how keys are counted.

@@ -1,0 +1,1 @@
+//! Restores of a whole cluster, with its users and settings.
