@@ -101,6 +101,12 @@ pub enum Mutant {
     ForgetBallotCeiling,
     /// An ordered read counts a fallback in place of a primary that is only slow.
     HedgeToFallback,
+    /// A replica applies a collection's changed pages without checking that it has the unchanged ones.
+    PatchWrongBase,
+    /// A write that gives an empty list or sorted set an element does not wake the waiters on other nodes.
+    LoseWakeUp,
+    /// A move confirms the removal from its source although the write to its destination failed.
+    DropMovedElement,
 }
 
 #[cfg(feature = "mutants")]

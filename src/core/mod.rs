@@ -6,6 +6,7 @@
 //! | concern | modules |
 //! |---|---|
 //! | requests | [`request`], [`key`], [`bucket`], [`limits`], [`access`], [`listing`] |
+//! | Redis data types | `collection` |
 //! | placement and rebalancing | [`ring`], [`transfer`] |
 //! | replication | [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
@@ -16,6 +17,8 @@ pub mod access;
 pub mod anti_entropy;
 pub mod blob;
 pub mod bucket;
+#[doc(hidden)]
+pub mod collection;
 mod hash;
 pub mod hint;
 pub mod id;

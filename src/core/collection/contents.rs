@@ -1,0 +1,95 @@
+//! All elements of a collection, independent of how it is stored.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::patch::Attachments;
+use super::{Collection, End, Kind, PageError, PageResult, PageSource};
+use crate::core::key::Key;
+use crate::core::msgpack;
+
+/// Nodes and clients exchange this, so variant names must not change.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Contents {
+    Hash(Vec<(Bytes, Bytes)>),
+    Set(Vec<Bytes>),
+    /// Lowest score first.
+    SortedSet(Vec<(Bytes, f64)>),
+    List(Vec<Bytes>),
+}
+
+impl Contents {
+    /// The elements that commands see.
+    pub fn of(collection: &Collection) -> PageResult<Contents> {
+        let (all, copy) = (0..collection.len(), Bytes::copy_from_slice);
+        Ok(match collection.kind() {
+            Kind::Hash => {
+                Contents::Hash(collection.all_members()?.iter().map(|m| (copy(m.name()), copy(m.value()))).collect())
+            }
+            Kind::Set => Contents::Set(collection.all_members()?.iter().map(|member| copy(member.name())).collect()),
+            Kind::SortedSet => {
+                Contents::SortedSet(collection.by_rank(all, false)?.iter().map(|(m, s)| (copy(m), *s)).collect())
+            }
+            Kind::List => Contents::List(collection.elements(all, End::Front)?),
+        })
+    }
+
+    /// Includes the elements that are being moved. A copy without them would lose one if its move failed.
+    pub fn with_reserved(collection: &Collection) -> PageResult<Contents> {
+        let mut collection = collection.clone();
+        collection.put_back_overdue(u64::MAX)?;
+        Contents::of(&collection)
+    }
+
+    /// From a value that has all its pages attached, as in a backup.
+    pub fn from_whole(value: &Bytes) -> PageResult<Contents> {
+        let pages: Arc<dyn PageSource> = Arc::new(Attachments::of(value)?);
+        Contents::with_reserved(&Collection::decode(value, || Some((pages, Key::bare(""))))?)
+    }
+
+    pub fn kind(&self) -> Kind {
+        match self {
+            Contents::Hash(_) => Kind::Hash,
+            Contents::Set(_) => Kind::Set,
+            Contents::SortedSet(_) => Kind::SortedSet,
+            Contents::List(_) => Kind::List,
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        match self {
+            Contents::Hash(fields) => fields.len(),
+            Contents::SortedSet(members) => members.len(),
+            Contents::Set(elements) | Contents::List(elements) => elements.len(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Adds the elements to a collection of the same kind.
+    pub fn add_to(&self, collection: &mut Collection) -> PageResult<()> {
+        match self {
+            Contents::Hash(fields) => fields.iter().try_for_each(|(f, value)| collection.set_field(f, value).map(drop)),
+            Contents::Set(members) => members.iter().try_for_each(|member| collection.add_member(member).map(drop)),
+            Contents::SortedSet(members) => members.iter().try_for_each(|(m, score)| collection.set_score(m, *score)),
+            Contents::List(elements) => elements.iter().try_for_each(|element| collection.push(End::Back, element)),
+        }
+    }
+
+    pub fn encode(&self) -> Bytes {
+        rmp_serde::to_vec(self).expect("writing to a vector cannot fail").into()
+    }
+
+    pub fn decode(bytes: &[u8]) -> PageResult<Contents> {
+        match msgpack::decode(bytes) {
+            Ok(Contents::SortedSet(members)) if members.iter().any(|(_, score)| score.is_nan()) => {
+                Err(PageError::Corrupt)
+            }
+            decoded => decoded.map_err(|_| PageError::Corrupt),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Hashes, sets, sorted sets and lists, stored so that the cost of a change does not grow with the collection.
+//!
+//! A collection is the value of one sibling, so it is versioned, merged, repaired and reaped like a string. Its
+//! elements are in a counted B+tree (`tree`). The tree's root is part of the value; all other *pages* are separate
+//! storage records, which the parent names by a slot number and a hash. A small collection has only its root.
+//!
+//! A value may carry *attached* pages after its root:
+//!
+//! | attached | used for |
+//! |---|---|
+//! | none | the stored record, quorum reads and claims |
+//! | the pages that a write changed | replicating that write |
+//! | all pages | hints, anti-entropy, transfers, backups, and replicas that missed a write |
+//!
+//! One rule keeps this safe: **a replica stores a root only together with every page that it refers to** ([`patch`]).
+//! Attachments therefore need no merge rules, and the quorum protocols treat a root like any other value.
+//!
+//! Only Redis commands write collections, and a merge keeps only the newest command, so an object has at most one.
+
+mod contents;
+mod page;
+pub mod patch;
+mod root;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod typed;
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use contents::Contents;
+pub use root::{Collection, Reservation};
+pub use typed::{End, Member, ScoredMember};
+
+use super::key::Key;
+use super::request::Failure;
+use super::version::{Object, Payload, Sibling};
+
+/// The metadata of every collection. Clients cannot write it.
+pub const MARKER: &[u8] = b"\xff\x00kv/collection";
+
+/// Redis's error for a command on a key of another type. It also starts the errors of the other APIs.
+pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Kind {
+    Hash = 1,
+    Set = 2,
+    SortedSet = 3,
+    List = 4,
+}
+
+impl Kind {
+    const ALL: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
+
+    /// The reply of `TYPE`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Hash => "hash",
+            Kind::Set => "set",
+            Kind::SortedSet => "zset",
+            Kind::List => "list",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum PageError {
+    /// The store has another version of the collection, or none.
+    #[error("the replica lacks this version of the collection")]
+    Missing,
+    #[error("the collection is corrupt")]
+    Corrupt,
+    #[error("the collection cannot be read: {0}")]
+    Unreadable(String),
+}
+
+impl PageError {
+    /// Whether a request failed for lack of pages. It had no effect, and a replica that has them can run it.
+    pub fn of(failure: &Failure) -> Option<PageError> {
+        let Failure::Unavailable { reason, .. } = failure else { return None };
+        [PageError::Missing, PageError::Corrupt].into_iter().find(|error| error.to_string() == *reason)
+    }
+}
+
+pub type PageResult<T> = Result<T, PageError>;
+
+/// The pages of a store's collections.
+pub trait PageSource: Send + Sync {
+    /// The current content of a slot, which may belong to any version of the collection.
+    fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>>;
+}
+
+/// What commands need from their node in order to work with collections.
+#[derive(Clone)]
+pub struct Environment {
+    pub node: super::id::NodeId,
+    pub pages: Arc<dyn PageSource>,
+    /// Whether every member of the cluster supports collections.
+    pub may_create: bool,
+    /// For commands that choose random elements.
+    pub seed: u64,
+}
+
+impl fmt::Debug for Environment {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.debug_struct("Environment").field("may_create", &self.may_create).finish_non_exhaustive()
+    }
+}
+
+/// Whether a value with this metadata is a collection.
+pub fn is_marker(metadata: Option<&Bytes>) -> bool {
+    metadata.is_some_and(|metadata| metadata == MARKER)
+}
+
+/// The error for a string operation on the collection `value`.
+pub fn wrong_type(value: &[u8]) -> Failure {
+    let kind = root::kind_of(value).map_or("collection", Kind::name);
+    Failure::Invalid(format!("{WRONG_TYPE}: it is a Redis {kind}; use Redis commands, or delete or overwrite the key"))
+}
+
+pub fn is_wrong_type(failure: &Failure) -> bool {
+    matches!(failure, Failure::Invalid(reason) if reason.starts_with(WRONG_TYPE))
+}
+
+/// A sibling's value, if it is a collection.
+pub fn value_of(sibling: &Sibling) -> Option<&Bytes> {
+    match &sibling.payload {
+        Payload::Value(value) if is_marker(sibling.metadata.as_ref()) => Some(value),
+        _ => None,
+    }
+}
+
+/// An object's collection, if it has pages besides its root.
+pub fn paged_value(object: &Object) -> Option<&Bytes> {
+    object.siblings.iter().find_map(value_of).filter(|value| root::is_paged(value))
+}
+
+/// Replaces the value of an object's collection with another encoding of the same version.
+pub fn replace_value(object: &mut Object, value: Bytes) {
+    if let Some(sibling) = object.siblings.iter_mut().find(|sibling| value_of(sibling).is_some()) {
+        sibling.payload = Payload::Value(value);
+    }
+}

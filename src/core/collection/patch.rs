@@ -1,0 +1,139 @@
+//! Attached pages: applying them to a replica's stored tree, and collecting all of them for another replica.
+//!
+//! A patch names no base version. It applies to any stored tree that contains the pages which it refers to and does not
+//! carry, and [`plan`] verifies exactly that.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::page::{self, PageId, Reader, Reference, put_number, put_string};
+use super::root::Parts;
+use super::tree::Load;
+use super::{PageError, PageResult, PageSource};
+use crate::core::key::Key;
+use crate::mutant;
+
+/// The pages that a value carries, by slot.
+pub struct Attachments(BTreeMap<u64, Bytes>);
+
+impl Attachments {
+    pub fn of(value: &Bytes) -> PageResult<Attachments> {
+        let (mut reader, mut pages) = (Reader(Parts::of(value)?.attachments), BTreeMap::new());
+        while !reader.is_empty() {
+            pages.insert(reader.number()?, value.slice_ref(reader.string()?));
+        }
+        Ok(Attachments(pages))
+    }
+}
+
+impl PageSource for Attachments {
+    fn page(&self, _: &Key, slot: u64) -> PageResult<Option<Bytes>> {
+        Ok(self.0.get(&slot).cloned())
+    }
+}
+
+/// The value without attached pages.
+pub fn root_of(value: &Bytes) -> Bytes {
+    value.slice(..value.len() - Parts::of(value).map_or(0, |parts| parts.attachments.len()))
+}
+
+/// Roughly the size of the value with all pages attached.
+pub fn whole_bytes(value: &[u8]) -> usize {
+    let mut bytes = 0;
+    let _ = walk(value, |reference, _| {
+        bytes += reference.bytes;
+        Ok(None)
+    });
+    value.len() + bytes
+}
+
+/// The storage changes that replace one tree with another.
+#[derive(Default, Debug)]
+pub struct Plan {
+    pub puts: Vec<(u64, Bytes)>,
+    pub removals: Vec<u64>,
+    /// Part of the old tree is unreadable, so `removals` may lack slots.
+    pub is_incomplete: bool,
+}
+
+/// Plans to replace the stored value `old` with `new`. `None` stands for a value without pages. Reads only the branch
+/// pages that the two do not share.
+///
+/// # Errors
+/// [`PageError::Missing`] if `new` refers to a page that neither it nor `old` has.
+pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<Plan> {
+    let (mut plan, mut shared) = (Plan::default(), vec![]);
+    if let Some(new) = new {
+        let Attachments(mut attached) = Attachments::of(new)?;
+        walk(new, |Reference { id, .. }, _| {
+            let page = attached.remove(&id.slot).map(|page| id.verify(Some(page))).transpose();
+            let page = page.map_err(|_| PageError::Corrupt)?;
+            match &page {
+                Some(page) => plan.puts.push((id.slot, page.clone())),
+                None => shared.push(*id),
+            }
+            Ok(page)
+        })?;
+    }
+    shared.sort_unstable();
+    plan.puts.sort_unstable_by_key(|(slot, _)| *slot);
+    let mut found = 0;
+    if let Some(old) = old {
+        let walked = walk(old, |Reference { id, .. }, is_leaf| {
+            if shared.binary_search(id).is_ok() {
+                found += 1;
+                return Ok(None);
+            }
+            if plan.puts.binary_search_by_key(&id.slot, |(slot, _)| *slot).is_err() {
+                plan.removals.push(id.slot);
+            }
+            if is_leaf { Ok(None) } else { id.verify(load(id.slot)?).map(Some) }
+        });
+        plan.is_incomplete = walked.is_err();
+    }
+    if found != shared.len() && !mutant!(PatchWrongBase) {
+        return Err(PageError::Missing);
+    }
+    Ok(plan)
+}
+
+/// The value with all pages attached.
+pub fn attach_all(value: &Bytes, load: Load) -> PageResult<Bytes> {
+    let (mut whole, mut leaves) = (root_of(value).to_vec(), vec![]);
+    let mut attach = |id: PageId| {
+        let page = id.verify(load(id.slot)?)?;
+        put_number(&mut whole, id.slot);
+        put_string(&mut whole, &page);
+        Ok(page)
+    };
+    // Branches first: a later version has overwritten one of them, so an outdated root fails early.
+    walk(value, |Reference { id, .. }, is_leaf| {
+        leaves.extend(is_leaf.then_some(*id));
+        (!is_leaf).then(|| attach(*id)).transpose()
+    })?;
+    leaves.into_iter().try_for_each(|id| attach(id).map(drop))?;
+    Ok(whole.into())
+}
+
+/// Calls `visit` with each reference in the roots of `value`, and with whether it refers to a leaf. Descends into the
+/// pages that `visit` returns.
+fn walk(value: &[u8], mut visit: impl FnMut(&Reference, bool) -> PageResult<Option<Bytes>>) -> PageResult<()> {
+    fn descend(
+        page: &[u8],
+        parent_height: Option<u8>,
+        visit: &mut dyn FnMut(&Reference, bool) -> PageResult<Option<Bytes>>,
+    ) -> PageResult<()> {
+        let (height, mut reader) = page::open(page)?;
+        if parent_height.is_some_and(|parent| parent != height + 1) {
+            return Err(PageError::Corrupt);
+        }
+        while height > 0 && !reader.is_empty() {
+            if let Some(child) = visit(&Reference::read(&mut reader)?, height == 1)? {
+                descend(&child, Some(height), visit)?;
+            }
+        }
+        Ok(())
+    }
+    Parts::of(value)?.trees.into_iter().try_for_each(|root| descend(root, None, &mut visit))
+}

@@ -1,0 +1,192 @@
+//! A collection in memory, and the encoding of its root.
+
+use std::fmt;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::page::{Item, Reader, put_number, put_string};
+use super::tree::{Place, Tree};
+use super::typed::End;
+use super::{Kind, PageError, PageResult, PageSource};
+use crate::core::key::Key;
+
+/// Set in the byte of the kind if any tree has pages besides its root.
+const PAGED: u8 = 0x80;
+
+/// An element that is being moved to another key. It is invisible, and returns unless the move is confirmed in time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reservation {
+    pub id: u64,
+    /// Milliseconds since 1970.
+    pub deadline_ms: u64,
+    /// Where the element of a list came from.
+    pub end: End,
+    pub element: Bytes,
+}
+
+/// The trees of a collection.
+#[derive(Clone, Copy)]
+pub(super) enum Index {
+    /// By the hash of the field or member, or by position in a list.
+    Elements,
+    /// The members of a sorted set by score.
+    Scores,
+}
+
+/// Cloning is cheap. After an error the collection must be dropped.
+#[derive(Clone)]
+pub struct Collection {
+    kind: Kind,
+    /// The last number given to a page slot or to a field of a hash.
+    pub(super) serial: u64,
+    pub(super) reservations: Vec<Reservation>,
+    trees: Vec<Tree>,
+    /// `None` if all pages are in memory.
+    source: Option<Arc<(Arc<dyn PageSource>, Key)>>,
+    pub(super) is_modified: bool,
+}
+
+/// The parts of an encoded collection.
+pub(super) struct Parts<'a> {
+    kind: Kind,
+    serial: u64,
+    reservations: &'a [u8],
+    /// The root page of each tree.
+    pub trees: Vec<&'a [u8]>,
+    pub attachments: &'a [u8],
+}
+
+pub(super) fn kind_of(value: &[u8]) -> Option<Kind> {
+    let code = value.first()? & !PAGED;
+    Kind::ALL.into_iter().find(|kind| *kind as u8 == code)
+}
+
+pub(super) fn is_paged(value: &[u8]) -> bool {
+    value.first().is_some_and(|code| code & PAGED != 0)
+}
+
+fn tree_count(kind: Kind) -> usize {
+    if kind == Kind::SortedSet { 2 } else { 1 }
+}
+
+impl<'a> Parts<'a> {
+    pub fn of(value: &'a [u8]) -> PageResult<Parts<'a>> {
+        let (kind, mut reader) = (kind_of(value).ok_or(PageError::Corrupt)?, Reader(&value[1..]));
+        let (serial, reservations) = (reader.number()?, reader.string()?);
+        let trees = (0..tree_count(kind)).map(|_| reader.string()).collect::<PageResult<_>>()?;
+        Ok(Parts { kind, serial, reservations, trees, attachments: reader.0 })
+    }
+}
+
+impl Collection {
+    pub fn new(kind: Kind) -> Collection {
+        let trees = vec![Tree::default(); tree_count(kind)];
+        Collection { kind, serial: 0, reservations: vec![], trees, source: None, is_modified: false }
+    }
+
+    /// Ignores attached pages. `source` is called only if the collection has pages.
+    pub fn decode(value: &Bytes, source: impl FnOnce() -> Option<(Arc<dyn PageSource>, Key)>) -> PageResult<Self> {
+        let Parts { kind, serial, reservations: encoded, trees, .. } = Parts::of(value)?;
+        let (mut reader, mut reservations) = (Reader(encoded), vec![]);
+        while !reader.is_empty() {
+            let (id, deadline_ms) = (reader.number()?, reader.number()?);
+            let end = if reader.byte()? == 0 { End::Front } else { End::Back };
+            reservations.push(Reservation { id, deadline_ms, end, element: value.slice_ref(reader.string()?) });
+        }
+        let trees = trees.into_iter().map(|root| Tree::decode(value.slice_ref(root))).collect::<PageResult<_>>()?;
+        let source = is_paged(value).then(source).flatten().map(Arc::new);
+        Ok(Collection { kind, serial, reservations, trees, source, is_modified: false })
+    }
+
+    /// The root, with the pages that have changed since the collection was decoded.
+    pub fn encode(&self) -> Bytes {
+        let (mut serial, mut attachments, mut reservations) = (self.serial, vec![], vec![]);
+        let mut attach = |slot, page: &[u8]| {
+            put_number(&mut attachments, slot);
+            put_string(&mut attachments, page);
+        };
+        let roots: Vec<_> = self.trees.iter().map(|tree| tree.encode(&mut serial, &mut attach)).collect();
+        for Reservation { id, deadline_ms, end, element } in &self.reservations {
+            put_number(&mut reservations, *id);
+            put_number(&mut reservations, *deadline_ms);
+            reservations.push(u8::from(*end == End::Back));
+            put_string(&mut reservations, element);
+        }
+        let bytes = roots.iter().chain([&reservations, &attachments]).map(|part| part.len() + size_of::<u64>()).sum();
+        let mut out = Vec::with_capacity(bytes);
+        out.push(self.kind as u8 | if self.is_paged() { PAGED } else { 0 });
+        put_number(&mut out, serial);
+        put_string(&mut out, &reservations);
+        roots.iter().for_each(|root| put_string(&mut out, root));
+        out.extend_from_slice(&attachments);
+        out.into()
+    }
+
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// The number of elements, without reserved ones.
+    pub fn len(&self) -> usize {
+        self.trees[0].len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether nothing is left to store, not even a reservation.
+    pub fn is_vacant(&self) -> bool {
+        self.is_empty() && self.reservations.is_empty()
+    }
+
+    /// The size that the limit applies to: each element once, with a few bytes of overhead.
+    pub fn bytes(&self) -> usize {
+        self.trees[0].bytes() + self.reservations.iter().map(|reservation| reservation.element.len()).sum::<usize>()
+    }
+
+    pub fn is_paged(&self) -> bool {
+        self.trees.iter().any(Tree::is_paged)
+    }
+
+    /// Returns whether the collection has changed since the last call.
+    pub fn take_modified(&mut self) -> bool {
+        std::mem::take(&mut self.is_modified)
+    }
+
+    pub(super) fn search(&self, index: Index, key: &[u8]) -> PageResult<(usize, Option<&[u8]>)> {
+        self.trees[index as usize].search(&loader(&self.source), key)
+    }
+
+    pub(super) fn scan<'a>(
+        &'a self,
+        index: Index,
+        range: Range<usize>,
+        is_reverse: bool,
+        mut visit: impl FnMut(Item<'a>) -> ControlFlow<()>,
+    ) -> PageResult<()> {
+        self.trees[index as usize].scan(&loader(&self.source), range, is_reverse, &mut visit)
+    }
+
+    pub(super) fn put(&mut self, index: Index, place: Place, key: &[u8], value: &[u8]) -> PageResult<()> {
+        self.is_modified = true;
+        self.trees[index as usize].put(&loader(&self.source), place, Item { key, value })
+    }
+
+    pub(super) fn remove(&mut self, index: Index, range: Range<usize>) -> PageResult<()> {
+        self.is_modified |= !range.is_empty();
+        self.trees[index as usize].remove(&loader(&self.source), range)
+    }
+}
+
+fn loader(source: &Option<Arc<(Arc<dyn PageSource>, Key)>>) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
+    move |slot| source.as_deref().map_or(Ok(None), |(pages, key)| pages.page(key, slot))
+}
+
+impl fmt::Debug for Collection {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "{} of {} elements", self.kind.name(), self.len())
+    }
+}

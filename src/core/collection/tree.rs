@@ -1,0 +1,430 @@
+//! A copy-on-write B+tree that counts its elements, so it finds them by key and by position.
+//!
+//! Pages are loaded when an operation first needs them. A clone shares all of them. After an error the tree may be
+//! half changed and must be dropped.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use super::page::{self, Item, Leaf, PageId, Reference};
+use super::{PageError, PageResult};
+
+/// A write replicates one page of each level. Smaller pages make that cheaper and the tree taller.
+const LEAF_BYTES_MAX: usize = 2048;
+const BRANCH_BYTES_MAX: usize = 1024;
+/// A branch with long separators still has this many children before it splits.
+const BRANCH_CHILDREN_MIN: usize = 4;
+/// A page that is less than one part in this many full is merged with a neighbor, if both fit in one.
+const SPARSE_DIVISOR: usize = 4;
+
+/// Returns the current content of a slot.
+pub type Load<'a> = &'a dyn Fn(u64) -> PageResult<Option<Bytes>>;
+
+/// Where an item is written.
+#[derive(Clone, Copy)]
+pub enum Place {
+    /// In key order, replacing an item with the same key.
+    Sorted,
+    /// Before the item at this position, or at the end.
+    Before(usize),
+    /// In place of the item at this position.
+    At(usize),
+}
+
+#[derive(Clone)]
+pub struct Tree {
+    root: Arc<Node>,
+}
+
+#[derive(Clone)]
+enum Node {
+    Leaf(Leaf),
+    Branch { height: u8, children: Vec<Child> },
+}
+
+#[derive(Clone)]
+struct Child {
+    separator: Bytes,
+    len: usize,
+    bytes: usize,
+    /// Zero for a page that was never stored.
+    slot: u64,
+    /// `None` if the page has changed. It is then loaded.
+    hash: Option<u64>,
+    node: OnceLock<Arc<Node>>,
+}
+
+impl Default for Tree {
+    fn default() -> Tree {
+        Tree { root: Arc::new(Node::Leaf(Leaf::default())) }
+    }
+}
+
+impl Tree {
+    pub fn decode(root: Bytes) -> PageResult<Tree> {
+        Ok(Tree { root: Arc::new(Node::decode(root)?) })
+    }
+
+    /// Returns the root page, and calls `attach` with each changed page. New pages take slots after `last_slot`.
+    pub fn encode(&self, last_slot: &mut u64, attach: &mut dyn FnMut(u64, &[u8])) -> Vec<u8> {
+        self.root.encode(last_slot, attach)
+    }
+
+    pub fn len(&self) -> usize {
+        self.root.len()
+    }
+
+    /// The encoded size of all items.
+    pub fn bytes(&self) -> usize {
+        self.root.bytes()
+    }
+
+    pub fn is_paged(&self) -> bool {
+        matches!(*self.root, Node::Branch { .. })
+    }
+
+    /// The position of `key` or of its successor, and the value if the key is present.
+    pub fn search(&self, load: Load, key: &[u8]) -> PageResult<(usize, Option<&[u8]>)> {
+        let (mut node, mut before) = (&*self.root, 0);
+        loop {
+            match node {
+                Node::Leaf(leaf) => {
+                    let (index, value) = leaf.search(key);
+                    return Ok((before + index, value));
+                }
+                Node::Branch { height, children } => {
+                    let index = child_for_key(children, key);
+                    before += children[..index].iter().map(|child| child.len).sum::<usize>();
+                    node = children[index].load(load, *height)?;
+                }
+            }
+        }
+    }
+
+    /// Visits the items in a range of positions until `visit` breaks.
+    pub fn scan<'a>(
+        &'a self,
+        load: Load,
+        range: Range<usize>,
+        is_reverse: bool,
+        visit: &mut dyn FnMut(Item<'a>) -> ControlFlow<()>,
+    ) -> PageResult<()> {
+        self.root.scan(load, range, is_reverse, visit).map(drop)
+    }
+
+    /// A position in `place` must be within the tree.
+    pub fn put(&mut self, load: Load, place: Place, item: Item) -> PageResult<()> {
+        let root = Arc::make_mut(&mut self.root);
+        root.put(load, place, item)?;
+        while root.is_overfull() {
+            let height = root.height() + 1;
+            let mut children = vec![Child::new(Bytes::new(), std::mem::replace(root, Node::Leaf(Leaf::default())))];
+            split_child(&mut children, 0);
+            *root = Node::Branch { height, children };
+        }
+        Ok(())
+    }
+
+    /// Removes a range of positions. Pages that lie wholly inside it are not loaded.
+    pub fn remove(&mut self, load: Load, range: Range<usize>) -> PageResult<()> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        Arc::make_mut(&mut self.root).remove(load, range)?;
+        while let Node::Branch { height, children } = &*self.root {
+            self.root = match &children[..] {
+                [] => Tree::default().root,
+                [only] => only.load(load, *height)?.clone(),
+                _ => break,
+            };
+        }
+        Ok(())
+    }
+}
+
+impl Node {
+    fn decode(page: Bytes) -> PageResult<Node> {
+        let (height, mut reader) = page::open(&page)?;
+        if height == 0 {
+            return Leaf::decode(page.slice_ref(reader.0)).map(Node::Leaf);
+        }
+        let mut children = Vec::with_capacity(page.len() / Reference::BYTES + 1);
+        while !reader.is_empty() {
+            let Reference { separator, len, bytes, id: PageId { slot, hash } } = Reference::read(&mut reader)?;
+            let separator = page.slice_ref(separator);
+            children.push(Child { separator, len, bytes, slot, hash: Some(hash), node: OnceLock::new() });
+        }
+        Ok(Node::Branch { height, children })
+    }
+
+    fn encode(&self, last_slot: &mut u64, attach: &mut dyn FnMut(u64, &[u8])) -> Vec<u8> {
+        let (height, children) = match self {
+            Node::Leaf(leaf) => return [&[0][..], leaf.entries()].concat(),
+            Node::Branch { height, children } => (*height, children),
+        };
+        let mut out = Vec::with_capacity(self.page_bytes() + BRANCH_BYTES_MAX / 4);
+        out.push(height);
+        for Child { separator, len, bytes, slot, hash, node } in children {
+            let id = match (hash, node.get()) {
+                (None, Some(node)) => {
+                    *last_slot = last_slot.wrapping_add(u64::from(*slot == 0));
+                    let slot = if *slot == 0 { *last_slot } else { *slot };
+                    let page = node.encode(last_slot, attach);
+                    attach(slot, &page);
+                    PageId::of(slot, &page)
+                }
+                _ => PageId { slot: *slot, hash: hash.unwrap_or_default() },
+            };
+            Reference { separator, len: *len, bytes: *bytes, id }.write(&mut out);
+        }
+        out
+    }
+
+    fn height(&self) -> u8 {
+        if let Node::Branch { height, .. } = self { *height } else { 0 }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Node::Leaf(leaf) => leaf.len(),
+            Node::Branch { children, .. } => children.iter().map(|child| child.len).sum(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Node::Leaf(leaf) => leaf.entries().len(),
+            Node::Branch { children, .. } => children.iter().map(|child| child.bytes).sum(),
+        }
+    }
+
+    /// The approximate size of this page alone.
+    fn page_bytes(&self) -> usize {
+        match self {
+            Node::Leaf(leaf) => leaf.entries().len(),
+            Node::Branch { children, .. } => children.iter().map(|c| Reference::BYTES + c.separator.len()).sum(),
+        }
+    }
+
+    fn page_bytes_max(&self) -> usize {
+        if self.height() == 0 { LEAF_BYTES_MAX } else { BRANCH_BYTES_MAX }
+    }
+
+    fn is_overfull(&self) -> bool {
+        let can_split = match self {
+            Node::Leaf(leaf) => leaf.len() > 1,
+            Node::Branch { children, .. } => children.len() > BRANCH_CHILDREN_MIN,
+        };
+        can_split && self.page_bytes() > self.page_bytes_max()
+    }
+
+    /// Returns the right half and its separator.
+    fn split(&mut self) -> (Bytes, Node) {
+        match self {
+            Node::Leaf(leaf) => {
+                let (separator, right) = leaf.split();
+                (separator, Node::Leaf(right))
+            }
+            Node::Branch { height, children } => {
+                let mut right = children.split_off(children.len() / 2);
+                (std::mem::take(&mut right[0].separator), Node::Branch { height: *height, children: right })
+            }
+        }
+    }
+
+    /// The inverse of [`Node::split`]. Both nodes have the same height.
+    fn append(&mut self, separator: Bytes, right: &Node) {
+        match (self, right) {
+            (Node::Leaf(left), Node::Leaf(right)) => left.append(right),
+            (Node::Branch { children, .. }, Node::Branch { children: right, .. }) => {
+                let first = children.len();
+                children.extend_from_slice(right);
+                children[first].separator = separator;
+            }
+            _ => unreachable!("a child's height is checked when it is loaded"),
+        }
+    }
+
+    fn scan<'a>(
+        &'a self,
+        load: Load,
+        range: Range<usize>,
+        is_reverse: bool,
+        visit: &mut dyn FnMut(Item<'a>) -> ControlFlow<()>,
+    ) -> PageResult<ControlFlow<()>> {
+        let (height, children) = match self {
+            Node::Leaf(leaf) => {
+                let mut items = leaf.items().skip(range.start).take(range.len());
+                return Ok(match is_reverse {
+                    true => items.collect::<Vec<_>>().into_iter().rev().try_for_each(visit),
+                    false => items.try_for_each(visit),
+                });
+            }
+            Node::Branch { height, children } => (*height, children),
+        };
+        let mut parts = overlaps(children, range);
+        if is_reverse {
+            parts.reverse();
+        }
+        for (index, part) in parts {
+            if children[index].load(load, height)?.scan(load, part, is_reverse, visit)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn put(&mut self, load: Load, place: Place, item: Item) -> PageResult<()> {
+        match self {
+            Node::Leaf(leaf) => {
+                let (index, is_replaced) = match place {
+                    Place::Sorted => {
+                        let (index, old) = leaf.search(item.key);
+                        (index, old.is_some())
+                    }
+                    Place::Before(index) => (index, false),
+                    Place::At(index) => (index, true),
+                };
+                leaf.splice(index, is_replaced.into(), Some(item));
+            }
+            Node::Branch { height, children } => {
+                let (index, place) = match place {
+                    Place::Sorted => (child_for_key(children, item.key), place),
+                    Place::Before(position) | Place::At(position) => {
+                        let (index, rest) = child_for_position(children, position);
+                        (index, if matches!(place, Place::At(_)) { Place::At(rest) } else { Place::Before(rest) })
+                    }
+                };
+                children[index].change(load, *height, |node| node.put(load, place, item))?;
+                split_child(children, index);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, load: Load, range: Range<usize>) -> PageResult<()> {
+        let (height, children) = match self {
+            Node::Leaf(leaf) => {
+                leaf.splice(range.start, range.len(), None);
+                return Ok(());
+            }
+            Node::Branch { height, children } => (*height, children),
+        };
+        let parts = overlaps(children, range);
+        let Some(&(first, _)) = parts.first() else { return Ok(()) };
+        for (index, part) in parts.into_iter().rev() {
+            if part.len() == children[index].len {
+                children.remove(index);
+            } else {
+                children[index].change(load, height, |node| node.remove(load, part))?;
+            }
+        }
+        // At most two children have shrunk, and they are now adjacent.
+        merge_child(load, height, children, first + 1)?;
+        merge_child(load, height, children, first)
+    }
+}
+
+impl Child {
+    fn new(separator: Bytes, node: Node) -> Child {
+        Child { separator, len: node.len(), bytes: node.bytes(), slot: 0, hash: None, node: Arc::new(node).into() }
+    }
+
+    fn load(&self, load: Load, parent_height: u8) -> PageResult<&Arc<Node>> {
+        if let Some(node) = self.node.get() {
+            return Ok(node);
+        }
+        let id = PageId { slot: self.slot, hash: self.hash.unwrap_or_default() };
+        let node = Node::decode(id.verify(load(id.slot)?)?)?;
+        if (node.height() + 1, node.len(), node.bytes()) != (parent_height, self.len, self.bytes) {
+            return Err(PageError::Corrupt);
+        }
+        Ok(self.node.get_or_init(|| Arc::new(node)))
+    }
+
+    fn change<T>(
+        &mut self,
+        load: Load,
+        parent_height: u8,
+        change: impl FnOnce(&mut Node) -> PageResult<T>,
+    ) -> PageResult<T> {
+        self.load(load, parent_height)?;
+        let node = Arc::make_mut(self.node.get_mut().ok_or(PageError::Corrupt)?);
+        let result = change(node)?;
+        (self.len, self.bytes, self.hash) = (node.len(), node.bytes(), None);
+        Ok(result)
+    }
+
+    /// The page, if it has changed.
+    fn changed(&mut self) -> Option<&mut Arc<Node>> {
+        self.node.get_mut().filter(|_| self.hash.is_none())
+    }
+}
+
+fn child_for_key(children: &[Child], key: &[u8]) -> usize {
+    children[1..].partition_point(|child| child.separator <= key)
+}
+
+/// The child that has a position, and the position within it. The end belongs to the last child.
+fn child_for_position(children: &[Child], mut position: usize) -> (usize, usize) {
+    let mut index = 0;
+    while index + 1 < children.len() && position >= children[index].len {
+        position -= children[index].len;
+        index += 1;
+    }
+    (index, position)
+}
+
+/// The children that overlap a range of positions, each with its own part of the range.
+fn overlaps(children: &[Child], range: Range<usize>) -> Vec<(usize, Range<usize>)> {
+    let mut end = 0;
+    let parts = children.iter().enumerate().filter_map(|(index, child)| {
+        let start = end;
+        end += child.len;
+        let part = range.start.max(start)..range.end.min(end);
+        (!part.is_empty()).then(|| (index, part.start - start..part.end - start))
+    });
+    parts.collect()
+}
+
+/// Splits a changed child until no part is too large.
+fn split_child(children: &mut Vec<Child>, mut index: usize) {
+    let mut end = index + 1;
+    while index < end {
+        let child = &mut children[index];
+        let Some(node) = child.changed().filter(|node| node.is_overfull()).map(Arc::make_mut) else {
+            index += 1;
+            continue;
+        };
+        let (separator, right) = node.split();
+        let right = Child::new(separator, right);
+        (child.len, child.bytes) = (child.len - right.len, child.bytes - right.bytes);
+        children.insert(index + 1, right);
+        end += 1;
+    }
+}
+
+/// Merges a changed child that has become sparse with a neighbor.
+fn merge_child(load: Load, height: u8, children: &mut Vec<Child>, index: usize) -> PageResult<()> {
+    let Some(node) = children.get_mut(index).and_then(Child::changed) else { return Ok(()) };
+    let (bytes, bytes_max) = (node.page_bytes(), node.page_bytes_max());
+    if bytes >= bytes_max / SPARSE_DIVISOR {
+        return Ok(());
+    }
+    for neighbor in [index + 1, index.wrapping_sub(1)] {
+        let Some(other) = children.get(neighbor) else { continue };
+        // The size of a leaf is known without loading it.
+        let other_bytes = if height == 1 { other.bytes } else { other.load(load, height)?.page_bytes() };
+        if bytes + other_bytes <= bytes_max {
+            let right = children.remove(index.max(neighbor));
+            let node = right.load(load, height)?;
+            return children[index.min(neighbor)].change(load, height, |left| {
+                left.append(right.separator.clone(), node);
+                Ok(())
+            });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,295 @@
+//! The operations of each data type, in terms of tree items.
+//!
+//! | type | key | value |
+//! |---|---|---|
+//! | hash | hash of the field, field | insertion number, value |
+//! | set | hash of the member, member | |
+//! | sorted set | hash of the member, member | score |
+//! | its second tree | score, member | |
+//! | list | | element |
+//!
+//! Ordering by hash keeps separators short and gives scans a numeric cursor that changes do not invalidate.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::Range;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::page::{Item, Reader, put_number};
+use super::root::{Collection, Index, Reservation};
+use super::tree::Place;
+use super::{Kind, PageResult};
+
+const HASH_BYTES: usize = size_of::<u32>();
+const SCORE_BYTES: usize = size_of::<f64>();
+/// Up to this size, a hash is listed in insertion order and a set of integers in numeric order, as in Redis.
+const ORDERED_LEN_MAX: usize = 512;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum End {
+    Front,
+    Back,
+}
+
+pub type ScoredMember<'a> = (&'a [u8], f64);
+
+/// An element of a hash, set or sorted set.
+#[derive(Clone, Copy)]
+pub struct Member<'a>(Item<'a>);
+
+impl<'a> Member<'a> {
+    /// The field or member.
+    pub fn name(self) -> &'a [u8] {
+        self.0.key.get(HASH_BYTES..).unwrap_or_default()
+    }
+
+    /// In a hash.
+    pub fn value(self) -> &'a [u8] {
+        split_field(self.0.value).1
+    }
+
+    /// In a sorted set.
+    pub fn score(self) -> f64 {
+        decode_score(self.0.value)
+    }
+}
+
+fn member_key(name: &[u8]) -> Vec<u8> {
+    [&xxh3_64(name).to_be_bytes()[..HASH_BYTES], name].concat()
+}
+
+fn split_field(value: &[u8]) -> (u64, &[u8]) {
+    let mut reader = Reader(value);
+    (reader.number().unwrap_or_default(), reader.0)
+}
+
+/// Bytes that sort like the number. Both zeros are equal.
+fn encode_score(score: f64) -> [u8; SCORE_BYTES] {
+    let bits = (score + 0.0).to_bits();
+    (if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }).to_be_bytes()
+}
+
+fn decode_score(bytes: &[u8]) -> f64 {
+    let bits = bytes.first_chunk().map_or(1 << 63, |bytes| u64::from_be_bytes(*bytes));
+    f64::from_bits(if bits >> 63 == 1 { bits & !(1 << 63) } else { !bits })
+}
+
+fn score_key(score: f64, member: &[u8]) -> Vec<u8> {
+    [&encode_score(score)[..], member].concat()
+}
+
+/// Hashes, sets and sorted sets.
+impl Collection {
+    pub fn member<'a>(&'a self, name: &[u8]) -> PageResult<Option<&'a [u8]>> {
+        Ok(self.search(Index::Elements, &member_key(name))?.1)
+    }
+
+    /// Returns whether it was present.
+    pub fn remove_member(&mut self, name: &[u8]) -> PageResult<bool> {
+        let (position, Some(value)) = self.search(Index::Elements, &member_key(name))? else { return Ok(false) };
+        if self.kind() == Kind::SortedSet {
+            self.remove_score(decode_score(value), name)?;
+        }
+        self.remove(Index::Elements, position..position + 1).map(|()| true)
+    }
+
+    /// The members at these positions, in an arbitrary but stable order.
+    pub fn members(&self, range: Range<usize>) -> PageResult<Vec<Member<'_>>> {
+        let mut members = Vec::with_capacity(range.len().min(self.len()));
+        self.scan(Index::Elements, range, false, |item| {
+            members.push(Member(item));
+            Continue(())
+        })?;
+        Ok(members)
+    }
+
+    /// All members, in the order that Redis gives a small collection.
+    pub fn all_members(&self) -> PageResult<Vec<Member<'_>>> {
+        let mut members = self.members(0..self.len())?;
+        let integer = |member: &Member| str::from_utf8(member.name()).ok()?.parse::<i64>().ok();
+        match self.kind() {
+            _ if members.len() > ORDERED_LEN_MAX => {}
+            Kind::Hash => members.sort_unstable_by_key(|member| split_field(member.0.value).0),
+            Kind::Set => members.sort_by_cached_key(integer),
+            _ => members.sort_unstable_by_key(|member| (member.0.value, member.name())),
+        }
+        Ok(members)
+    }
+
+    /// About `count` members from a cursor, and the next cursor. A scan starts and ends with 0, and returns every member
+    /// that exists throughout it exactly once.
+    pub fn scan_members(&self, cursor: u64, count: usize) -> PageResult<(Vec<Member<'_>>, u64)> {
+        let Ok(cursor) = u32::try_from(cursor) else { return Ok((vec![], 0)) };
+        let (start, _) = self.search(Index::Elements, &cursor.to_be_bytes())?;
+        let hash = |item: Item| item.key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash));
+        let (mut members, mut next) = (Vec::<Member>::new(), 0);
+        self.scan(Index::Elements, start..self.len(), false, |item| {
+            if members.len() >= count && members.last().is_some_and(|last| hash(last.0) != hash(item)) {
+                next = hash(item).into();
+                return Break(());
+            }
+            members.push(Member(item));
+            Continue(())
+        })?;
+        Ok((members, next))
+    }
+
+    pub fn field(&self, field: &[u8]) -> PageResult<Option<&[u8]>> {
+        Ok(self.member(field)?.map(|value| split_field(value).1))
+    }
+
+    /// Returns whether the field is new.
+    pub fn set_field(&mut self, field: &[u8], value: &[u8]) -> PageResult<bool> {
+        let key = member_key(field);
+        let number = self.search(Index::Elements, &key)?.1.map(|old| split_field(old).0);
+        self.serial = self.serial.wrapping_add(number.is_none().into());
+        let mut stored = Vec::with_capacity(size_of::<u64>() + value.len());
+        put_number(&mut stored, number.unwrap_or(self.serial));
+        stored.extend_from_slice(value);
+        self.put(Index::Elements, Place::Sorted, &key, &stored).map(|()| number.is_none())
+    }
+
+    /// Adds to a set. Returns whether the member is new.
+    pub fn add_member(&mut self, member: &[u8]) -> PageResult<bool> {
+        let key = member_key(member);
+        if self.search(Index::Elements, &key)?.1.is_some() {
+            return Ok(false);
+        }
+        self.put(Index::Elements, Place::Sorted, &key, &[]).map(|()| true)
+    }
+}
+
+/// Sorted sets.
+impl Collection {
+    pub fn score(&self, member: &[u8]) -> PageResult<Option<f64>> {
+        Ok(self.member(member)?.map(decode_score))
+    }
+
+    /// `score` must not be NaN.
+    pub fn set_score(&mut self, member: &[u8], score: f64) -> PageResult<()> {
+        match self.score(member)? {
+            Some(old) if old == score => return Ok(()),
+            Some(old) => self.remove_score(old, member)?,
+            None => {}
+        }
+        self.put(Index::Elements, Place::Sorted, &member_key(member), &encode_score(score))?;
+        self.put(Index::Scores, Place::Sorted, &score_key(score, member), &[])
+    }
+
+    fn remove_score(&mut self, score: f64, member: &[u8]) -> PageResult<()> {
+        let (rank, found) = self.search(Index::Scores, &score_key(score, member))?;
+        let end = rank + usize::from(found.is_some());
+        self.remove(Index::Scores, rank..end)
+    }
+
+    /// The number of members that sort before this score and member.
+    pub fn rank_of(&self, score: f64, member: &[u8]) -> PageResult<usize> {
+        Ok(self.search(Index::Scores, &score_key(score, member))?.0)
+    }
+
+    /// The number of members with a score of at most `score`.
+    pub fn rank_after(&self, score: f64) -> PageResult<usize> {
+        let next = u64::from_be_bytes(encode_score(score)).saturating_add(1);
+        Ok(self.search(Index::Scores, &next.to_be_bytes())?.0)
+    }
+
+    pub fn by_rank(&self, ranks: Range<usize>, is_reverse: bool) -> PageResult<Vec<ScoredMember<'_>>> {
+        let mut members = Vec::with_capacity(ranks.len().min(self.len()));
+        self.scan(Index::Scores, ranks, is_reverse, |Item { key, .. }| {
+            members.push((key.get(SCORE_BYTES..).unwrap_or_default(), decode_score(key)));
+            Continue(())
+        })?;
+        Ok(members)
+    }
+
+    pub fn remove_ranks(&mut self, ranks: Range<usize>) -> PageResult<()> {
+        let keys: Vec<_> = self.by_rank(ranks.clone(), false)?.iter().map(|(member, _)| member_key(member)).collect();
+        for key in keys {
+            if let (position, Some(_)) = self.search(Index::Elements, &key)? {
+                self.remove(Index::Elements, position..position + 1)?;
+            }
+        }
+        self.remove(Index::Scores, ranks)
+    }
+}
+
+/// Lists. Positions must be within the list.
+impl Collection {
+    pub fn scan_list<'a>(
+        &'a self,
+        range: Range<usize>,
+        from: End,
+        mut visit: impl FnMut(&'a [u8]) -> ControlFlow<()>,
+    ) -> PageResult<()> {
+        self.scan(Index::Elements, range, from == End::Back, |item| visit(item.value))
+    }
+
+    pub fn elements(&self, range: Range<usize>, from: End) -> PageResult<Vec<Bytes>> {
+        let mut elements = Vec::with_capacity(range.len().min(self.len()));
+        self.scan_list(range, from, |element| {
+            elements.push(Bytes::copy_from_slice(element));
+            Continue(())
+        })?;
+        Ok(elements)
+    }
+
+    pub fn insert(&mut self, position: usize, element: &[u8]) -> PageResult<()> {
+        self.put(Index::Elements, Place::Before(position), &[], element)
+    }
+
+    pub fn replace(&mut self, position: usize, element: &[u8]) -> PageResult<()> {
+        self.put(Index::Elements, Place::At(position), &[], element)
+    }
+
+    pub fn remove_elements(&mut self, range: Range<usize>) -> PageResult<()> {
+        self.remove(Index::Elements, range)
+    }
+
+    pub fn push(&mut self, end: End, element: &[u8]) -> PageResult<()> {
+        self.insert(if end == End::Front { 0 } else { self.len() }, element)
+    }
+
+    /// Removes up to `count` elements and returns them, outermost first.
+    pub fn pop(&mut self, end: End, count: usize) -> PageResult<Vec<Bytes>> {
+        let range = self.outermost(end, count);
+        let elements = self.elements(range.clone(), end)?;
+        self.remove_elements(range).map(|()| elements)
+    }
+
+    /// The positions or ranks of up to `count` elements at one end.
+    pub fn outermost(&self, end: End, count: usize) -> Range<usize> {
+        let (len, count) = (self.len(), count.min(self.len()));
+        if end == End::Front { 0..count } else { len - count..len }
+    }
+}
+
+/// Moves out of lists and sets.
+impl Collection {
+    /// The caller has removed the element.
+    pub fn reserve(&mut self, reservation: Reservation) {
+        self.is_modified = true;
+        self.reservations.push(reservation);
+    }
+
+    pub fn take_reservation(&mut self, id: u64) -> Option<Reservation> {
+        let index = self.reservations.iter().position(|reservation| reservation.id == id)?;
+        self.is_modified = true;
+        Some(self.reservations.remove(index))
+    }
+
+    /// Makes a reserved element visible again.
+    pub fn put_back(&mut self, Reservation { end, element, .. }: &Reservation) -> PageResult<()> {
+        if self.kind() == Kind::List { self.push(*end, element) } else { self.add_member(element).map(drop) }
+    }
+
+    pub fn has_overdue(&self, now_ms: u64) -> bool {
+        self.reservations.iter().any(|reservation| reservation.deadline_ms <= now_ms)
+    }
+
+    /// Puts back the elements whose moves were not confirmed by `now_ms`, in their original order.
+    pub fn put_back_overdue(&mut self, now_ms: u64) -> PageResult<()> {
+        let overdue: Vec<_> = self.reservations.extract_if(.., |reserved| reserved.deadline_ms <= now_ms).collect();
+        overdue.iter().rev().try_for_each(|reservation| self.put_back(reservation))
+    }
+}
