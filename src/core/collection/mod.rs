@@ -36,6 +36,7 @@ pub use contents::Contents;
 pub use root::{Collection, Reservation};
 pub use typed::{End, Member, ScoredMember};
 
+use super::id::NodeId;
 use super::key::Key;
 use super::request::Failure;
 use super::version::{Object, Payload, Sibling};
@@ -80,6 +81,11 @@ pub enum PageError {
 }
 
 impl PageError {
+    /// The failure of a request that met this error on `node`.
+    pub fn failure(self, node: NodeId) -> Failure {
+        Failure::Unavailable { node, reason: self.to_string() }
+    }
+
     /// Whether a request failed for lack of pages. It had no effect, and a replica that has them can run it.
     pub fn of(failure: &Failure) -> Option<PageError> {
         let Failure::Unavailable { reason, .. } = failure else { return None };
@@ -98,12 +104,18 @@ pub trait PageSource: Send + Sync {
 /// What commands need from their node in order to work with collections.
 #[derive(Clone)]
 pub struct Environment {
-    pub node: super::id::NodeId,
+    pub node: NodeId,
     pub pages: Arc<dyn PageSource>,
     /// Whether every member of the cluster supports collections.
     pub may_create: bool,
     /// For commands that choose random elements.
     pub seed: u64,
+}
+
+impl Environment {
+    pub fn failure(&self, error: PageError) -> Failure {
+        error.failure(self.node)
+    }
 }
 
 impl fmt::Debug for Environment {
@@ -115,6 +127,15 @@ impl fmt::Debug for Environment {
 /// Whether a value with this metadata is a collection.
 pub fn is_marker(metadata: Option<&Bytes>) -> bool {
     metadata.is_some_and(|metadata| metadata == MARKER)
+}
+
+/// Refuses a client's write that would pass for a collection.
+pub fn check_metadata(metadata: Option<&Bytes>) -> Result<(), Failure> {
+    if is_marker(metadata) {
+        Err(Failure::Invalid("this metadata is reserved for Redis collections".into()))
+    } else {
+        Ok(())
+    }
 }
 
 /// The error for a string operation on the collection `value`.

@@ -50,6 +50,10 @@ impl WriteBack {
         (&self.object, &self.pending)
     }
 
+    pub fn object(&self) -> &Bytes {
+        &self.object
+    }
+
     pub fn on_reply(&mut self, from: StoreId, is_stored: bool) {
         if let Some(index) = self.pending.iter().position(|store| *store == from) {
             self.pending.remove(index);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Failure, Operation, Value};
 use crate::core::bucket::OnSiblings;
+use crate::core::collection::{self, Collection, Environment, Kind, PageError};
 use crate::core::key::Key;
 use crate::core::limits::Limits;
 use crate::core::version::Context;
@@ -118,6 +119,66 @@ pub struct KeyState {
     metadata: Option<Bytes>,
     expires_ms: Option<u64>,
     is_changed: bool,
+    collections: CollectionState,
+}
+
+/// The part of a [`KeyState`] that concerns collections.
+#[derive(Clone, Debug, Default)]
+struct CollectionState {
+    environment: Option<Environment>,
+    /// The value, if it is a collection that the batch has changed. It is encoded once, for the write.
+    changed: Option<Collection>,
+    wakes_waiters: bool,
+}
+
+impl PartialEq for CollectionState {
+    fn eq(&self, other: &CollectionState) -> bool {
+        self.changed.as_ref().map(Collection::encode) == other.changed.as_ref().map(Collection::encode)
+    }
+}
+
+impl Eq for CollectionState {}
+
+#[doc(hidden)]
+impl KeyState {
+    pub fn with_environment(mut self, environment: Environment) -> KeyState {
+        self.collections.environment = Some(environment);
+        self
+    }
+
+    pub fn environment(&self) -> Option<&Environment> {
+        self.collections.environment.as_ref()
+    }
+
+    /// The newest value, if it is a collection.
+    pub fn collection(&self) -> Result<Option<Collection>, Failure> {
+        let CollectionState { environment, changed, .. } = &self.collections;
+        let Some(value) = self.value.as_ref().filter(|_| changed.is_none() && self.is_collection()) else {
+            return Ok(changed.clone());
+        };
+        let source = || Some((environment.as_ref()?.pages.clone(), self.key.clone()));
+        Collection::decode(value, source).map(Some).map_err(|_| Failure::Invalid(PageError::Corrupt.to_string()))
+    }
+
+    /// Replaces the value. `wakes_waiters` says that the collection was absent or empty at some point.
+    pub fn set_collection(&mut self, collection: Collection, expires_ms: Option<u64>, wakes_waiters: bool) {
+        // The first byte of an encoding is all that errors need.
+        (self.value, self.metadata) = (Some(vec![collection.kind() as u8].into()), Some(collection::MARKER.into()));
+        (self.expires_ms, self.siblings, self.is_changed) = (expires_ms, 1, true);
+        self.collections.changed = Some(collection);
+        self.collections.wakes_waiters |= wakes_waiters;
+    }
+
+    /// The type of the value, if clients that are blocked on it should try again once it is written.
+    pub fn kind_to_wake(&self) -> Option<Kind> {
+        let CollectionState { changed, wakes_waiters, .. } = &self.collections;
+        let kind = changed.as_ref().filter(|collection| *wakes_waiters && !collection.is_empty())?.kind();
+        matches!(kind, Kind::List | Kind::SortedSet).then_some(kind)
+    }
+
+    fn is_collection(&self) -> bool {
+        collection::is_marker(self.metadata.as_ref())
+    }
 }
 
 impl KeyState {
@@ -126,7 +187,16 @@ impl KeyState {
         let (siblings, newest) = (values.len(), values.into_iter().next());
         let (value, metadata, expires_ms) =
             newest.map_or((None, None, None), |newest| (Some(newest.bytes), newest.metadata, newest.expires_ms));
-        KeyState { key, context, siblings, value, metadata, expires_ms, is_changed: false }
+        KeyState {
+            key,
+            context,
+            siblings,
+            value,
+            metadata,
+            expires_ms,
+            is_changed: false,
+            collections: Default::default(),
+        }
     }
 
     /// The value, or the newest sibling.
@@ -169,6 +239,9 @@ impl KeyState {
         if is_behind || !self.meets(&edit.condition)? {
             return Ok(Edited { done: false, before: None, number: 0, context: None });
         }
+        if let Some(Environment { seed, .. }) = &mut self.collections.environment {
+            *seed = xxhash_rust::xxh3::xxh3_64(&seed.to_be_bytes());
+        }
         let mut state = KeyState { is_changed: false, ..self.clone() };
         state.value.take_if(|_| self.is_changed && mutant!(JudgeByTheRead));
         let answer = interpret(program, &mut state, &Setting { limits, now_ms, on_siblings: edit.on_siblings })?;
@@ -192,6 +265,13 @@ impl KeyState {
     pub fn apply(&mut self, edit: &Edit, limits: &Limits, now_ms: u64) -> Result<Edited, Failure> {
         if self.siblings > 1 && edit.on_siblings == OnSiblings::Error && edit.needs_value() {
             return Err(Failure::Siblings { count: self.siblings as u32 });
+        }
+        if let Change::Put { metadata, .. } = &edit.change {
+            collection::check_metadata(metadata.as_ref())?;
+        }
+        let needs_string = edit.fetch || matches!(edit.change, Change::Append { .. } | Change::Add { .. });
+        if let Some(value) = self.value.as_ref().filter(|_| needs_string && self.is_collection()) {
+            return Err(collection::wrong_type(value));
         }
         let is_present = self.value.is_some();
         let before = self.value.clone().filter(|_| edit.fetch);
@@ -220,7 +300,9 @@ impl KeyState {
             _ if value.is_none() => None,
             _ => self.metadata.clone(),
         };
-        limits.check_value(value.as_deref().unwrap_or_default(), metadata.as_deref())?;
+        if !collection::is_marker(metadata.as_ref()) {
+            limits.check_value(value.as_deref().unwrap_or_default(), metadata.as_deref())?;
+        }
         let number = match (&edit.change, &value) {
             (Change::Add { number }, _) => self.sum(*number)?,
             (_, value) => value.as_ref().map_or(0, |value| value.len() as i64),
@@ -233,15 +315,18 @@ impl KeyState {
         self.adopt_context(&edit.condition);
         (self.siblings, self.is_changed) = (usize::from(value.is_some()), true);
         (self.value, self.metadata) = (value, metadata);
+        if !self.is_collection() {
+            self.collections.changed = None;
+        }
         Ok(Edited { done: true, before, number, context: None })
     }
 
     /// The write that stores this state. It replaces exactly the versions that were read.
     pub fn write(self, now_ms: u64) -> Operation {
-        let KeyState { key, context, value, metadata, expires_ms, .. } = self;
+        let KeyState { key, context, value, metadata, expires_ms, collections, .. } = self;
         // An unknown key gets an empty context. A write without one would replace values written since the read.
         let context = Some(context.unwrap_or_else(|| Context::default().encode(&key)));
-        match value {
+        match collections.changed.map(|collection| collection.encode()).or(value) {
             Some(value) => {
                 let ttl_ms = expires_ms.map(|at| at.saturating_sub(now_ms));
                 Operation::Put { key, value, metadata, context, ttl_ms, blind: None }

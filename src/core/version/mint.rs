@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{Actor, Context, Dot, Merged, Object, Payload, Record, Sibling, Timestamp, clock};
 use crate::core::bucket::{BlindWrite, Conflict};
+use crate::core::collection;
 use crate::core::limits::Limits;
 use crate::core::request::Failure;
 use crate::mutant;
@@ -140,6 +141,11 @@ impl Record {
         if mutant!(DropDot) {
             object.siblings.retain(|s| s.dot == dot);
         }
+        // A collection cannot be resolved against a string, so it must not gain a sibling.
+        let concurrent = object.siblings.iter().filter(|s| s.dot != dot).find_map(collection::value_of);
+        if let Some(value) = concurrent.filter(|_| object.holds(dot)) {
+            return Err(collection::wrong_type(value));
+        }
         check(limits, before, Size::of(object))?;
 
         // With no concurrent sibling left, the writer's next write may supersede the key's whole history.
@@ -189,9 +195,11 @@ struct Size {
 
 impl Size {
     fn of(object: &Object) -> Size {
+        // Commands limit the size of a collection, of which a write carries only a part.
+        let strings = object.siblings.iter().filter(|sibling| collection::value_of(sibling).is_none());
         Size {
             siblings: object.siblings.len(),
-            value_bytes: object.value_bytes(),
+            value_bytes: strings.map(Sibling::value_bytes).sum(),
             context_entries: object.context.entries(),
         }
     }

@@ -4,12 +4,16 @@ use bytes::Bytes;
 
 use super::form::Out;
 use super::{Actor, Clock, Malformed, Object, Payload, Sibling};
-use crate::core::blob;
+use crate::core::{blob, collection};
 
 /// Header flag: a mark follows.
 const MARKED: u8 = 1;
 /// Header flag: the object will become reapable ([`Object::fades`]).
 const FADING: u8 = 2;
+/// Header flag: the object has a collection. Releases that would take it for a string reject this flag.
+const COLLECTION: u8 = 4;
+/// Header flag: that collection has pages.
+const PAGED: u8 = 8;
 /// One byte of flags, then `since_ms` in big-endian order.
 const HEADER_BYTES: usize = 9;
 /// The mark's incarnation and birth number, both big-endian.
@@ -63,14 +67,34 @@ impl Record {
         self.encode_with(object.len(), |room| room.put(object))
     }
 
+    fn flags(&self) -> u8 {
+        let flag = |flag, is_set| if is_set { flag } else { 0 };
+        let has_collection = self.object.siblings.iter().any(|sibling| collection::value_of(sibling).is_some());
+        flag(MARKED, self.mark.is_some())
+            | flag(FADING, self.object.fades())
+            | flag(COLLECTION, has_collection)
+            | flag(PAGED, has_collection && collection::paged_value(&self.object).is_some())
+    }
+
+    /// Whether an encoded record has a collection with pages. Reads only the flags.
+    #[doc(hidden)]
+    pub fn is_paged(stored: &[u8]) -> bool {
+        stored.first().is_some_and(|flags| flags & !(MARKED | FADING) == COLLECTION | PAGED)
+    }
+
+    /// The record with an invalid header, so that it counts as corrupt and is repaired from other replicas.
+    #[doc(hidden)]
+    pub fn invalidated(stored: &[u8]) -> Bytes {
+        [&[u8::MAX], stored].concat().into()
+    }
+
     fn header_bytes(&self) -> usize {
         HEADER_BYTES + if self.mark.is_some() { MARK_BYTES } else { 0 }
     }
 
     fn encode_with(&self, object_bytes: usize, object: impl FnOnce(&mut &mut [u8])) -> Bytes {
         blob::compact(self.header_bytes() + object_bytes, |mut room| {
-            let fading = if self.object.fades() { FADING } else { 0 };
-            room.put(&[fading | if self.mark.is_some() { MARKED } else { 0 }]);
+            room.put(&[self.flags()]);
             room.put(&self.since_ms.to_be_bytes());
             if let Some(actor) = self.mark {
                 room.put(&actor.incarnation.to_be_bytes());
@@ -105,7 +129,7 @@ struct Header {
 /// Returns the header and the encoded object.
 fn header(stored: &Bytes) -> Result<(Header, Bytes), Malformed> {
     let bad = || Malformed("invalid record header".into());
-    let flags = *stored.first().filter(|flags| **flags <= MARKED | FADING).ok_or_else(bad)?;
+    let flags = *stored.first().filter(|flags| **flags <= MARKED | FADING | COLLECTION | PAGED).ok_or_else(bad)?;
     let has_mark = flags & MARKED != 0;
     let length = HEADER_BYTES + if has_mark { MARK_BYTES } else { 0 };
     if stored.len() < length {
