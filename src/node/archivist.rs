@@ -19,10 +19,12 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::env::{Env, Moment, now};
-use super::replica::{Budget, KeyCache, Visited, Walk, put};
+use super::pages::{SnapshotPages, whole_object};
+use super::replica::{Budget, KeyCache, Visited, Walk, page_bytes, put};
 use super::view::{RingView, SharedRing};
 use crate::core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use crate::core::transfer::Objects;
+use crate::core::version::Record;
 use crate::storage::{Engine, Ranges, StorageError};
 use crate::wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
 
@@ -100,6 +102,20 @@ impl Archivist {
 }
 
 impl Snapshot {
+    /// Adds a record's object to `page`, with all pages of its collection.
+    fn put_whole(&self, page: &mut Objects, stored: Bytes, record: &Bytes) {
+        let count = page.objects.len();
+        put(page, stored.clone(), record);
+        let Some((key, object)) = page.objects.get_mut(count).filter(|_| Record::is_paged(record)) else { return };
+        match whole_object(&SnapshotPages(&*self.objects), key, object) {
+            Ok(whole) => *object = whole,
+            Err(_) => {
+                page.objects.pop();
+                page.unreadable.push(stored);
+            }
+        }
+    }
+
     /// Reads one page after the key `after`. `strays` includes partitions for which this store is not a primary.
     fn read(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, StorageError> {
         let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, KeyCache::new(0));
@@ -112,9 +128,9 @@ impl Snapshot {
                 let budget = left;
                 let visit = |stored: Bytes, record: Bytes| {
                     left.keys = left.keys.saturating_sub(1);
-                    left.bytes = left.bytes.saturating_sub(stored.len() + record.len());
-                    put(&mut page, stored, &record);
-                    Visited::GoOn
+                    left.bytes = left.bytes.saturating_sub(stored.len() + record.len() + page_bytes(&record));
+                    self.put_whole(&mut page, stored, &record);
+                    if left.bytes > 0 { Visited::GoOn } else { Visited::Enough }
                 };
                 page.next = walk.on(after, budget, visit)?;
                 if walk.met_damage() {

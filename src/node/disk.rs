@@ -104,6 +104,16 @@ impl Gate {
     }
 }
 
+/// Links batches that build on each other. Once the engine has rejected one, the writer rejects the rest.
+#[derive(Clone, Default)]
+pub(crate) struct Chain(Arc<AtomicBool>);
+
+impl Chain {
+    pub fn is_broken(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 enum ToThread {
     Write(Job),
     /// Write what is queued, fsync and exit.
@@ -117,6 +127,7 @@ struct Job {
     batch: Batch,
     bytes: usize,
     since: Moment,
+    chain: Option<Chain>,
 }
 
 /// The queue's size and latency, for admission control.
@@ -215,7 +226,17 @@ impl Disk {
 
     /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
     pub fn submit(&self, replica: Recipient<Flushed>, ticket: Ticket, batch: Batch) {
-        let job = Job { replica, ticket, bytes: bytes(&batch), batch, since: now() };
+        self.submit_chained(replica, ticket, batch, None);
+    }
+
+    pub(crate) fn submit_chained(
+        &self,
+        replica: Recipient<Flushed>,
+        ticket: Ticket,
+        batch: Batch,
+        chain: Option<Chain>,
+    ) {
+        let job = Job { replica, ticket, bytes: bytes(&batch), batch, since: now(), chain };
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         match &self.queue {
             // Sending fails only after `finish`, when no replica waits for a result.
@@ -318,6 +339,9 @@ impl Writer {
 
     fn apply(&self, jobs: &mut [Job]) -> Result<(), StorageError> {
         self.backlog.begin();
+        if jobs.iter().filter_map(|job| job.chain.as_ref()).any(Chain::is_broken) {
+            return Err(StorageError::DiskFull { path: "engine".into(), bytes_free: (self.space.0)().unwrap_or(0) });
+        }
         let mut all = Batch::default();
         for Job { batch, .. } in jobs {
             // There is usually only one job.
@@ -351,6 +375,9 @@ impl Writer {
         let unwritten = match result {
             Err(error) if error.is_surely_unapplied() => {
                 self.stats.count(Counter::StorageErrors);
+                jobs.iter()
+                    .filter_map(|job| job.chain.as_ref())
+                    .for_each(|chain| chain.0.store(true, Ordering::Relaxed));
                 log::warn!("storage rejected a batch and wrote none of it: {error}");
                 Some(Unwritten { reason: error.to_string(), engine_shows_it: false })
             }

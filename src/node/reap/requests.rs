@@ -27,7 +27,10 @@ fn block(store: StoreId, error: &ReplicaError) -> Block {
         ReplicaError::Unreachable | ReplicaError::Older | ReplicaError::Late | ReplicaError::Overloaded(_) => {
             Block::Unreachable(store)
         }
-        ReplicaError::ReadOnly(_) | ReplicaError::Unreadable(_) | ReplicaError::Malformed(_) => Block::Unable(store),
+        ReplicaError::ReadOnly(_)
+        | ReplicaError::Unreadable(_)
+        | ReplicaError::Malformed(_)
+        | ReplicaError::MissingPages => Block::Unable(store),
     }
 }
 

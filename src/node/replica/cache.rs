@@ -224,6 +224,11 @@ impl KeyCache {
         &self.entry(slot).durable
     }
 
+    /// Whether the engine may return a write of this key that has failed.
+    pub fn overrides_engine(&self, slot: Slot) -> bool {
+        self.entry(slot).overrides_engine
+    }
+
     /// The ticket of the newest record's write, if that is still in flight.
     pub fn ticket(&self, slot: Slot) -> Option<Ticket> {
         self.write_of(self.entry(slot)).map(|write| write.ticket)

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::merkle::version;
-use super::records::RecordStore;
-use super::turn::unreadable;
+use super::records::{RecordStore, page_bytes};
+use super::turn::{Turn, unreadable};
 use super::walk::{Budget, Visited};
 use crate::core::id::Partition;
 use crate::core::key::Key;
@@ -16,6 +16,7 @@ use crate::core::merkle::{Leaves, UNREADABLE};
 use crate::core::transfer::{Objects, Versions};
 use crate::core::version::{Object, Record};
 use crate::core::yielding::STEP;
+use crate::node::disk::Ticket;
 use crate::storage::Space;
 use crate::wire::message::ReplicaError;
 
@@ -45,21 +46,64 @@ pub(super) fn read_versions(
     Ok(Versions { clocks, next })
 }
 
+/// Objects whose collections still lack their pages.
+#[derive(Default)]
+pub(super) struct Draft {
+    page: Objects,
+    /// The indexes of those objects, and their stored keys.
+    paged: Vec<(usize, Bytes)>,
+    page_bytes: usize,
+}
+
+impl Draft {
+    fn put(&mut self, stored: Bytes, record: &Bytes) {
+        let index = self.page.objects.len();
+        put(&mut self.page, stored.clone(), record);
+        if Record::is_paged(record) && index < self.page.objects.len() {
+            self.paged.push((index, stored));
+            self.page_bytes += page_bytes(record);
+        }
+    }
+
+    /// Replaces each paged collection with its newest version, whole. The reply must wait for the returned write.
+    pub fn complete(
+        self,
+        turn: &mut Turn,
+        records: &mut RecordStore,
+    ) -> Result<(Objects, Option<Ticket>), ReplicaError> {
+        let (Draft { mut page, paged, .. }, mut ticket) = (self, None);
+        for (index, stored) in paged.into_iter().rev() {
+            let slot = records.load_stored(&stored)?;
+            ticket = ticket.max(records.cache().ticket(slot));
+            match records.whole_newest(turn, slot, &page.objects[index].0) {
+                Ok(Some(whole)) => page.objects[index].1 = whole,
+                Ok(None) => _ = page.objects.remove(index),
+                Err(error @ ReplicaError::ReadOnly(_)) => return Err(error),
+                Err(_) => {
+                    page.objects.remove(index);
+                    page.unreadable.push(stored);
+                }
+            }
+        }
+        Ok((page, ticket))
+    }
+}
+
 /// Reads the objects that follow `after`.
 pub(super) fn read_range(
     records: &mut RecordStore,
     partition: Partition,
     after: Option<Bytes>,
     bytes_max: usize,
-) -> Result<Objects, ReplicaError> {
-    let mut page = Objects::default();
+) -> Result<Draft, ReplicaError> {
+    let mut draft = Draft::default();
     let budget = Budget { bytes: bytes_max.min(BUDGET.bytes), ..BUDGET };
-    page.next = walk(records, partition, after, budget, |stored, record| {
-        put(&mut page, stored, &record);
-        Visited::GoOn
+    draft.page.next = walk(records, partition, after, budget, |stored, record| {
+        draft.put(stored, &record);
+        if draft.page_bytes <= budget.bytes { Visited::GoOn } else { Visited::Enough }
     })?;
-    page.unreadable.iter().for_each(|stored| records.report_corrupt(stored));
-    Ok(page)
+    draft.page.unreadable.iter().for_each(|stored| records.report_corrupt(stored));
+    Ok(draft)
 }
 
 /// Reads the objects of the given stored keys. Those that exceed the budget are returned as left over.
@@ -67,8 +111,8 @@ pub(super) fn read_keys(
     records: &mut RecordStore,
     partition: Partition,
     keys: Vec<Bytes>,
-) -> Result<Objects, ReplicaError> {
-    let (mut page, mut bytes) = (Objects::default(), 0);
+) -> Result<Draft, ReplicaError> {
+    let (mut draft, mut bytes) = (Draft::default(), 0);
     let mut keys = keys.into_iter();
     for stored in keys.by_ref().take(LOOKUPS_MAX) {
         if !stored.starts_with(&partition.0.to_be_bytes()) {
@@ -80,21 +124,21 @@ pub(super) fn read_keys(
             None => records.engine().get(Space::Objects, &stored).map_err(unreadable),
         };
         match record {
-            Ok(Some(record)) if bytes > 0 && bytes + record.len() > BUDGET.bytes => {
-                page.left_over.push(stored);
+            Ok(Some(record)) if bytes > 0 && bytes + draft.page_bytes + record.len() > BUDGET.bytes => {
+                draft.page.left_over.push(stored);
                 break;
             }
             Ok(Some(record)) => {
                 bytes += record.len();
-                put(&mut page, stored, &record);
+                draft.put(stored, &record);
             }
             Ok(None) => {}
-            Err(_) => page.unreadable.push(stored),
+            Err(_) => draft.page.unreadable.push(stored),
         }
     }
-    page.left_over.extend(keys);
-    page.unreadable.iter().for_each(|stored| records.report_corrupt(stored));
-    Ok(page)
+    draft.page.left_over.extend(keys);
+    draft.page.unreadable.iter().for_each(|stored| records.report_corrupt(stored));
+    Ok(draft)
 }
 
 /// Walks a partition and reports any unreadable range in it.

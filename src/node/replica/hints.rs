@@ -23,6 +23,9 @@ use crate::node::stats::{Counter, Stats};
 use crate::storage::{Engine, Space, StorageError};
 use crate::wire::message::ReplicaError;
 
+/// A scan ends with the copy that reaches this size.
+const SCAN_BYTES_MAX: usize = 16 << 20;
+
 /// A store's hint backlog per target, and its budget. Shared by the node's replicas.
 #[derive(Debug)]
 pub struct HintGauge {
@@ -229,12 +232,19 @@ impl HintStore {
     ) -> Result<(Vec<HeldHint>, Option<Bytes>), ReplicaError> {
         let prefix = hint::prefix(target);
         let found = self.engine.scan(Space::Hints, &prefix, after.as_deref(), limit).map_err(unreadable)?;
-        let next = found.last().filter(|_| found.len() == limit).map(|(key, _)| key.clone());
-        let mut hints = vec![];
+        let mut next = found.last().filter(|_| found.len() == limit).map(|(key, _)| key.clone());
+        let (mut hints, mut bytes) = (vec![], 0);
         for (stored_hint, _) in found {
             let Some((_, stored)) = hint::from_stored(&stored_hint) else { continue };
-            match hinted_copy(records, placement, &stored) {
-                Ok(HintedCopy::Durable(copy)) => hints.push(copy),
+            match hinted_copy(turn, records, placement, &stored) {
+                Ok(HintedCopy::Durable(copy)) => {
+                    bytes += copy.object.len();
+                    hints.push(copy);
+                    if bytes >= SCAN_BYTES_MAX {
+                        next = Some(stored_hint);
+                        break;
+                    }
+                }
                 Ok(HintedCopy::Skipped) => {}
                 Ok(HintedCopy::Missing) => _ = self.remove(turn, target, stored_hint)?,
                 Err(error) => log::error!("skipping an unreadable hint for store {target}: {error}"),
@@ -274,13 +284,23 @@ impl HintStore {
     }
 }
 
-fn hinted_copy(records: &mut RecordStore, placement: &Placement, stored: &Bytes) -> Result<HintedCopy, ReplicaError> {
+fn hinted_copy(
+    turn: &mut Turn,
+    records: &mut RecordStore,
+    placement: &Placement,
+    stored: &Bytes,
+) -> Result<HintedCopy, ReplicaError> {
     let Some((partition, key)) = Key::from_stored(stored) else { return Ok(HintedCopy::Missing) };
     if !placement.is_pinned_here(partition) {
         return Ok(HintedCopy::Skipped);
     }
     let slot = records.load_stored(stored)?;
-    match object_of(records.cache().durable(slot))? {
+    let object = match records.cache().durable(slot).record.as_deref().is_some_and(Record::is_paged) {
+        true if records.cache().ticket(slot).is_some() => return Ok(HintedCopy::Skipped),
+        true => records.whole_newest(turn, slot, &key)?,
+        false => object_of(records.cache().durable(slot))?,
+    };
+    match object {
         Some(object) => {
             let clock = Object::decode(&object).map_err(malformed)?.clock();
             Ok(HintedCopy::Durable(HeldHint { key, object, clock }))

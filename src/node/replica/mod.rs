@@ -21,6 +21,7 @@
 //! | `Admission` | `admission.rs` | rejects requests that are late or cannot be written |
 //! | `HintStore` | `hints.rs` | hints for unreachable primaries |
 //! | `RecordStore` | `records.rs` | records, with their cache, Merkle trees and corruption tracking |
+//! | `PageWriter` | `pages.rs` | the pages of collections, as part of the `RecordStore` |
 //! | `Acceptor` | `acceptor.rs` | per-key Paxos state for atomic read-modify-write |
 //! | `ReapParticipant` | `reaping.rs` | purges tombstones |
 //! | `CommitQueue` | `commit.rs` | batches writes and holds replies until they are durable |
@@ -38,6 +39,7 @@ mod merkle;
 pub mod messages;
 mod missed;
 pub mod needs_sync;
+mod pages;
 mod parking;
 mod parts;
 mod placement;
@@ -68,6 +70,7 @@ use self::reaping::ReapParticipant;
 use self::records::RecordStore;
 use self::turn::{Outcome, Reply, Turn};
 use super::env::{Moment, Purpose, now};
+use super::redis::RedisState;
 use super::ring_manager::RingChanged;
 use super::stats::Counter;
 use crate::core::quorum::age::Judgement;
@@ -85,6 +88,7 @@ pub use merkle::SavedTrees;
 pub use merkle::SavedTrees as KeptTrees;
 pub use missed::Missed;
 pub use parts::{ReapTimes, ReplicaParts};
+pub(in crate::node) use records::page_bytes;
 pub(in crate::node) use walk::{Budget, Visited, Walk};
 
 /// Serves the partitions that are pinned to one event-loop thread.
@@ -105,6 +109,7 @@ pub struct Replica {
     /// Whether the pause after a Merkle tree page is still running.
     is_tree_build_paused: bool,
     is_halting: bool,
+    redis: Option<Arc<RedisState>>,
 }
 
 impl Replica {
@@ -138,8 +143,15 @@ impl Replica {
             rng,
             is_tree_build_paused: false,
             is_halting: false,
+            redis: None,
             parts,
         }
+    }
+
+    pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> Replica {
+        self.records.share_pages(redis.pages.clone());
+        self.redis = Some(redis);
+        self
     }
 
     /// Runs a batch of requests as one turn.
@@ -169,6 +181,9 @@ impl Replica {
         }
         if !deferred.is_empty() {
             self.commits.defer(turn.ticket, &sink, deferred);
+        }
+        if let Some(redis) = self.redis.as_ref().filter(|_| !turn.batch.changes.is_empty()) {
+            redis.gate.save(&mut turn.batch);
         }
         self.commit_repair_marks(ctx);
         self.commit(turn.batch, ctx);
@@ -226,7 +241,7 @@ impl Replica {
 
     fn submit(&mut self, ctx: &Context<Self>) {
         if let Some((ticket, batch)) = self.commits.take_batch() {
-            self.parts.disk.submit(ctx.address().recipient(), ticket, batch);
+            self.parts.disk.submit_chained(ctx.address().recipient(), ticket, batch, self.records.chain());
         }
     }
 

@@ -8,13 +8,16 @@ use super::cache::{CachedRecord, KeyCache, Slot};
 use super::damage::DamageTracker;
 use super::merkle::MerkleIndex;
 use super::needs_sync::NeedsSync;
+use super::pages::{PageChanges, PageWriter, replica_error};
 use super::turn::{Turn, malformed, unreadable};
 use super::walk::{Budget, Walk};
+use crate::core::collection::{self, PageError, patch};
 use crate::core::id::Partition;
 use crate::core::key::Key;
 use crate::core::reap::queue;
-use crate::core::version::{Record, Summary};
-use crate::node::disk::Ticket;
+use crate::core::version::{Object, Record, Summary};
+use crate::node::disk::{Chain, Ticket};
+use crate::node::pages::{PageStore, whole_object};
 use crate::node::stats::{Counter, Gauge, Stats};
 use crate::storage::{Batch, Engine, Space, StorageError};
 use crate::wire::message::ReplicaError;
@@ -26,6 +29,7 @@ pub(super) struct RecordStore {
     cache: KeyCache,
     merkle: MerkleIndex,
     damage: DamageTracker,
+    pages: PageWriter,
     /// Reused for encoding keys, so that a cache hit allocates nothing.
     key_buffer: Vec<u8>,
 }
@@ -41,7 +45,17 @@ pub(super) struct MergeBase {
 impl RecordStore {
     pub fn new(engine: Arc<dyn Engine>, cache_bytes: usize, needs_sync: Arc<NeedsSync>, stats: Arc<Stats>) -> Self {
         let (merkle, damage) = (MerkleIndex::new(stats.clone()), DamageTracker::new(needs_sync, stats.clone()));
-        RecordStore { engine, stats, cache: KeyCache::new(cache_bytes), merkle, damage, key_buffer: vec![] }
+        let pages = PageWriter::new(Arc::new(PageStore::new(engine.clone())));
+        RecordStore { engine, stats, cache: KeyCache::new(cache_bytes), merkle, damage, pages, key_buffer: vec![] }
+    }
+
+    /// Lets other actors see the pages that are in flight.
+    pub fn share_pages(&mut self, store: Arc<PageStore>) {
+        self.pages = PageWriter::new(store);
+    }
+
+    pub fn chain(&self) -> Option<Chain> {
+        self.pages.chain()
     }
 
     /// The engine's view includes writes that are not durable yet; [`RecordStore::cache`] corrects it.
@@ -148,9 +162,61 @@ impl RecordStore {
         Ok(self.cache.newest(slot).summary())
     }
 
+    /// Detaches the pages that `object` carries, and plans to store them with it. `None` if no pages are involved.
+    pub fn plan_pages(
+        &self,
+        slot: Slot,
+        key: &Key,
+        object: &mut Object,
+        is_corrupt: bool,
+    ) -> Result<Option<PageChanges>, ReplicaError> {
+        let (old, new) = (self.cache.newest(slot).record.as_ref(), collection::paged_value(object));
+        if new.is_none() && !is_corrupt && !old.is_some_and(|record| Record::is_paged(record)) {
+            return Ok(None);
+        }
+        self.pages.check_chain()?;
+        let changes = self.pages.plan(key.clone(), old, is_corrupt, new).map_err(replica_error)?;
+        if let Some(root) = new.map(patch::root_of) {
+            collection::replace_value(object, root);
+        }
+        Ok(Some(changes))
+    }
+
+    /// The newest object with all pages of its collection; those of an older version may be overwritten. A record whose
+    /// pages are lost is made corrupt, so that it is repaired.
+    pub fn whole_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+        self.pages.check_chain()?;
+        let Some(object) = object_of(self.cache.newest(slot))? else { return Ok(None) };
+        let error = match whole_object(self.pages.store(), key, &object) {
+            Ok(whole) => return Ok(Some(whole)),
+            Err(error) => error,
+        };
+        // After a failed write, the engine may have the pages of a record that it does not have.
+        if !matches!(error, PageError::Unreadable(_)) && !self.cache.overrides_engine(slot) {
+            let invalid = CachedRecord::found(self.cache.newest(slot).record.as_deref().map(Record::invalidated));
+            self.write_with_pages(turn, slot, invalid, Some(PageChanges::none(key.clone())));
+            let stored = self.key(slot).clone();
+            self.report_corrupt(&stored);
+        }
+        Err(ReplicaError::Unreadable(error.to_string()))
+    }
+
+    /// Like [`RecordStore::write_with_pages`], for a record that keeps the collection of the previous one or has none.
+    pub fn write(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord) {
+        let old = self.cache.newest(slot).record.as_ref().filter(|record| Record::is_paged(record));
+        let pages = old.and_then(|_| Key::from_stored(self.key(slot))).and_then(|(_, key)| {
+            let is_kept = new.record.as_deref().is_some_and(Record::is_paged);
+            if is_kept { Some(PageChanges::none(key)) } else { self.pages.plan(key, old, false, None).ok() }
+        });
+        self.write_with_pages(turn, slot, new, pages);
+    }
+
     /// Adds a key's new record, or its removal, to the turn's batch, and moves its entry in the reap queue. The
     /// previous record may never have reached the disk, so nothing relies on its queue entry existing.
-    pub fn write(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord) {
+    pub fn write_with_pages(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord, pages: Option<PageChanges>) {
+        if let Some(changes) = pages {
+            self.pages.write(turn, changes);
+        }
         let stored = self.key(slot).clone();
         let queue_entry = |summary: Summary| queue::Entry::of(&stored, &summary);
         if let Some(old) = self.cache.newest(slot).summary().and_then(queue_entry) {
@@ -167,11 +233,13 @@ impl RecordStore {
     }
 
     pub fn on_flushed(&mut self, ticket: Ticket) {
+        self.pages.on_settled(ticket);
         self.cache.flushed(ticket, |key, before, after| self.merkle.on_flushed(key, before, after));
     }
 
     /// Also drops all trees, because the failed writes may or may not be on the disk.
     pub fn on_failed(&mut self, ticket: Ticket, engine_shows_it: bool) {
+        self.pages.on_settled(ticket);
         self.cache.failed(ticket, engine_shows_it, |_, _| {});
         self.merkle.update(|trees| trees.invalidate_all());
     }
@@ -229,6 +297,15 @@ impl RecordStore {
 /// The gauge that counts an entry of the reap queue.
 pub(super) fn reap_gauge(entry: &queue::Entry) -> Gauge {
     if entry.expires { Gauge::ExpiringValues } else { Gauge::Tombstones }
+}
+
+/// Roughly what the pages of a record's collection add to its size.
+pub(in crate::node) fn page_bytes(record: &Bytes) -> usize {
+    let record = Some(record).filter(|record| Record::is_paged(record)).and_then(|record| Record::decode(record).ok());
+    record
+        .as_ref()
+        .and_then(|record| collection::paged_value(&record.object))
+        .map_or(0, |value| patch::whole_bytes(value))
 }
 
 /// The encoded object within a record.

@@ -8,9 +8,11 @@ use super::cache::{CachedRecord, Slot};
 use super::merkle::Trees;
 use super::messages::{Envelope, OwnAnswer, OwnQuestion, Question};
 use super::needs_sync::Why;
+use super::pages::PageChanges;
 use super::records::{MergeBase, object_of};
 use super::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
 use super::{Replica, exchange, listing, missed};
+use crate::core::collection;
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::reap::{ReapAnswer, ReapQuestion};
@@ -101,17 +103,19 @@ impl Replica {
             }
             ToReplica::Pull { after, bytes_max, .. } => {
                 self.placement.check_partition(partition)?;
-                let page = exchange::read_range(&mut self.records, partition, after, bytes_max as usize)?;
-                ToCoordinator::Page { id, result: Ok(page) }
+                let draft = exchange::read_range(&mut self.records, partition, after, bytes_max as usize)?;
+                return self.send_objects(turn, id, draft);
             }
             ToReplica::Objects { keys, .. } => {
                 self.placement.check_partition(partition)?;
-                ToCoordinator::Page { id, result: Ok(exchange::read_keys(&mut self.records, partition, keys)?) }
+                let draft = exchange::read_keys(&mut self.records, partition, keys)?;
+                return self.send_objects(turn, id, draft);
             }
             ToReplica::Forward { .. }
             | ToReplica::ForwardOrdered { .. }
             | ToReplica::DrainedAck
             | ToReplica::Script { .. }
+            | ToReplica::Redis { .. }
             | ToReplica::Ping(_) => return Err(ReplicaError::Malformed("not a replica request".into())),
         };
         Ok(Reply::Now(answer))
@@ -146,6 +150,11 @@ impl Replica {
             }
         }
         Ok(Reply::None)
+    }
+
+    fn send_objects(&mut self, turn: &mut Turn, id: u64, draft: exchange::Draft) -> Outcome {
+        let (page, ticket) = draft.complete(turn, &mut self.records)?;
+        Ok(Reply::after(ticket, ToCoordinator::Page { id, result: Ok(page) }))
     }
 
     fn fetch(&mut self, turn: &Turn, header: Header, key: &Key) -> Result<ToCoordinator, ReplicaError> {
@@ -192,12 +201,16 @@ impl Replica {
                 return Ok(Reply::None);
             }
         };
+        // Other replicas get the changed pages of a collection, which the record does not keep.
+        let with_pages = collection::paged_value(&minted.record.object).map(|_| minted.record.object.encode());
+        let pages = self.records.plan_pages(slot, key, &mut minted.record.object, false)?;
         self.report_regression(key, minted.doubt);
         minted.record.renew(turn.wall_ms);
         if let Some(observer) = self.parts.env.observer() {
             observer.minted(self.parts.store, key, minted.dot, &minted.record.object);
         }
-        let (record, mut object) = minted.record.encode();
+        let (record, object) = minted.record.encode();
+        let mut object = with_pages.unwrap_or(object);
         if mutant!(SendOnlyNewSibling) {
             let mut alone = minted.record.object.clone();
             alone.siblings.retain(|s| s.dot == minted.dot);
@@ -209,7 +222,7 @@ impl Replica {
         if mutant!(CountWithoutStoring) {
             return Ok(Reply::Now(ack));
         }
-        self.write(turn, partition, slot, CachedRecord::new(&minted.record, record), hint)?;
+        self.write(turn, partition, slot, CachedRecord::new(&minted.record, record), pages, hint)?;
         Ok(Reply::WhenDurable(turn.ticket, ack))
     }
 
@@ -297,6 +310,11 @@ impl Replica {
         if merged == Merged::Unchanged && !hint.is_some_and(|(_, is_new)| is_new) && !is_corrupt {
             return Ok(self.records.cache().ticket(slot));
         }
+        let pages = self.records.plan_pages(slot, key, &mut record.object, is_corrupt).inspect_err(|_| {
+            if is_corrupt {
+                self.records.evict(partition, key);
+            }
+        })?;
         if merged != Merged::Unchanged {
             record.renew(turn.wall_ms);
         }
@@ -305,7 +323,7 @@ impl Replica {
         }
         let is_as_sent = merged == Merged::Replaced && encoded.len() == record.object.encoded_bytes();
         let encoded = if is_as_sent { record.encode_around(encoded) } else { record.encode().0 };
-        self.write(turn, partition, slot, CachedRecord::new(&record, encoded), hint.map(|(target, _)| target))?;
+        self.write(turn, partition, slot, CachedRecord::new(&record, encoded), pages, hint.map(|(target, _)| target))?;
         Ok(Some(turn.ticket))
     }
 
@@ -316,13 +334,14 @@ impl Replica {
         partition: Partition,
         slot: Slot,
         new: CachedRecord,
+        pages: Option<PageChanges>,
         hint: Option<StoreId>,
     ) -> Check {
         if let (Some(target), Some(record)) = (hint, &new.record) {
             self.hints.put(turn, target, self.records.key(slot), record.len())?;
             self.reaping.on_hinted_write(partition);
         }
-        self.records.write(turn, slot, new);
+        self.records.write_with_pages(turn, slot, new, pages);
         Ok(())
     }
 
