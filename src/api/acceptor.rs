@@ -19,11 +19,14 @@ use crate::core::id::StoreId;
 use crate::node::access::Caller;
 use crate::node::admission::{Admission, Permit};
 use crate::node::bootstrap::Present;
+use crate::node::redis::FeatureGate;
 use crate::node::stats::Counter;
 use crate::node::{NodeHandle, inbound};
 use crate::wire::access::Login;
 use crate::wire::frame::{self, FrameReader, GREETING};
-use crate::wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Welcome};
+use crate::wire::handshake::{
+    Hello, Keeper, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, VERSIONS, Welcome,
+};
 use crate::wire::net::{self, Detached, Listener, Stream};
 use crate::wire::stranger::Protocol;
 
@@ -157,6 +160,13 @@ impl Handshake {
         let name = name.as_deref().map(String::as_str);
         anonymous.is_heard()?;
         let version = hello.agree(name)?;
+        let is_too_old = self.frontend.node.borrow().as_ref().is_some_and(|node| node.redis.gate.excludes(version));
+        if is_too_old && matches!(hello.role, Role::Keeper(_) | Role::Peer { .. }) {
+            return Err(Rejection::Refused(match version {
+                VERSION_OF_USERS.. => Refusal::Unproven { reason: FeatureGate::TOO_OLD.into() },
+                _ => Refusal::Version { oldest: VERSION_OF_COLLECTIONS, newest: VERSIONS.1 },
+            }));
+        }
         let (welcome, kind, caller) = match &hello.role {
             Role::Client { name } => return self.admit_client(version, &anonymous, name, None),
             Role::User { name, login } => return self.admit_client(version, &anonymous, name, Some(login)),

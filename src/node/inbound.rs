@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -17,8 +18,10 @@ use super::connection_pool::messages::Called;
 use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
 use super::outbox::{Outbox, OutboxLimits, Weigh};
+use super::redis::FeatureGate;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
+use crate::core::collection::PageError;
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::request::{Answer, Failure, Request, Value};
 use crate::core::transfer::Versions;
@@ -29,6 +32,7 @@ use crate::wire::handshake::{VERSION_OF_ORDERING, VERSIONS};
 use crate::wire::heartbeat;
 use crate::wire::message::{ToCoordinator, ToReplica};
 use crate::wire::net::Stream;
+use crate::wire::redis::{RedisRequest, RedisResponse};
 
 #[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
@@ -50,8 +54,17 @@ pub(crate) async fn serve_peer(
     // A live peer sends heartbeats. After this much silence it has long since dropped the link.
     let silence = node.config.node.timing.link_silence();
     node.pools.iter().for_each(|pool| pool.do_send(Called(from)));
-    let link =
-        Inbound { node: node.clone(), from, arbiter, outbox: outbox.clone(), silence, drain_confirmed: Notify::new() };
+    let link = Inbound {
+        node: node.clone(),
+        from,
+        arbiter,
+        outbox: outbox.clone(),
+        silence,
+        drain_confirmed: Notify::new(),
+        version,
+        query_turn: Arc::default(),
+    };
+    node.redis.waiters.wake_all();
     let result = tokio::select! {
         biased;
         result = link.receive(reader) => result,
@@ -71,6 +84,8 @@ struct Inbound {
     outbox: Arc<Outbox<ToCoordinator>>,
     silence: Duration,
     drain_confirmed: Notify,
+    version: u16,
+    query_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Inbound {
@@ -96,6 +111,9 @@ impl Inbound {
             if !timeout(self.silence, reader.read(&mut frames)).await.map_err(silent)?? {
                 return Ok(());
             }
+            if self.node.redis.gate.excludes(self.version) {
+                return Err(io::Error::other(FeatureGate::TOO_OLD));
+            }
             let arrived = now();
             let mut batches: Vec<Vec<Envelope>> = self.node.replicas.iter().map(|_| vec![]).collect();
             let (mut forwards, mut ordered) = (vec![], vec![]);
@@ -119,6 +137,7 @@ impl Inbound {
                             let call = self.admit(id, epoch, request, arrived, deadline, &answers);
                             ordered.extend(call.map(|call| OrderedCall { call, expires_ms }));
                         }
+                        ToReplica::Redis { id, request } => self.serve_redis(id, request),
                         ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
                         question => {
                             let partition = self.partition_of(&question);
@@ -142,6 +161,25 @@ impl Inbound {
         }
     }
 
+    fn serve_redis(&self, id: u64, request: RedisRequest) {
+        let respond = move |outbox: &Outbox<ToCoordinator>, response: Option<RedisResponse>| {
+            let _ = response.map(|response| outbox.push(ToCoordinator::Redis { id, response }));
+        };
+        if !matches!(request, RedisRequest::Query { .. }) {
+            return respond(&self.outbox, self.node.serve_redis(request));
+        }
+        // A query may take milliseconds. The link runs one per turn of the event loop.
+        let (node, outbox, turn) = (self.node.clone(), self.outbox.clone(), self.query_turn.clone());
+        actix_rt::spawn(async move {
+            let _turn = turn.lock().await;
+            tokio::task::yield_now().await;
+            let config = &node.config.node;
+            let declined = || Some(RedisResponse::Evaluated(Err(PageError::Missing.failure(config.id))));
+            let has_room = outbox.below(config.limits.link_queue_bytes_max as usize).now_or_never().is_some();
+            respond(&outbox, if has_room { node.serve_redis(request) } else { declined() });
+        });
+    }
+
     fn partition_of(&self, question: &ToReplica) -> Partition {
         match question {
             ToReplica::Store { key, .. }
@@ -163,6 +201,7 @@ impl Inbound {
             | ToReplica::ForwardOrdered { .. }
             | ToReplica::DrainedAck
             | ToReplica::Script { .. }
+            | ToReplica::Redis { .. }
             | ToReplica::Ping(_) => Partition(0),
         }
     }
@@ -228,6 +267,7 @@ impl Weigh for ToCoordinator {
                 ToCoordinator::Clocks { result: Ok(page), .. } => clocks_weight(page),
                 ToCoordinator::Page { result: Ok(page), .. } => page.weight(),
                 ToCoordinator::Scanned { scanned, .. } => scanned.weight(),
+                ToCoordinator::Redis { response, .. } => response.weight(),
                 ToCoordinator::Script { source: Some(source), .. } => source.len(),
                 ToCoordinator::Forwarded { result: Ok(Answer::Read { values, .. }), .. } => {
                     values.iter().map(Value::weight).sum()

@@ -51,8 +51,11 @@ pub mod lease;
 pub mod lister;
 pub mod membership_watcher;
 pub mod outbox;
+pub(crate) mod pages;
+mod peer_calls;
 mod periodic;
 pub mod reap;
+pub(crate) mod redis;
 pub mod replica;
 pub mod ring_manager;
 pub(crate) mod script_cache;
@@ -80,16 +83,18 @@ use self::gateway::Gateway;
 use self::inspector::Inspector;
 use self::lease::Lease;
 use self::lister::Lister;
+use self::peer_calls::PeerCalls;
 use self::reap::Reaper;
+use self::redis::RedisState;
 use self::replica::Replica;
-use self::script_cache::{ScriptBroadcaster, ScriptCache};
+use self::script_cache::ScriptCache;
 use self::stats::Stats;
 use self::stores::arbiter_of;
 use self::transfer::Mover;
 use self::view::SharedRing;
 use crate::config::Config;
 use crate::core::id::{ClusterId, Partition, Start};
-use crate::core::request::Operation;
+use crate::core::request::{Interpret, Operation};
 
 pub use start::{Node, StartError};
 
@@ -113,7 +118,10 @@ pub struct NodeHandle {
     /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
     drained: tokio::sync::watch::Sender<bool>,
     pub(crate) scripts: Arc<ScriptCache>,
-    script_broadcaster: Addr<ScriptBroadcaster>,
+    pub(crate) redis: Arc<RedisState>,
+    interpret: Interpret,
+    /// One per arbiter.
+    peer_calls: Arc<Vec<Addr<PeerCalls>>>,
     pub mover: Addr<Mover>,
     pub reaper: Addr<Reaper>,
     pub anti_entropy: Addr<AntiEntropy>,

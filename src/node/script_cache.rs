@@ -7,15 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use actix::prelude::*;
 use bytes::Bytes;
 use sha1::{Digest as _, Sha1};
-use tokio::sync::oneshot;
 
 use super::NodeHandle;
-use super::stores::{Origin, PeerSend, StoreEvent};
-use super::view::SharedHealth;
-use crate::core::id::StoreId;
 use crate::wire::message::{ScriptRequest, ToCoordinator, ToReplica};
 
 /// Beyond this size, the least recently used scripts are evicted.
@@ -141,102 +136,15 @@ impl NodeHandle {
         self.broadcast(ScriptRequest::Flush).await;
     }
 
+    /// Returns the first source that matches the request.
     async fn broadcast(&self, request: ScriptRequest) -> Option<Bytes> {
-        let (reply, result) = oneshot::channel();
-        self.script_broadcaster.do_send(Broadcast { request, pool: self.pools[0].clone().recipient(), reply });
-        result.await.ok()
-    }
-}
-
-/// Sends `request` to all reachable peers. `reply` gets the first matching source. It is dropped instead once every
-/// peer has answered without one, failed or timed out.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Broadcast {
-    request: ScriptRequest,
-    pool: Recipient<PeerSend>,
-    reply: oneshot::Sender<Bytes>,
-}
-
-struct Pending {
-    request: ScriptRequest,
-    peers: Vec<StoreId>,
-    reply: oneshot::Sender<Bytes>,
-    timeout: SpawnHandle,
-}
-
-/// The actor that matches the answers of peers with the broadcasts in flight.
-pub(super) struct ScriptBroadcaster {
-    health: SharedHealth,
-    pending: BTreeMap<u64, Pending>,
-    sequence: u64,
-}
-
-impl ScriptBroadcaster {
-    pub(super) fn new(health: SharedHealth) -> ScriptBroadcaster {
-        ScriptBroadcaster { health, pending: BTreeMap::new(), sequence: 0 }
-    }
-
-    fn on_answer(&mut self, id: u64, from: StoreId, source: Option<Bytes>, ctx: &mut Context<Self>) {
-        let Some(pending) = self.pending.get_mut(&id) else { return };
-        pending.peers.retain(|peer| *peer != from);
-        let source = source.filter(|source| pending.request == ScriptRequest::Find(digest_of(source)));
-        if (source.is_some() || pending.peers.is_empty())
-            && let Some(pending) = self.pending.remove(&id)
-        {
-            ctx.cancel_future(pending.timeout);
-            if let Some(source) = source {
-                // The client may have disconnected.
-                let _ = pending.reply.send(source);
+        let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, move |id| ToReplica::Script { id, request });
+        loop {
+            if let ToCoordinator::Script { source: Some(source), .. } = answers.recv().await?
+                && request == ScriptRequest::Find(digest_of(&source))
+            {
+                return Some(source);
             }
-        }
-    }
-}
-
-impl Actor for ScriptBroadcaster {
-    type Context = Context<Self>;
-}
-
-impl Handler<Broadcast> for ScriptBroadcaster {
-    type Result = ();
-
-    fn handle(&mut self, Broadcast { request, pool, reply }: Broadcast, ctx: &mut Context<Self>) {
-        let peers = self.health.load().to_vec();
-        if peers.is_empty() {
-            return;
-        }
-        self.sequence += 1;
-        let id = Origin::Scripts.number(self.sequence);
-        for peer in &peers {
-            pool.do_send(PeerSend { to: *peer, messages: vec![ToReplica::Script { id, request }] });
-        }
-        let timeout = ctx.run_later(PEER_TIMEOUT, move |actor, _| drop(actor.pending.remove(&id)));
-        self.pending.insert(id, Pending { request, peers, reply, timeout });
-    }
-}
-
-impl Handler<StoreEvent> for ScriptBroadcaster {
-    type Result = ();
-
-    fn handle(&mut self, event: StoreEvent, ctx: &mut Context<Self>) {
-        match event {
-            StoreEvent::Answers { from, answers } => {
-                for answer in answers {
-                    match answer {
-                        ToCoordinator::Script { id, source } => self.on_answer(id, from, source, ctx),
-                        failure => self.on_answer(failure.id(), from, None, ctx),
-                    }
-                }
-            }
-            // This includes peers whose release does not know the request.
-            StoreEvent::Refused { from, refused } => {
-                refused.into_iter().for_each(|(id, _)| self.on_answer(id, from, None, ctx));
-            }
-            StoreEvent::Lost { from } => {
-                let ids: Vec<u64> = self.pending.keys().copied().collect();
-                ids.into_iter().for_each(|id| self.on_answer(id, from, None, ctx));
-            }
-            _ => {}
         }
     }
 }

@@ -22,12 +22,13 @@ use super::handoff::{Handoff, HandoffParts};
 use super::inspector::{Inspector, InspectorParts, ShowThrough};
 use super::lister::{Lister, ListerParts};
 use super::membership_watcher::MembershipWatcher;
+use super::peer_calls::PeerCalls;
 use super::reap::{Reaper, ReaperParts};
+use super::redis::RedisState;
 use super::replica::messages::Halt;
 use super::replica::needs_sync::NeedsSync;
 use super::replica::{HintGauge, Missed, ReapTimes, Replica, ReplicaParts, SavedTrees, reaping};
 use super::ring_manager::{Follow, Follower, RingManager};
-use super::script_cache::ScriptBroadcaster;
 use super::stats::Stats;
 use super::stores::{AskThrough, Origin, StoreEvent};
 use super::transfer::{Mover, MoverParts, ToRegistry};
@@ -88,7 +89,7 @@ stops!(
     Lister,
     Mover,
     Reaper,
-    ScriptBroadcaster,
+    PeerCalls,
     AntiEntropy
 );
 
@@ -113,6 +114,7 @@ impl Node {
         let missed = Arc::new(Missed::open(&*engine)?);
         let needs_sync = Arc::new(NeedsSync::open(&*engine)?);
         reaping::count_fading(&*engine, &stats)?;
+        let redis = Arc::new(RedisState::open(engine.clone())?);
         let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, stats.clone());
 
         let parts = ReplicaParts {
@@ -134,8 +136,8 @@ impl Node {
             env: env.clone(),
         };
         let replica = |arbiter| {
-            let parts = parts.clone();
-            env.start(arbiter, move |_| Replica::new(parts, arbiter))
+            let (parts, redis) = (parts.clone(), redis.clone());
+            env.start(arbiter, move |_| Replica::new(parts, arbiter).sharing(redis))
         };
         let replicas = Arc::new((0..env.arbiters()).map(replica).collect::<Vec<_>>());
         let follow = |replica: &Addr<Replica>| {
@@ -247,11 +249,11 @@ impl Node {
             env: env.clone(),
         };
         let lister = env.start(0, move |_| Lister::new(lister));
-        let script_broadcaster = ScriptBroadcaster::new(health[0].clone());
-        let script_broadcaster = env.start(0, move |_| script_broadcaster);
 
-        let (mut pools, mut coordinators) = (vec![], vec![]);
+        let (mut pools, mut coordinators, mut peer_calls) = (vec![], vec![], vec![]);
         for (arbiter, health) in health.into_iter().enumerate() {
+            let calls = PeerCalls::new(health.clone());
+            peer_calls.push(env.start(arbiter, move |_| calls));
             let pool = PoolParts {
                 cluster,
                 start,
@@ -278,12 +280,13 @@ impl Node {
                 (Origin::Handoff, handoff.clone().recipient()),
                 (Origin::Inspector, inspector.clone().recipient()),
                 (Origin::Lister, lister.clone().recipient()),
-                (Origin::Scripts, script_broadcaster.clone().recipient()),
+                (Origin::Scripts, peer_calls[arbiter].clone().recipient()),
                 (Origin::Transfer, mover.clone().recipient()),
                 (Origin::Reaper, reaper.clone().recipient()),
                 (Origin::AntiEntropy, anti_entropy.clone().recipient()),
             ];
-            let (pool, coordinator) = pair(&env, arbiter, pool, coordinator, replicas.clone(), others).await;
+            let (pool, coordinator) =
+                pair(&env, arbiter, pool, coordinator, replicas.clone(), redis.clone(), others).await;
             connection.ring_manager.do_send(Follow(Follower::Pool(pool.clone().recipient())));
             connection.ring_manager.do_send(Follow(Follower::Coordinator(coordinator.clone().recipient())));
             pools.push(pool);
@@ -317,7 +320,9 @@ impl Node {
             lister,
             scripts: Arc::default(),
             drained: tokio::sync::watch::Sender::new(false),
-            script_broadcaster,
+            redis,
+            interpret,
+            peer_calls: Arc::new(peer_calls),
             mover,
             reaper,
             anti_entropy,
@@ -373,7 +378,7 @@ impl Node {
         self.handle.inspector.do_send(Stop);
         self.handle.archivist.do_send(Stop);
         self.handle.lister.do_send(Stop);
-        self.handle.script_broadcaster.do_send(Stop);
+        self.handle.peer_calls.iter().for_each(|calls| calls.do_send(Stop));
         self.handle.pools.iter().for_each(|pool| pool.do_send(Stop));
         self.handle.coordinators.iter().for_each(|coordinator| coordinator.do_send(Stop));
         for replica in self.handle.replicas.iter() {
@@ -413,6 +418,7 @@ async fn pair(
     pool: PoolParts,
     coordinator: CoordinatorParts,
     replicas: Arc<Vec<Addr<Replica>>>,
+    redis: Arc<RedisState>,
     others: [(Origin, Recipient<StoreEvent>); 7],
 ) -> (Addr<ConnectionPool>, Addr<Coordinator>) {
     let (tell, told) = tokio::sync::oneshot::channel();
@@ -420,10 +426,10 @@ async fn pair(
         let own = ctx.address();
         let mut routes = Routes::from(others);
         routes.insert(Origin::Coordinator, own.clone().recipient());
-        let pool = ConnectionPool::new(pool, routes).notifying(own.clone().recipient()).start();
+        let pool = ConnectionPool::new(pool, routes).notifying(own.clone().recipient()).sharing(redis.clone()).start();
         // The receiver is awaited below.
         drop(tell.send(pool.clone()));
-        Coordinator::new(coordinator, replicas, pool, own)
+        Coordinator::new(coordinator, replicas, pool, own).sharing(redis)
     });
     (told.await.expect("the coordinator's arbiter runs"), coordinator)
 }

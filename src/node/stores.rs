@@ -28,7 +28,7 @@ pub enum Origin {
     Transfer = 4,
     Reaper = 6,
     AntiEntropy = 5,
-    /// A lookup in, or a flush of, the script caches of peers.
+    /// A client connection: script lookups, pub/sub and reads of collections.
     Scripts = 7,
 }
 

@@ -8,7 +8,7 @@ use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 /// The oldest and newest protocol versions supported. A release must support those of the previous release.
 ///
 /// Version 2 adds programs ([`crate::core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
-/// ordered requests, claims and proposals, and requests to the script cache.
+/// ordered requests, claims and proposals, collections, pub/sub, and requests to the script cache.
 pub const VERSIONS: (u16, u16) = (1, 4);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
@@ -17,6 +17,10 @@ pub const VERSION_OF_USERS: u16 = 3;
 /// The first version that has ordered requests, claims and proposals.
 #[cfg(feature = "server")]
 pub(crate) const VERSION_OF_ORDERING: u16 = 4;
+
+/// The first version whose nodes can store collections.
+#[cfg(feature = "server")]
+pub(crate) const VERSION_OF_COLLECTIONS: u16 = 4;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";

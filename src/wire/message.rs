@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessAnswer, AccessRequest};
 use super::exchange::{LeavesAnswer, SumsAnswer};
 use super::list::{ListPage, ListRequest, Scan, Scanned};
+use super::redis::{RedisRequest, RedisResponse};
 use super::report::{Inspect, Inspection};
 use super::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use crate::core::id::{Epoch, Partition, StoreId};
@@ -225,6 +226,9 @@ pub enum ToReplica {
     Release { key: Key, ballot: Timestamp },
     /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link. Since version 4.
     DrainedAck,
+    /// Answered by [`ToCoordinator::Redis`], if at all. Since version 4.
+    #[doc(hidden)]
+    Redis { id: u64, request: RedisRequest },
 }
 
 /// An operation on a peer's cache of Lua scripts.
@@ -241,6 +245,7 @@ impl ToReplica {
     pub fn version(&self) -> u16 {
         match self {
             ToReplica::Script { .. }
+            | ToReplica::Redis { .. }
             | ToReplica::ForwardOrdered { .. }
             | ToReplica::Claim { .. }
             | ToReplica::Propose { .. }
@@ -285,6 +290,7 @@ impl ToReplica {
             | ToReplica::Reap { id, .. }
             | ToReplica::Count { id, .. }
             | ToReplica::Script { id, .. }
+            | ToReplica::Redis { id, .. }
             | ToReplica::Scan { id, .. } => *id,
             ToReplica::Ping(_) | ToReplica::Release { .. } | ToReplica::DrainedAck => 0,
         }
@@ -309,6 +315,7 @@ impl ToCoordinator {
             | ToCoordinator::Reap { id, .. }
             | ToCoordinator::Counted { id, .. }
             | ToCoordinator::Script { id, .. }
+            | ToCoordinator::Redis { id, .. }
             | ToCoordinator::Scanned { id, .. } => *id,
             ToCoordinator::Pong(_) | ToCoordinator::Drained => 0,
         }
@@ -374,6 +381,9 @@ pub enum ToCoordinator {
     /// The sender is stopping. It has answered every forwarded request that it executed and will execute no more, so
     /// the rest may be sent elsewhere. Sent once, unasked. Since version 4.
     Drained,
+    /// The answer to [`ToReplica::Redis`].
+    #[doc(hidden)]
+    Redis { id: u64, response: RedisResponse },
 }
 
 /// An encoded [`crate::core::version::Object`].
@@ -415,4 +425,8 @@ pub enum ReplicaError {
     /// in [`Failure::Unavailable`], and the Redis API of released nodes compares it.
     #[error("an older release, which cannot do this: upgrade the node")]
     Older,
+    /// The object has a collection that refers to pages which it does not carry and the replica does not have. Nothing
+    /// was stored. Since version 4.
+    #[error("the replica lacks this version of the collection")]
+    MissingPages,
 }

@@ -19,6 +19,8 @@ pub mod join;
 pub mod list;
 pub mod message;
 pub mod net;
+#[doc(hidden)]
+pub mod redis;
 pub mod report;
 pub mod servers;
 pub mod stranger;

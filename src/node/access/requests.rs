@@ -54,6 +54,22 @@ impl NodeHandle {
         if let Operation::Merge { .. } = request.operation {
             caller.restores();
         }
+        self.admit_authorized(id, request, answers)
+    }
+
+    /// Like [`NodeHandle::admit`], for an edit whose program only reads.
+    pub(crate) fn admit_read(
+        &self,
+        caller: &Caller,
+        id: u64,
+        request: Request,
+        answers: Arc<dyn Answers>,
+    ) -> Result<Call, Failure> {
+        caller.may(Need::key(crate::core::access::Right::Read, request.operation.key()))?;
+        self.admit_authorized(id, request, answers)
+    }
+
+    fn admit_authorized(&self, id: u64, request: Request, answers: Arc<dyn Answers>) -> Result<Call, Failure> {
         let permit = self.admission.admit_call(&request).inspect_err(|_| self.stats.count(Counter::Overloaded))?;
         let arrived = now();
         let timeout_ms = request.options.timeout_ms.map_or(self.config.node.timing.request_timeout_ms, u64::from);

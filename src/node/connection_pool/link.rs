@@ -264,6 +264,7 @@ impl Weigh for ToReplica {
                 | ToReplica::Claim { key, .. }
                 | ToReplica::Release { key, .. } => key.name.len(),
                 ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => request.weight(),
+                ToReplica::Redis { request, .. } => request.weight(),
                 ToReplica::Count { bucket, .. } => bucket.len(),
                 ToReplica::Scan { scan, .. } => scan.prefix.len() + scan.after.as_ref().map_or(0, Bytes::len),
                 ToReplica::Clocks { leaves, after, .. } => 4 * leaves.len() + after.as_ref().map_or(0, Bytes::len),

@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeers};
 use super::env::{Env, Moment, Purpose, now};
 use super::outbox::{NotTaken, Outbox, OutboxLimits};
+use super::redis::{FeatureGate, RedisState};
 use super::ring_manager::RingChanged;
 use super::stats::{Counter, Stats};
 use super::stores::{Origin, PeerSend, StoreEvent};
@@ -28,7 +29,9 @@ use super::view::{SharedHealth, SharedRing};
 use crate::config::Config;
 use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 use crate::core::ring::Member;
+use crate::wire::handshake::VERSION_OF_COLLECTIONS;
 use crate::wire::message::{ReplicaError, ToReplica};
+use crate::wire::redis::RedisRequest;
 use crate::wire::report::PeerReport;
 
 /// The recipient of replies for each request origin.
@@ -68,18 +71,45 @@ pub struct ConnectionPool {
     peers: BTreeMap<StoreId, Peer>,
     started: Moment,
     subscriber: Option<Recipient<PeerConnected>>,
+    redis: Option<Arc<RedisState>>,
 }
 
 impl ConnectionPool {
     /// The links start when the actor does.
     pub fn new(parts: PoolParts, routes: Routes) -> ConnectionPool {
-        ConnectionPool { parts, routes: Arc::new(routes), peers: BTreeMap::new(), started: now(), subscriber: None }
+        ConnectionPool {
+            parts,
+            routes: Arc::new(routes),
+            peers: BTreeMap::new(),
+            started: now(),
+            subscriber: None,
+            redis: None,
+        }
     }
 
     /// Notifies `subscriber` of each link that comes up.
     pub(crate) fn notifying(mut self, subscriber: Recipient<PeerConnected>) -> ConnectionPool {
         self.subscriber = Some(subscriber);
         self
+    }
+
+    pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> ConnectionPool {
+        self.redis = Some(redis);
+        self
+    }
+
+    /// Whether the feature gate forbids a link at this protocol version.
+    fn excludes(&self, version: u16) -> bool {
+        self.redis.as_ref().is_some_and(|redis| redis.gate.excludes(version))
+    }
+
+    /// Enables collections if all peers support them. Tells all peers if that is news, and else `connected`.
+    fn update_feature_gate(&self, connected: Option<StoreId>) {
+        let Some(gate) = self.redis.as_ref().map(|redis| &redis.gate) else { return };
+        let is_news = self.peers.values().all(|peer| peer.version >= VERSION_OF_COLLECTIONS) && gate.enable();
+        for store in self.peers.keys().filter(|store| is_news || gate.is_enabled() && connected == Some(**store)) {
+            self.send(*store, vec![ToReplica::Redis { id: 0, request: RedisRequest::EnableCollections }]);
+        }
     }
 
     /// Opens links to new ring members and closes those to former ones.
@@ -129,12 +159,15 @@ impl ConnectionPool {
             };
             self.peers.insert(member.store, peer);
         }
+        self.update_feature_gate(None);
     }
 
     fn publish_health(&self) {
         let is_reachable = |peer: &Peer| peer.outbox.is_some() && !peer.is_silent;
         let reachable = self.peers.iter().filter(|(_, peer)| is_reachable(peer)).map(|(store, _)| *store);
         self.parts.health.store(Arc::new(reachable.collect()));
+        // A primary may have failed between a write and its wake-up.
+        self.redis.iter().for_each(|redis| redis.waiters.wake_all());
     }
 
     fn limits(&self) -> OutboxLimits {
@@ -155,6 +188,7 @@ impl ConnectionPool {
         };
         let refused = match link {
             None => refuse(messages, ReplicaError::Unreachable),
+            Some((_, version)) if self.excludes(version) => refuse(messages, ReplicaError::Older),
             Some((outbox, version)) => {
                 let unknown = messages.extract_if(.., |message| message.version() > version).collect();
                 let mut refused = refuse(unknown, ReplicaError::Older);
@@ -222,6 +256,10 @@ impl Handler<LinkEvent> for ConnectionPool {
     fn handle(&mut self, event: LinkEvent, _: &mut Context<Self>) {
         let (limits, node) = (self.limits(), self.parts.config.node.id);
         match event {
+            // Dropping `attach` closes the link.
+            LinkEvent::Up { store, version, .. } if self.excludes(version) => {
+                self.peers.entry(store).and_modify(|peer| peer.version = version);
+            }
             LinkEvent::Up { store, version, attach } => {
                 let Some(peer) = self.peers.get_mut(&store) else { return };
                 let outbox = Arc::new(Outbox::new(limits));
@@ -234,6 +272,7 @@ impl Handler<LinkEvent> for ConnectionPool {
                 self.publish_health();
                 // If the link's task has already ended, the outbox is dropped.
                 drop(attach.send(outbox));
+                self.update_feature_gate(Some(store));
             }
             LinkEvent::Silent { store, is_silent } => {
                 let Some(peer) = self.peers.get_mut(&store) else { return };
@@ -244,6 +283,10 @@ impl Handler<LinkEvent> for ConnectionPool {
                 }
             }
             LinkEvent::Down { store, reason } => {
+                let is_too_old =
+                    self.peers.get(&store).is_some_and(|peer| peer.version > 0 && self.excludes(peer.version));
+                let reason =
+                    if is_too_old { format!("it ran an older release: {}", FeatureGate::TOO_OLD) } else { reason };
                 let Some(peer) = self.peers.get_mut(&store) else { return };
                 if peer.last_error.as_ref() != Some(&reason) {
                     let level = if peer.was_connected { log::Level::Warn } else { log::Level::Info };

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::latency::Latencies;
 use super::peers::Peers;
 use super::request::Header;
 use crate::config::{Config, NodeConfig};
 use crate::core::id::{NodeId, StoreId};
+use crate::core::key::Key;
 use crate::core::quorum::Shortfall;
 use crate::core::quorum::size::QuorumSizes;
 use crate::core::request::{Failure, Interpret, Kind};
@@ -14,6 +17,8 @@ use crate::node::admission::{Admission, overloaded};
 use crate::node::disk::Gate;
 use crate::node::env::Env;
 use crate::node::lease::{Lease, Term};
+use crate::node::pages::whole_object;
+use crate::node::redis::RedisState;
 use crate::node::stats::Stats;
 use crate::node::view::{RingView, SharedHealth, SharedRing};
 use crate::wire::message::ReplicaError;
@@ -41,11 +46,13 @@ pub struct ClusterView {
     parts: CoordinatorParts,
     pub peers: Peers,
     pub latencies: Latencies,
+    /// Without it, the Coordinator serves no collections.
+    pub(super) redis: Option<Arc<RedisState>>,
 }
 
 impl ClusterView {
     pub fn new(parts: CoordinatorParts) -> ClusterView {
-        ClusterView { parts, peers: Peers::new(), latencies: Latencies::default() }
+        ClusterView { parts, peers: Peers::new(), latencies: Latencies::default(), redis: None }
     }
 
     /// The local store.
@@ -85,6 +92,16 @@ impl ClusterView {
     pub fn live(&self) -> impl Fn(StoreId) -> bool + use<> {
         let (own, health) = (self.parts.store, self.parts.health.load_full());
         move |store| store == own || health.binary_search(&store).is_ok()
+    }
+
+    /// The peers that this arbiter's links reach.
+    pub fn reachable(&self) -> Arc<Vec<StoreId>> {
+        self.parts.health.load_full()
+    }
+
+    /// The object with all pages of its collection. `None` if the local store lacks that version or has replaced it.
+    pub fn whole(&self, key: &Key, object: &Bytes) -> Option<Bytes> {
+        whole_object(&*self.redis.as_ref()?.pages, key, object).ok()
     }
 
     pub fn reaches_all_members(&self, view: &RingView) -> bool {

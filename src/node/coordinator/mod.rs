@@ -56,13 +56,15 @@ use self::table::{Alarm, Operation, OperationKind};
 use self::write::{Minted, Recovery};
 use super::connection_pool::ConnectionPool;
 use super::env::{Moment, now};
+use super::redis::RedisState;
 use super::replica::Replica;
 use super::replica::messages::OwnAnswer;
 use super::stats::Counter;
 use super::stores::{Origin, Stores};
+use crate::core::collection;
 use crate::core::id::{Partition, StoreId};
 use crate::core::quorum::claim::ClaimMachine;
-use crate::core::request::{Failure, Kind};
+use crate::core::request::{Failure, Kind, Operation as Requested};
 use crate::wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
 
 /// Coordinates the requests of one arbiter.
@@ -91,6 +93,11 @@ impl Coordinator {
         let shedder = LoadShedder::new(&parts.config.node.limits, parts.admission.clone());
         let ops = Operations::new(ClusterView::new(parts), stores);
         Coordinator { ops, sequencer, shedder, timer: None, is_stopping: false, drained: None }
+    }
+
+    pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> Coordinator {
+        self.ops.cluster.redis = Some(redis);
+        self
     }
 
     /// Handles one message: overdue alarms first, then `work`, then whatever these made ready. Requests to replicas
@@ -178,6 +185,10 @@ impl Coordinator {
         let joins_queue = || job.may_queue() && self.sequencer.has_queue(key) && self.drained.is_some();
         let checked = if self.is_stopping && !joins_queue() {
             Err(Failure::ShuttingDown)
+        } else if let Requested::Put { metadata, .. } = &job.request.operation
+            && let Err(reserved) = collection::check_metadata(metadata.as_ref())
+        {
+            Err(reserved)
         } else {
             // Redis clients do not retry, so ordered calls are not shed. Their connections are slowed down instead.
             let checked = config.limits.object.check_key(key);
@@ -314,6 +325,9 @@ impl Coordinator {
     /// Store `from` failed or refused its part of operation `id`.
     fn on_failed(&mut self, id: u64, from: StoreId, error: ReplicaError) {
         log::debug!("operation {id} failed on store {from:?}: {error}");
+        if error == ReplicaError::MissingPages && self.ops.resend_whole(id, from) {
+            return;
+        }
         if let ReplicaError::Moved(since) = error
             && self.router().on_moved(id, since)
         {

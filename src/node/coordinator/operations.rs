@@ -12,12 +12,15 @@ use super::request::{Continuation, Header, Job, Outcome, ReplyTo};
 use super::table::{Alarm, Operation, OperationKind, Table};
 use super::write::{Content, RESEND_PAUSE, WriteOp};
 use super::write_back::WriteBackOp;
-use crate::core::id::{Epoch, StoreId};
+use crate::core::collection;
+use crate::core::id::{Epoch, Partition, StoreId};
+use crate::core::key::Key;
 use crate::core::quorum::read::{ReadAction, ReadMachine};
 use crate::core::quorum::size::write_sizes;
 use crate::core::quorum::write::{WriteAction, WriteMachine};
 use crate::core::request::{Failure, Kind};
 use crate::core::ring::Route;
+use crate::mutant;
 use crate::node::admission::Room;
 use crate::node::env::now;
 use crate::node::lease::Term;
@@ -25,7 +28,8 @@ use crate::node::replica::messages::OwnQuestion;
 use crate::node::stats::Counter;
 use crate::node::stores::Stores;
 use crate::node::view::RingView;
-use crate::wire::message::ReplicaError;
+use crate::wire::message::{ReplicaError, ToReplica};
+use crate::wire::redis::RedisRequest;
 
 /// The limit on answered operations that still wait for replicas, as a multiple of `calls_in_flight_max`.
 const LINGERING_FACTOR: usize = 3;
@@ -167,6 +171,31 @@ impl Operations {
         let Some((_, write)) = self.table.write(id) else { return self.on_written_back(id, by, Ok(())) };
         let actions = write.on_stored(by, leased, has_conflict);
         self.apply_write(id, actions);
+    }
+
+    /// Sends the object of operation `id` again, with all pages of its collection, to a replica that lacks some. Returns
+    /// whether it did.
+    ///
+    /// That is possible only for the key's latest version. A replica that refuses a run of writes therefore gets one
+    /// whole copy, and later writes follow it on the same link.
+    pub fn resend_whole(&mut self, id: u64, to: StoreId) -> bool {
+        let Some(Operation { header, kind }) = self.table.get(id) else { return false };
+        let message = match kind {
+            OperationKind::Write(write) => write.whole_message(id, header, to, &self.cluster),
+            OperationKind::WriteBack(write_back) => write_back.whole_message(id, header, to, &self.cluster),
+            _ => None,
+        };
+        message.map(|message| self.stores.ask(to, header.route.partition, message)).is_some()
+    }
+
+    /// Tells every node that a list or sorted set is no longer empty.
+    pub fn wake_waiters(&mut self, key: &Key, kind: collection::Kind) {
+        let Some(redis) = &self.cluster.redis else { return };
+        redis.waiters.wake(key.clone(), kind);
+        for peer in self.cluster.reachable().iter().filter(|_| !mutant!(LoseWakeUp)) {
+            let request = RedisRequest::Wake { key: key.clone(), kind };
+            self.stores.ask(*peer, Partition(0), ToReplica::Redis { id: 0, request });
+        }
     }
 
     /// Sends a write again after its links broke.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::cluster::ClusterView;
-use super::request::{Header, Outcome};
+use super::request::{Header, Outcome, ReplyTo};
+use crate::core::collection;
 use crate::core::id::StoreId;
 use crate::core::quorum::age::Reading;
 use crate::core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
@@ -84,6 +85,12 @@ pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> 
     let (view, now_ms, stats) = (cluster.ring().load(), cluster.env().wall_ms(), cluster.stats());
     let replicas = machine.answerers().map(|store| view.ring.node_of(store)).collect();
     let values = machine.merged().map(|object| Value::all(object, now_ms)).unwrap_or_default();
+    if !header.is_ordered
+        && matches!(header.reply_to, Some(ReplyTo::Caller { .. }))
+        && let Some(value) = values.iter().find(|value| collection::is_marker(value.metadata.as_ref()))
+    {
+        return Err(collection::wrong_type(&value.bytes));
+    }
     let context = machine.merged().map(|object| object.context.encode(&header.key));
     let bytes = values.iter().map(|value| value.bytes.len() as u64).sum();
     cluster.admission().on_read(bytes);
@@ -125,7 +132,8 @@ impl ReadRepairer {
         // The object was read after the request arrived, which bounds its age.
         let age_left = cluster.config().reap.grace().version_age_max().saturating_sub(header.arrived.elapsed());
         let deadline_ms = millis(cluster.config().timing.request_timeout().min(age_left));
-        let object = read.merged()?.encode();
+        // A read has only the root of a collection. The next write or anti-entropy brings its pages.
+        let object = read.merged().filter(|object| collection::paged_value(object).is_none())?.encode();
         if !self.take(object.len() as u64) {
             cluster.stats().count(Counter::ReadRepairsSkipped);
             return None;

@@ -14,6 +14,7 @@ use super::overtaken::Overtaken;
 use super::peers::Peers;
 use super::request::{Header, Job, Outcome};
 use crate::core::bucket::{BlindWrite, Bucket};
+use crate::core::collection::{self, patch};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
 use crate::core::quorum::write::{Live, WriteAction, WriteMachine};
@@ -52,7 +53,9 @@ impl Content {
         let time = job.time.unwrap_or_else(|| Time::Now(cluster.env().timestamp()));
         let (payload, metadata, context, blind, expires_ms) = match &job.request.operation {
             Operation::Put { value, metadata, context, ttl_ms, blind, .. } => {
-                cluster.config().limits.object.check_value(value, metadata.as_deref())?;
+                if !collection::is_marker(metadata.as_ref()) {
+                    cluster.config().limits.object.check_value(value, metadata.as_deref())?;
+                }
                 let expires_ms = job.expires_ms.or(ttl_ms.map(|ttl| now_ms.saturating_add(ttl)));
                 let blind = blind.unwrap_or(bucket.blind_write);
                 (Payload::Value(value.clone()), metadata.clone(), context, blind, expires_ms)
@@ -78,9 +81,23 @@ impl Content {
         }
         let decoded =
             Object::decode(object).map_err(|bad| Failure::Invalid(format!("the object is malformed: {bad}")))?;
+        check_restored_collection(cluster, &decoded)?;
         let (context, siblings) = (decoded.context.encode(key), decoded.values_count(cluster.env().wall_ms()));
         Ok(Content::Restored(Minted { object: object.clone(), context, siblings }))
     }
+}
+
+fn check_restored_collection(cluster: &ClusterView, object: &Object) -> Result<(), Failure> {
+    let mut collections = object.siblings.iter().filter_map(|s| Some((s.is_command(), collection::value_of(s)?)));
+    let Some((is_command, value)) = collections.next() else { return Ok(()) };
+    if !is_command || collections.next().is_some() || patch::plan(None, Some(value), &|_| Ok(None)).is_err() {
+        return Err(Failure::Invalid("the object is malformed: its collection is incomplete".into()));
+    }
+    if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled()) {
+        let reason = "the key is a Redis collection, which needs every node to be upgraded and to have connected once";
+        return Err(Failure::Invalid(reason.into()));
+    }
+    Ok(())
 }
 
 /// How a write proceeds after a replica has failed it.
@@ -110,6 +127,10 @@ pub struct WriteOp {
     ballot: Option<Ballot>,
     /// Replicas that have reported the proposal as superseded.
     superseded: u8,
+    /// The fallbacks that were sent the object, and the primaries that they stand in for.
+    hints: Vec<(StoreId, StoreId)>,
+    /// Replicas that were sent all pages of the collection.
+    sent_whole: Vec<StoreId>,
 }
 
 impl WriteOp {
@@ -124,6 +145,8 @@ impl WriteOp {
             resend_at: None,
             ballot: None,
             superseded: 0,
+            hints: vec![],
+            sent_whole: vec![],
         }
     }
 
@@ -153,8 +176,29 @@ impl WriteOp {
         self.job
     }
 
-    pub fn message(&self, id: u64, header: &Header, to: StoreId, hint: Option<StoreId>, peers: &Peers) -> ToReplica {
+    pub fn message(
+        &mut self,
+        id: u64,
+        header: &Header,
+        to: StoreId,
+        hint: Option<StoreId>,
+        peers: &Peers,
+    ) -> ToReplica {
+        self.hints.extend(hint.map(|primary| (to, primary)));
         let object = self.minted.as_ref().map(|minted| minted.object.clone()).unwrap_or_default();
+        self.message_with(object, id, header, to, peers)
+    }
+
+    /// The message with all pages of the collection, at most once for each replica.
+    pub fn whole_message(&mut self, id: u64, header: &Header, to: StoreId, cluster: &ClusterView) -> Option<ToReplica> {
+        let minted = self.minted.as_ref().filter(|_| !self.sent_whole.contains(&to))?;
+        let whole = cluster.whole(&header.key, &minted.object)?;
+        self.sent_whole.push(to);
+        Some(self.message_with(whole, id, header, to, &cluster.peers))
+    }
+
+    fn message_with(&self, object: Bytes, id: u64, header: &Header, to: StoreId, peers: &Peers) -> ToReplica {
+        let hint = self.hints.iter().rfind(|(fallback, _)| *fallback == to).map(|(_, primary)| *primary);
         match self.ballot.filter(|_| !peers.is_legacy(to)) {
             Some(ballot) => {
                 let (key, epoch, deadline_ms) = (header.key.clone(), header.route.since, millis_left(header.deadline));
@@ -218,7 +262,7 @@ impl WriteOp {
 
     /// Sends a minted write to every store on `route` that should have it and has not confirmed it.
     pub fn replan(&mut self, route: Arc<Route>, live: Live) -> Vec<WriteAction> {
-        self.superseded = 0;
+        (self.superseded, self.hints, self.sent_whole) = (0, vec![], vec![]);
         self.machine.rebase(route, live)
     }
 

@@ -2,6 +2,7 @@
 
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome};
+use crate::core::collection::PageError;
 use crate::core::id::StoreId;
 use crate::core::quorum::tally::Verdict;
 use crate::core::quorum::write_back::WriteBack;
@@ -9,26 +10,36 @@ use crate::core::request::{Answer, Failure};
 use crate::node::admission::overloaded;
 use crate::node::stats::Counter;
 use crate::node::stores::Stores;
-use crate::wire::message::ReplicaError;
+use crate::wire::message::{ReplicaError, ToReplica};
 
 pub struct WriteBackOp {
     machine: WriteBack,
     answer: Answer,
     /// The result if no majority can store the version. A sloppy read has none and answers anyway.
     failure: Option<Failure>,
+    /// The replicas that may be sent all pages of a collection. Only a round does that: any other read may merely have
+    /// overtaken a write that is about to arrive.
+    may_send_whole: Option<Vec<StoreId>>,
 }
 
 impl WriteBackOp {
     pub fn new(machine: WriteBack, answer: Answer, failure: Option<Failure>) -> WriteBackOp {
-        WriteBackOp { machine, answer, failure }
+        WriteBackOp { machine, answer, may_send_whole: failure.is_some().then(Vec::new), failure }
     }
 
     pub fn send(&mut self, id: u64, header: &Header, cluster: &ClusterView, stores: &mut Stores) {
         let (object, targets) = self.machine.start(&cluster.live());
+        self.may_send_whole.iter_mut().for_each(|replicas| replicas.extend(targets));
         for &to in targets {
             cluster.stats().count(Counter::ReadRepairs);
             stores.ask(to, header.route.partition, header.store_message(id, object.clone(), None));
         }
+    }
+
+    /// The message with all pages of the collection, at most once for each replica.
+    pub fn whole_message(&mut self, id: u64, header: &Header, to: StoreId, cluster: &ClusterView) -> Option<ToReplica> {
+        self.may_send_whole.as_mut()?.extract_if(.., |replica| *replica == to).next()?;
+        Some(header.store_message(id, cluster.whole(&header.key, self.machine.object())?, None))
     }
 
     pub fn on_reply(&mut self, cluster: &ClusterView, from: StoreId, result: Result<(), ReplicaError>) {
@@ -40,6 +51,7 @@ impl WriteBackOp {
                 // Displayed as "overloaded: new ring epoch not yet reached".
                 self.failure = Some(overloaded("new ring epoch not yet"));
             }
+            Err(ReplicaError::MissingPages) => self.failure = Some(PageError::Missing.failure(cluster.config().id)),
             _ => {}
         }
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::cache::{Claim, Committed};
 use crate::core::bucket::QuorumSize;
+use crate::core::collection::{self, PageError, patch};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
 use crate::core::quorum::age::Reading;
@@ -45,6 +46,8 @@ pub(super) struct Round {
     is_proposed: bool,
     /// At first the key's cached version, later the version to cache if the round succeeds.
     committed: Option<Committed>,
+    /// The type whose waiters must be woken once the write has ended.
+    wakes: Option<collection::Kind>,
 }
 
 /// The version that a batch is applied to.
@@ -80,6 +83,7 @@ impl Round {
             is_locked: false,
             is_proposed: false,
             committed,
+            wakes: None,
         }
     }
 
@@ -232,6 +236,15 @@ impl Round {
         self.batch.split_off(self.results.len())
     }
 
+    /// Why the batch could not be executed here, if the local store lacks pages of the base.
+    pub fn page_failure(&self) -> Option<&Failure> {
+        self.results.iter().filter_map(|result| result.as_ref().err()).find(|failure| PageError::of(failure).is_some())
+    }
+
+    pub fn kind_to_wake(&self) -> Option<collection::Kind> {
+        self.wakes
+    }
+
     /// Trusts a cached base without confirming it. Only the injected bug `AnswerFromCache` does this.
     pub fn keep_unconfirmed(&mut self, value: Option<Value>, context: Option<Bytes>) {
         let retained = self.claim.map(|claim| (claim, value));
@@ -248,6 +261,7 @@ impl Round {
         now_ms: u64,
     ) -> Option<Box<Job>> {
         let (claim, expires_ms) = (self.claim?, state.expires_ms());
+        self.wakes = state.kind_to_wake();
         let mut job = Job::new(Request { operation: state.write(now_ms), options: Options::default() });
         (job.time, job.expires_ms) = (Some(Time::Claimed(claim.ballot)), expires_ms);
         self.committed = None;
@@ -263,7 +277,9 @@ impl Round {
         if !is_causal && self.jobs(table).any(|job| job.is_ordered) {
             let value = match &job.request.operation {
                 Operation::Put { value, metadata, .. } => {
-                    Some(Value { bytes: value.clone(), metadata: metadata.clone(), written_ms: now_ms, expires_ms })
+                    let bytes =
+                        if collection::is_marker(metadata.as_ref()) { patch::root_of(value) } else { value.clone() };
+                    Some(Value { bytes, metadata: metadata.clone(), written_ms: now_ms, expires_ms })
                 }
                 _ => None,
             };

@@ -6,6 +6,7 @@ use super::cache::VersionCache;
 use super::executor::Executor;
 use super::queue::Queues;
 use super::round::{Base, Confirmation, Round};
+use crate::core::collection::PageError;
 use crate::core::key::Key;
 use crate::core::quorum::claim::{ClaimMachine, ClaimOutcome};
 use crate::core::request::{Answer, Failure, Interpret, KeyState, Kind};
@@ -17,6 +18,7 @@ use crate::node::coordinator::router::Router;
 use crate::node::coordinator::table::{Alarm, Operation, OperationKind};
 use crate::node::coordinator::write_back::WriteBackOp;
 use crate::node::env::now;
+use crate::wire::message::ToReplica;
 
 /// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
 const BACKOFF_STEP: Duration = Duration::from_millis(2);
@@ -140,9 +142,16 @@ impl Sequencer {
         let (limits, now_ms) = (&ops.cluster.config().limits.object, ops.cluster.env().wall_ms());
         base.values.retain(|value| value.expires_ms.is_none_or(|at| at > now_ms));
         let mut state = KeyState::new(round.key().clone(), base.values.clone(), base.context.clone());
+        if let Some(redis) = &ops.cluster.redis {
+            state =
+                state.with_environment(redis.environment(ops.cluster.config().id, now_ms ^ ops.table.next_id() << 32));
+        }
         let postponed = round.execute(&ops.table, |job| self.executor.execute(job, &base, &mut state, limits, now_ms));
         if !postponed.is_empty() {
             self.queues.put_back(round.key(), &postponed);
+        }
+        if let Some(failure) = round.page_failure().cloned() {
+            return self.on_missing_pages(ops, round, &base, &failure);
         }
         if state.is_changed() || matches!(base.confirmation, Confirmation::Rewrite) {
             return match round.proposal(&ops.table, ops.cluster.store(), state, base.is_causal, now_ms) {
@@ -166,6 +175,21 @@ impl Sequencer {
             }
             Confirmation::None | Confirmation::Rewrite => self.answer(ops, *round),
         }
+    }
+
+    /// The local store lacks the version of a collection that the round has read. Another primary has it, runs the
+    /// batch, and thereby sends it here.
+    fn on_missing_pages(&mut self, ops: &mut Operations, round: Box<Round>, base: &Base, failure: &Failure) {
+        if matches!(base.confirmation, Confirmation::Claim) {
+            return self.claim(ops, round);
+        }
+        if PageError::of(failure) == Some(PageError::Corrupt) {
+            // Reading the whole collection makes the replica notice the damage. The reply is ignored.
+            let (partition, epoch) = (round.route().partition, round.route().since);
+            let keys = vec![round.key().stored(partition)];
+            ops.stores.ask(ops.cluster.store(), partition, ToReplica::Objects { id: 0, epoch, partition, keys });
+        }
+        self.decline(ops, *round, failure);
     }
 
     fn write(&mut self, ops: &mut Operations, round: Box<Round>, mut job: Box<Job>) {
@@ -192,6 +216,10 @@ impl Sequencer {
     /// A round's write or write-back has ended.
     pub fn on_round_result(&mut self, ops: &mut Operations, key: &Key, result: Outcome) {
         let Some(mut round) = self.queues.resume(key).map(|round| *round) else { return };
+        // A write that failed may still take effect.
+        if let Some(kind) = round.kind_to_wake() {
+            ops.wake_waiters(key, kind);
+        }
         match result {
             Ok(Answer::Written { context, .. }) => {
                 round.on_written(context);

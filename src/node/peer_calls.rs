@@ -1,0 +1,132 @@
+//! Requests to other nodes for code that is not an actor, such as a client connection.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix::prelude::*;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::NodeHandle;
+use super::stores::{Origin, PeerSend, StoreEvent};
+use super::view::SharedHealth;
+use crate::core::id::StoreId;
+use crate::wire::message::{ToCoordinator, ToReplica};
+
+impl NodeHandle {
+    /// Sends a request to `peers`, or to all reachable ones, and returns their answers as they arrive. The channel
+    /// closes once each peer has answered, failed or timed out.
+    pub(super) fn ask_peers(
+        &self,
+        arbiter: usize,
+        peers: Option<Vec<StoreId>>,
+        timeout: Duration,
+        request: impl FnOnce(u64) -> ToReplica + Send + 'static,
+    ) -> UnboundedReceiver<ToCoordinator> {
+        let ((answers, receiver), pool) = (unbounded_channel(), self.pools[arbiter].clone().recipient());
+        self.peer_calls[arbiter].do_send(PeerCall { request: Box::new(request), peers, timeout, pool, answers });
+        receiver
+    }
+}
+
+#[derive(Message)]
+#[rtype(result = "()")]
+struct PeerCall {
+    /// Gets the request's ID.
+    request: Box<dyn FnOnce(u64) -> ToReplica + Send>,
+    peers: Option<Vec<StoreId>>,
+    timeout: Duration,
+    pool: Recipient<PeerSend>,
+    /// Takes at most one answer per peer.
+    answers: UnboundedSender<ToCoordinator>,
+}
+
+struct Pending {
+    peers: Vec<StoreId>,
+    answers: UnboundedSender<ToCoordinator>,
+    timeout: tokio::task::JoinHandle<()>,
+}
+
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Expire(u64);
+
+/// The actor that matches one arbiter's calls with their answers.
+pub(super) struct PeerCalls {
+    health: SharedHealth,
+    pending: BTreeMap<u64, Pending>,
+    sequence: u64,
+}
+
+impl PeerCalls {
+    pub(super) fn new(health: SharedHealth) -> PeerCalls {
+        PeerCalls { health, pending: BTreeMap::new(), sequence: 0 }
+    }
+
+    fn on_answer(&mut self, id: u64, from: StoreId, answer: Option<ToCoordinator>) {
+        let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.peers.contains(&from)) else { return };
+        pending.peers.retain(|peer| *peer != from);
+        // The caller may have stopped listening.
+        let _ = answer.map(|answer| pending.answers.send(answer));
+        if pending.peers.is_empty() {
+            pending.timeout.abort();
+            self.pending.remove(&id);
+        }
+    }
+}
+
+impl Actor for PeerCalls {
+    type Context = Context<Self>;
+}
+
+impl Handler<PeerCall> for PeerCalls {
+    type Result = ();
+
+    fn handle(&mut self, PeerCall { request, peers, timeout, pool, answers }: PeerCall, ctx: &mut Context<Self>) {
+        let peers = peers.unwrap_or_else(|| self.health.load().to_vec());
+        if peers.is_empty() {
+            return;
+        }
+        self.sequence += 1;
+        let id = Origin::Scripts.number(self.sequence);
+        let message = request(id);
+        for peer in &peers {
+            pool.do_send(PeerSend { to: *peer, messages: vec![message.clone()] });
+        }
+        // An actor polls all its own timers on every message, so each call has a task instead.
+        let actor = ctx.address();
+        let timeout = actix_rt::spawn(async move {
+            tokio::time::sleep(timeout).await;
+            actor.do_send(Expire(id));
+        });
+        self.pending.insert(id, Pending { peers, answers, timeout });
+    }
+}
+
+impl Handler<Expire> for PeerCalls {
+    type Result = ();
+
+    fn handle(&mut self, Expire(id): Expire, _: &mut Context<Self>) {
+        self.pending.remove(&id);
+    }
+}
+
+impl Handler<StoreEvent> for PeerCalls {
+    type Result = ();
+
+    fn handle(&mut self, event: StoreEvent, _: &mut Context<Self>) {
+        match event {
+            StoreEvent::Answers { from, answers } => {
+                answers.into_iter().for_each(|answer| self.on_answer(answer.id(), from, Some(answer)));
+            }
+            // This includes peers whose release does not know the request.
+            StoreEvent::Refused { from, refused } => {
+                refused.into_iter().for_each(|(id, _)| self.on_answer(id, from, None))
+            }
+            StoreEvent::Silent { from } | StoreEvent::Lost { from } => {
+                let ids: Vec<u64> = self.pending.keys().copied().collect();
+                ids.into_iter().for_each(|id| self.on_answer(id, from, None));
+            }
+            StoreEvent::Own(_) => {}
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The state of the Redis API that spans a node's connections and involves other nodes.
+//!
+//! | module | job |
+//! |---|---|
+//! | `gate` | whether every member supports collections |
+//! | `waiters` | the clients that are blocked on a key |
+//! | `broker` | this node's pub/sub subscriptions |
+//! | `requests` | both ends of the [requests](crate::wire::redis) between nodes |
+
+pub(crate) mod broker;
+mod gate;
+mod requests;
+pub(crate) mod waiters;
+
+use std::sync::Arc;
+
+use self::broker::Broker;
+pub(crate) use self::gate::FeatureGate;
+use self::waiters::Waiters;
+use super::pages::PageStore;
+use crate::core::collection::Environment;
+use crate::core::id::NodeId;
+use crate::storage::{Engine, StorageError};
+
+pub(crate) struct RedisState {
+    pub pages: Arc<PageStore>,
+    pub gate: FeatureGate,
+    pub waiters: Waiters,
+    pub broker: Broker,
+}
+
+impl RedisState {
+    pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
+        let gate = FeatureGate::load(&*engine)?;
+        let pages = Arc::new(PageStore::new(engine));
+        Ok(RedisState { pages, gate, waiters: Waiters::default(), broker: Broker::default() })
+    }
+
+    pub fn environment(&self, node: NodeId, seed: u64) -> Environment {
+        Environment { node, pages: self.pages.clone(), may_create: self.gate.is_enabled(), seed }
+    }
+}

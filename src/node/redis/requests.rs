@@ -1,0 +1,115 @@
+//! Sends and serves the [`RedisRequest`]s between nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::core::collection::{Environment, PageError};
+use crate::core::id::{NodeId, StoreId};
+use crate::core::key::Key;
+use crate::core::request::{Failure, KeyState, Setting, Value};
+use crate::node::NodeHandle;
+use crate::wire::message::{ToCoordinator, ToReplica};
+use crate::wire::redis::{RedisRequest, RedisResponse, TopicKind};
+
+/// The subscribers of a peer that takes longer are not counted. They may still receive the message.
+const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl NodeHandle {
+    pub(crate) fn collection_environment(&self) -> Environment {
+        self.redis.environment(self.config.node.id, self.env.timestamp())
+    }
+
+    /// Waits out the moment after a node's first start in which it cannot know whether its peers support collections.
+    pub(crate) async fn await_collections(&self) {
+        self.redis.gate.settled().await;
+    }
+
+    /// Runs a read-only program on `values`, the result of a read, on one of the other `replicas` that answered it.
+    ///
+    /// # Errors
+    /// Those of the program, or [`PageError::Missing`] if the replica lacks the version or does not answer.
+    pub(crate) async fn query(
+        &self,
+        arbiter: usize,
+        key: Key,
+        values: Vec<Value>,
+        replicas: &[NodeId],
+        program: Bytes,
+    ) -> Result<Bytes, Failure> {
+        let view = self.ring.load_full();
+        let is_candidate =
+            |store: &StoreId| *store != self.start.store && replicas.contains(&view.ring.node_of(*store));
+        let peer = view.route(view.ring.partition_of(&key)).owners.iter().copied().find(is_candidate);
+        let (request, timeout) =
+            (RedisRequest::Query { key, values, program }, self.config.node.timing.request_timeout());
+        match self.ask_redis(arbiter, Some(Vec::from_iter(peer)), request, timeout).await.pop() {
+            Some(RedisResponse::Evaluated(result)) => result,
+            _ => Err(PageError::Missing.failure(self.config.node.id)),
+        }
+    }
+
+    /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
+    pub(crate) async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {
+        let local = self.redis.broker.deliver(kind, &channel, &payload);
+        let request = RedisRequest::Publish { kind, channel, payload };
+        let receivers = |response| if let RedisResponse::Receivers(count) = response { count } else { 0 };
+        local + self.ask_redis(arbiter, None, request, PUBSUB_TIMEOUT).await.into_iter().map(receivers).sum::<u64>()
+    }
+
+    /// The subscriber counts in the cluster of the named topics, which must be distinct, or of all.
+    pub(crate) async fn topics(
+        &self,
+        arbiter: usize,
+        kind: TopicKind,
+        names: Option<Vec<Bytes>>,
+    ) -> BTreeMap<Bytes, u64> {
+        let mut counts = BTreeMap::from_iter(self.redis.broker.topics(kind, names.as_deref()));
+        for response in self.ask_redis(arbiter, None, RedisRequest::Topics { kind, names }, PUBSUB_TIMEOUT).await {
+            let RedisResponse::Topics(topics) = response else { continue };
+            topics.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count);
+        }
+        counts
+    }
+
+    async fn ask_redis(
+        &self,
+        arbiter: usize,
+        peers: Option<Vec<StoreId>>,
+        request: RedisRequest,
+        timeout: Duration,
+    ) -> Vec<RedisResponse> {
+        let mut answers = self.ask_peers(arbiter, peers, timeout, move |id| ToReplica::Redis { id, request });
+        let mut responses = vec![];
+        while let Some(answer) = answers.recv().await {
+            if let ToCoordinator::Redis { response, .. } = answer {
+                responses.push(response);
+            }
+        }
+        responses
+    }
+
+    /// Serves a peer's request. Only a query takes long.
+    pub(in crate::node) fn serve_redis(&self, request: RedisRequest) -> Option<RedisResponse> {
+        let redis = &self.redis;
+        match request {
+            RedisRequest::EnableCollections => _ = redis.gate.enable(),
+            RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
+            RedisRequest::Query { key, values, program } => {
+                let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;
+                let setting =
+                    Setting { limits: &self.config.node.limits.object, now_ms: self.env.wall_ms(), on_siblings };
+                let mut state = KeyState::new(key, values, None).with_environment(self.collection_environment());
+                return Some(RedisResponse::Evaluated((self.interpret)(&program, &mut state, &setting)));
+            }
+            RedisRequest::Publish { kind, channel, payload } => {
+                return Some(RedisResponse::Receivers(redis.broker.deliver(kind, &channel, &payload)));
+            }
+            RedisRequest::Topics { kind, names } => {
+                return Some(RedisResponse::Topics(redis.broker.topics(kind, names.as_deref())));
+            }
+        }
+        None
+    }
+}
