@@ -46,6 +46,16 @@ impl<'a> Arguments<'a> {
         parse_integer(self.bytes()?)
     }
 
+    /// An integer of at least `min`. Any other argument gets the error `message`.
+    pub fn at_least(&mut self, min: usize, message: &'static str) -> CommandResult<usize> {
+        let number = parse_integer(self.bytes()?).ok().and_then(|number| usize::try_from(number).ok());
+        number.filter(|number| *number >= min).ok_or(CommandError::other(message))
+    }
+
+    pub fn take(&mut self, count: usize) -> CommandResult<&'a [Bytes]> {
+        self.rest.split_off(..count).ok_or(CommandError::Syntax)
+    }
+
     /// Fails if arguments remain.
     pub fn end(&self) -> CommandResult<()> {
         if self.rest.is_empty() { Ok(()) } else { Err(CommandError::Syntax) }

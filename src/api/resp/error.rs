@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use super::protocol::Reply;
 use crate::core::access::Denied;
+use crate::core::collection::{PageError, WRONG_TYPE, is_wrong_type};
 use crate::core::request::Failure;
 
 /// An error message quotes at most this much client input.
@@ -26,6 +27,16 @@ pub enum CommandError {
     ExpireTime(&'static str),
     #[error("ERR the reply would exceed limits.message_bytes_max; request less data at a time")]
     ReplyTooLarge,
+    #[error("{WRONG_TYPE}")]
+    WrongType,
+    #[error(
+        "ERR hashes, sets, sorted sets and lists are unavailable until every node of the cluster has been upgraded to a \
+         release that supports them; nothing was written"
+    )]
+    NeedsUpgrade,
+    /// Fails the whole program, which then runs on another replica.
+    #[error("ERR {0}")]
+    Page(#[from] PageError),
     /// The command needs a value that has not been fetched. The executor handles this; clients never see it.
     #[error("ERR the value is not loaded")]
     NotLoaded,
@@ -70,6 +81,7 @@ fn describe_failure(failure: &Failure) -> String {
                  them with one"
             );
         }
+        failure if is_wrong_type(failure) => return WRONG_TYPE.into(),
         failure if failure.is_denied() => "NOPERM",
         failure if failure.outcome_unknown() => "UNKNOWN",
         Failure::QuorumNotMet { .. }

@@ -3,9 +3,9 @@
 use bytes::{Bytes, BytesMut};
 
 use super::arguments::Arguments;
-use super::commands::glob::Pattern;
 use super::protocol::{Parser, ParserLimits, ProtocolError};
 use super::protocol::{Protocol, Reply};
+use super::semantics::glob::Pattern;
 
 /// Small enough to be reached.
 const LIMITS: ParserLimits = ParserLimits { arguments_max: 64, bytes_max: 1 << 13 };

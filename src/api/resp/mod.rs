@@ -25,12 +25,14 @@
 //! *program* to the key's primary, which runs them atomically with [`interpret`]. `EXEC` groups its steps by key and
 //! takes the same routes.
 //!
+//! The `Get` of a collection returns only its root. If this node lacks the other pages, the steps run on a replica that
+//! has them. `commands::multi` composes the collection commands over several keys from single-key commands.
+//!
 //! # Adding a command
 //!
 //! 1. Write a function of its arguments and the key's `Entry` in `semantics`. It then works alone, pipelined, in
-//!    `MULTI` and from Lua. A new data type is a new variant of `Value`. A command that is not confined to
-//!    one key goes in `commands` instead.
-//! 2. Add a row to `table/definitions.rs`.
+//!    `MULTI` and from Lua. A command that is not confined to one key goes in `commands` instead.
+//! 2. Add a row to `table/definitions.rs` or `table/collections.rs`.
 //! 3. Run the tests. They fail until the command is in `docs/redis.md`, in the permission table of
 //!    `tests/cluster/granted` and in the differential test in `tests/redis`.
 
@@ -50,3 +52,4 @@ mod store;
 mod table;
 
 pub use execution::interpret;
+pub(crate) use store::read_collection;

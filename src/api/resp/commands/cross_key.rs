@@ -10,9 +10,10 @@ use super::task::{Scope, Task};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::transfer::{Dump, restore_arguments};
 use crate::api::resp::session::Session;
 use crate::api::resp::store::program::{Program, is_unsupported};
-use crate::api::resp::store::{Client, Route, bucket_of};
+use crate::api::resp::store::{Backoff, Client, Route, bucket_of};
 use crate::core::access::Right;
 use crate::core::key::Key;
 use crate::core::request::{Change, Condition, Failure, Lifetime, Operation, Value};
@@ -24,22 +25,66 @@ pub enum Existing {
     Keep,
 }
 
+/// A key's whole value.
+enum Stored {
+    String(Value),
+    Collection(Dump),
+}
+
 /// Writes the destination first, so that no failure loses the value.
 pub fn rename(arguments: &mut Arguments, session: &Session, existing: Existing) -> CommandResult<Task> {
     let client = session.client.clone();
     let [source, destination] = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
     client.require(&[Right::Read], &source)?;
     Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
-        let snapshot = client.get(&source).await?;
-        let value = snapshot.single(client.on_siblings())?.ok_or(CommandError::other("no such key"))?;
-        let is_moved = source != destination && write_copy(&client, &destination, value, existing).await?;
-        if is_moved {
-            delete_if_unchanged(&client, &source, snapshot.context).await.map_err(|failure| {
-                Failure::OutcomeUnknown(format!("the new key was written, but deleting the old key failed: {failure}"))
-            })?;
-        }
+        let is_moved = if source == destination {
+            client.get(&source).await?.single(client.on_siblings())?.map(|_| false)
+        } else {
+            move_value(&client, &source, &destination, existing).await?
+        };
+        let is_moved = is_moved.ok_or(CommandError::other("no such key"))?;
         Ok(if existing == Existing::Keep { Reply::Integer(is_moved.into()) } else { Reply::OK })
     }))
+}
+
+/// Returns whether the destination was written, or `None` if the source is missing.
+async fn move_value(
+    client: &Client,
+    source: &Key,
+    destination: &Key,
+    existing: Existing,
+) -> CommandResult<Option<bool>> {
+    let Some((value, context)) = read_whole(client, source).await? else { return Ok(None) };
+    let is_moved = write_copy(client, destination, &value, existing).await?;
+    if is_moved {
+        remove_source(client, source, destination, value, context).await.map_err(|error| {
+            let cause = error.to_string();
+            let cause = cause.split_once(' ').map_or(&cause[..], |(_code, cause)| cause);
+            Failure::OutcomeUnknown(format!("the new key was written, but deleting the old key failed: {cause}"))
+        })?;
+    }
+    Ok(Some(is_moved))
+}
+
+/// A string that was written meanwhile stays, as if the write had followed the rename. A collection that has changed
+/// still has the copied elements, so it is copied again.
+async fn remove_source(
+    client: &Client,
+    source: &Key,
+    destination: &Key,
+    value: Stored,
+    mut context: Option<Bytes>,
+) -> CommandResult<()> {
+    let mut backoff = Backoff::default();
+    while !delete_if_unchanged(client, source, context).await? && matches!(value, Stored::Collection(_)) {
+        if !backoff.wait().await {
+            return Err(CommandError::other("other clients keep changing it"));
+        }
+        let Some((newer @ Stored::Collection(_), newer_context)) = read_whole(client, source).await? else { break };
+        write_copy(client, destination, &newer, Existing::Replace).await?;
+        context = newer_context;
+    }
+    Ok(())
 }
 
 pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
@@ -62,14 +107,42 @@ pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
         return Err(CommandError::other("source and destination objects are the same"));
     }
     Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
-        let snapshot = client.get(&source).await?;
-        let Some(value) = snapshot.single(client.on_siblings())? else { return Ok(Reply::Integer(0)) };
-        Ok(Reply::Integer(write_copy(&client, &destination, value, existing).await?.into()))
+        let Some((value, _)) = read_whole(&client, &source).await? else { return Ok(Reply::Integer(0)) };
+        Ok(Reply::Integer(write_copy(&client, &destination, &value, existing).await?.into()))
     }))
 }
 
+/// The value, and a context that is at most as new.
+async fn read_whole(client: &Client, key: &Key) -> CommandResult<Option<(Stored, Option<Bytes>)>> {
+    let mut backoff = Backoff::default();
+    loop {
+        let snapshot = client.get(key).await?;
+        let Some(value) = snapshot.single(client.on_siblings())? else { return Ok(None) };
+        let context = snapshot.context.clone();
+        if !snapshot.is_collection() {
+            return Ok(Some((Stored::String(value.clone()), context)));
+        }
+        if let Some(dump) = client.dump(key, snapshot).await? {
+            return Ok(Some((Stored::Collection(dump), context)));
+        }
+        if !backoff.wait().await {
+            return Err(CommandError::Coded("TRYAGAIN other clients keep replacing the key".into()));
+        }
+    }
+}
+
 /// Returns whether the value was written.
-async fn write_copy(client: &Client, key: &Key, value: &Value, existing: Existing) -> Result<bool, Failure> {
+async fn write_copy(client: &Client, key: &Key, value: &Stored, existing: Existing) -> CommandResult<bool> {
+    match value {
+        Stored::String(value) => Ok(write_string(client, key, value, existing).await?),
+        Stored::Collection(Dump { contents, expires_ms }) => {
+            let arguments = restore_arguments(contents.encode(), *expires_ms, existing == Existing::Replace);
+            Ok(client.write_part(key, "kv.restore", arguments).await? == Reply::Integer(1))
+        }
+    }
+}
+
+async fn write_string(client: &Client, key: &Key, value: &Value, existing: Existing) -> Result<bool, Failure> {
     let Value { bytes, metadata, expires_ms, .. } = value;
     if existing == Existing::Replace {
         return client.put(key, bytes, metadata.as_ref(), *expires_ms).await.map(|()| true);
@@ -87,15 +160,15 @@ async fn write_copy(client: &Client, key: &Key, value: &Value, existing: Existin
     Ok(client.edit(key, &Condition::Absent, &put).await?.done)
 }
 
-/// Deletes the version that `context` describes. A later write survives.
-async fn delete_if_unchanged(client: &Client, key: &Key, context: Option<Bytes>) -> Result<(), Failure> {
+/// Deletes the version that `context` describes. A later write survives. Returns `false` if the key has changed.
+async fn delete_if_unchanged(client: &Client, key: &Key, context: Option<Bytes>) -> Result<bool, Failure> {
     match client.edit(key, &Condition::Unchanged { since: context.clone() }, &Change::Delete).await {
         // A causal delete needs no majority, and also covers only what was read.
         Err(failure) if failure.retryable() && !client.options.strict => {
             let delete = || Operation::Delete { key: key.clone(), context: context.clone() };
-            client.send(Route::Causal, delete).await.map(drop)
+            client.send(Route::Causal, delete).await.map(|_| true)
         }
-        result => result.map(drop),
+        result => result.map(|edited| edited.done),
     }
 }
 

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::glob::{self, Pattern};
 use super::task::{Scope, Task};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::glob::{self, Pattern};
 use crate::api::resp::session::Session;
 use crate::api::resp::store::{Client, ScanCursor, bucket_of};
 use crate::core::access::{Need, Right};
@@ -37,12 +38,12 @@ const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub fn scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let number = str::from_utf8(arguments.bytes()?).ok().and_then(|text| text.parse().ok());
     let start = ScanCursor::from_number(number.ok_or(CommandError::other("invalid cursor"))?);
-    let (mut pattern, mut count, mut wants_strings) = (Bytes::from_static(b"*"), 10, true);
+    let (mut pattern, mut count, mut type_name) = (Bytes::from_static(b"*"), 10, None);
     while let Some(option) = arguments.keyword() {
         match &*option {
             "MATCH" => pattern = arguments.bytes()?.clone(),
             "COUNT" => count = arguments.integer()?.clamp(0, u32::MAX.into()) as u32,
-            "TYPE" => wants_strings = arguments.bytes()?.eq_ignore_ascii_case(b"string"),
+            "TYPE" => type_name = Some(arguments.bytes()?.clone()),
             _ => return Err(CommandError::Syntax),
         }
         if count == 0 {
@@ -63,12 +64,13 @@ pub fn scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
             let names;
             (names, next) = client.list(&cursor, &prefix, page_keys, false).await?;
             visited += names.len();
-            if wants_strings {
-                matches.extend(&client, names).await?;
-            }
+            matches.extend(&client, names).await?;
+        }
+        if let Some(type_name) = type_name {
+            matches.retain_type(&client, &type_name).await?;
         }
         let next = next.map_or(0, |next| client.channel.shared.cursors.insert(&next).to_number());
-        Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(matches.names)]))
+        Ok(Reply::Array(vec![Reply::text(next.to_string()), matches.into_reply()]))
     }))
 }
 
@@ -105,7 +107,7 @@ pub fn keys(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
             (names, next) = client.list(&cursor, matches.pattern.prefix(), PAGE_KEYS_MAX, false).await?;
             matches.extend(&client, names).await?;
         }
-        Ok(Reply::Array(matches.names))
+        Ok(matches.into_reply())
     }))
 }
 
@@ -117,7 +119,7 @@ fn authorize_listing(client: &Client, pattern: &[u8]) -> CommandResult<()> {
 /// Collects the names that match a pattern, within the reply limit.
 struct Matches {
     pattern: Pattern,
-    names: Vec<Reply>,
+    names: Vec<Bytes>,
     bytes: usize,
 }
 
@@ -135,12 +137,28 @@ impl Matches {
                 client.channel.cpu_turn().await;
             }
             if self.pattern.matches(&name) {
-                let name = Reply::Bulk(name).detach();
-                self.bytes += name.weight();
-                self.names.push(name);
+                self.bytes += size_of::<Reply>() + name.len();
+                // The name may be a slice of a whole page.
+                self.names.push(Bytes::copy_from_slice(&name));
             }
         }
         if self.bytes > client.reply_bytes_max() { Err(CommandError::ReplyTooLarge) } else { Ok(()) }
+    }
+
+    /// A listing has no types, so this reads each key.
+    async fn retain_type(&mut self, client: &Client, wanted: &[u8]) -> Result<(), Failure> {
+        let keys = stream::iter(std::mem::take(&mut self.names)).map(|name| client.key(name));
+        let mut reads = keys.map(async |key| (client.get(&key).await, key.name)).buffered(client.concurrency());
+        while let Some((snapshot, name)) = reads.next().await {
+            if snapshot?.type_name().is_some_and(|found| wanted.eq_ignore_ascii_case(found.as_bytes())) {
+                self.names.push(name);
+            }
+        }
+        Ok(())
+    }
+
+    fn into_reply(self) -> Reply {
+        Reply::Array(self.names.into_iter().map(Reply::Bulk).collect())
     }
 }
 

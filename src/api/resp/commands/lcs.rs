@@ -16,13 +16,18 @@ const CELLS_PER_TURN: usize = 256 << 10;
 pub fn lcs(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
     let keys = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
-    let format = Format::parse(arguments)?;
+    let format = Format::parse(arguments);
     Ok(Task::new(Scope::Keys(keys.to_vec()), async move {
         let read = async |key| -> CommandResult<_> {
             let snapshot = client.get(key).await?;
+            if snapshot.is_collection() {
+                return Err(CommandError::other("The specified keys must contain string values"));
+            }
             Ok(snapshot.single(client.on_siblings())?.map(|value| value.bytes.clone()).unwrap_or_default())
         };
         let (a, b) = try_join(read(&keys[0]), read(&keys[1])).await?;
+        // Redis checks the types before the options.
+        let format = format?;
         if (a.len() + 1).saturating_mul(b.len() + 1) > CELLS_MAX {
             let message = format!("the values are too long for LCS: the product of their lengths exceeds {CELLS_MAX}");
             return Err(CommandError::other(message));

@@ -5,11 +5,13 @@
 
 pub mod connection;
 pub mod cross_key;
-pub mod glob;
 pub mod keyspace;
 pub mod lcs;
+pub mod multi;
 pub mod server;
 pub mod siblings;
 mod task;
 
 pub use task::{Scope, Task};
+
+pub use crate::api::resp::semantics::glob;

@@ -22,7 +22,7 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
     let key = session.client.key(arguments.bytes()?.clone());
     let request = CausalRequest::new(session).with_options(arguments)?;
     Ok(Task::new(Scope::Keys(vec![key.clone()]), async move {
-        let Snapshot { values, context } = request.read(&key).await?;
+        let Snapshot { values, context, .. } = request.read(&key).await?;
         let values = values.into_iter().map(|value| Reply::Bulk(value.bytes).detach()).collect();
         Ok(Reply::Array(vec![
             context.map_or(Reply::Null, |context| Reply::text(hex::encode(context))),
@@ -50,7 +50,7 @@ pub fn resolve(arguments: &mut Arguments, session: &Session) -> CommandResult<Ta
     session.client.require(&[Right::Read], &key)?;
     let request = CausalRequest::new(session);
     Ok(Task::new(Scope::Keys(vec![key.clone()]), async move {
-        let Snapshot { values, context } = request.read(&key).await?;
+        let Snapshot { values, context, .. } = request.read(&key).await?;
         let (value, expires_ms) = match (given, values.into_iter().next()) {
             (Some(value), _) => (value, None),
             (None, Some(newest)) => (newest.bytes, newest.expires_ms),

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::join::Joiner;
+use super::one_key;
 use super::step::{Decomposed, Step, decompose};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::lua::{self, Budget, Invocation};
@@ -10,7 +11,7 @@ use crate::api::resp::protocol::{Protocol, Reply};
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
 use crate::api::resp::table::{self, Access, Handler};
-use crate::core::request::{Condition, Edit, Failure, KeyState, Setting};
+use crate::core::request::{Failure, KeyState, Setting};
 use crate::mutant;
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
@@ -39,16 +40,13 @@ pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Re
         Mode::Atomic => 2 * setting.limits.object_bytes_max as usize,
         Mode::Prefix => PREFIX_BYTES_MAX,
     };
-    let mut entry = Entry::from_state(&key, state, *setting);
+    let mut entry = Entry::from_state(&key, state, *setting)?;
     let mut replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
     if is_legacy_script {
         replies = replies.into_iter().map(Reply::into_resp2).collect();
     }
     let replies = encode_replies(&replies)?;
-    if let Some(change) = entry.into_change() {
-        let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: setting.on_siblings };
-        state.apply(&edit, setting.limits, setting.now_ms)?;
-    }
+    entry.commit(state)?;
     Ok(replies)
 }
 
@@ -76,10 +74,11 @@ pub fn evaluate<'a>(
             Step::Command(call) => call.apply(entry).unwrap_or_else(Reply::from),
             Step::Script(call) => match run_script(call, entry, budget.get_or_insert_default()) {
                 // Earlier scripts may have used up the budget. The next request gives this one its own.
-                Err(_) if mode == Mode::Prefix && is_budget_shared => break,
+                Err(_) if mode == Mode::Prefix && is_budget_shared && entry.page_error().is_none() => break,
                 Ok(reply) | Err(reply) => reply,
             },
         };
+        entry.check_pages()?;
         reply_bytes += reply.weight();
         replies.push(reply);
     }
@@ -105,6 +104,8 @@ pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> 
     let result = lua::execute(invocation, budget, &mut redis_call);
     if result.is_ok() || mutant!(KeepWhatFailed) {
         *entry = draft;
+    } else if let Some(error) = draft.page_error() {
+        entry.set_page_error(error);
     }
     result
 }
@@ -117,7 +118,7 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry) -> Comm
     let not_allowed = CommandError::other("This Redis command is not allowed from script");
     match call.command.handler {
         Handler::Stateless(function) => return function(&mut call.arguments(), entry.now_ms()),
-        Handler::Key(_) | Handler::PerKey(..) | Handler::Task(_) => {}
+        Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) | Handler::Task(_) => {}
         _ => return Err(not_allowed),
     }
     if script.is_read_only && call.command.access != Access::Read {
@@ -131,11 +132,15 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry) -> Comm
         Decomposed::Many(split) => {
             let mut joiner = Joiner::new(split.join, split.len());
             for (part, (_, call)) in split.enumerate() {
-                joiner.add(part, call.apply(entry)?);
+                joiner.add(part, call.apply(entry).unwrap_or_else(Reply::from));
             }
             Ok(joiner.finish())
         }
-        Decomposed::Other(_) => Err(not_allowed),
+        Decomposed::Other(call) => match call.command.handler {
+            // It has no valid keys, and says why.
+            Handler::Multi(function) => one_key::apply(function, call.arguments(), entry),
+            _ => Err(not_allowed),
+        },
     }
 }
 
@@ -145,8 +150,84 @@ mod tests {
     use crate::api::resp::arguments::split;
     use crate::api::resp::store::program::{decode_replies, is_unsupported};
     use crate::core::bucket::OnSiblings;
+    use crate::core::collection::{Contents, Environment, PageError, PageResult, PageSource};
+    use crate::core::id::NodeId;
     use crate::core::key::Key;
     use crate::core::limits::Limits;
+    use crate::core::request::{Operation, Value};
+
+    struct NoPages;
+
+    impl PageSource for NoPages {
+        fn page(&self, _: &Key, _: u64) -> PageResult<Option<Bytes>> {
+            Ok(None)
+        }
+    }
+
+    fn state_of(values: Vec<Value>) -> KeyState {
+        let pages = std::sync::Arc::new(NoPages);
+        let environment = Environment { node: NodeId(1), pages, may_create: true, seed: 0 };
+        KeyState::new(Key::bare("k"), values, None).with_environment(environment)
+    }
+
+    /// Runs commands with a small size limit. Returns the replies in RESP2, without their type and length lines.
+    fn run_at(now_ms: u64, state: &mut KeyState, lines: &str) -> String {
+        let limits = Limits { object_bytes_max: 4000, ..Limits::default() };
+        let setting = Setting { limits: &limits, now_ms, on_siblings: OnSiblings::Error };
+        let program = Program::Commands(lines.split(';').map(split).collect()).encode().unwrap();
+        let mut out = bytes::BytesMut::new();
+        let replies = decode_replies(&interpret(&program, state, &setting).unwrap()).unwrap();
+        Reply::Array(replies).encode(Protocol::Resp2, &mut out);
+        let lines = str::from_utf8(&out).unwrap().lines().filter(|line| !line.starts_with(['*', '$']));
+        lines.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_reserved_element_is_hidden_until_it_is_overdue() {
+        let state = &mut state_of(vec![]);
+        assert_eq!(
+            run_at(0, state, "rpush a b; kv.lreserve 1 LEFT; kv.lreserve 2 LEFT; llen; type"),
+            ":2 a b :0 +list"
+        );
+        assert_eq!(run_at(9000, state, "lpop; kv.settle 2 RENEW"), ":1");
+        assert_eq!(run_at(10_000, state, "lrange 0 -1; lpop; kv.settle 1 CONFIRM"), "a a :0");
+        assert_eq!(run_at(10_000, state, "kv.settle 2 CONFIRM; type"), ":1 +none");
+    }
+
+    #[test]
+    fn a_write_past_the_size_limit_changes_nothing() {
+        let (state, large) = (&mut state_of(vec![]), "x".repeat(3990));
+        let replies = run_at(0, state, &format!("rpush {large}; rpush a bcdefghij; llen; lmove k k LEFT RIGHT"));
+        assert!(replies.contains("limits.object_bytes_max") && replies.ends_with(&format!(":1 {large}")), "{replies}");
+        assert!(run_at(0, state, "delex; sadd a; srandmember -1000000000000").contains("lower the count"));
+    }
+
+    #[test]
+    fn a_command_whose_keys_are_the_same_is_one_step() {
+        let lines = "zadd 1 a 2 b; zunionstore k 2 k k WEIGHTS 1 2; bzpopmax k 0; zrange 0 -1 WITHSCORES";
+        assert_eq!(run_at(0, &mut state_of(vec![]), lines), ":2 :2 k b 6 a 3");
+    }
+
+    #[test]
+    fn collections_are_refused_without_an_environment() {
+        let (replies, is_changed) = run(Mode::Atomic, "hset f v; hdel f");
+        assert_eq!((replies, is_changed), (Ok(vec![CommandError::NeedsUpgrade.into(), Reply::Integer(0)]), false));
+    }
+
+    #[test]
+    fn a_missing_page_fails_the_program_even_under_pcall() {
+        let setting = Setting { limits: &Limits::default(), now_ms: 0, on_siblings: OnSiblings::Error };
+        let contents = Contents::List(vec!["element".into(); 1000]).encode();
+        let restore = Program::Commands(vec![vec!["kv.restore".into(), contents, "0".into(), "NX".into()]]);
+        let mut state = state_of(vec![]);
+        interpret(&restore.encode().unwrap(), &mut state, &setting).unwrap();
+        let Operation::Put { value: bytes, metadata, .. } = state.write(0) else { panic!("nothing was restored") };
+        let mut state = state_of(vec![Value { bytes, metadata, written_ms: 0, expires_ms: None }]);
+        let source = "redis.pcall('lpop', KEYS[1]) return redis.call('del', KEYS[1])".into();
+        let script = Program::Script(Script { source, key: Some("k".into()), arguments: vec![], is_read_only: false });
+        let failure = interpret(&script.encode().unwrap(), &mut state, &setting).unwrap_err();
+        assert_eq!((PageError::of(&failure), state.is_changed()), (Some(PageError::Missing), false));
+    }
 
     /// The replies, and whether an initially absent key was written.
     fn run_encoded(program: &[u8]) -> (Result<Vec<Reply>, Failure>, bool) {

@@ -2,6 +2,7 @@
 
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::table::Join;
+use crate::core::collection::WRONG_TYPE;
 
 /// An error for one key fails the command: an unreadable key must not look like a missing one.
 pub struct Joiner {
@@ -18,6 +19,8 @@ impl Joiner {
     pub fn add(&mut self, part: usize, reply: Reply) {
         match (self.join, &mut self.reply, reply) {
             (_, Reply::Error(_), _) => {}
+            // `MGET` replies null for a key that is not a string.
+            (Join::Array, _, Reply::Error(message)) if message == WRONG_TYPE => {}
             (_, joined, error @ Reply::Error(_)) => *joined = error,
             (Join::Array, Reply::Array(elements), reply) => elements[part] = reply.detach(),
             (Join::Sum, Reply::Integer(sum), Reply::Integer(number)) => *sum += number,

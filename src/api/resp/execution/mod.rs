@@ -7,6 +7,8 @@
 mod dispatcher;
 mod interpreter;
 mod join;
+mod many_keys;
+mod one_key;
 mod pacer;
 mod plan;
 mod runner;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rand::Rng;
 
 use super::interpreter::run_script;
+use super::many_keys;
 use super::scripts::StagedScripts;
 use super::step::{Decomposed, Split, Step, decompose};
 use crate::api::resp::arguments::Arguments;
@@ -46,7 +47,16 @@ pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
         Access::Write if !has_reading_option(call, session) => &[Right::Write],
         _ => &[Right::Write, Right::Read],
     };
-    call.keys().try_for_each(|name| rights.iter().try_for_each(|right| caller.may(Need::Key(*right, bucket, name))))
+    let (stores, moves) = (call.command.has(Flag::Stores), call.command.has(Flag::Moves));
+    call.keys().enumerate().try_for_each(|(index, name)| {
+        let rights: &[Right] = match index {
+            0 if stores => &[Right::Write],
+            _ if stores => &[Right::Read],
+            1 if moves => &[Right::Write],
+            _ => rights,
+        };
+        rights.iter().try_for_each(|right| caller.may(Need::Key(*right, bucket, name)))
+    })
 }
 
 /// Whether an option, such as `NX` in `SET`, makes a write depend on the stored value.
@@ -71,6 +81,7 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Handler::Stateless(function) => function(arguments, session.client.now_ms())?,
         Handler::Session(function) => function(arguments, session)?,
         Handler::Task(function) => return function(arguments, session).map(Plan::Task),
+        Handler::Multi(function) => return Ok(Plan::Task(many_keys::task(function, call, session))),
         Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha)) => {
             return Ok(plan_script(scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())?, session));
         }

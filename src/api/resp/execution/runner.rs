@@ -2,7 +2,7 @@
 //!
 //! | steps | request |
 //! |---|---|
-//! | only read | a `Get`; the steps then run here |
+//! | only read | a `Get`; the steps then run here, or on a replica that has the collection's pages |
 //! | plain writes, and reads that follow one | the steps run here; then a `Put` of the result |
 //! | a single `DEL` or `INCR` | the store's own operation |
 //! | anything else | a program |
@@ -13,17 +13,21 @@ use super::interpreter::evaluate;
 use super::step::Step;
 use crate::api::resp::error::CommandError;
 use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::{Entry, Primitive};
+use crate::api::resp::semantics::{Entry, Primitive, Record, Value};
 use crate::api::resp::store::program::{Mode, Program, decode_replies, is_unsupported, malformed};
 use crate::api::resp::store::{Backoff, Client, Snapshot, unexpected_answer};
 use crate::api::resp::table::Access;
 use crate::core::access::{Need, Right};
+use crate::core::collection::Collection;
 use crate::core::key::Key;
 use crate::core::request::{Change, Condition, Failure};
 use crate::node::admission::overloaded;
 
 /// Local evaluation that may touch more bytes than this has to share the event loop explicitly.
 const LIGHT_WORK_BYTES: usize = 256 << 10;
+
+/// Listing a collection costs about this many times as much as copying its bytes.
+const LINEAR_WORK_FACTOR: usize = 8;
 
 /// The commands that every node with frame version 2 accepts in [`Program::Commands`], sorted. Never extend this list.
 #[rustfmt::skip]
@@ -41,7 +45,11 @@ pub async fn run(
     mode: Mode,
 ) -> Result<Vec<Reply>, Failure> {
     if steps.clone().all(Step::is_read_only) {
-        let Snapshot { values, .. } = client.get(key).await?;
+        let snapshot = client.get(key).await?;
+        if snapshot.is_collection() {
+            return Box::pin(read_collection(client, key, snapshot, &Vec::from_iter(steps), mode)).await;
+        }
+        let values = snapshot.values;
         let work_bytes = values.first().map_or(0, |value| value.bytes.len()) * steps.clone().count();
         if work_bytes > LIGHT_WORK_BYTES || steps.clone().any(Step::is_script) {
             client.channel.cpu_turn().await;
@@ -62,6 +70,27 @@ pub async fn run(
             // Boxed to keep the future of the common requests small.
             Box::pin(run_program(client, key, &steps, mode, &Condition::Always)).await?.ok_or_else(unexpected_answer)
         }
+    }
+}
+
+/// Tries this node's pages first. Steps that need only the root succeed on any node.
+async fn read_collection(
+    client: &Client,
+    key: &Key,
+    snapshot: Snapshot,
+    steps: &[&Step],
+    mode: Mode,
+) -> Result<Vec<Reply>, Failure> {
+    let state = client.local_state(key, &snapshot);
+    let mut entry = Entry::from_state(&key.name, &state, client.setting(snapshot.values.len()))?;
+    let bytes = entry.any_collection().ok().flatten().map_or(0, Collection::bytes);
+    let work_bytes = LINEAR_WORK_FACTOR * bytes * steps.iter().filter(|step| step.is_linear()).count();
+    if work_bytes > LIGHT_WORK_BYTES || steps.iter().any(|step| step.is_script()) {
+        client.channel.cpu_turn().await;
+    }
+    match evaluate(steps.iter().copied(), &mut entry, mode, client.reply_bytes_max()) {
+        Err(_) if entry.page_error().is_some() => client.query(key, snapshot, &to_program(key, steps, mode)).await,
+        result => result,
     }
 }
 
@@ -96,7 +125,10 @@ fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a 
     }
     match entry.peek() {
         _ if !entry.is_modified() => Write::Nothing(replies),
-        Ok(Some(record)) => Write::Put { value: record.value.encode(), expires_ms: record.expires_ms, replies },
+        Ok(Some(Record { value: Value::String(value), expires_ms, .. })) => {
+            Write::Put { value: value.clone(), expires_ms: *expires_ms, replies }
+        }
+        Ok(Some(_)) => Write::Program,
         // Deleting an absent key writes nothing, so `WATCH` would miss that the steps created it in between.
         _ if count > 1 && may_read => Write::Program,
         _ => Write::Delete(replies),
@@ -111,6 +143,9 @@ pub async fn run_program(
     mode: Mode,
     condition: &Condition,
 ) -> Result<Option<Vec<Reply>>, Failure> {
+    if !steps.iter().all(|step| is_legacy(step)) {
+        client.node().await_collections().await;
+    }
     let is_batch = mode == Mode::Prefix && steps.len() > 1;
     // The legacy formats lack `Mode::Prefix` and a script's protocol and seed. Otherwise they are as good, and older
     // primaries accept them at the first attempt.
@@ -132,7 +167,15 @@ pub async fn run_program(
 }
 
 fn current_format(key: &Key, steps: &[&Step], mode: Mode) -> Option<Program> {
-    Some(Program::Steps { key: key.name.clone(), mode, steps: steps.iter().map(|step| step.to_wire()).collect() })
+    Some(to_program(key, steps, mode))
+}
+
+fn to_program(key: &Key, steps: &[&Step], mode: Mode) -> Program {
+    Program::Steps { key: key.name.clone(), mode, steps: steps.iter().map(|step| step.to_wire()).collect() }
+}
+
+fn is_legacy(step: &Step) -> bool {
+    matches!(step, Step::Command(call) if LEGACY_COMMANDS.binary_search(&call.command.name).is_ok())
 }
 
 fn legacy_format(_: &Key, steps: &[&Step], _: Mode) -> Option<Program> {
@@ -140,14 +183,14 @@ fn legacy_format(_: &Key, steps: &[&Step], _: Mode) -> Option<Program> {
         return Some(Program::Script(call.script.clone()));
     }
     let commands = steps.iter().map(|step| match step {
-        Step::Command(call) if LEGACY_COMMANDS.binary_search(&call.command.name).is_ok() => Some(call.to_wire()),
+        Step::Command(call) if is_legacy(step) => Some(call.to_wire()),
         _ => None,
     });
     commands.collect::<Option<_>>().map(Program::Commands)
 }
 
 /// For a primary that cannot run the program: reads the key, runs the steps here, and writes unless the key has
-/// changed.
+/// changed. The entry has no environment, so the steps cannot create a collection.
 async fn compare_and_swap(
     client: &Client,
     key: &Key,
@@ -157,7 +200,12 @@ async fn compare_and_swap(
     let (mut reader, mut backoff) = (client.with_majority_reads(), Backoff::default());
     (reader.options.strict, reader.options.sloppy) = (true, None);
     loop {
-        let Snapshot { values, context } = reader.get(key).await?;
+        let snapshot = reader.get(key).await?;
+        if snapshot.is_collection() {
+            let reason = "the key's primary cannot run this command on a collection; upgrade every node, then retry";
+            return Err(Failure::Invalid(reason.into()));
+        }
+        let Snapshot { values, context, .. } = snapshot;
         if matches!(condition, Condition::Unchanged { since } if *since != context) {
             return Ok(None);
         }
@@ -165,8 +213,8 @@ async fn compare_and_swap(
         let setting = client.setting(values.len());
         let mut entry = Entry::from_values(&key.name, values, setting);
         let replies = evaluate(steps.iter().copied(), &mut entry, Mode::Atomic, client.reply_bytes_max())?;
-        let Some(change) = entry.into_change() else { return Ok(Some(replies)) };
-        if client.edit(key, &Condition::Unchanged { since: context }, &change).await?.done {
+        let condition = Condition::Unchanged { since: context };
+        if !entry.is_modified() || client.edit(key, &condition, &entry.into_change()).await?.done {
             return Ok(Some(replies));
         }
         if !backoff.wait().await {

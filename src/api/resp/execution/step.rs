@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
+use super::one_key;
 use crate::api::resp::arguments::{Arguments, weight};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::store::program::{ScriptCall, WireStep, malformed};
-use crate::api::resp::table::{self, Access, Call, Command, Flag, Handler, Join, KeyFunction};
+use crate::api::resp::table::{self, Access, Call, Command, Flag, Handler, Join};
 use crate::core::request::Failure;
 
 pub enum Step {
@@ -14,18 +15,17 @@ pub enum Step {
     Script(Box<ScriptCall>),
 }
 
-/// A single-key command without its key.
+/// A single-key command without its key, or a command whose keys are all the same with all its arguments.
 pub struct KeyCall {
     pub command: &'static Command,
-    function: KeyFunction,
     arguments: Vec<Bytes>,
 }
 
 impl KeyCall {
-    fn named(name: &[u8], arguments: Vec<Bytes>) -> Result<KeyCall, Failure> {
-        match table::find(name) {
-            Some(command @ &Command { handler: Handler::Key(function), .. }) => {
-                Ok(KeyCall { command, function, arguments })
+    pub fn named(name: &[u8], arguments: Vec<Bytes>) -> Result<KeyCall, Failure> {
+        match table::find_step(name) {
+            Some(command @ Command { handler: Handler::Key(_) | Handler::Multi(_), .. }) => {
+                Ok(KeyCall { command, arguments })
             }
             // A node of a newer release falls back to running the program itself.
             _ => Err(malformed(format_args!("unknown command '{}'", name.escape_ascii()))),
@@ -33,7 +33,16 @@ impl KeyCall {
     }
 
     pub fn apply(&self, entry: &mut Entry) -> CommandResult {
-        (self.function)(&mut Arguments::new(self.command.name, &self.arguments), entry)
+        let mut arguments = Arguments::new(self.command.name, &self.arguments);
+        let result = match self.command.handler {
+            Handler::Key(function) => function(&mut arguments, entry),
+            Handler::Multi(function) => one_key::apply(function, arguments, entry),
+            _ => unreachable!("no other handler becomes a step"),
+        };
+        if let Err(CommandError::Page(error)) = &result {
+            entry.set_page_error(error);
+        }
+        result
     }
 
     pub fn to_wire(&self) -> Vec<Bytes> {
@@ -79,6 +88,11 @@ impl Step {
         matches!(self, Step::Script(_))
     }
 
+    /// Whether a read may visit a whole collection.
+    pub fn is_linear(&self) -> bool {
+        matches!(self, Step::Command(call) if call.command.has(Flag::Linear))
+    }
+
     /// Whether the step may bring the key's value to this node.
     pub fn may_fetch_value(&self) -> bool {
         let Step::Command(KeyCall { command, arguments, .. }) = self else { return true };
@@ -118,9 +132,16 @@ pub fn decompose(mut call: Call) -> CommandResult<Decomposed> {
         }
     }
     Ok(match command.handler {
-        Handler::Key(function) => {
+        Handler::Key(_) => {
             let key = call.words.drain(..=first).next_back().unwrap_or_default();
-            Decomposed::One(key, KeyCall { command, function, arguments: call.words })
+            Decomposed::One(key, KeyCall { command, arguments: call.words })
+        }
+        Handler::Multi(_) => {
+            let only_key = call.keys().next().filter(|first| call.keys().all(|key| key == *first)).cloned();
+            match only_key {
+                Some(key) => Decomposed::One(key, KeyCall { command, arguments: call.words.split_off(1) }),
+                None => Decomposed::Other(call),
+            }
         }
         Handler::PerKey(single, join) => {
             let template = KeyCall::named(single.as_bytes(), vec![])?;

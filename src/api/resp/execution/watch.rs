@@ -38,7 +38,7 @@ impl WatchedKeys {
         let keys = stream::iter(names).map(|name| client.key(name.clone()));
         let mut reads = keys.map(async |key| (client.get(&key).await, key)).buffer_unordered(client.concurrency());
         while let Some((snapshot, key)) = reads.next().await {
-            let Snapshot { values, context } = snapshot?;
+            let Snapshot { values, context, .. } = snapshot?;
             let Entry::Vacant(entry) = self.conditions.entry(key) else { continue };
             self.bytes += KEY_OVERHEAD_BYTES + entry.key().name.len() + context.as_ref().map_or(0, Bytes::len);
             if self.bytes > client.limits().message_bytes_max as usize {

@@ -42,6 +42,9 @@ pub(super) fn push_reply(lua: &Lua, reply: Reply, protocol: Protocol) -> Result 
             lua.set_field("verbatim_string");
         }
         Reply::Pairs(pairs) if is_resp3 => push_entries(lua, "map", pairs)?,
+        Reply::PairList(pairs) if is_resp3 => {
+            push_array(lua, pairs.into_iter().map(|(first, second)| Reply::Array(vec![first, second])), protocol)?;
+        }
         Reply::Set(members) if is_resp3 => {
             push_entries(lua, "set", members.into_iter().map(|member| (member, Reply::Boolean(true))))?;
         }
@@ -51,7 +54,9 @@ pub(super) fn push_reply(lua: &Lua, reply: Reply, protocol: Protocol) -> Result 
         Reply::Bulk(text) | Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => {
             lua.push_bytes(&text)?;
         }
-        Reply::Pairs(pairs) => push_array(lua, pairs.into_iter().flat_map(<[Reply; 2]>::from), protocol)?,
+        Reply::Pairs(pairs) | Reply::PairList(pairs) => {
+            push_array(lua, pairs.into_iter().flat_map(<[Reply; 2]>::from), protocol)?
+        }
         Reply::Array(items) | Reply::Set(items) => push_array(lua, items, protocol)?,
     }
     Ok(())

@@ -16,7 +16,7 @@ mod budget;
 mod convert;
 mod interpreter;
 mod library;
-mod number;
+pub(super) mod number;
 mod run_state;
 mod shebang;
 #[cfg(test)]

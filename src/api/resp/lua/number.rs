@@ -1,7 +1,7 @@
 //! Number conversions with the results that C gives Redis.
 
 /// Formats like `%.{digits}g`, for 1 to 17 digits.
-pub(super) fn format(number: f64, digits: i32) -> String {
+pub fn format(number: f64, digits: i32) -> String {
     if !number.is_finite() {
         let sign = if number.is_sign_negative() { "-" } else { "" };
         return format!("{sign}{}", if number.is_nan() { "nan" } else { "inf" });
@@ -31,7 +31,7 @@ pub(super) fn truncate(number: f64) -> i64 {
 
 /// Parses the longest prefix of `text` that is a number, and returns its length too. Accepts what `strtod` accepts,
 /// except hexadecimal fractions.
-pub(super) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
+pub fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let skip_sign = |at: usize| at + usize::from(matches!(text.get(at), Some(b'+' | b'-')));
     let skip_digits = |at: usize| at + text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     let start = skip_sign(0);

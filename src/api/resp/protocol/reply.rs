@@ -37,6 +37,8 @@ pub enum Reply {
     Set(Vec<Reply>),
     /// A map with arbitrary keys.
     Pairs(Vec<(Reply, Reply)>),
+    /// An array of two-element arrays, which RESP2 flattens.
+    PairList(Vec<(Reply, Reply)>),
     Verbatim {
         format: [u8; 3],
         #[serde(with = "crate::core::blob")]
@@ -80,7 +82,9 @@ impl Reply {
             }
             Reply::Array(replies) | Reply::Set(replies) => replies.iter().map(Reply::weight).sum(),
             Reply::Map(entries) => entries.iter().map(|(name, value)| name.len() + value.weight()).sum(),
-            Reply::Pairs(entries) => entries.iter().map(|(key, value)| key.weight() + value.weight()).sum(),
+            Reply::Pairs(entries) | Reply::PairList(entries) => {
+                entries.iter().map(|(key, value)| key.weight() + value.weight()).sum()
+            }
         };
         size_of::<Reply>() + content
     }
@@ -100,7 +104,9 @@ impl Reply {
             Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => Reply::Bulk(text),
             Reply::Boolean(value) => Reply::Integer(value.into()),
             Reply::Array(items) | Reply::Set(items) => Reply::Array(items.into_iter().map(Reply::into_resp2).collect()),
-            Reply::Pairs(entries) => Reply::Array(entries.into_iter().flat_map(<[_; 2]>::from).collect()).into_resp2(),
+            Reply::Pairs(entries) | Reply::PairList(entries) => {
+                Reply::Array(entries.into_iter().flat_map(<[_; 2]>::from).collect()).into_resp2()
+            }
             Reply::Map(entries) => {
                 Reply::Map(entries.into_iter().map(|(name, value)| (name, value.into_resp2())).collect())
             }
@@ -142,7 +148,15 @@ impl Reply {
                     value.encode(protocol, out);
                 }
             }
-            Reply::Pairs(entries) => {
+            Reply::PairList(pairs) if is_resp3 => {
+                head(out, b'*', pairs.len() as i64);
+                for (first, second) in pairs {
+                    head(out, b'*', 2);
+                    first.encode(protocol, out);
+                    second.encode(protocol, out);
+                }
+            }
+            Reply::Pairs(entries) | Reply::PairList(entries) => {
                 map_head(out, protocol, entries.len());
                 for (key, value) in entries {
                     key.encode(protocol, out);

@@ -30,6 +30,6 @@ pub fn memory_usage(arguments: &mut Arguments, entry: &mut Entry) -> CommandResu
         }
     }
     Ok(entry.peek()?.map_or(Reply::Null, |Record { value, metadata, .. }| {
-        Reply::count(entry.name().len() + value.encode().len() + metadata.as_deref().map_or(0, <[u8]>::len))
+        Reply::count(entry.name().len() + value.bytes() + metadata.as_deref().map_or(0, <[u8]>::len))
     }))
 }

@@ -5,10 +5,19 @@
 //! that a command with several mistakes gets.
 
 pub mod bits;
+pub mod elements;
 mod entry;
 pub mod expiry;
+pub mod glob;
+pub mod hashes;
 pub mod keys;
+pub mod lists;
 pub mod numbers;
+pub mod ranges;
+pub mod scores;
+pub mod sets;
+pub mod sorted_sets;
 pub mod strings;
+pub mod transfer;
 
-pub use entry::{Entry, Primitive};
+pub use entry::{Entry, Primitive, Record, Value};

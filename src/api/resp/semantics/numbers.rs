@@ -24,8 +24,8 @@ pub fn decrement(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult 
 }
 
 pub fn increment_float(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let increment = float(arguments.bytes()?)?;
     let current = entry.string()?.cloned().unwrap_or("0".into());
+    let increment = float(arguments.bytes()?)?;
     entry.charge((current.len().min(FLOAT_BYTES_MAX) + increment.len()) * DIGIT_WORK_BYTES);
     let sum = sum(&float(&current)?, &increment)?;
     entry.replace_string(&sum)?;
@@ -37,7 +37,7 @@ fn amount(arguments: &mut Arguments) -> CommandResult<i64> {
 }
 
 /// Validates a float and returns it without an exponent.
-fn float(text: &[u8]) -> CommandResult<String> {
+pub(super) fn float(text: &[u8]) -> CommandResult<String> {
     let text = Some(text).filter(|text| text.len() <= FLOAT_BYTES_MAX).and_then(|text| str::from_utf8(text).ok());
     let number = text.and_then(parse_float);
     let number = number.ok_or_else(|| CommandError::Other("value is not a valid float".into()))?;
@@ -57,7 +57,7 @@ fn parse_float(text: &str) -> Option<f64> {
 }
 
 /// Adds in fixed point, so that 0.1 + 0.2 is 0.3. Numbers that do not fit are added as `f64`.
-fn sum(one: &str, other: &str) -> Result<String, CommandError> {
+pub(super) fn sum(one: &str, other: &str) -> Result<String, CommandError> {
     if let Some((one, other)) = decimal(one).zip(decimal(other))
         && let Some(sum) = one.checked_add(other)
     {

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::cursors::CursorCache;
 use crate::config::NodeLimits;
+use crate::core::access::Right;
 use crate::core::id::Epoch;
 use crate::core::request::{Answer, Failure, Request};
 use crate::node::NodeHandle;
@@ -64,6 +65,8 @@ impl Shared {
 pub enum Route {
     /// Through the key's total order. A `Put` gives its absolute expiry here.
     Ordered { expires_ms: Option<u64> },
+    /// Likewise, for a program that needs only this permission instead of both.
+    OrderedWith(Right),
     /// With the sibling semantics of the native API.
     Causal,
 }
@@ -105,10 +108,14 @@ impl Channel {
 
     fn enqueue(&self, caller: &Caller, route: Route, request: Request) -> Result<Arc<AnswerSlot>, Failure> {
         let slot = Arc::new(AnswerSlot::default());
-        let call = self.node.admit(caller, 0, request, slot.clone())?;
+        let call = match route {
+            Route::OrderedWith(Right::Read) => self.node.admit_read(caller, 0, request, slot.clone())?,
+            _ => self.node.admit(caller, 0, request, slot.clone())?,
+        };
         let (ordered, causal) = &mut *lock(&self.unsent);
         match route {
             Route::Ordered { expires_ms } => ordered.push(OrderedCall { call, expires_ms }),
+            Route::OrderedWith(_) => ordered.push(OrderedCall { call, expires_ms: None }),
             Route::Causal => causal.push(call),
         }
         Ok(slot)

@@ -8,6 +8,8 @@ use super::channel::{Backoff, Channel, Route};
 use crate::config::NodeLimits;
 use crate::core::access::{Denied, Need, Right};
 use crate::core::bucket::{OnSiblings, QuorumSize};
+use crate::core::collection::{Collection, PageError, is_marker};
+use crate::core::id::NodeId;
 use crate::core::key::{DEFAULT_BUCKET, Key};
 use crate::core::listing::Cursor;
 use crate::core::request::{
@@ -34,12 +36,25 @@ pub struct Snapshot {
     pub values: Vec<Value>,
     /// `None` if no replica knows the key.
     pub context: Option<Bytes>,
+    /// The nodes that answered.
+    pub replicas: Vec<NodeId>,
 }
 
 impl Snapshot {
     pub fn from_answer(answer: Answer) -> Result<Snapshot, Failure> {
-        let Answer::Read { values, context, .. } = answer else { return Err(unexpected_answer()) };
-        Ok(Snapshot { values, context })
+        let Answer::Read { values, context, replicas } = answer else { return Err(unexpected_answer()) };
+        Ok(Snapshot { values, context, replicas })
+    }
+
+    /// Whether the newest value is the root of a collection.
+    pub fn is_collection(&self) -> bool {
+        self.values.first().is_some_and(|value| is_marker(value.metadata.as_ref()))
+    }
+
+    /// The reply of `TYPE`, if the key has a valid value.
+    pub fn type_name(&self) -> Option<&'static str> {
+        let value = &self.values.first()?.bytes;
+        if self.is_collection() { Some(Collection::decode(value, || None).ok()?.kind().name()) } else { Some("string") }
     }
 
     /// The value, for a command that cannot handle siblings.
@@ -125,7 +140,16 @@ impl Client {
     }
 
     pub async fn get(&self, key: &Key) -> Result<Snapshot, Failure> {
-        Snapshot::from_answer(self.send(Route::ORDERED, || Operation::Get { key: key.clone() }).await?)
+        let get = || Operation::Get { key: key.clone() };
+        Snapshot::from_answer(match self.send(Route::ORDERED, get).await {
+            // The replicas that answered lack a collection's pages. A strict read moves to one that has them.
+            Err(failure) if PageError::of(&failure).is_some() => {
+                let mut strict = self.clone();
+                (strict.options.strict, strict.options.sloppy) = (true, None);
+                Box::pin(async move { strict.send(Route::ORDERED, get).await }).await?
+            }
+            result => result?,
+        })
     }
 
     pub async fn put(
@@ -151,11 +175,21 @@ impl Client {
     }
 
     pub async fn edit(&self, key: &Key, condition: &Condition, change: &Change) -> Result<Edited, Failure> {
+        self.edit_via(Route::ORDERED, key, condition, change).await
+    }
+
+    pub(super) async fn edit_via(
+        &self,
+        route: Route,
+        key: &Key,
+        condition: &Condition,
+        change: &Change,
+    ) -> Result<Edited, Failure> {
         let edit = || {
             let (condition, change, on_siblings) = (condition.clone(), change.clone(), self.on_siblings());
             Operation::Edit { key: key.clone(), edit: Edit { condition, change, fetch: false, on_siblings } }
         };
-        match self.send(Route::ORDERED, edit).await? {
+        match self.send(route, edit).await? {
             Answer::Edited(edited) => Ok(edited),
             _ => Err(unexpected_answer()),
         }

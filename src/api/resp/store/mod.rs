@@ -2,9 +2,12 @@
 
 mod channel;
 mod client;
+mod collections;
 mod cursors;
 pub mod program;
 
 pub use channel::{Backoff, Channel, Route, Shared};
 pub use client::{Client, Snapshot, bucket_of, unexpected_answer};
+pub use collections::only_reply;
+pub(crate) use collections::read_collection;
 pub use cursors::ScanCursor;

@@ -17,7 +17,8 @@ const MALFORMED: &str = "malformed program";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Program {
-    /// Since frame version 2. Each command is its name and the arguments after the key.
+    /// Since frame version 2. Each command is its name and the arguments after the key. A command over several keys
+    /// has all its arguments, and each key among them refers to the program's key.
     Commands(Vec<Vec<Bytes>>),
     /// Since frame version 2. The sender may not know the RESP3 reply types.
     Script(Script),
@@ -57,7 +58,11 @@ pub struct ScriptCall {
 
 impl Program {
     pub fn to_change(&self) -> Result<Change, Failure> {
-        Ok(Change::Run { program: rmp_serde::to_vec(self).map_err(malformed)?.into() })
+        Ok(Change::Run { program: self.encode()? })
+    }
+
+    pub fn encode(&self) -> Result<Bytes, Failure> {
+        Ok(rmp_serde::to_vec(self).map_err(malformed)?.into())
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Program, Failure> {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::commands::Task;
+use crate::api::resp::commands::multi::MultiFunction;
 use crate::api::resp::error::CommandResult;
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::session::Session;
@@ -19,7 +20,7 @@ pub struct Command {
     pub arity: i64,
     pub access: Access,
     pub handler: Handler,
-    /// The position of the first key (0 for none), of the last key (-1 for the end), and the step between keys.
+    /// The position of the first key (0 for none), of the last key (negative from the end), and the step between keys.
     pub key_positions: [i64; 3],
     pub flags: &'static [Flag],
     pub usage: &'static str,
@@ -39,6 +40,16 @@ pub enum Flag {
     SelectsDatabase,
     /// If all keys are the same, the last one runs as this single-key command, which can be part of a program.
     SingleKeyForm(&'static str),
+    /// A read whose cost may grow with the collection.
+    Linear,
+    /// The word at this position is the number of keys that follow it.
+    KeyCountAt(usize),
+    /// Only writes the first key and only reads the others.
+    Stores,
+    /// Updates the first key and only writes the second.
+    Moves,
+    /// Waits while its reply is null, except in a transaction or a script.
+    Blocks,
 }
 
 /// The permissions and the quorum that a command needs.
@@ -61,6 +72,8 @@ pub enum Handler {
     Key(KeyFunction),
     /// Runs the named single-key command on each key.
     PerKey(&'static str, Join),
+    /// Composed of single-key commands.
+    Multi(MultiFunction),
     /// Depends only on the time in milliseconds, so scripts may call it.
     Stateless(fn(&mut Arguments, u64) -> CommandResult),
     Session(fn(&mut Arguments, &mut Session) -> CommandResult),

@@ -1,5 +1,6 @@
 //! Every command: name, arity, access class, usage and handler.
 
+use super::collections::{HASHES, LISTS, SETS, SORTED_SETS};
 use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
 use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
 use super::command::{Command, Control, Flag, Introspection, Join, Scripting};
@@ -14,6 +15,10 @@ pub static GROUPS: &[(&str, &[Command])] = &[
     ("string", STRINGS),
     ("number", NUMBERS),
     ("bitmap", BITMAPS),
+    ("hash", HASHES),
+    ("set", SETS),
+    ("sorted set", SORTED_SETS),
+    ("list", LISTS),
     ("generic", GENERIC),
     ("several keys", SEVERAL_KEYS),
     ("all keys", ALL_KEYS),
@@ -70,7 +75,7 @@ const BITMAPS: &[Command] = &[
 ];
 
 const GENERIC: &[Command] = &[
-    Command::new("type", 2, Read, "key", Key(keys::type_of)).note("`string` or `none`."),
+    Command::new("type", 2, Read, "key", Key(keys::type_of)),
     Command::new("ttl", 2, Read, "key", Key(|_, entry| ttl(entry, EX))),
     Command::new("pttl", 2, Read, "key", Key(|_, entry| ttl(entry, PX))),
     Command::new("expiretime", 2, Read, "key", Key(|_, entry| ttl(entry, EXAT))),
@@ -98,7 +103,7 @@ const SEVERAL_KEYS: &[Command] = &[
     Command::new("unlink", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
     Command::new("rename", 3, Write, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Replace)))
         .keys(1, 2, 1)
-        .note("Both keys exist for a moment. The old key stays if another client writes it meanwhile."),
+        .note("Both keys exist for a moment. A string that is written meanwhile keeps the old key."),
     Command::new("renamenx", 3, Update, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Keep)))
         .keys(1, 2, 1)
         .note("Like `RENAME`."),

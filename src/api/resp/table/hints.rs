@@ -2,21 +2,8 @@
 
 /// Each hint with its commands. A trailing star matches any suffix.
 const HINTS: &[(&str, &str)] = &[
-    (
-        "there are no hashes yet; use one key per field, or one value for all fields",
-        "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen \
-         hvals hexpire httl",
-    ),
-    (
-        "there are no lists yet; keep the items in one value and update it with EVAL or WATCH",
-        "lpush* rpush* lpop rpop lrange llen lindex linsert lset lrem ltrim lpos lmove lmpop rpoplpush blpop brpop \
-         blmove blmpop brpoplpush",
-    ),
-    (
-        "there are no sets yet; use one key per member and list them with SCAN MATCH",
-        "sadd srem smembers sismember smismember scard sdiff* sinter* sunion* spop srandmember smove sscan",
-    ),
-    ("there are no sorted sets yet", "z* bz*"),
+    ("only whole keys expire; use EXPIRE", "hexpire* hpexpire* httl hpttl hpersist"),
+    ("sort in the client, or use a sorted set", "sort sort_ro"),
     ("there are no streams", "x*"),
     (
         "there are no subscriptions; poll instead",

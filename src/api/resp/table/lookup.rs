@@ -2,13 +2,16 @@
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::command::{Command, Handler, Scripting};
+use super::collections::INTERNAL;
+use super::command::{Command, Flag, Handler, Scripting};
 use super::definitions::all;
 use super::hints::hint;
 use crate::api::resp::arguments::{Arguments, Keyword, parse_integer};
+use crate::api::resp::commands::multi;
 use crate::api::resp::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 
 static BY_NAME: LazyLock<HashMap<String, &'static Command>> = LazyLock::new(|| {
@@ -21,7 +24,13 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
     BY_NAME.get(&*Keyword::new(name)).copied()
 }
 
+/// Like [`find`], but includes the commands that are valid only in programs.
+pub fn find_step(name: &[u8]) -> Option<&'static Command> {
+    find(name).or_else(|| INTERNAL.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes())))
+}
+
 /// A command with a valid number of arguments.
+#[derive(Clone)]
 pub struct Call {
     pub command: &'static Command,
     /// Including the name.
@@ -40,8 +49,24 @@ impl Call {
             }
             _ => self.command.key_positions,
         };
-        let end = usize::try_from(last).map_or(self.words.len(), |last| last + 1);
-        self.words.iter().take(end).skip(first.max(1) as usize).step_by(step.max(1) as usize)
+        let end = if last < 0 { self.words.len() as i64 + last } else { last } + 1;
+        let fixed = self.words.iter().take(end as usize).skip(first.max(1) as usize).step_by(step.max(1) as usize);
+        fixed.chain(self.counted_keys().unwrap_or_default())
+    }
+
+    /// `None` if the count is invalid. The command then fails before it uses any key.
+    fn counted_keys(&self) -> Option<&[Bytes]> {
+        let position = |flag: &Flag| if let Flag::KeyCountAt(position) = flag { Some(*position) } else { None };
+        let (count, rest) = self.words[self.command.flags.iter().find_map(position)?..].split_first()?;
+        rest.get(..usize::try_from(parse_integer(count).ok()?).ok()?)
+    }
+
+    /// For a blocking command: the keys to wait on, and the timeout, which is `None` for forever.
+    ///
+    /// # Errors
+    /// The command's own reply to invalid arguments.
+    pub fn blocking(&self) -> CommandResult<Option<(Vec<Bytes>, Option<Duration>)>> {
+        self.command.has(Flag::Blocks).then(|| multi::blocking(self.arguments())).transpose()
     }
 }
 
@@ -102,9 +127,22 @@ mod tests {
             ("MEMORY usage a", "a"),
             ("EVAL s 1 a b", "a"),
             ("EVAL s 0 a", ""),
+            ("BLPOP a b 0", "a b"),
+            ("BLMPOP 0 2 a b LEFT", "a b"),
+            ("ZUNIONSTORE a 2 b c WEIGHTS 1 2", "a b c"),
+            ("ZUNIONSTORE a 3 b c", "a"),
         ] {
             assert_eq!(Vec::from_iter(resolve(split(line)).unwrap().keys().cloned()), split(keys), "{line}");
         }
-        assert!(resolve(split("memory|usage a b")).is_err());
+        assert!(resolve(split("memory|usage a b")).is_err() && resolve(split("kv.dump a")).is_err());
+    }
+
+    #[test]
+    fn blocking_commands_name_their_sources_and_timeout() {
+        let blocking = |line| resolve(split(line)).unwrap().blocking();
+        assert_eq!(blocking("BLMOVE a b LEFT LEFT 0.5"), Ok(Some((split("a"), Some(Duration::from_millis(500))))));
+        assert_eq!(blocking("BZMPOP 0 2 a b MIN"), Ok(Some((split("a b"), None))));
+        assert_eq!(blocking("LPOP a"), Ok(None));
+        assert!(blocking("BRPOP a -1").is_err());
     }
 }

@@ -1,11 +1,12 @@
 //! The command table. Dispatch, permission checks, `COMMAND` and the reference in `docs/redis.md` all derive from it.
 
+mod collections;
 mod command;
 mod definitions;
 mod hints;
 mod introspection;
 mod lookup;
 
-pub use command::{Access, Command, Control, Flag, Handler, Join, KeyFunction, Scripting};
+pub use command::{Access, Command, Control, Flag, Handler, Join, Scripting};
 pub use introspection::introspect;
-pub use lookup::{Call, find, resolve};
+pub use lookup::{Call, find_step, resolve};

@@ -1,35 +1,41 @@
 //! The state of one key while commands run on it.
 
+mod collection;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::api::resp::arguments::parse_integer;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::core::bucket::OnSiblings;
-use crate::core::request::{self, Change, Failure, KeyState, Lifetime, Setting};
+use crate::core::collection::{Collection, Environment, PageError};
+use crate::core::request::{self, Change, Condition, Edit, Failure, KeyState, Lifetime, Setting};
 
 /// A value of one of Redis's data types.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub enum Value {
     String(Bytes),
+    Collection(Collection),
 }
 
 impl Value {
     pub fn type_name(&self) -> &'static str {
         match self {
             Value::String(_) => "string",
+            Value::Collection(collection) => collection.kind().name(),
         }
     }
 
-    /// The bytes that the store keeps.
-    pub fn encode(&self) -> Bytes {
+    /// The size that the limits apply to.
+    pub fn bytes(&self) -> usize {
         match self {
-            Value::String(bytes) => bytes.clone(),
+            Value::String(bytes) => bytes.len(),
+            Value::Collection(collection) => collection.bytes(),
         }
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Record {
     pub value: Value,
     /// Written through other APIs, such as an HTTP content type. In-place updates keep it.
@@ -70,13 +76,27 @@ pub struct Entry<'a> {
     state: State,
     is_modified: bool,
     work_bytes: usize,
+    /// Without one, no collection can be created.
+    environment: Option<Environment>,
+    page_error: Option<PageError>,
+    /// A list or sorted set has gone from empty to not empty.
+    wakes_waiters: bool,
 }
 
 impl<'a> Entry<'a> {
     /// An entry that fails every read with [`CommandError::NotLoaded`] until it is overwritten. Commands that succeed
     /// on it do not depend on the stored value.
     pub fn unloaded(name: &'a [u8], setting: Setting<'a>) -> Entry<'a> {
-        Entry { name, setting, state: State::Unloaded(None), is_modified: false, work_bytes: 0 }
+        Entry {
+            name,
+            setting,
+            state: State::Unloaded(None),
+            is_modified: false,
+            work_bytes: 0,
+            environment: None,
+            page_error: None,
+            wakes_waiters: false,
+        }
     }
 
     /// An unloaded entry for a user without the read permission. A delete always reports that the key existed.
@@ -84,19 +104,24 @@ impl<'a> Entry<'a> {
         Entry { state: State::Hidden, ..Entry::unloaded(name, setting) }
     }
 
-    /// From the result of a read: all siblings, newest first.
+    /// From the result of a read: all siblings, newest first. The newest must not be a collection.
     pub fn from_values(name: &'a [u8], values: Vec<request::Value>, setting: Setting<'a>) -> Entry<'a> {
         let siblings = values.len() as u32;
         let newest =
-            values.into_iter().next().map(|stored| Record::decode(stored.bytes, stored.metadata, stored.expires_ms));
+            values.into_iter().next().map(|stored| Record::string(stored.bytes, stored.metadata, stored.expires_ms));
         Entry::loaded(name, newest, siblings, setting)
     }
 
-    pub fn from_state(name: &'a [u8], state: &KeyState, setting: Setting<'a>) -> Entry<'a> {
+    pub fn from_state(name: &'a [u8], state: &KeyState, setting: Setting<'a>) -> Result<Entry<'a>, Failure> {
         let siblings = if let Err(Failure::Siblings { count }) = state.value(OnSiblings::Error) { count } else { 1 };
-        let bytes = state.value(OnSiblings::Newest).ok().flatten().cloned();
-        let newest = bytes.map(|bytes| Record::decode(bytes, state.metadata().cloned(), state.expires_ms()));
-        Entry::loaded(name, newest, siblings, setting)
+        let expires_ms = state.expires_ms();
+        let newest = match state.collection()? {
+            Some(collection) => Some(Record { value: Value::Collection(collection), metadata: None, expires_ms }),
+            None => state
+                .value(OnSiblings::Newest)?
+                .map(|bytes| Record::string(bytes.clone(), state.metadata().cloned(), expires_ms)),
+        };
+        Ok(Entry { environment: state.environment().cloned(), ..Entry::loaded(name, newest, siblings, setting) })
     }
 
     fn loaded(name: &'a [u8], newest: Option<Record>, count: u32, setting: Setting<'a>) -> Entry<'a> {
@@ -138,7 +163,11 @@ impl<'a> Entry<'a> {
     }
 
     pub fn string(&self) -> CommandResult<Option<&Bytes>> {
-        Ok(self.record()?.map(|Record { value: Value::String(bytes), .. }| bytes))
+        match self.record()? {
+            None => Ok(None),
+            Some(Record { value: Value::String(bytes), .. }) => Ok(Some(bytes)),
+            Some(_) => Err(CommandError::WrongType),
+        }
     }
 
     /// Replaces the value, its metadata and its expiry.
@@ -225,26 +254,39 @@ impl<'a> Entry<'a> {
         self.is_modified
     }
 
-    /// The change that stores the entry, if it was modified.
-    pub fn into_change(self) -> Option<Change> {
-        self.is_modified.then(|| match self.state {
-            State::Present(Record { value, metadata, expires_ms }) => {
-                let remaining = |at: u64| Lifetime::Ms(at.saturating_sub(self.setting.now_ms));
-                Change::Put {
-                    value: value.encode(),
-                    metadata,
-                    lifetime: expires_ms.map_or(Lifetime::Unlimited, remaining),
-                }
+    /// Writes the entry to the state that it came from, if it was modified.
+    pub fn commit(self, state: &mut KeyState) -> Result<(), Failure> {
+        let Setting { limits, now_ms, on_siblings } = self.setting;
+        match self.state {
+            _ if !self.is_modified => {}
+            State::Present(Record { value: Value::Collection(collection), expires_ms, .. }) => {
+                state.set_collection(collection, expires_ms, self.wakes_waiters);
             }
+            _ => {
+                let edit = Edit { condition: Condition::Always, change: self.into_change(), fetch: false, on_siblings };
+                state.apply(&edit, limits, now_ms)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The change that stores a modified entry. It must not hold a collection.
+    pub fn into_change(self) -> Change {
+        match self.state {
+            State::Present(Record { value: Value::String(value), metadata, expires_ms }) => {
+                let remaining = |at: u64| Lifetime::Ms(at.saturating_sub(self.setting.now_ms));
+                Change::Put { value, metadata, lifetime: expires_ms.map_or(Lifetime::Unlimited, remaining) }
+            }
+            State::Present(_) => unreachable!("only an entry from a key's state can hold a collection"),
             // Unlike `Change::Delete`, this writes a tombstone even if the key was absent at first. `WATCH` must notice
             // a key that was created and deleted again.
             _ => Change::Put { value: Bytes::new(), metadata: None, lifetime: Lifetime::Ms(0) },
-        })
+        }
     }
 }
 
 impl Record {
-    fn decode(bytes: Bytes, metadata: Option<Bytes>, expires_ms: Option<u64>) -> Record {
+    fn string(bytes: Bytes, metadata: Option<Bytes>, expires_ms: Option<u64>) -> Record {
         Record { value: Value::String(bytes), metadata, expires_ms }
     }
 }

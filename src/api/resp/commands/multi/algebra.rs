@@ -1,0 +1,266 @@
+//! Unions, intersections and differences of sets and sorted sets, and `ZRANGESTORE`.
+//!
+//! Each source is read whole, and the result is computed on this node. A destination is replaced in one step.
+
+use std::cmp::Ordering;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+
+use super::keyspace::Keyspace;
+use crate::api::resp::arguments::{Arguments, parse_integer};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::scores;
+use crate::api::resp::semantics::transfer::{Dump, restore_arguments};
+use crate::api::resp::store::unexpected_answer;
+use crate::core::collection::{Contents, Kind};
+
+/// The memory that the sources of one command may occupy.
+const SOURCE_BYTES_MAX: usize = 256 << 20;
+/// What a member occupies besides its name.
+const MEMBER_OVERHEAD_BYTES: usize = 64;
+const CONCURRENT_READS: usize = 4;
+/// About a millisecond of work.
+const MEMBERS_PER_TURN: usize = 8192;
+/// Redis lists a set of up to this many integers in numeric order.
+const ORDERED_LEN_MAX: usize = 512;
+
+/// The members of a set have the score 1.
+type Members = Vec<(Bytes, f64)>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    Union,
+    Intersection,
+    Difference,
+}
+
+/// What becomes of the result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Output {
+    Reply,
+    Store,
+    Count,
+}
+
+#[derive(Clone, Copy)]
+enum Aggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+impl Aggregate {
+    fn apply(self, left: f64, right: f64) -> f64 {
+        match self {
+            Aggregate::Sum => zero_if_nan(left + right),
+            Aggregate::Min if right < left => right,
+            Aggregate::Max if right > left => right,
+            Aggregate::Min | Aggregate::Max => left,
+        }
+    }
+}
+
+fn zero_if_nan(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+struct Source {
+    members: Rc<Members>,
+    weight: f64,
+}
+
+/// `SUNION`, `SINTER`, `SDIFF` and their `STORE` forms.
+pub async fn sets(
+    mut arguments: Arguments<'_>,
+    keyspace: &dyn Keyspace,
+    operation: Operation,
+    output: Output,
+) -> CommandResult {
+    let destination = (output == Output::Store).then(|| arguments.bytes()).transpose()?;
+    let sources = read_sources(keyspace, arguments.rest(), Kind::Set).await?;
+    let members = combine(keyspace, sources, operation, Aggregate::Sum).await;
+    let mut members: Vec<_> = members.into_iter().map(|(member, _)| member).collect();
+    if let Some(destination) = destination {
+        return store(keyspace, destination, &Contents::Set(members)).await;
+    }
+    if members.len() <= ORDERED_LEN_MAX {
+        members.sort_by_cached_key(|member| parse_integer(member).ok());
+    }
+    Ok(Reply::Set(members.into_iter().map(Reply::Bulk).collect()))
+}
+
+pub async fn sintercard(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
+    let count = arguments.at_least(1, "numkeys should be greater than 0")?;
+    let keys = arguments.take(count);
+    let keys = keys.map_err(|_| CommandError::other("Number of keys can't be greater than number of args"))?;
+    let limit = Options::parse(&mut arguments, &mut [], Operation::Intersection, Output::Count)?.limit;
+    let sources = read_sources(keyspace, keys, Kind::Set).await?;
+    Ok(Reply::count(combine(keyspace, sources, Operation::Intersection, Aggregate::Sum).await.len().min(limit)))
+}
+
+/// `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` forms and `ZINTERCARD`.
+pub async fn sorted_sets(
+    mut arguments: Arguments<'_>,
+    keyspace: &dyn Keyspace,
+    operation: Operation,
+    output: Output,
+) -> CommandResult {
+    let destination = (output == Output::Store).then(|| arguments.bytes()).transpose()?;
+    let Ok(count @ 1..) = usize::try_from(arguments.integer()?) else {
+        return Err(CommandError::other(format!(
+            "at least 1 input key is needed for '{}' command",
+            arguments.command()
+        )));
+    };
+    // Redis checks the types before the options.
+    let mut sources = read_sources(keyspace, arguments.take(count)?, Kind::SortedSet).await?;
+    let options = Options::parse(&mut arguments, &mut sources, operation, output)?;
+    let mut members = combine(keyspace, sources, operation, options.aggregate).await;
+    if output == Output::Count {
+        return Ok(Reply::count(members.len().min(options.limit)));
+    }
+    members.sort_unstable_by(|a, b| a.1.partial_cmp(&b.1).unwrap_or(Ordering::Equal).then_with(|| a.0.cmp(&b.0)));
+    if let Some(destination) = destination {
+        return store(keyspace, destination, &Contents::SortedSet(members)).await;
+    }
+    let members = members.into_iter();
+    Ok(match options.with_scores {
+        true => Reply::PairList(members.map(|(member, score)| (Reply::Bulk(member), scores::reply(score))).collect()),
+        false => Reply::Array(members.map(|(member, _)| Reply::Bulk(member)).collect()),
+    })
+}
+
+pub async fn zrangestore(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
+    let (destination, source) = (arguments.bytes()?, arguments.bytes()?);
+    let dump = keyspace.run(source, "kv.zdump", arguments.rest().to_vec()).await?;
+    let Reply::Array(dump) = dump else { return Err(unexpected_answer().into()) };
+    let Ok([count, Reply::Bulk(contents)]) = <[Reply; 2]>::try_from(dump) else {
+        return Err(unexpected_answer().into());
+    };
+    keyspace.run(destination, "kv.restore", restore_arguments(contents, None, true)).await.map(|_| count)
+}
+
+struct Options {
+    aggregate: Aggregate,
+    with_scores: bool,
+    limit: usize,
+}
+
+impl Options {
+    /// Also sets the weights of the sources.
+    fn parse(
+        arguments: &mut Arguments,
+        sources: &mut [Source],
+        operation: Operation,
+        output: Output,
+    ) -> CommandResult<Options> {
+        let mut options = Options { aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
+        let is_weighted = operation != Operation::Difference && output != Output::Count;
+        while let Some(option) = arguments.keyword() {
+            match &*option {
+                "WEIGHTS" if is_weighted => {
+                    for (text, source) in arguments.take(sources.len())?.iter().zip(&mut *sources) {
+                        source.weight =
+                            scores::parse(text).map_err(|_| CommandError::other("weight value is not a float"))?;
+                    }
+                }
+                "AGGREGATE" if is_weighted => {
+                    options.aggregate = match arguments.keyword().as_deref() {
+                        Some("SUM") => Aggregate::Sum,
+                        Some("MIN") => Aggregate::Min,
+                        Some("MAX") => Aggregate::Max,
+                        _ => return Err(CommandError::Syntax),
+                    }
+                }
+                "WITHSCORES" if output == Output::Reply => options.with_scores = true,
+                "LIMIT" if output == Output::Count && !arguments.rest().is_empty() => {
+                    let limit = arguments.at_least(0, "LIMIT can't be negative")?;
+                    options.limit = if limit == 0 { usize::MAX } else { limit };
+                }
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Reads each distinct key once. Sets are valid sources for every `kind`.
+async fn read_sources(keyspace: &dyn Keyspace, keys: &[Bytes], kind: Kind) -> CommandResult<Vec<Source>> {
+    let mut occurrences = BTreeMap::<&Bytes, usize>::new();
+    keys.iter().for_each(|key| *occurrences.entry(key).or_default() += 1);
+    let mut dumps =
+        stream::iter(occurrences.keys()).map(|key| keyspace.run(key, "kv.dump", vec![])).buffered(CONCURRENT_READS);
+    let (mut read, mut bytes) = (BTreeMap::new(), 0);
+    for (key, count) in &occurrences {
+        let reply = dumps.next().await.unwrap_or(Ok(Reply::Null))?;
+        let members: Members = match Dump::from_reply(&reply).map(|dump| dump.contents) {
+            None if reply == Reply::Null => vec![],
+            None => return Err(unexpected_answer().into()),
+            Some(Contents::Set(members)) => members.into_iter().map(|member| (member, 1.0)).collect(),
+            Some(Contents::SortedSet(members)) if kind == Kind::SortedSet => members,
+            Some(_) => return Err(CommandError::WrongType),
+        };
+        bytes += count * (reply.weight() + MEMBER_OVERHEAD_BYTES * members.len());
+        if bytes > SOURCE_BYTES_MAX {
+            let message =
+                format!("the sources exceed {SOURCE_BYTES_MAX} bytes in memory; combine fewer keys at a time");
+            return Err(CommandError::other(message));
+        }
+        if members.len() > MEMBERS_PER_TURN {
+            keyspace.cpu_turn().await;
+        }
+        read.insert(*key, Rc::new(members));
+    }
+    Ok(keys.iter().map(|key| Source { members: read[key].clone(), weight: 1.0 }).collect())
+}
+
+async fn combine(
+    keyspace: &dyn Keyspace,
+    mut sources: Vec<Source>,
+    operation: Operation,
+    aggregate: Aggregate,
+) -> Members {
+    if operation != Operation::Difference {
+        // Redis adds scores in this order, which affects rounding.
+        sources.sort_by_key(|source| source.members.len());
+    }
+    // Each candidate with its score and the number of sources that have it.
+    let (mut candidates, mut positions) = (Vec::<(&Bytes, f64, usize)>::new(), HashMap::<&Bytes, usize>::new());
+    let members = sources.iter().enumerate().flat_map(|(index, source)| {
+        source.members.iter().map(move |(member, score)| (index, member, score * source.weight))
+    });
+    for (visited, (source, member, score)) in (1_usize..).zip(members) {
+        if visited.is_multiple_of(MEMBERS_PER_TURN) {
+            keyspace.cpu_turn().await;
+        }
+        let may_add = source == 0 || operation == Operation::Union;
+        let score = if may_add { zero_if_nan(score) } else { score };
+        match positions.entry(member) {
+            Entry::Occupied(position) => {
+                let (_, total, count) = &mut candidates[*position.get()];
+                (*total, *count) = (aggregate.apply(*total, score), *count + 1);
+            }
+            Entry::Vacant(position) if may_add => {
+                position.insert(candidates.len());
+                candidates.push((member, score, 1));
+            }
+            Entry::Vacant(_) => {}
+        }
+    }
+    candidates.retain(|(.., count)| match operation {
+        Operation::Union => true,
+        Operation::Intersection => *count == sources.len(),
+        Operation::Difference => *count == 1,
+    });
+    candidates.into_iter().map(|(member, score, _)| (member.clone(), score)).collect()
+}
+
+async fn store(keyspace: &dyn Keyspace, destination: &Bytes, contents: &Contents) -> CommandResult {
+    keyspace.run(destination, "kv.restore", restore_arguments(contents.encode(), None, true)).await?;
+    Ok(Reply::count(contents.len()))
+}

@@ -1,0 +1,17 @@
+//! The timeout argument of blocking commands.
+
+use std::time::Duration;
+
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::semantics::scores::parse_number;
+
+/// Parses seconds. `None` waits forever.
+pub fn parse_timeout(text: &[u8]) -> CommandResult<Option<Duration>> {
+    let seconds = parse_number(text).ok_or(CommandError::other("timeout is not a float or out of range"))?;
+    let ms = (seconds * 1000.0).ceil();
+    // In Redis, a timeout that overflows becomes negative.
+    if !(0.0..i64::MAX as f64).contains(&ms) {
+        return Err(CommandError::other("timeout is negative"));
+    }
+    Ok((ms > 0.0).then(|| Duration::from_millis(ms as u64)))
+}

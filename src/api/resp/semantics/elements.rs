@@ -1,0 +1,196 @@
+//! Arguments and replies that the commands of several collection types share.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use rand::Rng;
+use rand::rngs::SmallRng;
+
+use super::entry::Entry;
+use super::glob::{self, Pattern};
+use super::scores;
+use crate::api::resp::arguments::Arguments;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::core::collection::{Collection, Kind, Member, PageError};
+
+/// A scan returns a collection of up to this many elements at once, as Redis does.
+const SCAN_WHOLE_LEN_MAX: usize = 128;
+/// Byte comparisons that the pattern of one scan may take.
+const MATCH_COST_MAX: usize = 256 << 20;
+/// Finding a member by its position costs about as much as visiting this many.
+const LOOKUP_COST: usize = 32;
+
+pub fn bulk(bytes: &[u8]) -> Reply {
+    Reply::Bulk(Bytes::copy_from_slice(bytes))
+}
+
+/// Resolves inclusive indexes, of which negative ones count from the end.
+pub fn resolve_indexes(len: usize, start: i64, end: i64) -> Range<usize> {
+    let at = |index: i64| if index < 0 { index + len as i64 } else { index };
+    let (start, end) = (at(start).max(0), at(end).min(len as i64 - 1));
+    if start > end { 0..0 } else { start as usize..end as usize + 1 }
+}
+
+/// The optional count of a pop.
+pub fn pop_count(arguments: &mut Arguments) -> CommandResult<Option<usize>> {
+    match arguments.rest() {
+        [] => Ok(None),
+        [_] => arguments.at_least(0, "value is out of range, must be positive").map(Some),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+/// `HLEN`, `SCARD`, `ZCARD` and `LLEN`.
+pub fn len(entry: &mut Entry, kind: Kind) -> CommandResult {
+    entry.read(kind, |collection| Ok(Reply::count(collection.len())))
+}
+
+/// `HEXISTS` and `SISMEMBER`.
+pub fn contains(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> CommandResult {
+    let name = arguments.bytes()?;
+    entry.read(kind, |collection| Ok(Reply::Integer(collection.member(name)?.is_some().into())))
+}
+
+/// `HDEL`, `SREM` and `ZREM`.
+pub fn remove(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> CommandResult {
+    entry.update(kind, |collection| {
+        let len = collection.len();
+        arguments.rest().iter().try_for_each(|name| collection.remove_member(name).map(drop))?;
+        Ok(Reply::count(len - collection.len()))
+    })
+}
+
+/// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
+pub fn random(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> CommandResult {
+    let (mut rng, bytes_max) = (entry.rng(), 2 * entry.collection_bytes_max());
+    if arguments.rest().is_empty() {
+        return entry.read(kind, |collection| {
+            Ok(sample(collection, 1, &mut rng)?.first().map_or(Reply::Null, |member| bulk(member.name())))
+        });
+    }
+    let (count, with_values) = parse_random_count(arguments, kind)?;
+    entry.read(kind, |collection| {
+        let (len, wanted) = (collection.len(), count.unsigned_abs() as usize);
+        let members = if count >= 0 || len == 0 {
+            sample(collection, wanted, &mut rng)?
+        } else {
+            let too_large =
+                || CommandError::other("the reply would exceed twice limits.object_bytes_max; lower the count");
+            let room = bytes_max.checked_sub(wanted.saturating_mul(size_of::<Reply>())).ok_or_else(too_large)?;
+            let members = members_at(collection, (0..wanted).map(|_| rng.random_range(0..len)))?;
+            let value_bytes =
+                |member: &Member| if with_values && kind == Kind::Hash { member.value().len() } else { 0 };
+            if members.iter().map(|member| member.name().len() + value_bytes(member)).sum::<usize>() > room {
+                return Err(too_large());
+            }
+            members
+        };
+        let members = members.into_iter();
+        Ok(match (with_values, kind) {
+            (false, _) => Reply::Array(members.map(|member| bulk(member.name())).collect()),
+            (true, Kind::Hash) => Reply::PairList(members.map(|m| (bulk(m.name()), bulk(m.value()))).collect()),
+            (true, _) => Reply::PairList(members.map(|m| (bulk(m.name()), scores::reply(m.score()))).collect()),
+        })
+    })
+}
+
+/// The count, and whether values or scores are wanted.
+fn parse_random_count(arguments: &mut Arguments, kind: Kind) -> CommandResult<(i64, bool)> {
+    if kind == Kind::Set {
+        return if arguments.rest().len() > 1 { Err(CommandError::Syntax) } else { Ok((negatable(arguments)?, false)) };
+    }
+    let count = negatable(arguments)?;
+    match (arguments.keyword().as_deref(), kind, arguments.rest()) {
+        (None, ..) => Ok((count, false)),
+        (Some("WITHVALUES"), Kind::Hash, []) | (Some("WITHSCORES"), Kind::SortedSet, []) => {
+            if count.abs() > i64::MAX / 2 {
+                Err(CommandError::other("value is out of range"))
+            } else {
+                Ok((count, true))
+            }
+        }
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+fn negatable(arguments: &mut Arguments) -> CommandResult<i64> {
+    Some(arguments.integer()?).filter(|count| *count != i64::MIN).ok_or_else(|| {
+        CommandError::other(format!("value is out of range, value must between {} and {}", -i64::MAX, i64::MAX))
+    })
+}
+
+/// Up to `count` distinct members, each equally likely.
+pub fn sample<'a>(collection: &'a Collection, count: usize, rng: &mut SmallRng) -> CommandResult<Vec<Member<'a>>> {
+    if count >= collection.len() {
+        return Ok(collection.all_members()?);
+    }
+    members_at(collection, rand::seq::index::sample(rng, collection.len(), count).into_iter())
+}
+
+fn members_at(
+    collection: &Collection,
+    positions: impl ExactSizeIterator<Item = usize>,
+) -> CommandResult<Vec<Member<'_>>> {
+    if positions.len() > collection.len() / LOOKUP_COST {
+        let all = collection.members(0..collection.len())?;
+        return Ok(positions.map(|position| all[position]).collect());
+    }
+    positions.map(|at| Ok(collection.members(at..at + 1)?.pop().ok_or(PageError::Corrupt)?)).collect()
+}
+
+/// `HSCAN`, `SSCAN` and `ZSCAN`.
+pub fn scan(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> CommandResult {
+    let cursor = parse_cursor(arguments.bytes()?).ok_or(CommandError::other("invalid cursor"))?;
+    let mut work_bytes = 0;
+    let reply = entry.read(kind, |collection| {
+        // Redis ignores the options if the key is missing.
+        let (pattern, count) = if collection.is_empty() { (None, 0) } else { parse_scan_options(arguments)? };
+        let (mut members, next) = match collection.len() {
+            ..=SCAN_WHOLE_LEN_MAX => (collection.all_members()?, 0),
+            _ => collection.scan_members(cursor, count)?,
+        };
+        if let Some(pattern) = pattern {
+            work_bytes = members.iter().map(|member| size_of::<Member>() + pattern.cost(member.name())).sum();
+            if work_bytes > MATCH_COST_MAX {
+                return Err(CommandError::other("the pattern is too slow; use a shorter one or a lower COUNT"));
+            }
+            members.retain(|member| pattern.matches(member.name()));
+        }
+        let items = members.into_iter().flat_map(|member| {
+            let value = match kind {
+                Kind::Hash => Some(bulk(member.value())),
+                Kind::SortedSet => Some(Reply::Bulk(scores::format(member.score()))),
+                _ => None,
+            };
+            std::iter::once(bulk(member.name())).chain(value)
+        });
+        Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(items.collect())]))
+    })?;
+    entry.charge(work_bytes);
+    Ok(reply)
+}
+
+/// Accepts what `strtoul` does.
+fn parse_cursor(text: &[u8]) -> Option<u64> {
+    match str::from_utf8(text).ok()? {
+        "" => Some(0),
+        text => text.parse::<i128>().ok().filter(|n| n.unsigned_abs() <= u128::from(u64::MAX)).map(|n| n as u64),
+    }
+}
+
+fn parse_scan_options(arguments: &mut Arguments) -> CommandResult<(Option<Pattern>, usize)> {
+    let (mut pattern, mut count) = (None, 10);
+    while let Some(option) = arguments.keyword() {
+        match &*option {
+            "MATCH" => pattern = Some(arguments.bytes()?),
+            "COUNT" => count = usize::try_from(arguments.integer()?).unwrap_or(0),
+            _ => return Err(CommandError::Syntax),
+        }
+        if count == 0 {
+            return Err(CommandError::Syntax);
+        }
+    }
+    glob::check_length(pattern.map_or(0, Bytes::len))?;
+    Ok((pattern.map(|pattern| Pattern::new(pattern)), count))
+}

@@ -1,0 +1,156 @@
+//! Access to an entry that holds a hash, set, sorted set or list.
+//!
+//! A missing key counts as an empty collection. Commands work on a copy-on-write clone, which replaces the stored
+//! collection only if they succeed.
+
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+
+use super::{Entry, Record, State, Value};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::core::collection::{Collection, Contents, Kind, PageError};
+use crate::core::request::Failure;
+
+/// Adding or removing an element costs about as much as copying this many bytes.
+const CHANGE_WORK_BYTES: usize = 512;
+
+impl Entry<'_> {
+    /// The stored collection, of any kind.
+    pub fn any_collection(&self) -> CommandResult<Option<&Collection>> {
+        match self.record()? {
+            None => Ok(None),
+            Some(Record { value: Value::Collection(collection), .. }) => Ok(Some(collection)),
+            Some(_) => Err(CommandError::WrongType),
+        }
+    }
+
+    /// Runs a command that only reads. It sees the elements of overdue moves, which the next write puts back.
+    pub fn read(&mut self, kind: Kind, command: impl FnOnce(&Collection) -> CommandResult) -> CommandResult {
+        let reply = match self.any_collection()? {
+            Some(stored) if stored.kind() == kind && !stored.has_overdue(self.now_ms()) => command(stored)?,
+            _ => command(&self.draft(kind)?)?,
+        };
+        self.charge(reply.weight());
+        Ok(reply)
+    }
+
+    /// Runs a command that may create, change or empty the collection.
+    pub fn update(&mut self, kind: Kind, command: impl FnOnce(&mut Collection) -> CommandResult) -> CommandResult {
+        let mut draft = self.draft(kind)?;
+        let (len, bytes) = (draft.len(), draft.bytes());
+        let reply = command(&mut draft)?;
+        self.charge(reply.weight() + CHANGE_WORK_BYTES * draft.len().abs_diff(len));
+        if draft.take_modified() {
+            if !self.exists()? {
+                self.check_may_create()?;
+            }
+            if draft.bytes() > bytes {
+                self.check_size(&draft)?;
+            }
+            self.store(draft);
+        }
+        Ok(reply)
+    }
+
+    /// Replaces a value of any type, and its expiry.
+    pub fn set_contents(&mut self, contents: &Contents, expires_ms: Option<u64>) -> CommandResult<()> {
+        if contents.is_empty() {
+            return self.remove().map(drop);
+        }
+        self.check_may_create()?;
+        match contents {
+            Contents::Hash(fields) => self.check_elements(fields.iter().flat_map(|(field, value)| [field, value]))?,
+            Contents::SortedSet(members) => self.check_elements(members.iter().map(|(member, _)| member))?,
+            Contents::Set(elements) | Contents::List(elements) => self.check_elements(elements)?,
+        }
+        let mut collection = Collection::new(contents.kind());
+        contents.add_to(&mut collection)?;
+        self.charge(CHANGE_WORK_BYTES * contents.len());
+        self.check_size(&collection)?;
+        self.state = State::Absent;
+        self.store(collection);
+        self.set_expiry(expires_ms);
+        Ok(())
+    }
+
+    /// Replaces the collection and keeps its expiry, without checking limits. A vacant one removes the key.
+    pub fn store(&mut self, collection: Collection) {
+        let was_empty = !matches!(self.any_collection(), Ok(Some(old)) if !old.is_empty());
+        let has_waiters = matches!(collection.kind(), Kind::List | Kind::SortedSet);
+        self.wakes_waiters |= has_waiters && was_empty && !collection.is_empty();
+        let expires_ms = self.peek().ok().flatten().and_then(|record| record.expires_ms);
+        self.is_modified = true;
+        self.state = match collection.is_vacant() {
+            true => State::Absent,
+            false => State::Present(Record { value: Value::Collection(collection), metadata: None, expires_ms }),
+        };
+    }
+
+    /// Checks the size of fields, values and members that a command may add.
+    pub fn check_elements<T: AsRef<[u8]>>(&self, elements: impl IntoIterator<Item = T>) -> CommandResult<()> {
+        let limit = self.setting.limits.value_bytes_max as usize;
+        match elements.into_iter().map(|element| element.as_ref().len()).find(|bytes| *bytes > limit) {
+            None => Ok(()),
+            Some(bytes) => Err(CommandError::other(format!(
+                "an element has {bytes} bytes, the limit is {limit} (limits.value_bytes_max); nothing was written"
+            ))),
+        }
+    }
+
+    pub fn collection_bytes_max(&self) -> usize {
+        self.setting.limits.object_bytes_max as usize
+    }
+
+    /// A different generator for each call.
+    pub fn rng(&mut self) -> SmallRng {
+        let Some(environment) = &mut self.environment else { return SmallRng::seed_from_u64(0) };
+        // An odd constant keeps the sequences of programs with consecutive seeds apart.
+        environment.seed = environment.seed.wrapping_add(0xd134_2543_de82_ef95);
+        SmallRng::seed_from_u64(environment.seed)
+    }
+
+    /// Records that a command could not read a page. A rollback must carry this over.
+    pub fn set_page_error(&mut self, error: &PageError) {
+        self.page_error.get_or_insert_with(|| error.clone());
+    }
+
+    pub fn page_error(&self) -> Option<&PageError> {
+        self.page_error.as_ref()
+    }
+
+    /// Fails if a page was unreadable. The whole program must then run on another replica.
+    pub fn check_pages(&self) -> Result<(), Failure> {
+        match (self.page_error.clone(), &self.environment) {
+            (None, _) => Ok(()),
+            (Some(error), Some(environment)) => Err(environment.failure(error)),
+            (Some(error), None) => Err(Failure::Invalid(error.to_string())),
+        }
+    }
+
+    fn draft(&self, kind: Kind) -> CommandResult<Collection> {
+        let mut draft = self.any_collection()?.cloned().unwrap_or_else(|| Collection::new(kind));
+        if draft.kind() != kind {
+            return Err(CommandError::WrongType);
+        }
+        draft.take_modified();
+        draft.put_back_overdue(self.now_ms())?;
+        Ok(draft)
+    }
+
+    fn check_may_create(&self) -> CommandResult<()> {
+        let may_create = self.environment.as_ref().is_some_and(|environment| environment.may_create);
+        if may_create { Ok(()) } else { Err(CommandError::NeedsUpgrade) }
+    }
+
+    fn check_size(&self, collection: &Collection) -> CommandResult<()> {
+        let (bytes, limit) = (collection.bytes(), self.collection_bytes_max());
+        if bytes <= limit {
+            return Ok(());
+        }
+        Err(CommandError::other(format!(
+            "the {} would have {bytes} bytes, the limit is {limit} (limits.object_bytes_max); nothing was written. \
+             Remove elements or use several keys",
+            collection.kind().name()
+        )))
+    }
+}

@@ -1,0 +1,94 @@
+//! Hash commands.
+
+use super::elements::bulk;
+use super::entry::Entry;
+use super::numbers;
+use crate::api::resp::arguments::{Arguments, parse_integer};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::core::collection::Kind::Hash;
+
+pub fn hset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (pairs, []) = arguments.rest().as_chunks() else { return Err(CommandError::Arity(arguments.command())) };
+    entry.check_elements(arguments.rest())?;
+    entry.update(Hash, |hash| {
+        let len = hash.len();
+        pairs.iter().try_for_each(|[field, value]| hash.set_field(field, value).map(drop))?;
+        Ok(Reply::count(hash.len() - len))
+    })
+}
+
+pub fn hmset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    hset(arguments, entry).map(|_| Reply::OK)
+}
+
+pub fn hsetnx(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (field, value) = (arguments.bytes()?, arguments.bytes()?);
+    entry.check_elements([field, value])?;
+    entry
+        .update(Hash, |hash| Ok(Reply::Integer((hash.field(field)?.is_none() && hash.set_field(field, value)?).into())))
+}
+
+pub fn hget(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let field = arguments.bytes()?;
+    entry.read(Hash, |hash| Ok(hash.field(field)?.map_or(Reply::Null, bulk)))
+}
+
+pub fn hmget(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let bytes_max = 2 * entry.collection_bytes_max();
+    entry.read(Hash, |hash| {
+        let values = arguments.rest().iter().map(|field| hash.field(field)).collect::<Result<Vec<_>, _>>()?;
+        // Only repeated fields can get this far.
+        if values.iter().flatten().map(|value| value.len()).sum::<usize>() > bytes_max {
+            return Err(CommandError::other(
+                "the reply would exceed twice limits.object_bytes_max; request fewer fields",
+            ));
+        }
+        Ok(Reply::Array(values.into_iter().map(|value| value.map_or(Reply::Null, bulk)).collect()))
+    })
+}
+
+pub fn hstrlen(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let field = arguments.bytes()?;
+    entry.read(Hash, |hash| Ok(Reply::count(hash.field(field)?.map_or(0, <[u8]>::len))))
+}
+
+pub fn hgetall(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    entry.read(Hash, |hash| {
+        Ok(Reply::Pairs(hash.all_members()?.iter().map(|field| (bulk(field.name()), bulk(field.value()))).collect()))
+    })
+}
+
+pub fn hkeys(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    entry.read(Hash, |hash| Ok(Reply::Array(hash.all_members()?.iter().map(|field| bulk(field.name())).collect())))
+}
+
+pub fn hvals(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    entry.read(Hash, |hash| Ok(Reply::Array(hash.all_members()?.iter().map(|field| bulk(field.value())).collect())))
+}
+
+pub fn hincrby(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (field, increment) = (arguments.bytes()?, arguments.integer()?);
+    entry.check_elements([field])?;
+    entry.update(Hash, |hash| {
+        let current = hash.field(field)?.map_or(Ok(0), parse_integer);
+        let current = current.map_err(|_| CommandError::other("hash value is not an integer"))?;
+        let sum = current.checked_add(increment).ok_or(CommandError::other("increment or decrement would overflow"))?;
+        hash.set_field(field, sum.to_string().as_bytes())?;
+        Ok(Reply::Integer(sum))
+    })
+}
+
+pub fn hincrbyfloat(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (field, increment) = (arguments.bytes()?, numbers::float(arguments.bytes()?)?);
+    if increment.ends_with("inf") {
+        return Err(CommandError::other("value is NaN or Infinity"));
+    }
+    entry.check_elements([field])?;
+    entry.update(Hash, |hash| {
+        let current = numbers::float(hash.field(field)?.unwrap_or(b"0"));
+        let sum = numbers::sum(&current.map_err(|_| CommandError::other("hash value is not a float"))?, &increment)?;
+        hash.set_field(field, sum.as_bytes())?;
+        Ok(Reply::text(sum))
+    })
+}

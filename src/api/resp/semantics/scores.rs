@@ -1,0 +1,36 @@
+//! The scores of sorted sets as text.
+
+use bytes::Bytes;
+
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::lua::number;
+use crate::api::resp::protocol::Reply;
+
+pub fn format(score: f64) -> Bytes {
+    number::format(score, 17).into()
+}
+
+pub fn reply(score: f64) -> Reply {
+    Reply::Double(format(score))
+}
+
+/// Rejects NaN, and numbers that overflow or that round to zero.
+pub fn parse(text: &[u8]) -> CommandResult<f64> {
+    let is_in_range = |score: &f64| {
+        let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+        score.is_finite() && *score != 0.0 || !mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
+    };
+    parse_number(text).filter(is_in_range).ok_or(CommandError::other("value is not a valid float"))
+}
+
+/// One end of a range, and whether it is exclusive. Redis parses these more leniently than scores.
+pub fn parse_bound(text: &[u8]) -> CommandResult<(f64, bool)> {
+    let (number, is_exclusive) = text.strip_prefix(b"(").map_or((text, false), |number| (number, true));
+    let score = if number.is_empty() { Some(0.0) } else { parse_number(number.trim_ascii_start()) };
+    Ok((score.ok_or(CommandError::other("min or max is not a float"))?, is_exclusive))
+}
+
+/// Any number but NaN.
+pub fn parse_number(text: &[u8]) -> Option<f64> {
+    number::parse_prefix(text).filter(|(number, end)| *end == text.len() && !number.is_nan()).map(|(number, _)| number)
+}

@@ -1,0 +1,112 @@
+//! Requests for collections. A read returns only a collection's root, so commands have to run where its pages are.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::channel::{Channel, Route, Shared};
+use super::client::{Client, Snapshot, unexpected_answer};
+use super::program::{Mode, Program, WireStep, decode_replies};
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::transfer::Dump;
+use crate::core::access::Right;
+use crate::core::collection::{Contents, PageError, is_marker};
+use crate::core::key::Key;
+use crate::core::request::{Condition, Failure, KeyState, Options};
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
+
+const QUERY_ATTEMPTS: usize = 3;
+
+/// For the other APIs: a collection with its reserved elements, and its expiry in milliseconds since 1970. `None` if
+/// the key is absent or holds a string. Needs only the read permission.
+///
+/// # Errors
+/// Those of a read.
+pub(crate) async fn read_collection(
+    node: &NodeHandle,
+    caller: &Caller,
+    arbiter: usize,
+    key: Key,
+    options: Options,
+) -> Result<Option<(Contents, Option<u64>)>, Failure> {
+    let shared = Arc::new(Shared::new(&node.config.node.limits, node.env.arbiters()));
+    let channel = Arc::new(Channel::new(node.clone(), shared, arbiter));
+    let client = Client { channel, caller: caller.clone(), bucket: key.bucket.clone(), options };
+    let mut read = pin!(async { client.dump(&key, client.get(&key).await?).await });
+    let dump = poll_fn(|cx| {
+        let result = read.as_mut().poll(cx);
+        client.channel.flush();
+        result
+    });
+    Ok(dump.await?.map(|dump| (dump.contents, dump.expires_ms)))
+}
+
+impl Client {
+    /// The result of a read, with this node's pages. They are verified, so those of another version cause an error.
+    pub fn local_state(&self, key: &Key, snapshot: &Snapshot) -> KeyState {
+        KeyState::new(key.clone(), snapshot.values.clone(), None).with_environment(self.node().collection_environment())
+    }
+
+    /// Runs a read-only program for which this node lacks the pages. It sees `snapshot` or a newer version.
+    pub async fn query(&self, key: &Key, snapshot: Snapshot, program: &Program) -> Result<Vec<Reply>, Failure> {
+        let (node, Snapshot { values, replicas, .. }) = (self.node(), snapshot);
+        // If this node has answered the read, a write has replaced the pages since, probably on all replicas.
+        if !replicas.contains(&node.config.node.id) {
+            match node.query(self.channel.arbiter, key.clone(), values, &replicas, program.encode()?).await {
+                Err(failure) if PageError::of(&failure).is_some() => {}
+                result => return decode_replies(&result?),
+            }
+        }
+        // The key's queue treats every program as a write, but this one is safe to repeat.
+        for _ in 0..QUERY_ATTEMPTS {
+            match self.run_with(Right::Read, key, program).await {
+                Err(failure) if failure.outcome_unknown() => {}
+                result => return result,
+            }
+        }
+        Err(Failure::Unavailable { node: node.config.node.id, reason: "the key's primary does not answer".into() })
+    }
+
+    /// The collection among the siblings of `snapshot`, with its reserved elements.
+    pub async fn dump(&self, key: &Key, mut snapshot: Snapshot) -> Result<Option<Dump>, Failure> {
+        snapshot.values.retain(|value| is_marker(value.metadata.as_ref()));
+        let state = self.local_state(key, &snapshot);
+        let Some(collection) = state.collection()? else { return Ok(None) };
+        if collection.is_paged() {
+            self.channel.cpu_turn().await;
+        }
+        if let Ok(contents) = Contents::with_reserved(&collection) {
+            return Ok(Some(Dump { contents, expires_ms: state.expires_ms() }));
+        }
+        let replies = self.query(key, snapshot, &one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;
+        Ok(replies.first().and_then(Dump::from_reply))
+    }
+
+    /// Runs part of a command that has been authorized as a whole. A destination needs only the write permission.
+    pub async fn write_part(&self, key: &Key, command: &'static str, arguments: Vec<Bytes>) -> CommandResult {
+        self.node().await_collections().await;
+        only_reply(self.run_with(Right::Write, key, &one_command(key, command, arguments)).await?)
+    }
+
+    async fn run_with(&self, right: Right, key: &Key, program: &Program) -> Result<Vec<Reply>, Failure> {
+        let edited = self.edit_via(Route::OrderedWith(right), key, &Condition::Always, &program.to_change()?).await?;
+        decode_replies(&edited.before.ok_or_else(unexpected_answer)?)
+    }
+}
+
+/// The result of a program of one step.
+pub fn only_reply(mut replies: Vec<Reply>) -> CommandResult {
+    match replies.pop().ok_or_else(unexpected_answer)? {
+        Reply::Error(message) => Err(CommandError::Coded(message)),
+        reply => Ok(reply),
+    }
+}
+
+fn one_command(key: &Key, command: &'static str, mut words: Vec<Bytes>) -> Program {
+    words.insert(0, command.into());
+    Program::Steps { key: key.name.clone(), mode: Mode::Atomic, steps: vec![WireStep::Command(words)] }
+}

@@ -1,0 +1,235 @@
+//! The commands of hashes, sets, sorted sets and lists.
+
+use super::command::Access::{Read, Update};
+use super::command::Flag::{Blocks, Linear, Moves, ReturnsValue, Stores};
+use super::command::Handler::{Key, Multi};
+use super::command::{Command, Flag, Handler};
+use crate::api::resp::commands::multi::algebra::Operation::{Difference, Intersection, Union};
+use crate::api::resp::commands::multi::algebra::Output::{Count, Reply, Store};
+use crate::api::resp::commands::multi::{algebra, moves, pops};
+use crate::api::resp::semantics::ranges::By;
+use crate::api::resp::semantics::{elements, hashes, lists, ranges, sets, sorted_sets, transfer};
+use crate::core::collection::End::{Back, Front};
+use crate::core::collection::Kind::{Hash, List, Set, SortedSet};
+
+/// A single-key handler with one more argument.
+macro_rules! key {
+    ($function:path, $extra:expr) => {
+        Key(|arguments, entry| $function(arguments, entry, $extra))
+    };
+}
+
+macro_rules! multi {
+    ($function:path $(, $extra:expr)*) => {
+        Multi(|arguments, keyspace| Box::pin($function(arguments, keyspace $(, $extra)*)))
+    };
+}
+
+const POP: Handler = multi!(pops::pop);
+const MOVE: Handler = multi!(moves::lmove);
+
+const SCAN_USAGE: &str = "key cursor [MATCH pattern] [COUNT count]";
+const READS_NOTE: &str = "Reads each key atomically, but not all at the same instant.";
+const STORE_NOTE: &str = "Reads the sources, then replaces the destination.";
+const MOVE_NOTE: &str = "Never loses the element; after a failure it may be in both keys.";
+const POP_NOTE: &str = "Tries the keys one after another.";
+
+pub const HASHES: &[Command] = &[
+    Command::new("hset", -4, Update, "key field value [field value ...]", Key(hashes::hset)),
+    Command::new("hmset", -4, Update, "key field value [field value ...]", Key(hashes::hmset)),
+    Command::new("hsetnx", 4, Update, "key field value", Key(hashes::hsetnx)),
+    Command::new("hincrby", 4, Update, "key field increment", Key(hashes::hincrby)),
+    Command::new("hincrbyfloat", 4, Update, "key field increment", Key(hashes::hincrbyfloat)),
+    Command::new("hdel", -3, Update, "key field [field ...]", key!(elements::remove, Hash)),
+    Command::new("hget", 3, Read, "key field", Key(hashes::hget)),
+    Command::new("hmget", -3, Read, "key field [field ...]", Key(hashes::hmget)),
+    Command::new("hexists", 3, Read, "key field", key!(elements::contains, Hash)),
+    Command::new("hstrlen", 3, Read, "key field", Key(hashes::hstrlen)),
+    Command::new("hlen", 2, Read, "key", Key(|_, entry| elements::len(entry, Hash))),
+    Command::new("hgetall", 2, Read, "key", Key(hashes::hgetall)).flags(&[Linear]),
+    Command::new("hkeys", 2, Read, "key", Key(hashes::hkeys)).flags(&[Linear]),
+    Command::new("hvals", 2, Read, "key", Key(hashes::hvals)).flags(&[Linear]),
+    Command::new("hrandfield", -2, Read, "key [count [WITHVALUES]]", key!(elements::random, Hash)).flags(&[Linear]),
+    Command::new("hscan", -3, Read, SCAN_USAGE, key!(elements::scan, Hash)).flags(&[Linear]),
+];
+
+pub const SETS: &[Command] = &[
+    Command::new("sadd", -3, Update, "key member [member ...]", Key(sets::sadd)),
+    Command::new("srem", -3, Update, "key member [member ...]", key!(elements::remove, Set)),
+    Command::new("spop", -2, Update, "key [count]", Key(sets::spop)).flags(&[ReturnsValue]),
+    Command::new("sismember", 3, Read, "key member", key!(elements::contains, Set)),
+    Command::new("smismember", -3, Read, "key member [member ...]", Key(sets::smismember)),
+    Command::new("scard", 2, Read, "key", Key(|_, entry| elements::len(entry, Set))),
+    Command::new("smembers", 2, Read, "key", Key(sets::smembers)).flags(&[Linear]),
+    Command::new("srandmember", -2, Read, "key [count]", key!(elements::random, Set)).flags(&[Linear]),
+    Command::new("sscan", -3, Read, SCAN_USAGE, key!(elements::scan, Set)).flags(&[Linear]),
+    Command::new("smove", 4, Update, "source destination member", multi!(moves::smove))
+        .keys(1, 2, 1)
+        .flags(&[Moves])
+        .note(MOVE_NOTE),
+    set_reply("sunion", multi!(algebra::sets, Union, Reply)),
+    set_reply("sinter", multi!(algebra::sets, Intersection, Reply)),
+    set_reply("sdiff", multi!(algebra::sets, Difference, Reply)),
+    counted_reply("sintercard", "numkeys key [key ...] [LIMIT limit]", multi!(algebra::sintercard)),
+    set_store("sunionstore", multi!(algebra::sets, Union, Store)),
+    set_store("sinterstore", multi!(algebra::sets, Intersection, Store)),
+    set_store("sdiffstore", multi!(algebra::sets, Difference, Store)),
+];
+
+pub const SORTED_SETS: &[Command] = &[
+    Command::new(
+        "zadd",
+        -4,
+        Update,
+        "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
+        Key(sorted_sets::zadd),
+    )
+    .note("The score -0 is stored as 0."),
+    Command::new("zincrby", 4, Update, "key increment member", Key(sorted_sets::zincrby)),
+    Command::new("zrem", -3, Update, "key member [member ...]", key!(elements::remove, SortedSet)),
+    Command::new("zremrangebyrank", 4, Update, "key start stop", key!(ranges::remove, By::Rank)),
+    Command::new("zremrangebyscore", 4, Update, "key min max", key!(ranges::remove, By::Score)),
+    Command::new("zremrangebylex", 4, Update, "key min max", key!(ranges::remove, By::Lex)),
+    Command::new("zpopmin", -2, Update, "key [count]", key!(sorted_sets::pop, Front)).flags(&[ReturnsValue]),
+    Command::new("zpopmax", -2, Update, "key [count]", key!(sorted_sets::pop, Back)).flags(&[ReturnsValue]),
+    Command::new("zscore", 3, Read, "key member", Key(sorted_sets::zscore)),
+    Command::new("zmscore", -3, Read, "key member [member ...]", Key(sorted_sets::zmscore)),
+    Command::new("zrank", 3, Read, "key member", key!(sorted_sets::rank, Front)),
+    Command::new("zrevrank", 3, Read, "key member", key!(sorted_sets::rank, Back)),
+    Command::new("zcard", 2, Read, "key", Key(|_, entry| elements::len(entry, SortedSet))),
+    Command::new("zcount", 4, Read, "key min max", key!(ranges::count, By::Score)),
+    Command::new("zlexcount", 4, Read, "key min max", key!(ranges::count, By::Lex)),
+    range(
+        "zrange",
+        "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        key!(ranges::range, None),
+    ),
+    range("zrevrange", "key start stop [WITHSCORES]", key!(ranges::range, Some((By::Rank, Back)))),
+    range(
+        "zrangebyscore",
+        "key min max [WITHSCORES] [LIMIT offset count]",
+        key!(ranges::range, Some((By::Score, Front))),
+    ),
+    range(
+        "zrevrangebyscore",
+        "key max min [WITHSCORES] [LIMIT offset count]",
+        key!(ranges::range, Some((By::Score, Back))),
+    ),
+    range("zrangebylex", "key min max [LIMIT offset count]", key!(ranges::range, Some((By::Lex, Front)))),
+    range("zrevrangebylex", "key max min [LIMIT offset count]", key!(ranges::range, Some((By::Lex, Back)))),
+    Command::new("zrandmember", -2, Read, "key [count [WITHSCORES]]", key!(elements::random, SortedSet))
+        .flags(&[Linear]),
+    Command::new("zscan", -3, Read, SCAN_USAGE, key!(elements::scan, SortedSet)).flags(&[Linear]),
+    counted_reply("zunion", WEIGHTED_REPLY_USAGE, multi!(algebra::sorted_sets, Union, Reply)),
+    counted_reply("zinter", WEIGHTED_REPLY_USAGE, multi!(algebra::sorted_sets, Intersection, Reply)),
+    counted_reply("zdiff", "numkeys key [key ...] [WITHSCORES]", multi!(algebra::sorted_sets, Difference, Reply)),
+    counted_reply(
+        "zintercard",
+        "numkeys key [key ...] [LIMIT limit]",
+        multi!(algebra::sorted_sets, Intersection, Count),
+    ),
+    counted_store("zunionstore", WEIGHTED_STORE_USAGE, multi!(algebra::sorted_sets, Union, Store)),
+    counted_store("zinterstore", WEIGHTED_STORE_USAGE, multi!(algebra::sorted_sets, Intersection, Store)),
+    counted_store("zdiffstore", "destination numkeys key [key ...]", multi!(algebra::sorted_sets, Difference, Store)),
+    Command::new(
+        "zrangestore",
+        -5,
+        Update,
+        "destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
+        multi!(algebra::zrangestore),
+    )
+    .keys(1, 2, 1)
+    .flags(&[Stores])
+    .note(STORE_NOTE),
+    Command::new("zmpop", -4, Update, "numkeys key [key ...] MIN | MAX [COUNT count]", POP)
+        .flags(&[Flag::KeyCountAt(1), ReturnsValue])
+        .note(POP_NOTE),
+    Command::new("bzmpop", -5, Update, "timeout numkeys key [key ...] MIN | MAX [COUNT count]", POP)
+        .flags(&[Flag::KeyCountAt(2), ReturnsValue, Blocks])
+        .note(POP_NOTE),
+    blocking_pop("bzpopmin"),
+    blocking_pop("bzpopmax"),
+];
+
+const WEIGHTED_REPLY_USAGE: &str =
+    "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]";
+const WEIGHTED_STORE_USAGE: &str = "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX]";
+
+pub const LISTS: &[Command] = &[
+    Command::new("lpush", -3, Update, "key element [element ...]", key!(lists::push, Front)),
+    Command::new("rpush", -3, Update, "key element [element ...]", key!(lists::push, Back)),
+    Command::new("lpushx", -3, Update, "key element [element ...]", key!(lists::push_if_exists, Front)),
+    Command::new("rpushx", -3, Update, "key element [element ...]", key!(lists::push_if_exists, Back)),
+    Command::new("lpop", -2, Update, "key [count]", key!(lists::pop, Front)).flags(&[ReturnsValue]),
+    Command::new("rpop", -2, Update, "key [count]", key!(lists::pop, Back)).flags(&[ReturnsValue]),
+    Command::new("linsert", 5, Update, "key BEFORE | AFTER pivot element", Key(lists::linsert)),
+    Command::new("lset", 4, Update, "key index element", Key(lists::lset)),
+    Command::new("lrem", 4, Update, "key count element", Key(lists::lrem)),
+    Command::new("ltrim", 4, Update, "key start stop", Key(lists::ltrim)),
+    Command::new("llen", 2, Read, "key", Key(|_, entry| elements::len(entry, List))),
+    Command::new("lindex", 3, Read, "key index", Key(lists::lindex)),
+    Command::new("lrange", 4, Read, "key start stop", Key(lists::lrange)).flags(&[Linear]),
+    Command::new("lpos", -3, Read, "key element [RANK rank] [COUNT count] [MAXLEN length]", Key(lists::lpos))
+        .flags(&[Linear]),
+    list_move("lmove", 5, "source destination LEFT | RIGHT LEFT | RIGHT").flags(&[Moves, ReturnsValue]),
+    list_move("rpoplpush", 3, "source destination").flags(&[Moves, ReturnsValue]),
+    list_move("blmove", 6, "source destination LEFT | RIGHT LEFT | RIGHT timeout").flags(&[
+        Moves,
+        ReturnsValue,
+        Blocks,
+    ]),
+    list_move("brpoplpush", 4, "source destination timeout").flags(&[Moves, ReturnsValue, Blocks]),
+    Command::new("lmpop", -4, Update, "numkeys key [key ...] LEFT | RIGHT [COUNT count]", POP)
+        .flags(&[Flag::KeyCountAt(1), ReturnsValue])
+        .note(POP_NOTE),
+    Command::new("blmpop", -5, Update, "timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]", POP)
+        .flags(&[Flag::KeyCountAt(2), ReturnsValue, Blocks])
+        .note(POP_NOTE),
+    blocking_pop("blpop"),
+    blocking_pop("brpop"),
+];
+
+/// Parts of other commands. They are valid only in programs.
+pub const INTERNAL: &[Command] = &[
+    Command::new("kv.dump", -2, Read, "key [RESERVED]", Key(transfer::dump)).flags(&[Linear]),
+    Command::new("kv.zdump", -4, Read, "key start stop [option ...]", Key(ranges::dump)).flags(&[Linear]),
+    Command::new("kv.restore", 5, Update, "key contents expires-ms REPLACE | NX", Key(transfer::restore)),
+    Command::new("kv.rotate", 4, Update, "key LEFT | RIGHT LEFT | RIGHT", Key(transfer::rotate)),
+    Command::new("kv.lreserve", 4, Update, "key id LEFT | RIGHT", Key(transfer::reserve_element)),
+    Command::new("kv.sreserve", 4, Update, "key id member", Key(transfer::reserve_member)),
+    Command::new("kv.settle", 4, Update, "key id RENEW | CONFIRM | CANCEL", Key(transfer::settle)),
+];
+
+const fn set_reply(name: &'static str, handler: Handler) -> Command {
+    Command::new(name, -2, Read, "key [key ...]", handler).keys(1, -1, 1).flags(&[Linear]).note(READS_NOTE)
+}
+
+const fn set_store(name: &'static str, handler: Handler) -> Command {
+    Command::new(name, -3, Update, "destination key [key ...]", handler)
+        .keys(1, -1, 1)
+        .flags(&[Stores])
+        .note(STORE_NOTE)
+}
+
+const fn counted_reply(name: &'static str, usage: &'static str, handler: Handler) -> Command {
+    Command::new(name, -3, Read, usage, handler).flags(&[Flag::KeyCountAt(1), Linear]).note(READS_NOTE)
+}
+
+const fn counted_store(name: &'static str, usage: &'static str, handler: Handler) -> Command {
+    Command::new(name, -4, Update, usage, handler).keys(1, 1, 1).flags(&[Flag::KeyCountAt(2), Stores]).note(STORE_NOTE)
+}
+
+const fn range(name: &'static str, usage: &'static str, handler: Handler) -> Command {
+    Command::new(name, -4, Read, usage, handler).flags(&[Linear])
+}
+
+const fn list_move(name: &'static str, arity: i64, usage: &'static str) -> Command {
+    Command::new(name, arity, Update, usage, MOVE).keys(1, 2, 1).note(MOVE_NOTE)
+}
+
+const fn blocking_pop(name: &'static str) -> Command {
+    Command::new(name, -3, Update, "key [key ...] timeout", POP)
+        .keys(1, -2, 1)
+        .flags(&[ReturnsValue, Blocks])
+        .note(POP_NOTE)
+}
