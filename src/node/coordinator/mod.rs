@@ -23,6 +23,7 @@
 mod cluster;
 mod forward;
 mod handlers;
+mod lagging;
 mod latency;
 pub mod messages;
 mod metrics;
@@ -247,6 +248,7 @@ impl Coordinator {
                 let result = write_back.give_up();
                 self.ops.finish(id, result);
             }
+            (OperationKind::Pull, Alarm::Deadline) => _ = self.ops.table.remove(id),
             (OperationKind::Backoff, Alarm::Deadline) => {
                 self.sequencer.schedule(header.key.clone());
                 self.ops.table.remove(id);
@@ -291,6 +293,7 @@ impl Coordinator {
                 let recovery = write.on_superseded(header, &self.ops.cluster, from);
                 self.recover_write(id, recovery);
             }
+            ToCoordinator::Page { id, result } => self.ops.on_pulled(id, result.unwrap_or_default()),
             ToCoordinator::Drained => self.on_drained(from),
             ToCoordinator::Failed { id, error } => self.on_failed(id, from, error),
             _ => log::debug!("ignoring an unexpected reply from store {from:?}"),
@@ -356,6 +359,7 @@ impl Coordinator {
             OperationKind::Forward(_)
             | OperationKind::Waiting { .. }
             | OperationKind::Queued(_)
+            | OperationKind::Pull
             | OperationKind::Backoff => {}
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::cluster::ClusterView;
 use super::forward::{ForwardOp, Placement};
+use super::lagging::LaggingReplicas;
 use super::metrics::RequestMetrics;
 use super::read::{self, ReadRepairer};
 use super::request::{Continuation, Header, Job, Outcome, ReplyTo};
@@ -20,6 +21,7 @@ use crate::core::quorum::size::write_sizes;
 use crate::core::quorum::write::{WriteAction, WriteMachine};
 use crate::core::request::{Failure, Kind};
 use crate::core::ring::Route;
+use crate::core::transfer::Objects;
 use crate::mutant;
 use crate::node::admission::Room;
 use crate::node::env::now;
@@ -43,6 +45,7 @@ pub struct Operations {
     pub table: Table,
     continuations: VecDeque<(Continuation, Outcome)>,
     repairer: ReadRepairer,
+    lagging: LaggingReplicas,
     metrics: RequestMetrics,
 }
 
@@ -51,7 +54,7 @@ impl Operations {
         let timing = &cluster.config().timing;
         let repairer = ReadRepairer::new(timing.read_repair_bytes_per_s_max);
         let metrics = RequestMetrics::new(Duration::from_millis(timing.slow_request_ms));
-        Operations { cluster, stores, table: Table::default(), continuations: VecDeque::new(), repairer, metrics }
+        Operations { cluster, stores, table: Table::default(), continuations: VecDeque::new(), repairer, lagging: LaggingReplicas::default(), metrics }
     }
 
     /// Adds a planned read to the table and sends its first fetches.
@@ -137,11 +140,14 @@ impl Operations {
             let Some((header, write)) = self.table.write(id) else { return };
             match action {
                 WriteAction::Mint { .. } => {}
-                WriteAction::Send { to, hint } => self.stores.ask(
-                    to,
-                    header.route.partition,
-                    write.message(id, header, to, hint, &self.cluster.peers),
-                ),
+                WriteAction::Send { to, hint } => {
+                    let mut message = write.message(id, header, to, hint, &self.cluster.peers);
+                    if self.lagging.is_due(&header.key, to) {
+                        self.lagging.on_copied(&header.key, to, id);
+                        message = write.whole_message(id, header, to, &self.cluster).unwrap_or(message);
+                    }
+                    self.stores.ask(to, header.route.partition, message);
+                }
                 WriteAction::Answer(Ok(())) => match write.answer(&self.cluster) {
                     Ok(answer)
                         if let Some(overtaken) = write.overtaken(header, self.cluster.env().wall_ms())
@@ -173,19 +179,41 @@ impl Operations {
         self.apply_write(id, actions);
     }
 
-    /// Sends the object of operation `id` again, with all pages of its collection, to a replica that lacks some. Returns
-    /// whether it did.
-    ///
-    /// That is possible only for the key's latest version. A replica that refuses a run of writes therefore gets one
-    /// whole copy, and later writes follow it on the same link.
+    /// Sends the object of operation `id` again, with all pages of its collection, to a replica that lacks some.
+    /// Returns whether it did.
     pub fn resend_whole(&mut self, id: u64, to: StoreId) -> bool {
         let Some(Operation { header, kind }) = self.table.get(id) else { return false };
         let message = match kind {
+            _ if to == self.cluster.store() || !self.lagging.on_refused(&header.key, to, id) => None,
             OperationKind::Write(write) => write.whole_message(id, header, to, &self.cluster),
-            OperationKind::WriteBack(write_back) => write_back.whole_message(id, header, to, &self.cluster),
+            OperationKind::WriteBack(write_back) => write_back.whole_message(id, header, &self.cluster),
             _ => None,
         };
-        message.map(|message| self.stores.ask(to, header.route.partition, message)).is_some()
+        let Some(message) = message else { return false };
+        self.lagging.on_copied(&header.key, to, id);
+        self.stores.ask(to, header.route.partition, message);
+        true
+    }
+
+    /// Copies a whole collection from `source` to the local store. If that is the source, reading all pages makes it
+    /// notice the damage.
+    pub fn pull(&mut self, header: Header, source: StoreId) {
+        let (id, own) = (self.table.next_id(), self.cluster.store());
+        if self.lagging.on_refused(&header.key, own, id) && self.lagging.is_due(&header.key, own) {
+            self.lagging.on_copied(&header.key, own, id);
+            let (partition, epoch) = (header.route.partition, header.route.since);
+            let keys = vec![header.key.stored(partition)];
+            self.stores.ask(source, partition, ToReplica::Objects { id, epoch, partition, keys });
+            self.table.insert(id, Operation { header, kind: OperationKind::Pull });
+        }
+    }
+
+    pub fn on_pulled(&mut self, id: u64, mut page: Objects) {
+        if let Some(Operation { header, .. }) = self.table.remove(id).as_deref()
+            && let Some((_, object)) = page.objects.pop()
+        {
+            self.stores.ask(self.cluster.store(), header.route.partition, header.store_message(id, object, None));
+        }
     }
 
     /// Tells every node that a list or sorted set is no longer empty.

@@ -43,6 +43,8 @@ pub enum OperationKind {
     Claim(ClaimMachine),
     /// The pause before a round is retried. It ends at the deadline.
     Backoff,
+    /// The copy of a whole collection to the local store.
+    Pull,
 }
 
 impl OperationKind {
@@ -52,7 +54,7 @@ impl OperationKind {
             Self::Forward(forward) => forward.job().kind(),
             Self::Waiting { job, .. } | Self::Queued(Queued { job, .. }) => job.kind(),
             Self::Read(_) | Self::WriteBack(_) => Kind::Read,
-            Self::Write(_) | Self::Claim(_) | Self::Backoff => Kind::Write,
+            Self::Write(_) | Self::Claim(_) | Self::Backoff | Self::Pull => Kind::Write,
         }
     }
 
@@ -62,7 +64,7 @@ impl OperationKind {
             Self::Write(write) => write.into_job(),
             Self::Forward(forward) => Some(forward.into_job()),
             Self::Waiting { job, .. } | Self::Queued(Queued { job, .. }) => Some(job),
-            Self::Read(_) | Self::Claim(_) | Self::Backoff | Self::WriteBack(_) => None,
+            Self::Read(_) | Self::Claim(_) | Self::Backoff | Self::Pull | Self::WriteBack(_) => None,
         }
     }
 }

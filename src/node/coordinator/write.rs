@@ -129,8 +129,6 @@ pub struct WriteOp {
     superseded: u8,
     /// The fallbacks that were sent the object, and the primaries that they stand in for.
     hints: Vec<(StoreId, StoreId)>,
-    /// Replicas that were sent all pages of the collection.
-    sent_whole: Vec<StoreId>,
 }
 
 impl WriteOp {
@@ -146,7 +144,6 @@ impl WriteOp {
             ballot: None,
             superseded: 0,
             hints: vec![],
-            sent_whole: vec![],
         }
     }
 
@@ -189,11 +186,9 @@ impl WriteOp {
         self.message_with(object, id, header, to, peers)
     }
 
-    /// The message with all pages of the collection, at most once for each replica.
-    pub fn whole_message(&mut self, id: u64, header: &Header, to: StoreId, cluster: &ClusterView) -> Option<ToReplica> {
-        let minted = self.minted.as_ref().filter(|_| !self.sent_whole.contains(&to))?;
-        let whole = cluster.whole(&header.key, &minted.object)?;
-        self.sent_whole.push(to);
+    /// The message with all pages of the collection, unless a later write has replaced some.
+    pub fn whole_message(&self, id: u64, header: &Header, to: StoreId, cluster: &ClusterView) -> Option<ToReplica> {
+        let whole = cluster.whole(&header.key, &self.minted.as_ref()?.object)?;
         Some(self.message_with(whole, id, header, to, &cluster.peers))
     }
 
@@ -262,7 +257,7 @@ impl WriteOp {
 
     /// Sends a minted write to every store on `route` that should have it and has not confirmed it.
     pub fn replan(&mut self, route: Arc<Route>, live: Live) -> Vec<WriteAction> {
-        (self.superseded, self.hints, self.sent_whole) = (0, vec![], vec![]);
+        (self.superseded, self.hints) = (0, vec![]);
         self.machine.rebase(route, live)
     }
 

@@ -17,29 +17,27 @@ pub struct WriteBackOp {
     answer: Answer,
     /// The result if no majority can store the version. A sloppy read has none and answers anyway.
     failure: Option<Failure>,
-    /// The replicas that may be sent all pages of a collection. Only a round does that: any other read may merely have
-    /// overtaken a write that is about to arrive.
-    may_send_whole: Option<Vec<StoreId>>,
+    /// Only a round sends all pages of a collection. Any other read may merely have overtaken a write.
+    may_send_whole: bool,
 }
 
 impl WriteBackOp {
     pub fn new(machine: WriteBack, answer: Answer, failure: Option<Failure>) -> WriteBackOp {
-        WriteBackOp { machine, answer, may_send_whole: failure.is_some().then(Vec::new), failure }
+        WriteBackOp { machine, answer, may_send_whole: failure.is_some(), failure }
     }
 
     pub fn send(&mut self, id: u64, header: &Header, cluster: &ClusterView, stores: &mut Stores) {
         let (object, targets) = self.machine.start(&cluster.live());
-        self.may_send_whole.iter_mut().for_each(|replicas| replicas.extend(targets));
         for &to in targets {
             cluster.stats().count(Counter::ReadRepairs);
             stores.ask(to, header.route.partition, header.store_message(id, object.clone(), None));
         }
     }
 
-    /// The message with all pages of the collection, at most once for each replica.
-    pub fn whole_message(&mut self, id: u64, header: &Header, to: StoreId, cluster: &ClusterView) -> Option<ToReplica> {
-        self.may_send_whole.as_mut()?.extract_if(.., |replica| *replica == to).next()?;
-        Some(header.store_message(id, cluster.whole(&header.key, self.machine.object())?, None))
+    /// The message with all pages of the collection.
+    pub fn whole_message(&self, id: u64, header: &Header, cluster: &ClusterView) -> Option<ToReplica> {
+        let whole = self.may_send_whole.then(|| cluster.whole(&header.key, self.machine.object()))??;
+        Some(header.store_message(id, whole, None))
     }
 
     pub fn on_reply(&mut self, cluster: &ClusterView, from: StoreId, result: Result<(), ReplicaError>) {

@@ -214,7 +214,10 @@ impl RecordStore {
     /// Adds a key's new record, or its removal, to the turn's batch, and moves its entry in the reap queue. The
     /// previous record may never have reached the disk, so nothing relies on its queue entry existing.
     pub fn write_with_pages(&mut self, turn: &mut Turn, slot: Slot, new: CachedRecord, pages: Option<PageChanges>) {
-        if let Some(changes) = pages {
+        // This record may replace a paged one on disk, if the write that removes those pages is rejected.
+        let may_orphan_pages = self.cache.durable(slot).record.as_deref().is_some_and(Record::is_paged);
+        let key = || may_orphan_pages.then(|| Key::from_stored(self.cache.key(slot))).flatten().map(|(_, key)| key);
+        if let Some(changes) = pages.or_else(|| key().map(PageChanges::none)) {
             self.pages.write(turn, changes);
         }
         let stored = self.key(slot).clone();

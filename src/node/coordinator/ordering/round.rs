@@ -48,6 +48,8 @@ pub(super) struct Round {
     committed: Option<Committed>,
     /// The type whose waiters must be woken once the write has ended.
     wakes: Option<collection::Kind>,
+    /// A replica that has the pages of the collection that the claim has read; the local one if it should.
+    page_source: Option<StoreId>,
 }
 
 /// The version that a batch is applied to.
@@ -84,6 +86,7 @@ impl Round {
             is_proposed: false,
             committed,
             wakes: None,
+            page_source: None,
         }
     }
 
@@ -214,6 +217,11 @@ impl Round {
         let Some(object) = machine.merged() else {
             return Base { values: vec![], context, confirmation: Confirmation::None, is_causal: false };
         };
+        if collection::paged_value(object).is_some() {
+            let merged = Some(object.encode());
+            let preference = |(store, held): &(StoreId, &Option<Bytes>)| (**held == merged, (*store == cluster.store()) == (**held == merged));
+            self.page_source = machine.objects().max_by_key(preference).map(|(store, _)| store);
+        }
         let slice = &view.ring.slices()[usize::from(self.route.partition.0)];
         let has_seen_all = machine.is_complete() && slice.motion.is_none() && slice.draining.is_empty();
         let is_causal = object.siblings.iter().any(|sibling| !sibling.is_command());
@@ -239,6 +247,10 @@ impl Round {
     /// Why the batch could not be executed here, if the local store lacks pages of the base.
     pub fn page_failure(&self) -> Option<&Failure> {
         self.results.iter().filter_map(|result| result.as_ref().err()).find(|failure| PageError::of(failure).is_some())
+    }
+
+    pub fn page_source(&self) -> Option<StoreId> {
+        self.page_source
     }
 
     pub fn kind_to_wake(&self) -> Option<collection::Kind> {

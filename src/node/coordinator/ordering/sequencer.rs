@@ -6,7 +6,6 @@ use super::cache::VersionCache;
 use super::executor::Executor;
 use super::queue::Queues;
 use super::round::{Base, Confirmation, Round};
-use crate::core::collection::PageError;
 use crate::core::key::Key;
 use crate::core::quorum::claim::{ClaimMachine, ClaimOutcome};
 use crate::core::request::{Answer, Failure, Interpret, KeyState, Kind};
@@ -18,7 +17,6 @@ use crate::node::coordinator::router::Router;
 use crate::node::coordinator::table::{Alarm, Operation, OperationKind};
 use crate::node::coordinator::write_back::WriteBackOp;
 use crate::node::env::now;
-use crate::wire::message::ToReplica;
 
 /// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
 const BACKOFF_STEP: Duration = Duration::from_millis(2);
@@ -177,17 +175,14 @@ impl Sequencer {
         }
     }
 
-    /// The local store lacks the version of a collection that the round has read. Another primary has it, runs the
-    /// batch, and thereby sends it here.
+    /// The local store lacks the version of a collection that the round has read. It fetches that version, and
+    /// meanwhile another primary runs the batch.
     fn on_missing_pages(&mut self, ops: &mut Operations, round: Box<Round>, base: &Base, failure: &Failure) {
         if matches!(base.confirmation, Confirmation::Claim) {
             return self.claim(ops, round);
         }
-        if PageError::of(failure) == Some(PageError::Corrupt) {
-            // Reading the whole collection makes the replica notice the damage. The reply is ignored.
-            let (partition, epoch) = (round.route().partition, round.route().since);
-            let keys = vec![round.key().stored(partition)];
-            ops.stores.ask(ops.cluster.store(), partition, ToReplica::Objects { id: 0, epoch, partition, keys });
+        if let Some(source) = round.page_source() {
+            ops.pull(round.header(&ops.cluster), source);
         }
         self.decline(ops, *round, failure);
     }
