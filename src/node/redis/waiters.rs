@@ -42,12 +42,12 @@ impl Waiters {
     pub fn register(&self, keys: impl Iterator<Item = Key>, kind: Kind) -> Waiter<'_> {
         let (keys, signal): (Vec<_>, _) = (keys.map(|key| (key, kind as u8)).collect(), Arc::<Signal>::default());
         let mut queues = self.lock();
-        (queues.last_id, queues.count) = (queues.last_id + 1, queues.count + 1);
+        queues.last_id += 1;
         let id = queues.last_id;
         for key in &keys {
             queues.by_key.entry(key.clone()).or_default().insert(id, signal.clone());
         }
-        Waiter { waiters: self, id, keys, signal, found_nothing: false }
+        Waiter { waiters: self, id, keys, signal, found_nothing: false, is_counted: false }
     }
 
     pub fn wake(&self, key: Key, kind: Kind) {
@@ -59,6 +59,7 @@ impl Waiters {
         self.lock().by_key.values().for_each(wake_oldest);
     }
 
+    /// The waiters that have found their keys empty.
     pub fn count(&self) -> usize {
         self.lock().count
     }
@@ -75,6 +76,7 @@ pub(crate) struct Waiter<'a> {
     keys: Vec<(Key, u8)>,
     signal: Arc<Signal>,
     found_nothing: bool,
+    is_counted: bool,
 }
 
 impl Waiter<'_> {
@@ -87,6 +89,9 @@ impl Waiter<'_> {
     /// The attempt found every key empty.
     pub fn on_empty(&mut self) {
         self.found_nothing = true;
+        if !std::mem::replace(&mut self.is_counted, true) {
+            self.waiters.lock().count += 1;
+        }
     }
 
     /// Resolves if there was a wake-up since the last attempt began.
@@ -107,7 +112,7 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut queues = self.waiters.lock();
         let passes_on = !self.found_nothing || self.signal.is_raised.load(Ordering::SeqCst);
-        queues.count -= 1;
+        queues.count -= usize::from(self.is_counted);
         for key in &self.keys {
             let Some(queue) = queues.by_key.get_mut(key) else { continue };
             queue.remove(&self.id);

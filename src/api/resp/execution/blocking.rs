@@ -1,0 +1,75 @@
+//! Blocking pops. The connection repeats the non-blocking form of the command whenever one of its keys is
+//! [woken](crate::node::redis::waiters). Only these attempts remove elements, so a waiter that has left consumes nothing.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::{sleep, sleep_until};
+
+use super::plan::{Plan, plan};
+use super::runner::run;
+use super::scripts::StagedScripts;
+use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::protocol::Reply;
+use crate::api::resp::session::Session;
+use crate::api::resp::store::program::Mode;
+use crate::api::resp::store::unexpected_answer;
+use crate::api::resp::table::Call;
+use crate::core::collection::Kind;
+use crate::node::env::now;
+
+/// Finds elements that arrive without a wake-up: from a restore, a repair or a move that was abandoned.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// After an attempt that failed without an effect, such as during a change of primary.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Runs a blocking command. The caller sets `is_cancelled`, and polls again, once the client or the node is gone.
+pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
+    let Some((names, timeout)) = call.blocking()? else { return attempt(call, session).await };
+    let (client, deadline) = (session.client.clone(), timeout.and_then(|timeout| now().checked_add(timeout)));
+    let kind = if call.command.name.starts_with("bz") { Kind::SortedSet } else { Kind::List };
+    let mut waiter = client.node().redis.waiters.register(names.into_iter().map(|name| client.key(name)), kind);
+    loop {
+        waiter.begin_attempt();
+        let failure = match attempt(call.clone(), session).await.unwrap_or_else(Reply::from) {
+            Reply::Null | Reply::NullArray => None,
+            Reply::Error(text) if text.starts_with("NOREPLICAS ") || text.starts_with("TRYAGAIN ") => Some(text),
+            reply => return Ok(reply),
+        };
+        if failure.is_none() {
+            waiter.on_empty();
+        }
+        loop {
+            tokio::select! {
+                biased;
+                () = poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending }) => {
+                    return Err(CommandError::Coded("TRYAGAIN the connection is closing; nothing was popped".into()));
+                }
+                () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => {
+                    return Ok(failure.map_or(Reply::NullArray, Reply::Error));
+                }
+                () = waiter.woken() => break,
+                () = sleep(if failure.is_some() { RETRY_DELAY } else { RECHECK_INTERVAL }) => {
+                    if failure.is_some() || waiter.is_oldest() {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn attempt(call: Call, session: &mut Session) -> CommandResult {
+    match plan(call, session, &mut StagedScripts::default())? {
+        Plan::Reply(reply) => Ok(reply),
+        Plan::Task(task) => Ok(task.reply.await),
+        Plan::Step(name, step) => {
+            let client = &session.client;
+            let mut replies = run(client, &client.key(name), std::iter::once(&step), Mode::Atomic).await?;
+            Ok(replies.pop().ok_or_else(unexpected_answer)?)
+        }
+        Plan::Split(_) => unreachable!("no blocking command runs on each of its keys"),
+    }
+}
