@@ -108,6 +108,8 @@ pub struct Environment {
     pub pages: Arc<dyn PageSource>,
     /// Whether every member of the cluster supports collections.
     pub may_create: bool,
+    /// The size limit that lets a whole collection, with both trees of a sorted set, fit in one message.
+    pub bytes_max: usize,
     /// For commands that choose random elements.
     pub seed: u64,
 }

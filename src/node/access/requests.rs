@@ -57,15 +57,16 @@ impl NodeHandle {
         self.admit_authorized(id, request, answers)
     }
 
-    /// Like [`NodeHandle::admit`], for an edit whose program only reads.
-    pub(crate) fn admit_read(
+    /// Like [`NodeHandle::admit`], for an edit whose program is known to need only one permission.
+    pub(crate) fn admit_with(
         &self,
+        right: Right,
         caller: &Caller,
         id: u64,
         request: Request,
         answers: Arc<dyn Answers>,
     ) -> Result<Call, Failure> {
-        caller.may(Need::key(crate::core::access::Right::Read, request.operation.key()))?;
+        caller.may(Need::key(right, request.operation.key()))?;
         self.admit_authorized(id, request, answers)
     }
 

@@ -54,7 +54,15 @@ impl Operations {
         let timing = &cluster.config().timing;
         let repairer = ReadRepairer::new(timing.read_repair_bytes_per_s_max);
         let metrics = RequestMetrics::new(Duration::from_millis(timing.slow_request_ms));
-        Operations { cluster, stores, table: Table::default(), continuations: VecDeque::new(), repairer, lagging: LaggingReplicas::default(), metrics }
+        Operations {
+            cluster,
+            stores,
+            table: Table::default(),
+            continuations: VecDeque::new(),
+            repairer,
+            lagging: LaggingReplicas::default(),
+            metrics,
+        }
     }
 
     /// Adds a planned read to the table and sends its first fetches.

@@ -238,7 +238,9 @@ impl<'a> Router<'a> {
             OperationKind::Write(write) => !write.is_minted(),
             OperationKind::Forward(_) => true,
             OperationKind::Read(machine) if machine.is_answered() => return false,
-            OperationKind::Claim(_) | OperationKind::Backoff | OperationKind::Pull | OperationKind::WriteBack(_) => return false,
+            OperationKind::Claim(_) | OperationKind::Backoff | OperationKind::Pull | OperationKind::WriteBack(_) => {
+                return false;
+            }
             OperationKind::Read(_) | OperationKind::Waiting { .. } | OperationKind::Queued(_) => false,
         };
         if published > routed {

@@ -18,8 +18,8 @@ use self::broker::Broker;
 pub(crate) use self::gate::FeatureGate;
 use self::waiters::Waiters;
 use super::pages::PageStore;
+use crate::config::NodeConfig;
 use crate::core::collection::Environment;
-use crate::core::id::NodeId;
 use crate::storage::{Engine, StorageError};
 
 pub(crate) struct RedisState {
@@ -36,7 +36,8 @@ impl RedisState {
         Ok(RedisState { pages, gate, waiters: Waiters::default(), broker: Broker::default() })
     }
 
-    pub fn environment(&self, node: NodeId, seed: u64) -> Environment {
-        Environment { node, pages: self.pages.clone(), may_create: self.gate.is_enabled(), seed }
+    pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {
+        let (node, bytes_max) = (config.id, config.limits.message_bytes_max as usize / 4);
+        Environment { node, pages: self.pages.clone(), may_create: self.gate.is_enabled(), bytes_max, seed }
     }
 }

@@ -18,7 +18,7 @@ const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeHandle {
     pub(crate) fn collection_environment(&self) -> Environment {
-        self.redis.environment(self.config.node.id, self.env.timestamp())
+        self.redis.environment(&self.config.node, self.env.timestamp())
     }
 
     /// Waits out the moment after a node's first start in which it cannot know whether its peers support collections.

@@ -8,6 +8,7 @@ pub mod cross_key;
 pub mod keyspace;
 pub mod lcs;
 pub mod multi;
+pub mod pubsub;
 pub mod server;
 pub mod siblings;
 mod task;

@@ -23,11 +23,6 @@ pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
     Ok(Reply::Array(parts.map(|part| Reply::text(part.to_string())).into()))
 }
 
-/// There are no subscribers, but some libraries publish alongside their writes.
-pub fn publish(_: &mut Arguments, _now_ms: u64) -> CommandResult {
-    Ok(Reply::Integer(0))
-}
-
 pub fn config_get(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
     let node = &session.node().config.node;
     let is_durable = node.storage.sync == SyncPolicy::Always;
@@ -83,7 +78,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 7] {
                 std::process::id(),
             ),
         ),
-        ("Clients", format!("connected_clients:{clients}\r\nblocked_clients:0\r\n")),
+        ("Clients", format!("connected_clients:{clients}\r\nblocked_clients:{}\r\n", node.redis.waiters.count())),
         (
             "Memory",
             format!("used_memory:{memory}\r\nused_memory_human:{:.2}M\r\nmaxmemory:0\r\n", memory / f64::from(1 << 20)),

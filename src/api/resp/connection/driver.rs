@@ -4,6 +4,7 @@
 //! and the socket moving. So the requests of one read reach the coordinator as one batch, and their replies leave in
 //! one write.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -24,10 +25,12 @@ use super::replies::Ticket;
 use super::socket::{Input, Socket};
 use crate::api::resp::arguments::weight;
 use crate::api::resp::commands::{Scope, Task};
-use crate::api::resp::execution::{Dispatch, Dispatcher, Pacer, Plan, Split, Step};
-use crate::api::resp::protocol::Reply;
+use crate::api::resp::execution::{Dispatch, Dispatcher, Pacer, Plan, Split, Step, run_blocking};
+use crate::api::resp::protocol::{self, Reply};
 use crate::api::resp::store::Channel;
+use crate::api::resp::table::Call;
 use crate::api::wrong_port;
+use crate::node::redis::broker::Mailbox;
 use crate::node::stats::Counter;
 use crate::wire::net::Stream;
 use crate::wire::stranger::Protocol;
@@ -51,6 +54,7 @@ impl Connection {
             channel: client.channel.clone(),
             stop: async move { _ = stop.changed().await }.boxed_local(),
             idle_timer: None,
+            subscriber: None,
             is_finishing: false,
         };
         Connection { dispatcher, background, pacer: Pacer::default() }
@@ -71,8 +75,19 @@ impl Connection {
                     self.background.until(Pipeline::is_idle).await;
                     self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await
                 }
+                Dispatch::Blocking(call) => Plan::Reply(Box::pin(self.block(call)).await),
+                Dispatch::Confirmed => {
+                    self.follow_subscriptions();
+                    poll_fn(|cx| {
+                        self.background.deliver(cx);
+                        Poll::Ready(())
+                    })
+                    .await;
+                    continue;
+                }
             };
             self.restart_idle_timer();
+            self.follow_subscriptions();
             match plan {
                 Plan::Reply(reply) => self.reply(reply),
                 Plan::Step(name, step) => self.start(name, Work::Step(step)),
@@ -80,6 +95,8 @@ impl Connection {
                 Plan::Task(task) => self.start_task(task).await,
             }
         }
+        // A client that is slow to read its last replies is no longer a subscriber.
+        drop(self.dispatcher);
         self.background.finish().await
     }
 
@@ -112,6 +129,33 @@ impl Connection {
             }
         }
         None
+    }
+
+    /// Runs a blocking command. It keeps reading meanwhile, to notice when the client leaves.
+    async fn block(&mut self, call: Call) -> Reply {
+        self.background.until(Pipeline::is_idle).await;
+        let (background, is_cancelled) = (&mut self.background, Cell::new(false));
+        let buffer_bytes_max = self.dispatcher.session.client.reply_bytes_max() / 2;
+        let result = {
+            let mut blocked = pin!(run_blocking(call, &mut self.dispatcher.session, &is_cancelled));
+            poll_fn(|cx| {
+                background.socket.read_ahead(cx, buffer_bytes_max);
+                background.poll(cx);
+                is_cancelled.set(background.socket.is_input_closed);
+                let result = blocked.as_mut().poll(cx);
+                background.channel.flush();
+                result
+            })
+            .await
+        };
+        // Further buffered pops would consume elements for a client that is gone.
+        self.dispatcher.is_closing |= result.is_err() && is_cancelled.get();
+        result.unwrap_or_else(Reply::from)
+    }
+
+    fn follow_subscriptions(&mut self) {
+        let protocol = self.dispatcher.session.protocol;
+        self.background.subscriber = self.dispatcher.mailbox().map(|mailbox| (mailbox.clone(), protocol));
     }
 
     /// Connection pools stay idle indefinitely, so only unauthenticated clients time out.
@@ -190,6 +234,7 @@ struct Background {
     channel: Arc<Channel>,
     stop: LocalBoxFuture<'static, ()>,
     idle_timer: Option<Pin<Box<Sleep>>>,
+    subscriber: Option<(Arc<Mailbox>, protocol::Protocol)>,
     /// The main loop has ended.
     is_finishing: bool,
 }
@@ -202,6 +247,7 @@ impl Background {
             self.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
         }
         self.pipeline.poll(cx);
+        self.deliver(cx);
         self.channel.flush();
         let message_bytes_max = self.channel.node.config.node.limits.message_bytes_max as usize;
         // Only replies that exceed their reservations get this far: those of scripts, and siblings.
@@ -213,6 +259,18 @@ impl Background {
             self.socket.read_ahead(cx, message_bytes_max / 2);
         }
         is_sent
+    }
+
+    /// Moves published messages and confirmations into the replies.
+    fn deliver(&mut self, cx: &mut Context) {
+        let Some((mailbox, protocol)) = self.subscriber.as_ref().filter(|_| !self.is_finishing) else { return };
+        let (replies, limits) = (&mut self.pipeline.replies, &self.channel.node.config.node.limits);
+        match mailbox.take(cx.waker()) {
+            Some(events) if events.is_empty() || replies.bytes() <= limits.link_queue_bytes_max as usize => {
+                events.into_iter().for_each(|event| replies.push(event.into(), *protocol));
+            }
+            _ => self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max")),
+        }
     }
 
     async fn until(&mut self, condition: impl Fn(&Pipeline) -> bool) {

@@ -1,22 +1,30 @@
 //! The entry point for a connection's commands. It owns the session and the transaction state.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::plan::{Plan, authorize, plan};
 use super::schedule::aborted;
 use super::scripts::{StagedScripts, needs_peers, prefetch};
+use super::subscriptions::Subscriptions;
 use super::transaction::Transaction;
 use super::watch::WatchedKeys;
 use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
+use crate::api::resp::protocol::{Protocol, Reply};
 use crate::api::resp::session::Session;
-use crate::api::resp::table::{self, Call, Control, Handler};
+use crate::api::resp::table::{self, Call, Control, Flag, Handler};
 use crate::core::access::Need;
+use crate::node::redis::broker::Mailbox;
 
 pub enum Dispatch {
     Planned(Plan),
     /// Pass the call to [`Dispatcher::run_exclusive`] once all earlier commands have finished.
     Exclusive(Call),
+    /// Like `Exclusive`, for `run_blocking`.
+    Blocking(Call),
+    /// The replies are in the [mailbox](Dispatcher::mailbox).
+    Confirmed,
 }
 
 pub struct Dispatcher {
@@ -25,6 +33,7 @@ pub struct Dispatcher {
     pub is_closing: bool,
     transaction: Option<Transaction>,
     watched: WatchedKeys,
+    subscriptions: Option<Subscriptions>,
 }
 
 /// Whether a command name is part of an HTTP request. A web page could otherwise send commands in a request body.
@@ -32,9 +41,33 @@ pub fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 
+/// RESP2 cannot tell replies from messages, so it allows a subscriber only `PING`, whose reply looks like a message.
+fn reply_to_subscriber(call: &Call) -> CommandResult {
+    match (call.command.name, &call.words[1..]) {
+        ("ping", message @ ([] | [_])) => {
+            Ok(Reply::Array(vec![Reply::text("pong"), Reply::Bulk(message.first().cloned().unwrap_or_default())]))
+        }
+        ("ping", _) => Err(CommandError::Arity("ping")),
+        (name, _) => Err(CommandError::other(format!(
+            "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+             context"
+        ))),
+    }
+}
+
 impl Dispatcher {
     pub fn new(session: Session) -> Dispatcher {
-        Dispatcher { session, is_closing: false, transaction: None, watched: WatchedKeys::default() }
+        Dispatcher {
+            session,
+            is_closing: false,
+            transaction: None,
+            watched: WatchedKeys::default(),
+            subscriptions: None,
+        }
+    }
+
+    pub fn mailbox(&self) -> Option<&Arc<Mailbox>> {
+        self.subscriptions.as_ref().map(|subscriptions| &subscriptions.mailbox)
     }
 
     pub fn dispatch(&mut self, words: Vec<Bytes>) -> Dispatch {
@@ -63,12 +96,24 @@ impl Dispatcher {
     /// An error means that the command was rejected before it ran.
     fn accept(&mut self, call: Call) -> CommandResult<Dispatch> {
         let control = if let Handler::Control(control) = call.command.handler { Some(control) } else { None };
+        if self.session.protocol == Protocol::Resp2
+            && self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
+            && !matches!(
+                control,
+                Some(Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Quit | Control::Reset)
+            )
+        {
+            return reply_to_subscriber(&call).map(|reply| Dispatch::Planned(Plan::Reply(reply)));
+        }
         if let (Some(transaction), None | Some(Control::Unwatch)) = (&mut self.transaction, control) {
             return Ok(Dispatch::Planned(Plan::Reply(transaction.queue(call)?)));
         }
         authorize(&call, &mut self.session)?;
         if let Some(control) = control {
-            return Ok(self.control(control, call));
+            return self.control(control, call);
+        }
+        if call.command.has(Flag::Blocks) {
+            return Ok(Dispatch::Blocking(call));
         }
         if needs_peers(&call, self.session.node()) {
             return Ok(Dispatch::Exclusive(call));
@@ -94,11 +139,22 @@ impl Dispatcher {
         error
     }
 
-    fn control(&mut self, control: Control, call: Call) -> Dispatch {
-        let reply = |reply| Dispatch::Planned(Plan::Reply(reply));
+    fn control(&mut self, control: Control, call: Call) -> CommandResult<Dispatch> {
+        let reply = |reply| Ok(Dispatch::Planned(Plan::Reply(reply)));
         let error = |message| reply(CommandError::other(message).into());
         match (control, self.transaction.is_some()) {
-            (Control::Exec, _) | (Control::Watch, false) => return Dispatch::Exclusive(call),
+            (Control::Exec, _) | (Control::Watch, false) => return Ok(Dispatch::Exclusive(call)),
+            (Control::Subscribe(_) | Control::Unsubscribe(_), true) => {
+                return Err(CommandError::other("Command not allowed inside a transaction"));
+            }
+            (Control::Subscribe(kind) | Control::Unsubscribe(kind), false) => {
+                let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.session));
+                match control {
+                    Control::Subscribe(_) => subscriptions.subscribe(kind, &call.words[1..], &self.session)?,
+                    _ => subscriptions.unsubscribe(kind, &call.words[1..]),
+                }
+                return Ok(Dispatch::Confirmed);
+            }
             (Control::Watch, true) => return error("WATCH inside MULTI is not allowed"),
             (Control::Multi, true) => return error("MULTI calls can not be nested"),
             (Control::Discard, false) => return error("DISCARD without MULTI"),
@@ -108,6 +164,7 @@ impl Dispatcher {
             (Control::Reset, _) => {
                 self.discard();
                 self.session.reset();
+                self.subscriptions = None;
                 return reply(Reply::status("RESET"));
             }
         }

@@ -5,19 +5,22 @@ use bytes::Bytes;
 use super::join::Joiner;
 use super::one_key;
 use super::step::{Decomposed, Step, decompose};
+use crate::api::resp::arguments::weight;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::lua::{self, Budget, Invocation};
 use crate::api::resp::protocol::{Protocol, Reply};
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
-use crate::api::resp::table::{self, Access, Handler};
+use crate::api::resp::table::{self, Access, Flag, Handler};
 use crate::core::request::{Failure, KeyState, Setting};
 use crate::mutant;
+use crate::wire::redis::TopicKind;
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
 const WORK_BYTES_MAX: usize = 256 << 20;
 /// A pipeline stops after this much work, or this many reply bytes from a primary, and continues in a new request.
 const PREFIX_BYTES_MAX: usize = 4 << 20;
+const PUBLISHED_BYTES_MAX: usize = 4 << 20;
 
 /// Runs a program on a key's primary and returns its encoded replies.
 ///
@@ -99,22 +102,45 @@ pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> 
     let Script { source, key, arguments, .. } = &call.script;
     let invocation = Invocation { source, keys: key.as_slice(), arguments, protocol: call.protocol, seed: call.seed };
     let mut draft = entry.clone();
+    let mut published = Published::default();
     let mut redis_call =
-        |words: &[Bytes]| call_from_script(words, &call.script, &mut draft).unwrap_or_else(Reply::from);
+        |words: &[Bytes]| call_from_script(words, &call.script, &mut draft, &mut published).unwrap_or_else(Reply::from);
     let result = lua::execute(invocation, budget, &mut redis_call);
     if result.is_ok() || mutant!(KeepWhatFailed) {
         *entry = draft;
     } else if let Some(error) = draft.page_error() {
         entry.set_page_error(error);
     }
-    result
+    let Published { messages, .. } = published;
+    result.map(|reply| if messages.is_empty() { reply } else { Reply::Publishing { reply: Box::new(reply), messages } })
 }
 
-fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry) -> CommandResult {
+/// The messages of a script. The client's node sends them once the script has taken effect.
+#[derive(Default)]
+struct Published {
+    messages: Vec<(TopicKind, Bytes, Bytes)>,
+    bytes: usize,
+}
+
+impl Published {
+    fn add(&mut self, kind: TopicKind, words: &[Bytes]) -> CommandResult {
+        self.bytes += weight(words);
+        if self.bytes > PUBLISHED_BYTES_MAX {
+            return Err(CommandError::other(format!("a script may publish at most {PUBLISHED_BYTES_MAX} bytes")));
+        }
+        self.messages.push((kind, words[1].clone(), words[2].clone()));
+        Ok(Reply::Integer(0))
+    }
+}
+
+fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, published: &mut Published) -> CommandResult {
     let call = table::resolve(words.to_vec()).map_err(|error| match error {
         CommandError::Arity(_) => CommandError::other("Wrong number of args calling Redis command from script"),
         _ => CommandError::other("Unknown Redis command called from script"),
     })?;
+    if let [Flag::Publishes(kind)] = call.command.flags {
+        return published.add(*kind, words);
+    }
     let not_allowed = CommandError::other("This Redis command is not allowed from script");
     match call.command.handler {
         Handler::Stateless(function) => return function(&mut call.arguments(), entry.now_ms()),
@@ -166,7 +192,7 @@ mod tests {
 
     fn state_of(values: Vec<Value>) -> KeyState {
         let pages = std::sync::Arc::new(NoPages);
-        let environment = Environment { node: NodeId(1), pages, may_create: true, seed: 0 };
+        let environment = Environment { node: NodeId(1), pages, may_create: true, bytes_max: usize::MAX, seed: 0 };
         KeyState::new(Key::bare("k"), values, None).with_environment(environment)
     }
 

@@ -4,6 +4,7 @@
 //! consist of `step`s. The `runner` picks the cheapest request that carries a key's steps, and the `interpreter`
 //! evaluates them, on this node or on the key's primary.
 
+mod blocking;
 mod dispatcher;
 mod interpreter;
 mod join;
@@ -15,9 +16,11 @@ mod runner;
 mod schedule;
 mod scripts;
 mod step;
+mod subscriptions;
 mod transaction;
 mod watch;
 
+pub use blocking::run_blocking;
 pub use dispatcher::{Dispatch, Dispatcher, is_http};
 pub use interpreter::interpret;
 pub use join::Joiner;

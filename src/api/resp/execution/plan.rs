@@ -8,6 +8,7 @@ use super::many_keys;
 use super::scripts::StagedScripts;
 use super::step::{Decomposed, Split, Step, decompose};
 use crate::api::resp::arguments::Arguments;
+use crate::api::resp::commands::pubsub::publish_from_script;
 use crate::api::resp::commands::{Scope, Task};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::lua::Budget;
@@ -107,6 +108,7 @@ fn plan_script(script: Script, session: &mut Session) -> Plan {
     Plan::Task(Task::new(Scope::Keys(vec![]), async move {
         client.channel.cpu_turn().await;
         let mut entry = Entry::unloaded(b"", client.setting(0));
-        Ok(run_script(&call, &mut entry, &mut Budget::default()).unwrap_or_else(|error| error))
+        let reply = run_script(&call, &mut entry, &mut Budget::default()).unwrap_or_else(|error| error);
+        Ok(publish_from_script(&client, reply).await)
     }))
 }

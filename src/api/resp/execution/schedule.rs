@@ -17,6 +17,7 @@ use super::plan::Plan;
 use super::runner::{run, run_program};
 use super::step::Step;
 use super::watch::WatchedKeys;
+use crate::api::resp::commands::pubsub::publish_from_script;
 use crate::api::resp::commands::{Scope, Task};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
@@ -65,6 +66,8 @@ pub struct Schedule {
     /// Whether any stage touches a key. Keyless scripts do not.
     has_keyed_tasks: bool,
     open: BTreeMap<Key, Group>,
+    /// The tasks on channels and their commands, which run last.
+    publications: Vec<(usize, Task)>,
     replies: Vec<Joiner>,
     reply_bytes: usize,
     pacer: Pacer,
@@ -73,7 +76,7 @@ pub struct Schedule {
 impl Schedule {
     pub fn new(client: Arc<Client>) -> Schedule {
         let (stages, open, replies, pacer) = Default::default();
-        Schedule { client, stages, has_keyed_tasks: false, open, replies, reply_bytes: 0, pacer }
+        Schedule { client, stages, has_keyed_tasks: false, open, publications: vec![], replies, reply_bytes: 0, pacer }
     }
 
     pub async fn add(&mut self, plan: Plan, client: &Arc<Client>) -> CommandResult<()> {
@@ -94,6 +97,10 @@ impl Schedule {
                 let groups = match &task.scope {
                     Scope::Keys(keys) => keys.iter().filter_map(|key| self.open.remove_entry(key)).collect(),
                     Scope::AllKeys => std::mem::take(&mut self.open),
+                    Scope::Channels => {
+                        self.publications.push((command, task));
+                        return Ok(());
+                    }
                 };
                 self.has_keyed_tasks |= !task.scope.is_empty();
                 self.stages.push(Stage { groups, command, task });
@@ -135,6 +142,9 @@ impl Schedule {
         }
         let groups = std::mem::take(&mut self.open);
         self.run_groups(groups).await;
+        for (command, task) in std::mem::take(&mut self.publications) {
+            self.record((command, 0), task.reply.await).await;
+        }
         Ok(Some(self.replies.into_iter().map(Joiner::finish).collect()))
     }
 
@@ -172,7 +182,7 @@ impl Schedule {
     async fn record_group(&mut self, group: Group, result: Result<Vec<Reply>, Failure>) {
         let replies = result.unwrap_or_else(|failure| vec![failure.into(); group.steps.len()]);
         for ((position, _), reply) in group.steps.into_iter().zip(replies) {
-            self.record(position, reply).await;
+            self.record(position, publish_from_script(&group.client, reply).await).await;
         }
     }
 

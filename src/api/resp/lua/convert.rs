@@ -57,7 +57,8 @@ pub(super) fn push_reply(lua: &Lua, reply: Reply, protocol: Protocol) -> Result 
         Reply::Pairs(pairs) | Reply::PairList(pairs) => {
             push_array(lua, pairs.into_iter().flat_map(<[Reply; 2]>::from), protocol)?
         }
-        Reply::Array(items) | Reply::Set(items) => push_array(lua, items, protocol)?,
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => push_array(lua, items, protocol)?,
+        Reply::Publishing { reply, .. } => push_reply(lua, *reply, protocol)?,
     }
     Ok(())
 }

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use crate::wire::redis::TopicKind;
+
 /// A connection's protocol version, chosen with `HELLO`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum Protocol {
@@ -39,6 +41,13 @@ pub enum Reply {
     Pairs(Vec<(Reply, Reply)>),
     /// An array of two-element arrays, which RESP2 flattens.
     PairList(Vec<(Reply, Reply)>),
+    /// Out-of-band data for a subscriber.
+    Push(Vec<Reply>),
+    /// The reply of a script, with the channels and payloads that it published. It is unwrapped before it is sent.
+    Publishing {
+        reply: Box<Reply>,
+        messages: Vec<(TopicKind, Bytes, Bytes)>,
+    },
     Verbatim {
         format: [u8; 3],
         #[serde(with = "crate::core::blob")]
@@ -80,7 +89,13 @@ impl Reply {
             Reply::Bulk(text) | Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => {
                 text.len()
             }
-            Reply::Array(replies) | Reply::Set(replies) => replies.iter().map(Reply::weight).sum(),
+            Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+                replies.iter().map(Reply::weight).sum()
+            }
+            Reply::Publishing { reply, messages } => {
+                reply.weight()
+                    + messages.iter().map(|(_, channel, payload)| channel.len() + payload.len()).sum::<usize>()
+            }
             Reply::Map(entries) => entries.iter().map(|(name, value)| name.len() + value.weight()).sum(),
             Reply::Pairs(entries) | Reply::PairList(entries) => {
                 entries.iter().map(|(key, value)| key.weight() + value.weight()).sum()
@@ -103,6 +118,7 @@ impl Reply {
         match self {
             Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => Reply::Bulk(text),
             Reply::Boolean(value) => Reply::Integer(value.into()),
+            Reply::Publishing { reply, .. } => reply.into_resp2(),
             Reply::Array(items) | Reply::Set(items) => Reply::Array(items.into_iter().map(Reply::into_resp2).collect()),
             Reply::Pairs(entries) | Reply::PairList(entries) => {
                 Reply::Array(entries.into_iter().flat_map(<[_; 2]>::from).collect()).into_resp2()
@@ -136,9 +152,14 @@ impl Reply {
             }
             Reply::Boolean(value) if is_resp3 => line(out, b"#", if *value { b"t" } else { b"f" }),
             Reply::Boolean(value) => head(out, b':', i64::from(*value)),
-            Reply::Array(replies) | Reply::Set(replies) => {
-                let is_set = is_resp3 && matches!(self, Reply::Set(_));
-                head(out, if is_set { b'~' } else { b'*' }, replies.len() as i64);
+            Reply::Publishing { reply, .. } => reply.encode(protocol, out),
+            Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+                let mark = match self {
+                    Reply::Set(_) if is_resp3 => b'~',
+                    Reply::Push(_) if is_resp3 => b'>',
+                    _ => b'*',
+                };
+                head(out, mark, replies.len() as i64);
                 replies.iter().for_each(|reply| reply.encode(protocol, out));
             }
             Reply::Map(entries) => {

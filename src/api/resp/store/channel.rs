@@ -109,7 +109,7 @@ impl Channel {
     fn enqueue(&self, caller: &Caller, route: Route, request: Request) -> Result<Arc<AnswerSlot>, Failure> {
         let slot = Arc::new(AnswerSlot::default());
         let call = match route {
-            Route::OrderedWith(Right::Read) => self.node.admit_read(caller, 0, request, slot.clone())?,
+            Route::OrderedWith(right) => self.node.admit_with(right, caller, 0, request, slot.clone())?,
             _ => self.node.admit(caller, 0, request, slot.clone())?,
         };
         let (ordered, causal) = &mut *lock(&self.unsent);

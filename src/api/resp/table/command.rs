@@ -9,6 +9,7 @@ use crate::api::resp::error::CommandResult;
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::session::Session;
 use crate::core::access::Right;
+use crate::wire::redis::TopicKind;
 
 /// Gets the arguments that follow the key.
 pub type KeyFunction = fn(&mut Arguments, &mut Entry) -> CommandResult;
@@ -38,6 +39,8 @@ pub enum Flag {
     AuthorizesKeys,
     /// Later commands of a transaction are authorized for another database.
     SelectsDatabase,
+    /// Scripts may call it. They send the message once they have taken effect.
+    Publishes(TopicKind),
     /// If all keys are the same, the last one runs as this single-key command, which can be part of a program.
     SingleKeyForm(&'static str),
     /// A read whose cost may grow with the collection.
@@ -97,7 +100,7 @@ pub enum Join {
     CountExisting,
 }
 
-/// Commands that change the transaction state or end the connection.
+/// Commands that change the transaction state or the subscriptions, or end the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Control {
     Multi,
@@ -107,6 +110,8 @@ pub enum Control {
     Unwatch,
     Reset,
     Quit,
+    Subscribe(TopicKind),
+    Unsubscribe(TopicKind),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

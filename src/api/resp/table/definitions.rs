@@ -22,6 +22,7 @@ pub static GROUPS: &[(&str, &[Command])] = &[
     ("generic", GENERIC),
     ("several keys", SEVERAL_KEYS),
     ("all keys", ALL_KEYS),
+    ("pub/sub", super::pubsub::COMMANDS),
     ("transactions", TRANSACTIONS),
     ("scripting", SCRIPTING),
     ("connection", CONNECTION),
@@ -188,8 +189,6 @@ const SERVER: &[Command] = &[
     Command::new("info", -1, Login, "[section ...]", Session(server::info)).note("Describes this node."),
     Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
     Command::new("time", 1, Login, "", Stateless(server::time)),
-    Command::new("publish", 3, Login, "channel message", Stateless(server::publish))
-        .note("Replies 0, because there are no subscriptions."),
 ];
 
 const COMMAND: &[Command] = &[

@@ -5,10 +5,6 @@ const HINTS: &[(&str, &str)] = &[
     ("only whole keys expire; use EXPIRE", "hexpire* hpexpire* httl hpttl hpersist"),
     ("sort in the client, or use a sorted set", "sort sort_ro"),
     ("there are no streams", "x*"),
-    (
-        "there are no subscriptions; poll instead",
-        "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe pubsub",
-    ),
     ("there are no geospatial indexes", "geo*"),
     ("read the bitmap with GET", "bitop bitpos bitfield*"),
     ("use TYPE or MEMORY USAGE", "object debug"),

@@ -6,6 +6,7 @@ mod definitions;
 mod hints;
 mod introspection;
 mod lookup;
+mod pubsub;
 
 pub use command::{Access, Command, Control, Flag, Handler, Join, Scripting};
 pub use introspection::introspect;

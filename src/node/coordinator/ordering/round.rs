@@ -219,7 +219,9 @@ impl Round {
         };
         if collection::paged_value(object).is_some() {
             let merged = Some(object.encode());
-            let preference = |(store, held): &(StoreId, &Option<Bytes>)| (**held == merged, (*store == cluster.store()) == (**held == merged));
+            let preference = |(store, held): &(StoreId, &Option<Bytes>)| {
+                (**held == merged, (*store == cluster.store()) == (**held == merged))
+            };
             self.page_source = machine.objects().max_by_key(preference).map(|(store, _)| store);
         }
         let slice = &view.ring.slices()[usize::from(self.route.partition.0)];

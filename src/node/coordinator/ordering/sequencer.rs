@@ -142,7 +142,7 @@ impl Sequencer {
         let mut state = KeyState::new(round.key().clone(), base.values.clone(), base.context.clone());
         if let Some(redis) = &ops.cluster.redis {
             state =
-                state.with_environment(redis.environment(ops.cluster.config().id, now_ms ^ ops.table.next_id() << 32));
+                state.with_environment(redis.environment(ops.cluster.config(), now_ms ^ (ops.table.next_id() << 32)));
         }
         let postponed = round.execute(&ops.table, |job| self.executor.execute(job, &base, &mut state, limits, now_ms));
         if !postponed.is_empty() {

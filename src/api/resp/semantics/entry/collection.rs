@@ -98,7 +98,8 @@ impl Entry<'_> {
     }
 
     pub fn collection_bytes_max(&self) -> usize {
-        self.setting.limits.object_bytes_max as usize
+        let bytes_max = self.setting.limits.object_bytes_max as usize;
+        self.environment.as_ref().map_or(bytes_max, |environment| environment.bytes_max.min(bytes_max))
     }
 
     /// A different generator for each call.
@@ -147,8 +148,10 @@ impl Entry<'_> {
         if bytes <= limit {
             return Ok(());
         }
+        let is_configured = limit == self.setting.limits.object_bytes_max as usize;
+        let setting = if is_configured { "limits.object_bytes_max" } else { "a quarter of limits.message_bytes_max" };
         Err(CommandError::other(format!(
-            "the {} would have {bytes} bytes, the limit is {limit} (limits.object_bytes_max); nothing was written. \
+            "the {} would have {bytes} bytes, the limit is {limit} ({setting}); nothing was written. \
              Remove elements or use several keys",
             collection.kind().name()
         )))
