@@ -23,6 +23,7 @@
 mod aside;
 mod beside;
 mod clean;
+mod private;
 mod ring;
 mod spare;
 mod take;
@@ -101,6 +102,7 @@ impl DataDir {
             }
         };
         write_identity(path, &identity)?;
+        private::restrict_all(path);
         // The new start number has already invalidated the marker; removing it only avoids confusion.
         let _ = fs::remove_file(path.join(clean::FILE));
         spare::keep(path);
@@ -199,6 +201,7 @@ impl DataDir {
             return Err(StorageError::io(&path, error));
         }
         let engine = open(&path)?;
+        private::restrict(&path);
         disk::sync_directories(&path).map_err(|error| StorageError::io(&path, error))?;
         self.change(|identity, _| {
             identity.engine_made = true;
@@ -228,6 +231,7 @@ impl DataDir {
         }
         remove_file(&path)?;
         let opened = open(&path)?;
+        private::restrict(&path);
         disk::sync_directory(&self.path).map_err(|error| StorageError::io(&path, error))?;
         self.change(|identity, _| {
             identity.coordination_made = true;

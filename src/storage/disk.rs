@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use super::StorageError;
@@ -54,8 +54,13 @@ pub(super) fn is_litter(name: &OsStr) -> bool {
 
 /// Replaces a file atomically and durably.
 pub(super) fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    replace_file_with_mode(directory, name, content, 0o666)
+}
+
+/// The umask applies to `mode`.
+pub(super) fn replace_file_with_mode(directory: &Path, name: &str, content: &[u8], mode: u32) -> io::Result<()> {
     let written = directory.join(format!("{name}{UNFINISHED}"));
-    let mut file = File::create(&written)?;
+    let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&written)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&written, directory.join(name))?;

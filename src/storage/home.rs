@@ -129,6 +129,7 @@ fn holdings(identity: &Identity, engine: Result<&dyn Engine, &StorageError>) -> 
     };
     let keys = match engine.map_err(ToString::to_string).and_then(|engine| count(engine).map_err(|e| e.to_string())) {
         Ok(keys) if keys >= COUNTED_MAX => format!("more than {COUNTED_MAX} keys"),
+        Ok(1) => "1 key".into(),
         Ok(keys) => format!("{keys} keys"),
         Err(error) => format!("unreadable data ({error})"),
     };

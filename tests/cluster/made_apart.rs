@@ -34,7 +34,7 @@ async fn the_rest_of_the_first_is_refused() {
         "{said}"
     );
     assert!(said.contains(&format!("holds store {store} of node {LEFT} in cluster 'test'")), "{said}");
-    assert!(said.contains("with 1 keys, last written to "), "{said}");
+    assert!(said.contains("with 1 key, last written to "), "{said}");
 
     // Neither the store nor its data entered the second cluster.
     let client = nodes.client().await;

@@ -17,8 +17,10 @@
 //! 3. Move everything else into the subdirectory.
 //! 4. Replace `store.toml` with the successor's.
 
-use std::fs;
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use super::{COORDINATION, ENGINE, Identity, StorageError, beside, clean, disk, ring, write_identity};
@@ -38,12 +40,18 @@ pub(super) fn is_in(path: &Path) -> bool {
     entries.any(|entry| entry.file_name().to_string_lossy().starts_with(FOLDER_PREFIX))
 }
 
+/// Whether an entry of a data directory has keys or users in it.
+pub(super) fn holds_data(name: &OsStr) -> bool {
+    name.to_str()
+        .is_some_and(|name| [ENGINE, COORDINATION, ring::FILE].contains(&name) || name.starts_with(FOLDER_PREFIX))
+}
+
 /// Completes the quarantine that `identity` records, if any. Returns the identity to continue with.
 pub(super) fn finish(path: &Path, identity: Identity) -> Result<Identity, StorageError> {
     let Some(successor) = identity.successor else { return Ok(identity) };
     let aside = folder(path, &identity);
     let at_aside = |error| StorageError::io(&aside, error);
-    match fs::create_dir(&aside) {
+    match DirBuilder::new().mode(0o700).create(&aside) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at_aside(error)),
         _ => disk::sync_directory(path).map_err(at_aside)?,
     }

@@ -14,10 +14,10 @@ pub(super) const FILE: &str = "ring";
 
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 
-/// Replaces the file atomically.
+/// Replaces the file atomically. It is private because it includes the users.
 pub(super) fn save(directory: &Path, ring: &[u8]) -> io::Result<()> {
     let content = [&xxh3_64(ring).to_be_bytes()[..], ring].concat();
-    disk::replace_file(directory, FILE, &content)
+    disk::replace_file_with_mode(directory, FILE, &content, 0o600)
 }
 
 pub(super) fn load(directory: &Path) -> Option<Vec<u8>> {

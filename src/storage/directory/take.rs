@@ -1,8 +1,8 @@
 //! Creates, validates and locks a data directory.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
 use super::{Expected, Identity, StorageError, aside, disk, identity};
@@ -19,7 +19,9 @@ pub(super) fn make_directory(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Err(io::ErrorKind::NotADirectory.into());
     }
-    fs::create_dir_all(path)
+    // Only the directory itself is private, not the parents that are created for it.
+    path.parent().filter(|parent| !parent.exists()).map_or(Ok(()), fs::create_dir_all)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// Rejects a directory without `store.toml`, unless it holds only what an interrupted creation leaves.

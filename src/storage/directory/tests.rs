@@ -356,3 +356,21 @@ fn a_disk_mounted_over_the_directory_is_not_modified() {
     assert_eq!((names(&path), fs::read(path.join(identity::FILE)).unwrap()), before);
     assert!(open(&path).unwrap().was_clean());
 }
+
+#[test]
+fn a_quarantined_store_is_private() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("data");
+    made(&path);
+    open(&path).unwrap().set_aside(StoreId(43)).unwrap();
+    let mut entries = fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
+    let quarantine = entries.find(|entry| entry.is_dir()).unwrap();
+    let mode = || fs::metadata(&quarantine).unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode(), 0o700);
+    // As an earlier release left it.
+    fs::set_permissions(&quarantine, fs::Permissions::from_mode(0o755)).unwrap();
+    open(&path).unwrap();
+    assert_eq!(mode(), 0o700);
+}
