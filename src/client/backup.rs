@@ -85,19 +85,19 @@ impl Client {
         if let Some(unknown) = nodes.iter().find(|node| !members.contains(node)) {
             return Err(ClientError::UnknownNode(*unknown));
         }
-        let (mut snapshots, mut missing) = (vec![], vec![]);
+        let (mut snapshots, mut missing, mut failure) = (vec![], vec![], None);
         for (node, answer) in self.ask_all(members.into_iter().map(|node| (node, BackupRequest::Take))).await {
             match answer {
                 Ok(BackupAnswer::Taken(snapshot)) => snapshots.push(snapshot),
                 Ok(_) => missing.push((node, "unexpected response to a backup request".into())),
-                Err(error) if !nodes.is_empty() || error.is_denied() => return Err(error),
+                Err(error) if !nodes.is_empty() || error.is_denied() => failure = failure.or(Some(error)),
                 Err(error) => missing.push((node, error.to_string())),
             }
         }
         snapshots.sort_by_key(|snapshot| snapshot.node);
         let uncovered = uncovered(ring, |node| snapshots.iter().any(|snapshot| snapshot.node == node));
-        if let (Some((partition, needed, owners)), true) = (uncovered, nodes.is_empty()) {
-            return Err(Failure::NotCovered { partition, needed, owners, missing }.into());
+        if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure) {
+            failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
         }
         let source = |snapshot: &SnapshotReport| Source {
             node: snapshot.node,
@@ -105,7 +105,7 @@ impl Client {
             buffered: VecDeque::new(),
             rest: Rest::After(None),
         };
-        Ok(Backup {
+        let mut backup = Backup {
             client: self.clone(),
             sources: snapshots.iter().map(source).collect(),
             snapshots,
@@ -114,7 +114,10 @@ impl Client {
             strays: uncovered.is_none(),
             kept: Instant::now(),
             unreadable: 0,
-        })
+        };
+        let Some(failure) = failure else { return Ok(backup) };
+        backup.release().await;
+        Err(failure)
     }
 
     /// Restores an object from a backup by merging it into the key's current state. It replaces only the versions that
