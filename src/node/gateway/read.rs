@@ -4,8 +4,10 @@ use crate::coordination::api::{Error, Session};
 use crate::coordination::tree::{Path, Refusal, Revision, Stat};
 use crate::wire::tree::{NodeStat, TreeAnswer, TreeNode};
 
-/// Names per listing.
+/// Names per recursive listing or watch.
 pub(super) const LISTED_MAX: usize = 10_000;
+/// The size of a listing of one znode's children. A backup needs all of them, and listings have no cursor.
+const CHILDREN_BYTES_MAX: usize = 16 << 20;
 
 pub(super) async fn get(session: &dyn Session, path: &Path) -> Result<TreeAnswer, Error> {
     let read = session.get(path).await?;
@@ -20,8 +22,12 @@ pub(super) async fn get(session: &dyn Session, path: &Path) -> Result<TreeAnswer
 pub(super) async fn list(session: &dyn Session, path: &Path) -> Result<TreeAnswer, Error> {
     let read = session.children(path).await?;
     let mut names = read.value.names;
-    let left_off = names.len() > LISTED_MAX;
-    names.truncate(LISTED_MAX);
+    let (all, mut bytes) = (names.len(), 0);
+    names.retain(|name| {
+        bytes += name.len() + size_of::<String>();
+        bytes <= CHILDREN_BYTES_MAX
+    });
+    let left_off = names.len() < all;
     Ok(TreeAnswer::Listing { stat: stat(&read.value.stat), names, left_off, revision: read.revision.0 })
 }
 

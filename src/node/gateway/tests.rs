@@ -278,3 +278,14 @@ pub(super) async fn found(service: &Local) {
     let session = service.open(SECOND).await.unwrap();
     registry::found(&*session, &founding, 0, &mut StoreId::default).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_listing_has_more_children_than_a_recursive_one() {
+    let connection = connection(&Local::new()).await;
+    let children = super::read::LISTED_MAX + 1;
+    for i in 0..children {
+        done(&connection, create(&format!("/{i}"), false)).await;
+    }
+    let TreeAnswer::Listing { names, left_off, .. } = done(&connection, list("/", false)).await else { panic!() };
+    assert_eq!((names.len(), left_off), (children, false));
+}
