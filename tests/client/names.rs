@@ -122,7 +122,7 @@ async fn many_are_deleted_by_prefix_or_by_list() {
     let deleted = cli_with_input(&cluster, &["delete", "-"], listed.leak()).await;
     assert_eq!((code(&deleted), stdout(&deleted)), (0, "deleted 41 keys\n"));
     let deleted = cli_with_input(&cluster, &["delete", "-"], b"\"stay\"\n\"gone\"\n").await;
-    assert_eq!(stdout(&deleted), "deleted 1 keys; 1 were not found\n");
+    assert_eq!(stdout(&deleted), "deleted 1 key; 1 not found\n");
 
     // A variable that is not set is no wish to delete everything.
     let everything = cli(&cluster, &["delete", "--prefix", "", "--yes"]).await;

@@ -1,6 +1,9 @@
 //! Backups taken under load, and restores into an empty cluster and into the original one.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kv::client::{BlindWrite, Client, Get};
@@ -111,7 +114,7 @@ async fn nothing_newer_is_overwritten_and_old_values_can_be_written_anew() {
     let lines = cluster.path("lines.jsonl");
     let lines = lines.to_str().unwrap();
     let (code, _, stderr) = cli.run(&["export", "--backup", folder, "--prefix", "del", "-o", lines]);
-    assert!(code == 0 && stderr.starts_with("exported 1 keys"), "{stderr}");
+    assert!(code == 0 && stderr.starts_with("exported 1 key,"), "{stderr}");
     cli.prints(&["import", lines]);
     assert_eq!(siblings(&client, "deleted").await, ["old"]);
     assert_eq!(siblings(&client, "changed").await, ["new"]);
@@ -120,28 +123,87 @@ async fn nothing_newer_is_overwritten_and_old_values_can_be_written_anew() {
     cluster.kill(&[2, 3]);
     let other = cluster.path("other");
     let other = other.to_str().unwrap();
-    let (code, _, stderr) = cli.run(&["backup", other]);
-    assert!(code == 3 && stderr.contains("2 of its 3 primaries must answer"), "{stderr}");
+    // More attempts than a node has snapshots: each failure releases its own.
+    for _ in 0..5 {
+        let (code, _, stderr) = cli.run(&["backup", other, "--timeout", "1s"]);
+        assert!(code == 3 && stderr.contains("2 of its 3 primaries must answer"), "{stderr}");
+    }
     assert!(!fs::exists(other).unwrap() && unfinished(&cluster) == 0);
-    assert!(cli.prints(&["backup", other, "--node", "1"]).starts_with("backed up 3 keys"));
+    let (code, stdout, stderr) = cli.run(&["backup", other, "--node", "1"]);
+    assert!(code == 0 && stdout.starts_with("backed up 3 keys") && stderr.starts_with("warning: "), "{stdout}{stderr}");
 }
 
 #[tokio::test]
 async fn an_interrupted_backup_leaves_nothing() {
-    let cluster = Cluster::start_with(Setup { sync: "never", ..Setup::default() }).await;
+    let cluster = Cluster::start_with(Setup { nodes: 1, sync: "never", ..Setup::default() }).await;
     let client = cluster.patient_client().await;
     for i in 0..100 {
-        client.put(format!("large-{i}"), vec![b'x'; 100_000]).w(3).await.unwrap();
+        client.put(format!("large-{i}"), vec![b'x'; 100_000]).await.unwrap();
     }
     let folder = cluster.path("backup");
-    let mut backup = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-    backup.args(["backup", folder.to_str().unwrap(), "--mib-per-s", "1", "--servers", &cluster.server_list()]);
-    let mut backup = backup.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    until("the beginning of a backup", async || (unfinished(&cluster) == 1).then_some(())).await;
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    kill_process(Pid::from_child(&backup), Signal::INT).unwrap();
-    assert_eq!(until("its end", async || backup.try_wait().unwrap()).await.code(), Some(130));
-    assert!(!folder.exists() && unfinished(&cluster) == 0);
+    let is_copying =
+        |entry: fs::DirEntry| fs::metadata(entry.path().join("content/objects")).is_ok_and(|it| it.len() > 0);
+    // A node has only four snapshots, so the last backup succeeds only if the others released theirs.
+    let signals = [(Signal::INT, Some(130)), (Signal::TERM, Some(143)), (Signal::HUP, Some(129)), (Signal::KILL, None)];
+    for (signal, code) in signals {
+        let mut backup = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+        backup.args(["backup", folder.to_str().unwrap(), "--mib-per-s", "1", "--servers", &cluster.server_list()]);
+        // SAFETY: `signal` is async-signal-safe. The tests may have inherited an ignored SIGHUP.
+        unsafe {
+            backup.pre_exec(|| {
+                libc::signal(libc::SIGHUP, libc::SIG_DFL);
+                Ok(())
+            })
+        };
+        let mut backup = backup.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        until("the first page", async || {
+            fs::read_dir(cluster.path("")).unwrap().flatten().any(is_copying).then_some(())
+        })
+        .await;
+        kill_process(Pid::from_child(&backup), signal).unwrap();
+        assert_eq!(until("its end", async || backup.try_wait().unwrap()).await.code(), code);
+        assert!(!folder.exists() && unfinished(&cluster) == usize::from(signal == Signal::KILL), "{signal:?}");
+    }
+    Cli::of(&cluster).prints(&["backup", folder.to_str().unwrap()]);
+    assert_eq!(unfinished(&cluster), 0, "the next backup cleans up after SIGKILL");
+}
+
+#[tokio::test]
+async fn files_are_private_and_truncated_ones_are_rejected() {
+    let mut cluster = Cluster::start_with(Setup { nodes: 1, sync: "never", ..Setup::default() }).await;
+    let (cli, data) = (Cli::of(&cluster), cluster.data(1));
+    let [folder, export] = ["backup", "export.jsonl"].map(|name| cluster.path(name).display().to_string());
+    cli.prints(&["write", "card", "secret"]);
+    cli.prints(&["backup", &folder]);
+    assert_eq!(cli.run(&["export", "-o", &export]).0, 0);
+    let files = ["objects", "metadata.json", "manifest.json"].map(|name| Path::new(&folder).join(name));
+    let store = [data.clone(), data.join("engine"), data.join("coordination.redb")];
+    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    for path in files.iter().chain(&store).chain(&[folder.clone().into(), export.clone().into()]) {
+        assert_eq!(mode(path) & 0o007, 0, "{}", path.display());
+    }
+
+    // An existing directory becomes private, unless only its group has access.
+    for (before, after) in [(0o755, 0o700), (0o750, 0o750)] {
+        cluster.stop(1).await;
+        store.iter().for_each(|path| fs::set_permissions(path, fs::Permissions::from_mode(before)).unwrap());
+        cluster.run_all().await;
+        assert_eq!(store.each_ref().map(|path| mode(path)), [after; 3]);
+    }
+
+    for file in &files {
+        let whole = fs::read(file).unwrap();
+        for length in [0, whole.len() / 2] {
+            fs::write(file, &whole[..length]).unwrap();
+            let (code, stdout, _) = cli.run(&["restore", &folder, "--check"]);
+            assert!(code == 2 && !stdout.contains("verified"), "{}: {stdout}", file.display());
+            assert_eq!(cli.run(&["restore", &folder]).0, 2);
+            let exported = cli.run(&["export", "--backup", &folder]).0;
+            assert_eq!(exported, if file.ends_with("metadata.json") { 0 } else { 2 }, "{}", file.display());
+        }
+        fs::write(file, whole).unwrap();
+    }
+    assert_eq!(cli.json(&["restore", &folder, "--check"])["intact"], json!(true));
 }
 
 #[tokio::test]

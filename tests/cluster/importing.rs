@@ -77,10 +77,16 @@ async fn what_people_write_and_save_is_imported_or_named_once() {
     );
     assert!(stderr.lines().count() <= 2, "{stderr}");
 
+    let (code, stdout, stderr) = import("cut.json", b"[\n{\"key\": \"a\", \"value\": \"1\"},\n");
+    assert!(code == 2 && stderr.starts_with("line 3: the input is truncated"), "{stdout}{stderr}");
+
+    let (code, _, stderr) = import("empty.json", b"");
+    assert!(code == 0 && stderr.starts_with("note: no entries were read"), "{stderr}");
+
     // A thousand lines with the same error, and one valid line.
     let (code, stdout, stderr) =
         import("people.jsonl", ("{\"name\":\"ann\"}\n".repeat(1000) + r#"{"key":"bob","value":""}"#).as_bytes());
-    assert!(code == 2 && stdout.starts_with("imported 1 keys with 1 values, 1000 failed;"), "{stdout}");
+    assert!(code == 2 && stdout.starts_with("imported 1 key with 1 value, 1000 failed;"), "{stdout}");
     assert!(stderr.starts_with("line 1: unknown field `name`") && stderr.lines().count() <= 4, "{stderr}");
     assert!(stderr.contains("same error as line 1: 2, 3, ") && stderr.contains("--from-line 1"), "{stderr}");
     assert_eq!(cli.prints(&["read", "bob"]), "\n");

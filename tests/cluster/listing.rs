@@ -275,7 +275,7 @@ async fn lines_that_fail_are_named_and_the_others_go_on() {
     assert!(stderr.contains("line 2: expected") && stderr.contains("line 4: b/kkk"), "{stderr}");
     assert!(stderr.contains("key has 5000 bytes, the limit is 4096"), "{stderr}");
     assert_eq!(cli.prints(&["read", "two", "--bucket", "b"]), "2\n");
-    assert!(cli.prints(&["import", file, "--from-line", "6"]).starts_with("imported 1 keys with 1 values;"));
+    assert!(cli.prints(&["import", file, "--from-line", "6"]).starts_with("imported 1 key with 1 value;"));
     assert_eq!(cli.run(&["import", "/no/such/file"]).0, 2);
     assert_eq!(cli.run(&["export", "-o", "/no/such/folder/file"]).0, 2);
 }

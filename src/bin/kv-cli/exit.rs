@@ -26,8 +26,12 @@ pub enum Exit {
     Denied = 6,
     /// A user change is stored, but some nodes have not applied it yet.
     Unconfirmed = 7,
-    /// 128 + SIGINT, as shells report it.
+    /// 128 + SIGHUP, as shells report it.
+    HungUp = 129,
+    /// 128 + SIGINT.
     Interrupted = 130,
+    /// 128 + SIGTERM.
+    Terminated = 143,
 }
 
 impl From<Exit> for ExitCode {
@@ -53,6 +57,9 @@ pub enum CliError {
     /// An ephemeral znode disappeared during `coord create --hold`.
     #[error("{0} no longer exists: it was deleted, or its connection or session ended")]
     NotHeld(String),
+    /// A signal stopped a command that is safe to repeat.
+    #[error("interrupted; run the same command again")]
+    Interrupted(Exit),
     #[error("cannot write to standard output: {0}")]
     Output(io::Error),
     #[error("cannot start: {0}")]
@@ -73,6 +80,7 @@ impl CliError {
         let error = match self {
             CliError::Client(error) | CliError::Advised { error, .. } => error,
             CliError::NotHeld(_) => return Exit::NotFound,
+            CliError::Interrupted(exit) => return *exit,
             _ => return Exit::Usage,
         };
         match error {

@@ -1,23 +1,22 @@
 //! `kv-cli export`: writes a bucket's keys and values as JSON Lines.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 
 use clap::Args;
 use kv::client::{Entry, Page};
-use tempfile::NamedTempFile;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::export_format::ExportedKey;
 use crate::export_source::Source;
+use crate::interrupt::Interrupt;
 use crate::keys::Range;
 use crate::options::path;
 use crate::output::note;
 use crate::progress::Progress;
+use crate::staging::{Staging, create_private};
 
 const AFTER_HELP: &str = "\
 Writes one JSON object per line, in the same order as `kv-cli keys`:
@@ -29,7 +28,8 @@ first. A value with a TTL has expires_ms. Causal contexts are not exported, so `
 any cluster.
 
 An export is not a snapshot: each key is read at a different time. If too few primaries of a partition respond, the \
-exit code is 3. FILE is replaced only when the export is complete; an error or Ctrl-C leaves it unchanged.
+exit code is 3. FILE is replaced only when the export is complete; an error or a signal leaves it unchanged. Only \
+you can read it.
 
 Examples:
   kv-cli export -o default.jsonl
@@ -53,7 +53,7 @@ pub struct Export {
 
 impl Export {
     pub async fn run(self, connection: ConnectOptions) -> Result<Exit, CliError> {
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
+        let mut interrupt = if is_standard(&self.output) { Interrupt::ctrl_c()? } else { Interrupt::listen()? };
         let mut target = Target::open(&self.output).map_err(|error| self.write_error(error))?;
         let mut source = match &self.backup {
             Some(folder) => Source::backup(folder, &self.range)?,
@@ -63,10 +63,10 @@ impl Export {
         loop {
             let page = tokio::select! {
                 biased;
-                interrupted = &mut interrupt => {
+                exit = interrupt.recv() => {
                     progress.end();
                     note(format_args!("interrupted; {}", self.describe_incomplete(&progress)));
-                    return interrupted.map(|()| Exit::Interrupted).map_err(CliError::Runtime);
+                    return Ok(exit);
                 }
                 page = source.next_page() => page,
             };
@@ -99,9 +99,9 @@ impl Export {
             let mut line = serde_json::to_vec(&ExportedKey::new(self.range.bucket.as_ref(), entry))?;
             line.push(b'\n');
             bytes += line.len() as u64;
-            target.writer().write_all(&line)?;
+            target.writer.write_all(&line)?;
         }
-        target.writer().flush()?;
+        target.writer.flush()?;
         Ok((keys, bytes))
     }
 
@@ -124,43 +124,28 @@ fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-enum Target {
-    /// Standard output, a pipe or a device.
-    Stream(BufWriter<File>),
-    /// A temporary file that is renamed to the path on success and deleted otherwise.
-    Temporary(BufWriter<NamedTempFile>, PathBuf),
+struct Target {
+    writer: BufWriter<File>,
+    /// `None` for standard output, a pipe or a device.
+    staging: Option<Staging>,
 }
 
 impl Target {
     fn open(path: &Path) -> io::Result<Target> {
-        if is_standard(path) {
-            return Ok(Target::Stream(BufWriter::new(File::from(rustix::io::dup(io::stdout())?))));
-        }
-        if fs::metadata(path).is_ok_and(|it| !it.is_file()) {
-            return Ok(Target::Stream(BufWriter::new(File::options().write(true).open(path)?)));
-        }
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // The umask applies to this mode, as for any new file.
-        let mode = Permissions::from_mode(0o666);
-        let file = tempfile::Builder::new().prefix(".kv-export-").permissions(mode).tempfile_in(directory)?;
-        Ok(Target::Temporary(BufWriter::new(file), path.into()))
-    }
-
-    fn writer(&mut self) -> &mut dyn Write {
-        match self {
-            Target::Stream(writer) => writer,
-            Target::Temporary(writer, _) => writer,
-        }
+        let (file, staging) = if is_standard(path) {
+            (File::from(rustix::io::dup(io::stdout())?), None)
+        } else if fs::metadata(path).is_ok_and(|it| !it.is_file()) {
+            (File::options().write(true).open(path)?, None)
+        } else {
+            let staging = Staging::begin(path, ".kv-export-")?;
+            (create_private(&staging.content())?, Some(staging))
+        };
+        Ok(Target { writer: BufWriter::new(file), staging })
     }
 
     fn finish(mut self) -> io::Result<()> {
-        self.writer().flush()?;
-        if let Target::Temporary(writer, path) = self {
-            let file = writer.into_inner()?;
-            file.as_file().sync_all()?;
-            file.persist(path)?;
-        }
-        Ok(())
+        self.writer.flush()?;
+        self.staging.map_or(Ok(()), Staging::commit)
     }
 }
 
@@ -174,13 +159,13 @@ mod tests {
         let path = directory.path().join("out.jsonl");
         fs::write(&path, "before").unwrap();
         let mut target = Target::open(&path).unwrap();
-        target.writer().write_all(b"half").unwrap();
+        target.writer.write_all(b"half").unwrap();
         drop(target);
         assert_eq!(fs::read_to_string(&path).unwrap(), "before");
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
 
         let mut target = Target::open(&path).unwrap();
-        target.writer().write_all(b"whole").unwrap();
+        target.writer.write_all(b"whole").unwrap();
         target.finish().unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "whole");
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);

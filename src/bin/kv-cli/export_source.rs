@@ -21,6 +21,8 @@ pub enum Source {
 pub struct BackupSource {
     folder: PathBuf,
     objects: Reader,
+    /// The expected checksum of the objects.
+    checksum: String,
     partitions: u32,
     bucket: Vec<u8>,
     prefix: Vec<u8>,
@@ -38,14 +40,18 @@ impl Source {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let (bucket, prefix) = (range.bucket.as_ref().to_vec(), range.prefix.as_ref().to_vec());
         let (folder, partitions) = (folder.into(), manifest.partitions);
-        let source = BackupSource { folder, objects, partitions, bucket, prefix, now_ms };
+        let source = BackupSource { folder, objects, checksum: manifest.checksum, partitions, bucket, prefix, now_ms };
         Ok(Source::Backup(Box::new(source)))
     }
 
     pub async fn next_page(&mut self) -> Result<Option<Page<Entry>>, CliError> {
         match self {
             Source::Cluster(listing) => Ok(listing.next_page().await?),
-            Source::Backup(source) => source.next_page(),
+            Source::Backup(source) => {
+                // Signals are delivered only while the runtime has control.
+                tokio::task::yield_now().await;
+                source.next_page()
+            }
         }
     }
 }
@@ -53,11 +59,11 @@ impl Source {
 impl BackupSource {
     fn next_page(&mut self) -> Result<Option<Page<Entry>>, CliError> {
         let objects = match self.objects.next().map_err(|error| CliError::file(&self.folder, error))? {
-            None => return Ok(None),
+            None if self.objects.checksum() == self.checksum => return Ok(None),
             Some(Chunk::Intact(objects, _)) => objects,
-            Some(Chunk::Corrupt(_)) => {
-                let advice = "the backup is corrupt; `kv-cli restore` restores the readable part, and `--check` \
-                    reports its size";
+            None | Some(Chunk::Corrupt) => {
+                let advice = "the backup is corrupt or truncated; `kv-cli restore` restores the readable part, and \
+                    `--check` reports its size";
                 return Err(CliError::file(&self.folder, advice));
             }
         };

@@ -79,7 +79,7 @@ async fn next(listing: &mut Listing<Bytes>, count: u64) -> Result<Option<Vec<Byt
     match listing.next_page().await {
         Ok(page) => Ok(page.map(|page| page.items)),
         Err(error) => {
-            note(format_args!("note: the list is incomplete; it stopped after {count} keys"));
+            note(format_args!("note: the list is incomplete; it stopped after {}", crate::text::count(count, "key")));
             Err(error.into())
         }
     }

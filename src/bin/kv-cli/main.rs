@@ -20,6 +20,7 @@ mod export_source;
 mod hints;
 mod import;
 mod in_flight;
+mod interrupt;
 mod json;
 mod keys;
 mod listeners;
@@ -36,6 +37,7 @@ mod rebalance;
 mod repair;
 mod restore;
 mod ring;
+mod staging;
 mod stats;
 mod status;
 mod table;
@@ -88,7 +90,7 @@ Exit codes:
   5  cannot connect
   6  access denied: authentication failed or permission missing
   7  a user change is stored, but the listed nodes have not applied it yet
-130  interrupted by Ctrl-C";
+130  interrupted by Ctrl-C (129: SIGHUP, 143: SIGTERM)";
 
 #[derive(Subcommand, Debug)]
 enum Command {

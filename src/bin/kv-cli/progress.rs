@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
 
+use crate::text::count;
+
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Progress {
@@ -72,6 +74,6 @@ impl Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let seconds = self.began.elapsed().as_secs_f64();
-        write!(f, "{} keys, {} in {seconds:.1} s", self.keys, HumanBytes(self.bytes))
+        write!(f, "{}, {} in {seconds:.1} s", count(self.keys, "key"), HumanBytes(self.bytes))
     }
 }

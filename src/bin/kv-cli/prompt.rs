@@ -1,7 +1,8 @@
 //! The interactive prompt, with history and completion. It starts when `kv-cli` runs on a terminal without a command.
 
-use std::fs;
+use std::fs::DirBuilder;
 use std::io::{self, IsTerminal};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -16,7 +17,7 @@ use rustyline::{Context, Editor, Helper};
 
 use crate::exit::Exit;
 use crate::output::{Output, note};
-use crate::{Cli, execute};
+use crate::{Cli, execute, interrupt};
 
 pub fn is_possible() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
@@ -38,7 +39,7 @@ pub fn run(cluster: &str) -> ExitCode {
         _ = editor.load_history(file);
     }
     note("Enter kv-cli commands such as `get foo`. Type `help` for a list, or press Ctrl-D to exit.");
-    loop {
+    while !interrupt::is_terminating() {
         match editor.readline("kv> ") {
             Ok(line) if matches!(line.trim(), "exit" | "quit") => break,
             Ok(line) if line.trim().is_empty() => {}
@@ -75,7 +76,7 @@ fn run_line(cluster: &str, line: &str) {
 fn history() -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     let folder = state.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("kv");
-    fs::create_dir_all(&folder).ok()?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder).ok()?;
     Some(folder.join("history"))
 }
 

@@ -1,45 +1,54 @@
 //! `kv-cli restore`: merges a backup into a cluster.
 //!
-//! Each object is sent unchanged to the current primaries of its key, which merge it with their own copy. No new
-//! versions are created and no store continues another store's counters. A restore is therefore idempotent and
-//! independent of the source cluster, the number of nodes and the order of keys.
+//! All checks come first. Then [`buckets`] applies the bucket properties, which decide how objects merge; [`metadata`]
+//! restores znodes and users; and [`objects`] merges the keys. Every step is idempotent.
+
+mod buckets;
+mod metadata;
+mod objects;
+mod propagation;
+mod siblings;
+mod znodes;
 
 use std::path::PathBuf;
-use std::pin::pin;
-use std::time::Instant;
 
 use clap::Args;
 use kv::client::{Client, ClientError, Failure};
-use kv::coordination::registry::{CLUSTER, ClusterRecord, properties};
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv::coordination::registry::{CLUSTER, ClusterRecord};
+use serde::Serialize;
 use serde_json::json;
-use tokio::task::{JoinError, JoinSet};
 
-use crate::backup::Manifest;
-use crate::backup::folder;
-use crate::backup::objects::Chunk;
+use self::buckets::CurrentBuckets;
+use crate::backup::metadata::Metadata;
+use crate::backup::tree::Tree;
+use crate::backup::{Manifest, folder};
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
-use crate::in_flight::{InFlight, MAX_IN_FLIGHT};
+use crate::in_flight::MAX_IN_FLIGHT;
+use crate::interrupt::Interrupt;
 use crate::options::path;
 use crate::output::{Output, note};
 use crate::progress::Progress;
-use crate::text::quoted;
+use crate::text::{count, quoted};
 
 const AFTER_HELP: &str = "\
-Merges each key with the cluster's current data, like a replica that was offline since the backup. Missing data is \
-restored; later writes and deletes are kept. The target can be the original cluster or a new one with different nodes. \
-A restore is idempotent, so an interrupted one can be run again.
+Restores bucket properties, znodes and users, and then merges each key with the cluster's current data. The target can \
+be the original cluster or a new one of any size. A restore is idempotent, so an interrupted one can be run again.
 
-A backup older than the tombstone grace period (reap.grace, one day by default) is rejected because it could resurrect \
-deleted keys; --force overrides this. A new cluster accepts a backup of any age.
+Later changes stay in effect: writes and deletes, `bucket set`, and changes to users and znodes. Users and znodes are \
+restored only into a new cluster, and only once. A note lists what was left different from the backup.
+
+Nothing is restored if a bucket would discard the backup's siblings, or if the backup is older than the tombstone \
+grace period (reap.grace, one day by default) and could resurrect deleted keys. A new cluster accepts a backup of any \
+age.
 
 To recover values that were deleted or overwritten, import them as new writes:
   kv-cli export --backup monday --bucket carts --prefix ann | kv-cli import -
 
 Examples:
   kv-cli restore monday
-  kv-cli restore monday --check            verify the backup without restoring it";
+  kv-cli restore monday --check            verify the backup without restoring it
+  kv-cli restore monday --data-only        for a test cluster with its own users";
 
 /// Merge a backup into the cluster
 #[derive(Args, Debug)]
@@ -51,6 +60,15 @@ pub struct Restore {
     /// Only verify that the whole backup is readable
     #[arg(long)]
     check: bool,
+    /// Restore only keys, not bucket properties, users or znodes
+    #[arg(long)]
+    data_only: bool,
+    /// Undo later changes to the backup's buckets, users and znodes, including revocations
+    #[arg(long, conflicts_with_all = ["check", "data_only"])]
+    overwrite_metadata: bool,
+    /// Restore even if a last-write-wins bucket discards siblings
+    #[arg(long, conflicts_with = "check")]
+    drop_siblings: bool,
     /// Restore even if deleted keys could be resurrected
     #[arg(long, conflicts_with = "check")]
     force: bool,
@@ -60,138 +78,194 @@ pub struct Restore {
     concurrency: u16,
 }
 
-/// The size of a merged object and the time it was sent.
-type MergeResult = Result<(usize, Instant), ClientError>;
+/// What to do with metadata that differs from the backup's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Policy {
+    /// Only report it. The cluster already had the backup's metadata, so every difference is a later change.
+    Keep,
+    /// Add what is missing.
+    Fill,
+    Overwrite,
+}
+
+/// Names of buckets and users, and paths of znodes.
+#[derive(Default, Serialize)]
+struct Names {
+    buckets: Vec<String>,
+    users: Vec<String>,
+    znodes: Vec<String>,
+}
+
+#[derive(Default)]
+struct Report {
+    restored: Names,
+    /// Left different from the backup.
+    kept: Names,
+}
 
 impl Restore {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let (manifest, mut objects) = folder::open(&self.folder)?;
-        let target = match self.check {
-            true => None,
-            false => {
-                let client = connection.connect(None).await?;
-                let held_ms = if self.force { None } else { Some(held_ms(&client, &manifest).await) };
-                Some((client, held_ms))
-            }
-        };
-        if let Some((client, _)) = &target {
-            note_bucket_differences(&client.ring().buckets, &manifest, &connection);
+        let (manifest, reader) = folder::open(&self.folder)?;
+        let metadata = if self.data_only { None } else { folder::read_metadata(&self.folder, &manifest)? };
+        metadata.iter().for_each(Metadata::warn_if_incomplete);
+        let client = if self.check { None } else { Some(connection.connect(None).await?) };
+        let mut interrupt = Interrupt::listen()?;
+        let advised = |error| self.advised(error, &connection.as_arguments(None));
+        let (mut report, mut target) = (Report::default(), None);
+        if let Some(client) = client {
+            let held_ms = if self.force { None } else { Some(held_ms(&client, &manifest).await) };
+            let restored = self.restore_metadata(&client, &manifest, metadata.as_ref(), held_ms, &mut interrupt).await;
+            report = restored.map_err(advised)?;
+            report.note_kept();
+            target = Some(objects::Target { client, held_ms, concurrency: self.concurrency });
         }
-        let cluster = connection.as_arguments(None);
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
         let mut progress = Progress::of_bytes(Some(manifest.bytes));
-        let (mut keys, mut damaged) = (0, 0);
-        let (mut running, mut in_flight) = (JoinSet::<MergeResult>::new(), InFlight::new(self.concurrency));
-        while let Some(chunk) = objects.next().map_err(|error| CliError::file(&self.folder, error))? {
-            let (objects, chunk_bytes) = match chunk {
-                Chunk::Corrupt(bytes) => {
-                    damaged += bytes;
-                    continue;
-                }
-                Chunk::Intact(objects, bytes) => (objects, bytes),
-            };
-            let some = objects.len() as u64;
-            keys += some;
-            for (key, object) in objects {
-                let Some((client, held_ms)) = target.clone() else { break };
-                while !in_flight.has_room() {
-                    tokio::select! {
-                        biased;
-                        interrupted = &mut interrupt => {
-                            interrupted.map_err(CliError::Runtime)?;
-                            progress.end();
-                            note(format_args!("interrupted after merging {progress}; run it again to finish"));
-                            return Ok(Exit::Interrupted);
-                        }
-                        Some(done) = running.join_next() => {
-                            let (bytes, sent) = self.merged(done, &progress, &cluster)?;
-                            in_flight.end(bytes, sent, Instant::now());
-                        }
-                    }
-                }
-                let (bytes, sent) = (object.0.len(), Instant::now());
-                in_flight.begin(bytes);
-                running.spawn(async move { client.merge(key, object.0, held_ms).await.map(|_| (bytes, sent)) });
-            }
-            progress.advance_by(chunk_bytes, some);
-        }
-        while let Some(done) = running.join_next().await {
-            self.merged(done, &progress, &cluster)?;
-        }
+        let merged = objects::merge(&self.folder, reader, target, &mut progress, &mut interrupt).await;
         progress.end();
-        self.print(&manifest, keys, &progress, output);
-        if objects.checksum() == manifest.checksum {
+        let read = merged.inspect_err(|_| note(format_args!("note: stopped after {progress}"))).map_err(advised)?;
+        let is_intact = read.checksum == manifest.checksum;
+        if output.is_json() {
+            output.json(&json!({
+                "folder": self.folder, "manifest": manifest, "keys": read.keys, "merged": !self.check,
+                "intact": is_intact, "restored": report.restored, "kept": report.kept,
+            }));
+        } else {
+            self.print(&manifest, &report.restored, is_intact, &progress, output);
+        }
+        if is_intact {
             return Ok(Exit::Done);
         }
-        let lost = manifest.keys.saturating_sub(keys);
-        let what = format!("{damaged} bytes are unreadable and {lost} of {} keys are missing", manifest.keys);
-        Err(CliError::file(&self.folder, format!("the backup is corrupt: {what}")))
+        let unreadable = manifest.bytes.saturating_sub(read.bytes);
+        let lost = manifest.keys.saturating_sub(read.keys);
+        let what = format!("{unreadable} bytes are unreadable and {lost} of {} keys are missing", manifest.keys);
+        Err(CliError::file(&self.folder, format!("the backup is corrupt or truncated: {what}")))
     }
 
-    fn merged(
+    /// Runs the checks, then restores everything but the keys.
+    async fn restore_metadata(
         &self,
-        done: Result<MergeResult, JoinError>,
-        progress: &Progress,
-        cluster: &str,
-    ) -> Result<(usize, Instant), CliError> {
-        done.map_err(|error| CliError::Runtime(error.into()))?.map_err(|error| {
-            progress.end();
-            let folder = quoted(self.folder.display().to_string());
-            let advice = match &error {
-                ClientError::Failure(Failure::Outdated { .. }) => format!(
-                    "To restore anyway: kv-cli restore {folder} --force{cluster}\nTo import values as new writes: \
-                     kv-cli export --backup {folder} | kv-cli import -{cluster}"
-                ),
-                error if error.retryable() || error.outcome_unknown() => format!(
-                    "Merged {progress}. Check \
-                    `kv-cli{cluster} status` for nodes that are down, then run the restore again."
-                ),
-                _ => format!("Merged {progress}. Fix the error, then run the restore again."),
-            };
-            CliError::Advised { error, advice }
-        })
+        client: &Client,
+        manifest: &Manifest,
+        metadata: Option<&Metadata>,
+        held_ms: Option<u64>,
+        interrupt: &mut Interrupt,
+    ) -> Result<Report, CliError> {
+        let (tree, mut report) = (Tree { client, sync: true }, Report::default());
+        if manifest.keys > 0 {
+            objects::check_age(client, held_ms).await?;
+        }
+        let (cluster, current) = match read_target(tree).await {
+            Ok(target) => target,
+            // Keys can be restored without the coordination service.
+            Err(error)
+                if error.exit() == Exit::QuorumNotMet && (self.data_only || has_source_store(client, manifest)) =>
+            {
+                note(format_args!("note: restoring only keys: {error}"));
+                self.check_siblings(manifest, &client.ring().buckets.iter().cloned().collect(), interrupt).await?;
+                return Ok(report);
+            }
+            Err(error) => return Err(error),
+        };
+        let policy = match self.overwrite_metadata {
+            true => Policy::Overwrite,
+            false if cluster.id == manifest.cluster_id => Policy::Keep,
+            false => Policy::Fill,
+        };
+        let plan = match self.data_only {
+            true => buckets::Plan::default(),
+            false => current.plan(client, &manifest.buckets, policy, interrupt).await?,
+        };
+        self.check_siblings(manifest, &current.after(&plan), interrupt).await?;
+        plan.apply(client, &current, &mut report, interrupt).await?;
+        match metadata {
+            Some(metadata) => {
+                metadata::restore(tree, cluster.id, manifest, metadata, policy, &mut report, interrupt).await?
+            }
+            None if self.data_only || policy == Policy::Keep => {}
+            None => note("warning: this backup does not include users or znodes; recreate any that the cluster had"),
+        }
+        Ok(report)
     }
 
-    fn print(&self, manifest: &Manifest, keys: u64, progress: &Progress, output: &mut Output) {
-        if output.is_json() {
-            return output
-                .json(&json!({ "folder": self.folder, "manifest": manifest, "keys": keys, "merged": !self.check }));
-        }
-        let done = if self.check { "verified" } else { "merged" };
-        output.line(format_args!("{done}: {progress}"));
+    async fn check_siblings(
+        &self,
+        manifest: &Manifest,
+        buckets: &buckets::ByName,
+        interrupt: &mut Interrupt,
+    ) -> Result<(), CliError> {
+        if self.drop_siblings { Ok(()) } else { siblings::check(&self.folder, manifest, buckets, interrupt).await }
     }
+
+    /// `cluster` holds the connection options to repeat in suggested commands.
+    fn advised(&self, error: CliError, cluster: &str) -> CliError {
+        let error = match error {
+            CliError::Client(error) if !error.is_denied() => error,
+            other => return other,
+        };
+        let folder = quoted(self.folder.display().to_string());
+        let advice = match &error {
+            ClientError::Failure(Failure::Outdated { .. }) => format!(
+                "To restore anyway: kv-cli restore {folder} --force{cluster}\nTo import values as new writes: kv-cli \
+                 export --backup {folder} | kv-cli import -{cluster}"
+            ),
+            error if error.retryable() || error.outcome_unknown() => {
+                format!("The restore is incomplete. Check `kv-cli{cluster} cluster status`, then run it again.")
+            }
+            _ => "The restore is incomplete. Fix the error, then run it again.".into(),
+        };
+        CliError::Advised { error, advice }
+    }
+
+    fn print(&self, manifest: &Manifest, restored: &Names, is_intact: bool, progress: &Progress, output: &mut Output) {
+        let verb = match (self.check, is_intact) {
+            (true, true) => "verified",
+            (true, false) => "readable",
+            (false, _) => "merged",
+        };
+        output.line(format_args!("{verb}: {progress}"));
+        let [buckets, users, znodes] = [&restored.buckets, &restored.users, &restored.znodes].map(Vec::len);
+        if self.check && !self.data_only {
+            output.line(format_args!("metadata: {}", manifest.describe_metadata()));
+        } else if buckets + users + znodes > 0 {
+            let (buckets, users, znodes) = (count(buckets, "bucket"), count(users, "user"), count(znodes, "znode"));
+            output.line(format_args!("restored: {buckets}, {users}, {znodes}"));
+        }
+    }
+}
+
+impl Report {
+    fn note_kept(&self) {
+        const NAMED_MAX: usize = 20;
+        let Names { buckets, users, znodes } = &self.kept;
+        let kinds = [("buckets", buckets), ("users", users), ("znodes", znodes)];
+        for (kind, names) in kinds.iter().filter(|(_, names)| !names.is_empty()) {
+            let (named, others) = names.split_at(names.len().min(NAMED_MAX));
+            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+            note(format_args!(
+                "note: {kind} that differ from the backup and were not restored: {}{more}",
+                named.join(", ")
+            ));
+        }
+        if kinds.iter().any(|(_, names)| !names.is_empty()) {
+            note("To undo these changes, including any revocations, restore with --overwrite-metadata.");
+        }
+    }
+}
+
+async fn read_target(tree: Tree<'_>) -> Result<(ClusterRecord, CurrentBuckets), CliError> {
+    let cluster = tree.read::<ClusterRecord>(CLUSTER).await?.ok_or_else(CliError::unexpected_response)?.value;
+    let buckets = CurrentBuckets::read(tree, cluster.replication).await?;
+    Ok((cluster, buckets))
+}
+
+/// Recognizes the backup's own cluster without the coordination service.
+fn has_source_store(client: &Client, manifest: &Manifest) -> bool {
+    client.ring().ring.members().iter().any(|member| manifest.nodes.iter().any(|node| node.store == member.store))
 }
 
 /// Returns the time from which the backup's age is measured. A cluster has no deletes from before its creation, so that
-/// time is used if it is later.
+/// time is used if it is later and the coordination service reports it.
 async fn held_ms(client: &Client, manifest: &Manifest) -> u64 {
-    let get = TreeRequest::Get { path: CLUSTER.into(), sync: false };
-    let made_ms = match client.tree(get).await {
-        Ok(TreeAnswer::Node(node)) => {
-            serde_json::from_slice::<ClusterRecord>(&node.data).ok().map(|record| record.made_ms)
-        }
-        // The creation time is unknown without the coordination service.
-        _ => None,
-    };
-    manifest.taken_ms.max(made_ms.unwrap_or(0))
-}
-
-/// Bucket properties are not restored. Prints a command for each bucket whose properties differ from the backup's.
-fn note_bucket_differences(
-    present: &[(String, kv::core::bucket::Bucket)],
-    manifest: &Manifest,
-    connection: &ConnectOptions,
-) {
-    for (name, bucket) in &manifest.buckets {
-        let now = present.iter().find(|(other, _)| other == name).map(|(_, bucket)| bucket.clone()).unwrap_or_default();
-        let differing = properties(bucket).into_iter().zip(properties(&now)).filter(|(then, now)| then != now);
-        let set: String = differing.map(|((property, value), _)| format!(" {property}={value}")).collect();
-        if !set.is_empty() {
-            let (name, cluster) = (quoted(name), connection.as_arguments(None));
-            note(format_args!(
-                "note: bucket {name} has different properties in the backup. To apply them:\n  kv-cli bucket set \
-                 {name}{set}{cluster}"
-            ));
-        }
-    }
+    let cluster = Tree { client, sync: false }.read::<ClusterRecord>(CLUSTER).await;
+    manifest.taken_ms.max(cluster.ok().flatten().map_or(0, |cluster| cluster.value.made_ms))
 }

@@ -9,6 +9,7 @@
 //! | `/kv/buckets/NAME` | [`BucketRecord`]: a bucket's properties | [`set_bucket`] |
 //! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | rebalance state | see [`change`] |
 //! | `/kv/users` | all users and their permissions | [`users::change`] |
+//! | `/kv/restores` | the clusters whose users and znodes were restored here | `kv-cli restore` |
 //! | `/kv/alarms/STORE` | [`Alarm`]: a rejected copy of a store | [`register`], [`dismiss`] |
 //!
 //! Records are JSON, so that any tool can read them. `STORE` is the hexadecimal ID of a store (one data directory),

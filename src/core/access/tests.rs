@@ -92,3 +92,13 @@ proptest! {
         prop_assert_eq!(users.by_name["web"].grants.meet(need), Grants(had).meet(need) && !Grants(vec![revoked]).meet(need));
     }
 }
+
+#[test]
+fn a_restore_does_not_bring_back_a_revoked_secret() {
+    let secret = Digest("old".into());
+    let backup = web(&[UserChange::Add(Some(secret.clone()))]).unwrap();
+    let removed = backup.clone().changed("web", &UserChange::Remove).unwrap();
+    assert_eq!(removed.clone().with_restored(&backup, false), removed);
+    assert!(removed.clone().with_restored(&backup, true).grants("web", Some(&secret)).is_ok());
+    assert_eq!(Users::default().with_restored(&removed, false).grants("web", Some(&secret)), Err(Denied::Revoked));
+}

@@ -129,6 +129,21 @@ impl Users {
         self.version += 1;
         Ok(self)
     }
+
+    /// Adds the users of a backup. Unless `replace` is set, skips those that exist or have a secret that was revoked
+    /// here. Does not change the version.
+    pub fn with_restored(mut self, backup: &Users, replace: bool) -> Users {
+        for (name, user) in &backup.by_name {
+            let is_revoked = user.secrets.iter().any(|secret| self.revoked.contains(secret));
+            if replace || !(is_revoked || self.by_name.contains_key(name)) {
+                self.by_name.insert(name.clone(), user.clone());
+            }
+        }
+        let older = Vec::from_iter(backup.revoked.iter().filter(|secret| !self.revoked.contains(secret)).cloned());
+        self.revoked = [older, self.revoked].concat();
+        self.revoked.drain(..self.revoked.len().saturating_sub(REVOKED_MAX));
+        self
+    }
 }
 
 impl User {

@@ -1,32 +1,35 @@
 //! The backup directory.
 //!
 //! ```text
-//! manifest.json   description of the backup
+//! manifest.json   description of the backup, and the bucket properties
+//! metadata.json   users and applications' znodes; optional
 //! objects         every key with its siblings and causal context
 //! ```
-//!
-//! The directory is written under a temporary name, fsynced and then renamed, so a backup is either complete or absent.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kv::core::key::Key;
-use tempfile::TempDir;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::manifest::{FORMAT, Manifest};
+use super::manifest::{FORMAT, Manifest, MetadataSummary};
+use super::metadata::Metadata;
 use super::objects::{Reader, Writer};
 use crate::exit::CliError;
+use crate::staging::{Staging, create_private};
 
 const MANIFEST: &str = "manifest.json";
+const METADATA: &str = "metadata.json";
 const OBJECTS: &str = "objects";
 
 /// A backup being written. Dropping it before `finish` deletes it.
 pub struct BackupWriter {
     destination: PathBuf,
-    folder: TempDir,
     objects: Writer,
+    staging: Staging,
 }
 
 impl BackupWriter {
@@ -34,11 +37,13 @@ impl BackupWriter {
         if destination.symlink_metadata().is_ok() {
             return Err(CliError::file(destination, "already exists; choose another directory or delete it"));
         }
-        let folder = tempfile::Builder::new().prefix(".kv-backup-").tempdir_in(parent(destination));
-        let folder = folder.map_err(|error| CliError::file(parent(destination), error))?;
-        let objects =
-            Writer::create(&folder.path().join(OBJECTS)).map_err(|error| CliError::file(destination, error))?;
-        Ok(BackupWriter { destination: destination.into(), folder, objects })
+        let begin = || {
+            let staging = Staging::begin(destination, ".kv-backup-")?;
+            DirBuilder::new().mode(0o700).create(staging.content())?;
+            let objects = Writer::create(&staging.content().join(OBJECTS))?;
+            io::Result::Ok(BackupWriter { destination: destination.into(), objects, staging })
+        };
+        begin().map_err(|error| CliError::file(destination, error))
     }
 
     /// Returns the number of bytes written.
@@ -46,25 +51,37 @@ impl BackupWriter {
         self.objects.add(objects).map_err(|error| CliError::file(&self.destination, error))
     }
 
-    /// Writes the manifest, fsyncs everything and renames the directory into place.
-    pub fn finish(self, mut manifest: Manifest) -> Result<Manifest, CliError> {
-        let BackupWriter { destination, folder, objects } = self;
+    /// Completes the manifest, fsyncs everything and moves the directory into place.
+    pub fn finish(self, mut manifest: Manifest, metadata: Option<&Metadata>) -> Result<Manifest, CliError> {
+        let BackupWriter { destination, objects, staging } = self;
         let finish = || {
             let written = objects.finish()?;
             (manifest.keys, manifest.bytes, manifest.checksum) = (written.keys, written.bytes, written.checksum);
-            let mut file = File::create_new(folder.path().join(MANIFEST))?;
-            serde_json::to_writer_pretty(&mut file, &manifest)?;
-            file.write_all(b"\n")?;
-            file.sync_all()?;
-            File::open(folder.path())?.sync_all()?;
-            fs::rename(folder.path(), &destination)?;
-            // The temporary path no longer exists, so disable its cleanup.
-            let _ = folder.keep();
-            File::open(parent(&destination))?.sync_all()?;
+            if let Some(metadata) = metadata {
+                let checksum = write_json(&staging.content().join(METADATA), metadata)?;
+                let (users, znodes) = (metadata.users.by_name.len(), metadata.znodes.len());
+                manifest.metadata = Some(MetadataSummary { users, znodes, checksum });
+            }
+            write_json(&staging.content().join(MANIFEST), &manifest)?;
+            staging.commit()?;
             io::Result::Ok(manifest)
         };
         finish().map_err(|error| CliError::file(&destination, error))
     }
+}
+
+/// Returns the file's checksum.
+fn write_json(path: &Path, document: &impl serde::Serialize) -> io::Result<String> {
+    let mut text = serde_json::to_vec_pretty(document)?;
+    text.push(b'\n');
+    let mut file = create_private(path)?;
+    file.write_all(&text)?;
+    file.sync_all()?;
+    Ok(checksum(&text))
+}
+
+fn checksum(content: &[u8]) -> String {
+    format!("{:016x}", xxh3_64(content))
 }
 
 pub fn open(destination: &Path) -> Result<(Manifest, Reader), CliError> {
@@ -87,6 +104,18 @@ pub fn open(destination: &Path) -> Result<(Manifest, Reader), CliError> {
     Ok((manifest, objects))
 }
 
-fn parent(destination: &Path) -> &Path {
-    destination.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+/// Reads and verifies the users and znodes, if the backup has them.
+pub fn read_metadata(destination: &Path, manifest: &Manifest) -> Result<Option<Metadata>, CliError> {
+    let Some(summary) = &manifest.metadata else { return Ok(None) };
+    let path = destination.join(METADATA);
+    let read = || {
+        let text = fs::read(&path)?;
+        if checksum(&text) != summary.checksum {
+            return Err(io::Error::other("the file is truncated or corrupt"));
+        }
+        Ok(Some(serde_json::from_slice(&text)?))
+    };
+    read().map_err(|error| {
+        CliError::file(&path, format!("{error}; nothing was restored. To restore only the keys, add --data-only"))
+    })
 }

@@ -8,6 +8,8 @@ use kv::core::id::{ClusterId, NodeId, StoreId};
 use kv::wire::report::SnapshotReport;
 use serde::{Deserialize, Serialize};
 
+use crate::text::count;
+
 /// The format that this version writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
 
@@ -36,6 +38,18 @@ pub struct Manifest {
     pub checksum: String,
     /// Records that one node could not read. The backup has the other replicas' copies.
     pub unreadable: u64,
+    /// `None` if an earlier release wrote the backup, or if the coordination service was unreachable.
+    #[serde(default)]
+    pub metadata: Option<MetadataSummary>,
+}
+
+/// Describes `metadata.json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MetadataSummary {
+    pub users: usize,
+    pub znodes: usize,
+    /// Hex-encoded xxh3-64 checksum of the file.
+    pub checksum: String,
 }
 
 /// One node's snapshot.
@@ -76,6 +90,17 @@ impl Manifest {
             bytes: 0,
             checksum: String::new(),
             unreadable: 0,
+            metadata: None,
+        }
+    }
+
+    pub fn describe_metadata(&self) -> String {
+        let buckets = count(self.buckets.len(), "bucket");
+        match &self.metadata {
+            Some(metadata) => {
+                format!("{buckets}, {}, {}", count(metadata.users, "user"), count(metadata.znodes, "znode"))
+            }
+            None => format!("{buckets}; users and znodes are not included"),
         }
     }
 }

@@ -4,36 +4,45 @@
 //! backup stores each key once rather than once per replica. See [`kv::client::Backup`].
 
 pub mod folder;
+pub mod history;
 mod manifest;
+pub mod metadata;
 pub mod objects;
+pub mod tree;
 
 use std::path::PathBuf;
-use std::pin::pin;
 use std::time::Instant;
 
 use clap::Args;
-use kv::client::Backup as BackupReader;
+use kv::client::{Backup as BackupReader, Client};
+use kv::core::bucket::Bucket;
 use kv::core::id::NodeId;
 use kv::core::transfer::Pace;
+use kv::wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 use tokio::time::sleep;
 
 use self::folder::BackupWriter;
 pub use self::manifest::Manifest;
+use self::metadata::Metadata;
+use self::tree::Tree;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
+use crate::interrupt::Interrupt;
 use crate::options::path;
 use crate::output::{Output, note};
 use crate::progress::Progress;
+use crate::text::count;
 
 const AFTER_HELP: &str = "\
 All nodes take a snapshot at the same time and keep serving requests. The backup contains every write acknowledged \
 before then. Each key is stored once, merged from all replicas, with its siblings, causal context and tombstones. \
-Coordination service data is not included, but bucket properties are recorded in manifest.json.
+The backup also has the bucket properties, the users with their permissions and secret hashes, and the persistent \
+znodes outside /kv.
 
-FOLDER is created only when the backup is complete. An error or Ctrl-C leaves nothing behind and releases the \
-snapshots. A node that is down is skipped if a majority of each partition's primaries remains. The backup fails if a \
-node restarts during it.
+FOLDER is created only when the backup is complete, and only you can read it. An error, Ctrl-C, SIGTERM or SIGHUP \
+leaves nothing behind and releases the snapshots. A node that is down is skipped if a majority of each partition's \
+primaries remains. The backup fails if a node restarts during it.
 
 Use `kv-cli restore` to restore it. Tombstones are kept for reap.grace (one day by default), and restoring an older \
 backup into the same cluster can resurrect deleted keys. Back up more often than that.
@@ -60,35 +69,37 @@ pub struct Backup {
 
 impl Backup {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
+        let mut interrupt = Interrupt::listen()?;
         let writer = BackupWriter::begin(&self.folder)?;
-        let client = connection.connect(None).await?;
-        let ring = client.ring();
+        let prepare = async {
+            let client = connection.connect(None).await?;
+            read_metadata(&client).await.map(|metadata| (client, metadata))
+        };
+        let (client, (buckets, metadata)) = tokio::select! {
+            biased;
+            exit = interrupt.recv() => return Err(CliError::Interrupted(exit)),
+            prepared = prepare => prepared?,
+        };
         let nodes: Vec<NodeId> = self.node.iter().copied().map(NodeId).collect();
+        // Cancelling this would abandon the snapshots that have been taken.
         let mut backup = client.backup(&nodes).await?;
         for (node, reason) in backup.missing() {
             note(format_args!("note: node {node} is skipped; other primaries cover its partitions: {reason}"));
         }
-        let manifest = Manifest::begin(&backup, &ring.cluster, &ring.buckets);
+        let manifest = Manifest::begin(&backup, &client.ring().cluster, &buckets);
         let mut progress = Progress::of_partitions();
         let copied = tokio::select! {
             biased;
-            interrupted = &mut interrupt => Err(interrupted.map_err(CliError::Runtime)?),
-            copied = copy(&mut backup, writer, self.mib_per_s, &mut progress) => Ok(copied),
+            exit = interrupt.recv() => Err(CliError::Interrupted(exit)),
+            copied = copy(&mut backup, writer, self.mib_per_s, &mut progress) => copied,
         };
         progress.end();
-        let writer = match copied {
-            Ok(Ok(writer)) => writer,
-            ended => {
-                backup.release().await;
-                note(format_args!("note: {} was not written", self.folder.display()));
-                return ended.map_or(Ok(Exit::Interrupted), |failed| failed.map(|_| Exit::Done));
-            }
-        };
-        let manifest = writer.finish(Manifest { unreadable: backup.unreadable(), ..manifest })?;
+        backup.release().await;
+        let writer = copied.inspect_err(|_| note(format_args!("note: {} was not written", self.folder.display())))?;
+        let manifest = writer.finish(Manifest { unreadable: backup.unreadable(), ..manifest }, metadata.as_ref())?;
         if manifest.unreadable > 0 {
-            let records = manifest.unreadable;
-            note(format_args!("note: {records} records were unreadable on one node; other replicas' copies were used"));
+            let records = count(manifest.unreadable, "record");
+            note(format_args!("note: one node could not read {records}; other replicas' copies were used"));
         }
         self.print(&manifest, &progress, output);
         Ok(Exit::Done)
@@ -100,7 +111,29 @@ impl Backup {
         }
         let nodes: Vec<String> = manifest.nodes.iter().map(|part| part.node.to_string()).collect();
         output.line(format_args!("backed up {progress}, from node {}, to {}", nodes.join(", "), self.folder.display()));
+        output.line(format_args!("metadata: {}", manifest.describe_metadata()));
     }
+}
+
+/// Keys are backed up even while the coordination service is unavailable, with whatever metadata can be read.
+async fn read_metadata(client: &Client) -> Result<(Vec<(String, Bucket)>, Option<Metadata>), CliError> {
+    let (buckets, sync) = match client.tree(TreeRequest::Buckets).await {
+        Ok(TreeAnswer::Buckets(report)) => (report.buckets, true),
+        _ => (client.ring().buckets.clone(), false),
+    };
+    let metadata = match Metadata::read(Tree { client, sync }).await {
+        Ok(metadata) => metadata,
+        Err(error) if error.exit() == Exit::Denied => return Err(error),
+        Err(error) => {
+            note(format_args!("warning: this backup will not include users or znodes: {error}"));
+            return Ok((buckets, None));
+        }
+    };
+    if !sync {
+        note("warning: the coordination service is unavailable; the backup may lack recent changes to metadata");
+    }
+    metadata.warn_if_incomplete();
+    Ok((buckets, Some(metadata)))
 }
 
 async fn copy(

@@ -15,6 +15,8 @@ use kv::core::msgpack;
 use kv::wire::message::Object;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use crate::staging::create_private;
+
 const HEADER: usize = 12;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -34,7 +36,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn create(path: &Path) -> io::Result<Writer> {
-        Ok(Writer { file: BufWriter::new(File::create_new(path)?), sum: Xxh3::new(), keys: 0, bytes: 0 })
+        Ok(Writer { file: BufWriter::new(create_private(path)?), sum: Xxh3::new(), keys: 0, bytes: 0 })
     }
 
     /// Appends a chunk and returns its size in bytes.
@@ -63,8 +65,8 @@ impl Writer {
 pub enum Chunk {
     /// The chunk's objects and its size in the file.
     Intact(Vec<(Key, Object)>, u64),
-    /// The number of corrupt bytes that were skipped.
-    Corrupt(u64),
+    /// Bytes that were skipped because they are corrupt.
+    Corrupt,
 }
 
 pub struct Reader {
@@ -107,12 +109,13 @@ impl Reader {
         self.sum.update(&body);
         let (is_intact, body) = (xxh3_64(&body).to_be_bytes() == sum, Bytes::from(body));
         let objects = is_intact.then(|| blob::within(&body, || msgpack::decode(&body)).ok()).flatten();
-        Ok(Some(objects.map_or(Chunk::Corrupt(bytes), |objects| Chunk::Intact(objects, bytes))))
+        Ok(Some(objects.map_or(Chunk::Corrupt, |objects| Chunk::Intact(objects, bytes))))
     }
 
     /// Skips the rest of the file, because the next chunk boundary is unknown.
     fn skip_rest(&mut self) -> Chunk {
-        Chunk::Corrupt(std::mem::take(&mut self.left))
+        self.left = 0;
+        Chunk::Corrupt
     }
 }
 
@@ -125,7 +128,7 @@ mod tests {
         while let Some(chunk) = reader.next().unwrap() {
             match chunk {
                 Chunk::Intact(some, _) => objects.extend(some),
-                Chunk::Corrupt(bytes) => damaged += bytes,
+                Chunk::Corrupt => damaged += 1,
             }
         }
         (objects, damaged)

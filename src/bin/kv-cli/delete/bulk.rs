@@ -19,8 +19,10 @@ use tokio::time::sleep;
 use super::{Delete, NOT_FOUND};
 use crate::confirm;
 use crate::exit::{CliError, Exit};
+use crate::interrupt::Interrupt;
 use crate::name::Name;
 use crate::output::{Output, note};
+use crate::text;
 
 /// Concurrent reads are limited because each one returns the key's values.
 const READS_MAX: usize = 32;
@@ -60,7 +62,8 @@ pub async fn with_prefix(
         while let Some(page) = counting.next_page().await? {
             count += page.items.len();
         }
-        let question = format!("Delete {count} keys with prefix {} from bucket {bucket}?", prefix.argument());
+        let question =
+            format!("Delete {} with prefix {} from bucket {bucket}?", text::count(count, "key"), prefix.argument());
         if count > 0 && !confirm::confirmed(&question, false, output)? {
             note("nothing was deleted");
             return Ok(None);
@@ -119,22 +122,24 @@ pub async fn delete(client: Client, keys: Keys, command: Delete, output: &mut Ou
     let style = ProgressStyle::with_template("{spinner} {human_pos} keys deleted").expect("a fixed template is valid");
     let mut tally = Tally { deleted: 0, absent: 0, bar: ProgressBar::new_spinner().with_style(style) };
     let deleter = Arc::new(Deleter { client, command, reading: Semaphore::new(READS_MAX) });
+    let mut interrupt = Interrupt::listen()?;
     let ended = tokio::select! {
         biased;
-        interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| Exit::Interrupted).map_err(CliError::Runtime),
+        exit = interrupt.recv() => Ok(exit),
         ended = tally.delete(keys, deleter) => ended.map(|()| Exit::Done),
     };
     tally.bar.finish_and_clear();
     let Tally { deleted, absent, .. } = tally;
+    let keys = text::count(deleted, "key");
     if !matches!(ended, Ok(Exit::Done)) {
-        note(format_args!("note: stopped after deleting {deleted} keys; run the same command to continue"));
+        note(format_args!("note: stopped after deleting {keys}; run the same command to continue"));
         return ended;
     }
     match (deleted, absent) {
         _ if output.is_json() => output.json(&json!({ "deleted": deleted, "absent": absent })),
         (0, _) => output.line(NOT_FOUND),
-        (_, 0) => output.line(format_args!("deleted {deleted} keys")),
-        _ => output.line(format_args!("deleted {deleted} keys; {absent} were not found")),
+        (_, 0) => output.line(format_args!("deleted {keys}")),
+        _ => output.line(format_args!("deleted {keys}; {absent} not found")),
     }
     ended
 }
@@ -207,7 +212,7 @@ mod tests {
         let mut lines = &b"\"user 1\"\r\n\n{\"base64\":\"//4=\"}\n\"last\""[..];
         let keys: Vec<_> = std::iter::from_fn(|| next_key(&mut lines)).collect();
         assert_eq!(keys, [&b"user 1"[..], b"\xff\xfe", b"last"].map(|key| Ok(Name::from(key))));
-        for invalid in ["user 1", "5", "{}", r#"{"base64":"//4"}"#, r#""a" "b""#] {
+        for invalid in ["user 1", "5", "{}", r#"{"base64":"//4"}"#, r#""a" "b""#, r#""cut of"#, r#"{"base64":"//4=""#] {
             assert!(next_key(&mut invalid.as_bytes()).unwrap().is_err(), "{invalid}");
         }
     }

@@ -14,7 +14,6 @@ mod writer;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::pin::pin;
 
 use clap::Args;
 
@@ -25,6 +24,7 @@ use self::source::Source;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::in_flight::MAX_IN_FLIGHT;
+use crate::interrupt::Interrupt;
 use crate::output::Output;
 use crate::progress::Progress;
 use crate::text::quoted;
@@ -47,8 +47,9 @@ key appears twice, the last entry wins. Each entry is a separate write with its 
 so an interrupted one can be run again.
 
 Temporary failures are retried. A line that still fails is reported and the import continues; the exit code is the \
-highest of any line. The import stops early if no node is reachable, if the cluster fails 100 lines in a row, or on \
-Ctrl-C, and prints a command to resume. The first Ctrl-C waits for writes in progress; a second one exits immediately.
+highest of any line. Input that ends inside an object, an array or a gzip stream is an error. The import stops early \
+if no node is reachable, if the cluster fails 100 lines in a row, or on Ctrl-C or SIGTERM, and prints a command to \
+resume. The first Ctrl-C waits for writes in progress; a second one exits immediately.
 
 Examples:
   kv-cli import default.jsonl
@@ -82,13 +83,13 @@ impl Import {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let source = Source::open(&self.file)?;
         let client = connection.connect(None).await?;
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
+        let mut interrupt = Interrupt::listen()?;
         let (mut progress, mut report) = (Progress::of_bytes(source.bytes), Report::default());
         let mut pages = reader::entries(source.text, self.from_line).map_err(CliError::Runtime)?;
         let mut scheduler = Scheduler::new(client, self.skip_existing, self.concurrency);
         let mut ahead: VecDeque<(Result<Entry, ParseError>, usize)> = VecDeque::new();
         let mut last = self.from_line;
-        let (mut reading, mut interrupted, mut stopped) = (true, false, false);
+        let (mut reading, mut interrupted, mut stopped) = (true, None, false);
         loop {
             while !stopped && scheduler.has_room() {
                 match ahead.pop_front() {
@@ -105,13 +106,11 @@ impl Import {
             }
             tokio::select! {
                 biased;
-                heard = &mut interrupt => {
-                    heard.map_err(CliError::Runtime)?;
-                    if interrupted {
+                exit = interrupt.recv() => {
+                    if interrupted.replace(exit).is_some() {
                         break;
                     }
-                    (stopped, interrupted) = (true, true);
-                    interrupt.set(tokio::signal::ctrl_c());
+                    stopped = true;
                 }
                 Some(done) = scheduler.next() => {
                     let (entry, result) = done?;
@@ -136,7 +135,7 @@ impl Import {
             Some(first) => (format!("some or all from line {first} onward"), first),
         });
         report.print_failures(left, &self.file(), |line| self.command(line, &connection));
-        Ok(report.exit().unwrap_or(if is_left { Exit::Interrupted } else { Exit::Done }))
+        Ok(report.exit().unwrap_or(if is_left { interrupted.unwrap_or(Exit::Interrupted) } else { Exit::Done }))
     }
 
     fn file(&self) -> String {

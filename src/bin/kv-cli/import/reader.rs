@@ -45,6 +45,56 @@ fn read(mut text: impl BufRead, first: u64, to: &mpsc::Sender<Page>) {
             return;
         }
     }
-    let entries = splitter.end().and_then(entry).into_iter().collect();
+    let unclosed = splitter.is_in_array().then(|| {
+        let reason = "the input is truncated: the array has no closing ]".into();
+        (Err(ParseError { line: splitter.line(), column: None, reason }), 0)
+    });
+    let entries = splitter.end().and_then(entry).or(unclosed).into_iter().collect();
     let _ = to.blocking_send(Page { entries, bytes: 0 });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
+    use super::super::source::Source;
+    use super::*;
+
+    const LINES: &str = "{\"key\": \"a\", \"value\": [1]}\n{\"key\": \"b\", \"value\": \"grün\"}";
+    const ARRAY: &str = "[\n{\"key\": \"a\", \"value\": [1]},\n{\"key\": \"b\", \"value\": \"grün\"}\n]";
+
+    fn is_accepted(content: &[u8]) -> bool {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(content).unwrap();
+        let Ok(source) = Source::open(file.path()) else { return false };
+        let mut pages = entries(source.text, 1).unwrap();
+        std::iter::from_fn(|| pages.blocking_recv()).flat_map(|page| page.entries).all(|(entry, _)| entry.is_ok())
+    }
+
+    /// The lengths of the non-empty prefixes that are accepted.
+    fn accepted(content: &[u8]) -> Vec<usize> {
+        (1..=content.len()).filter(|length| is_accepted(&content[..*length])).collect()
+    }
+
+    #[test]
+    fn truncated_input_is_an_error() {
+        let gzip = |text: &str| {
+            let mut encoder = GzEncoder::new(vec![], Compression::fast());
+            encoder.write_all(text.as_bytes()).unwrap();
+            encoder.finish().unwrap()
+        };
+        let little = ARRAY.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = ARRAY.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for content in [ARRAY.as_bytes().to_vec(), gzip(ARRAY), gzip(LINES), little, big] {
+            assert_eq!(accepted(&content), [content.len()], "{}", content.escape_ascii());
+        }
+        assert!(!is_accepted(&ARRAY.as_bytes()[1..]), "the start is missing");
+        assert!(!is_accepted(format!("{}{ARRAY}", ARRAY.trim_end_matches(']')).as_bytes()));
+        // Whole lines of JSON Lines are a valid file.
+        let line = LINES.find('\n').unwrap();
+        assert_eq!(accepted(LINES.as_bytes()), [line, line + 1, LINES.len()]);
+    }
 }

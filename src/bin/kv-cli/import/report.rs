@@ -10,6 +10,7 @@ use super::writer::Outcome;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
 use crate::progress::Progress;
+use crate::text::count;
 
 /// Limits the distinct failure reasons printed, because every line could have its own.
 const REASONS_MAX: usize = 20;
@@ -95,6 +96,9 @@ impl Report {
     pub fn print(&self, progress: &Progress, output: &mut Output) {
         let Report { keys, values, skipped, expired, .. } = self;
         let failed = &(self.invalid + self.refused);
+        if keys + skipped + expired + failed == 0 {
+            note("note: no entries were read; if another command produced the input, check that it succeeded");
+        }
         if output.is_json() {
             return output.json(&json!({
                 "keys": keys, "values": values, "skipped": skipped, "expired": expired, "failed": failed,
@@ -103,7 +107,9 @@ impl Report {
         let others = [(skipped, "skipped"), (expired, "expired"), (failed, "failed")];
         let others = others.iter().filter(|(count, _)| **count > 0).map(|(count, what)| format!(", {count} {what}"));
         output.line(format_args!(
-            "imported {keys} keys with {values} values{}; read {progress}",
+            "imported {} with {}{}; read {progress}",
+            count(keys, "key"),
+            count(values, "value"),
             others.collect::<String>()
         ));
     }
@@ -117,7 +123,7 @@ impl Report {
             note(format_args!("same error as line {first}: {}{more}", others.join(", ")));
         }
         if self.unlisted > 0 {
-            note(format_args!("{} more lines failed for other reasons", self.unlisted));
+            note(format_args!("{} failed for other reasons", count(self.unlisted, "more line")));
         }
         if self.reasons.contains_key(NOT_UTF8) {
             note(format_args!(

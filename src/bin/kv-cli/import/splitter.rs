@@ -1,8 +1,8 @@
 //! Splits a stream of text into JSON objects.
 //!
-//! Objects can be one per line, span several lines or form an array, so whitespace, commas and brackets between them
-//! are skipped. Only brackets and strings are tracked; [`Entry`](super::entry::Entry) does the parsing. A truncated
-//! object or other invalid text loses only its own line.
+//! Objects can be one per line, span several lines or form an array, so whitespace, commas and balanced brackets
+//! between them are skipped. Only brackets and strings are tracked; [`Entry`](super::entry::Entry) does the parsing. A
+//! truncated object or other invalid text loses only its own line.
 
 /// Fits the largest object that a cluster accepts, even if every byte is escaped. Longer objects are cut off.
 const OBJECT_BYTES_MAX: usize = 128 << 20;
@@ -38,6 +38,8 @@ pub struct Splitter {
     object: Object,
     /// The stack of open braces and brackets.
     open: Vec<u8>,
+    /// The number of arrays that are open around the objects.
+    arrays: u64,
     /// The last byte that was not whitespace.
     last: u8,
     found: Vec<Object>,
@@ -46,11 +48,25 @@ pub struct Splitter {
 impl Splitter {
     pub fn new() -> Splitter {
         let object = Object { line: 1, column: 0, text: Vec::new() };
-        Splitter { state: State::Between, line: 1, column: 0, object, open: Vec::new(), last: 0, found: Vec::new() }
+        Splitter {
+            state: State::Between,
+            line: 1,
+            column: 0,
+            object,
+            open: Vec::new(),
+            arrays: 0,
+            last: 0,
+            found: Vec::new(),
+        }
     }
 
     pub fn line(&self) -> u64 {
         self.line
+    }
+
+    /// Whether an array of objects has begun and not ended.
+    pub fn is_in_array(&self) -> bool {
+        self.arrays > 0
     }
 
     /// Consumes more input and returns the objects that it completes.
@@ -76,7 +92,9 @@ impl Splitter {
     fn take(&mut self, byte: u8) {
         match (self.state, byte) {
             // Byte-order marks can appear anywhere in concatenated files.
-            (State::Between, b' ' | b'\t' | b'\r' | b'\n' | b',' | b'[' | b']' | 0xef | 0xbb | 0xbf) => return,
+            (State::Between, b' ' | b'\t' | b'\r' | b'\n' | b',' | 0xef | 0xbb | 0xbf) => return,
+            (State::Between, b'[') => return self.arrays += 1,
+            (State::Between, b']') if self.arrays > 0 => return self.arrays -= 1,
             (State::Between, _) => self.begin(byte),
             (State::Other, b'\n') => return self.end_object(),
             (State::Other, _) => {}

@@ -1,0 +1,248 @@
+//! Restores bucket properties.
+//!
+//! The backup's properties replace those that a new cluster got from its configuration file, but not those set later.
+//! They are adjusted where the cluster cannot provide them, or where they would lose data that it already has.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::try_join_all;
+use kv::client::{Backup, Client};
+use kv::coordination::registry::{BUCKETS, BucketRecord, properties};
+use kv::core::bucket::{Bucket, Conflict, QuorumSize};
+use kv::core::id::Epoch;
+use kv::core::key::DEFAULT_BUCKET;
+use kv::wire::tree::{TreeAnswer, TreeRequest};
+use percent_encoding::percent_decode_str;
+
+use super::siblings::has_siblings;
+use super::{Policy, Report, propagation};
+use crate::backup::tree::{BATCH, Tree, child};
+use crate::exit::CliError;
+use crate::interrupt::Interrupt;
+use crate::output::note;
+
+/// The epoch of the properties that come from the configuration file.
+const BOOTSTRAP: Epoch = Epoch { generation: 0, counter: 1 };
+
+pub type ByName = BTreeMap<String, Bucket>;
+
+/// The target cluster's buckets.
+pub struct CurrentBuckets {
+    replication: u8,
+    records: BTreeMap<String, BucketRecord>,
+}
+
+/// What a bucket of the target cluster already contains.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+enum Contents {
+    #[default]
+    Nothing,
+    Keys,
+    Siblings,
+}
+
+#[derive(Default)]
+pub struct Plan {
+    changes: Vec<(String, Bucket)>,
+    kept: Vec<String>,
+    /// Describes each property that will differ from the backup's.
+    adjustments: Vec<String>,
+}
+
+impl CurrentBuckets {
+    pub async fn read(tree: Tree<'_>, replication: u8) -> Result<CurrentBuckets, CliError> {
+        let mut records = BTreeMap::new();
+        for names in tree.children(BUCKETS).await?.0.chunks(BATCH) {
+            let read = names.iter().map(|name| async move { tree.read::<BucketRecord>(&child(BUCKETS, name)).await });
+            for (name, record) in names.iter().zip(try_join_all(read).await?) {
+                records.extend(
+                    record.map(|record| (percent_decode_str(name).decode_utf8_lossy().into_owned(), record.value)),
+                );
+            }
+        }
+        Ok(CurrentBuckets { replication, records })
+    }
+
+    /// Reads the cluster's keys only if a change could lose some of them.
+    pub(super) async fn plan(
+        &self,
+        client: &Client,
+        backup: &ByName,
+        policy: Policy,
+        interrupt: &mut Interrupt,
+    ) -> Result<Plan, CliError> {
+        let plan = self.plan_for(backup, policy, |_| Contents::Nothing);
+        if plan.changes == self.plan_for(backup, policy, |_| Contents::Siblings).changes {
+            return Ok(plan);
+        }
+        let mut snapshot = client.backup(&[]).await?;
+        let contents = self.contents(&mut snapshot, backup, interrupt).await;
+        snapshot.release().await;
+        let contents = contents?;
+        Ok(self.plan_for(backup, policy, |name| contents.get(name).copied().unwrap_or_default()))
+    }
+
+    /// The properties of all buckets once `plan` is applied.
+    pub fn after(&self, plan: &Plan) -> ByName {
+        let current = self.records.iter().map(|(name, record)| (name.clone(), record.properties.clone()));
+        current.chain(plan.changes.iter().cloned()).collect()
+    }
+
+    fn get(&self, name: &str) -> Bucket {
+        let record = self.records.get(name).or_else(|| self.records.get(DEFAULT_BUCKET));
+        record.map(|record| record.properties.clone()).unwrap_or_default()
+    }
+
+    fn plan_for(&self, backup: &ByName, policy: Policy, contents: impl Fn(&str) -> Contents) -> Plan {
+        let mut plan = Plan::default();
+        for (name, wanted) in backup {
+            let record = self.records.get(name);
+            let is_current = |bucket: &Bucket| record.is_some_and(|record| record.properties == *bucket);
+            let is_later = match policy {
+                Policy::Keep => true,
+                Policy::Fill => record.is_some_and(|record| record.epoch != BOOTSTRAP),
+                Policy::Overwrite => false,
+            };
+            let fitted = fit(wanted, &self.get(name), self.replication, contents(name));
+            if is_later {
+                plan.kept.extend((!is_current(&fitted)).then(|| name.clone()));
+                continue;
+            }
+            let both = properties(wanted).into_iter().zip(properties(&fitted));
+            for ((property, wanted), (_, fitted)) in both.filter(|(wanted, fitted)| wanted != fitted) {
+                let reason = match property {
+                    "conflict" => "it already has siblings",
+                    "n" => "n cannot exceed the replication factor, be raised, or be lowered on existing keys",
+                    _ => "it must fit n",
+                };
+                plan.adjustments.push(format!("bucket {name} gets {property}={fitted}, not {wanted}: {reason}"));
+            }
+            if !is_current(&fitted) {
+                plan.changes.push((name.clone(), fitted));
+            }
+        }
+        // A new bucket starts with the `n` of `default` and cannot raise it, so `default` changes last.
+        plan.changes.sort_by_key(|(name, _)| name == DEFAULT_BUCKET);
+        plan
+    }
+
+    /// Buckets without properties of their own count as `default`.
+    async fn contents(
+        &self,
+        snapshot: &mut Backup,
+        backup: &ByName,
+        interrupt: &mut Interrupt,
+    ) -> Result<BTreeMap<String, Contents>, CliError> {
+        let mut contents = BTreeMap::<String, Contents>::new();
+        while let Some(page) = snapshot.next_page().await? {
+            interrupt.check().await?;
+            for (key, object) in page.objects {
+                let has_properties = |name: &&str| backup.contains_key(*name) || self.records.contains_key(*name);
+                let name = str::from_utf8(&key.bucket).ok().filter(has_properties).unwrap_or(DEFAULT_BUCKET);
+                let found = if has_siblings(&object) { Contents::Siblings } else { Contents::Keys };
+                let known = contents.entry(name.into()).or_default();
+                *known = found.max(*known);
+            }
+        }
+        Ok(contents)
+    }
+}
+
+impl Plan {
+    /// Returns once the nodes use the new properties, and any that an earlier attempt or the operator has just set.
+    pub(super) async fn apply(
+        self,
+        client: &Client,
+        current: &CurrentBuckets,
+        report: &mut Report,
+        interrupt: &mut Interrupt,
+    ) -> Result<(), CliError> {
+        let leaves_lww = |(name, bucket): &(String, Bucket)| {
+            current.get(name).conflict == Conflict::Lww && bucket.conflict != Conflict::Lww
+        };
+        let needs_all_nodes = self.changes.iter().any(leaves_lww);
+        if needs_all_nodes {
+            propagation::require_all_nodes(client).await?;
+        }
+        self.adjustments.iter().for_each(|adjustment| note(format_args!("note: {adjustment}")));
+        report.kept.buckets = self.kept;
+        let mut latest = current.records.values().map(|record| record.epoch).max().unwrap_or(BOOTSTRAP);
+        for (name, bucket) in self.changes {
+            interrupt.check().await?;
+            let properties = properties(&bucket).map(|(property, value)| (property.to_string(), value)).into();
+            let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
+            let TreeAnswer::BucketSet { epoch, .. } = client.tree(set).await? else {
+                return Err(CliError::unexpected_response());
+            };
+            latest = epoch;
+            report.restored.buckets.push(name);
+        }
+        if latest == BOOTSTRAP {
+            Ok(())
+        } else {
+            propagation::wait_for(client, latest, needs_all_nodes, interrupt).await
+        }
+    }
+}
+
+/// The properties closest to `wanted` that are valid and safe for a bucket that now has `current`.
+fn fit(wanted: &Bucket, current: &Bucket, replication: u8, contents: Contents) -> Bucket {
+    let mut n = wanted.n.filter(|n| *n <= replication);
+    let (from, to) = (current.n.unwrap_or(replication), n.unwrap_or(replication));
+    if to > from || (to < from && contents > Contents::Nothing) {
+        n = current.n;
+    }
+    let replicas = n.unwrap_or(replication);
+    let quorums = |total: QuorumSize, primaries: QuorumSize| {
+        let cap = |size: QuorumSize| if size.of(replicas) > replicas { QuorumSize::Count(replicas) } else { size };
+        let (total, primaries) = (cap(total), cap(primaries));
+        (if primaries.of(replicas) > total.of(replicas) { primaries } else { total }, primaries)
+    };
+    let ((r, pr), (w, pw)) = (quorums(wanted.r, wanted.pr), quorums(wanted.w, wanted.pw));
+    let keeps_siblings = contents == Contents::Siblings && current.conflict == Conflict::Siblings;
+    let conflict = if keeps_siblings { Conflict::Siblings } else { wanted.conflict };
+    Bucket { n, r, pr, w, pw, conflict, ..wanted.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lww(n: Option<u8>) -> Bucket {
+        Bucket { n, conflict: Conflict::Lww, ..Bucket::default() }
+    }
+
+    #[test]
+    fn properties_are_fitted_to_the_cluster_and_its_data() {
+        let plain = Bucket::default();
+        let large = Bucket { n: Some(5), w: 5.into(), pw: 4.into(), r: QuorumSize::All, ..plain.clone() };
+        let small = Bucket { n: None, w: 2.into(), pw: 2.into(), ..large.clone() };
+        assert_eq!(fit(&large, &plain, 2, Contents::Nothing), small);
+        let strict = Bucket { r: 1.into(), pr: QuorumSize::Quorum, ..plain.clone() };
+        assert_eq!(fit(&strict, &plain, 3, Contents::Nothing).r, QuorumSize::Quorum, "pr is not weakened");
+        assert_eq!(fit(&plain, &lww(Some(1)), 3, Contents::Nothing).n, Some(1), "n cannot be raised");
+
+        assert_eq!(fit(&lww(Some(1)), &plain, 3, Contents::Nothing), lww(Some(1)));
+        assert_eq!(fit(&lww(Some(1)), &plain, 3, Contents::Keys), lww(None));
+        assert_eq!(fit(&lww(Some(1)), &plain, 3, Contents::Siblings), plain);
+    }
+
+    #[test]
+    fn the_backup_replaces_configured_properties_but_not_later_ones() {
+        let record = |counter| BucketRecord {
+            properties: Bucket::default(),
+            epoch: Epoch { generation: 0, counter },
+            rest: Default::default(),
+        };
+        let records = [("default", record(1)), ("later", record(2))].map(|(name, record)| (name.to_string(), record));
+        let current = CurrentBuckets { replication: 3, records: records.into() };
+        let backup: ByName = ["default", "later", "new"].map(|name| (name.to_string(), lww(None))).into();
+        let planned = |policy| {
+            let plan = current.plan_for(&backup, policy, |_| Contents::Nothing);
+            (Vec::from_iter(plan.changes.into_iter().map(|(name, _)| name)).join(" "), plan.kept.join(" "))
+        };
+        assert_eq!(planned(Policy::Fill), ("new default".into(), "later".into()));
+        assert_eq!(planned(Policy::Keep), ("".into(), "default later new".into()));
+        assert_eq!(planned(Policy::Overwrite), ("later new default".into(), "".into()));
+    }
+}

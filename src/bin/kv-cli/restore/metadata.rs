@@ -1,0 +1,109 @@
+//! Restores znodes and then users, unless the cluster's [`History`] shows that it has had them before.
+
+use std::collections::BTreeSet;
+
+use kv::coordination::registry::USERS;
+use kv::core::access::{Denied, Users};
+use kv::core::id::ClusterId;
+
+use super::{Policy, Report, znodes};
+use crate::backup::Manifest;
+use crate::backup::history::{HISTORY, History, VERSION_STEP};
+use crate::backup::metadata::Metadata;
+use crate::backup::tree::{Record, Tree};
+use crate::exit::CliError;
+use crate::interrupt::Interrupt;
+use crate::output::note;
+
+pub(super) async fn restore(
+    tree: Tree<'_>,
+    cluster: ClusterId,
+    manifest: &Manifest,
+    backup: &Metadata,
+    mut policy: Policy,
+    report: &mut Report,
+    interrupt: &mut Interrupt,
+) -> Result<(), CliError> {
+    let mut history = tree.read::<History>(HISTORY).await?.unwrap_or_default();
+    let mut users = read_users(tree).await?.value;
+    let mut sources = backup.ancestors.clone();
+    sources.insert(manifest.cluster_id);
+    let is_related = sources.contains(&cluster) || !sources.is_disjoint(&history.value.completed(&users));
+    let is_empty = backup.users.by_name.is_empty() && backup.znodes.is_empty();
+    if is_empty || (is_related && policy == Policy::Fill) {
+        policy = Policy::Keep;
+    }
+
+    let checksum = manifest.metadata.as_ref().map(|summary| summary.checksum.clone()).unwrap_or_default();
+    let checkpoint = history.value.checkpoint.as_ref().filter(|(of, _)| *of == checksum && policy == Policy::Fill);
+    let mut done = checkpoint.map_or(0, |(_, done)| *done);
+    for batch in znodes::batches(backup.znodes.get(done..).unwrap_or_default()) {
+        interrupt.check().await?;
+        znodes::restore(tree, batch, policy, report).await?;
+        done += batch.len();
+        if policy == Policy::Fill {
+            history.value.checkpoint = Some((checksum.clone(), done));
+            save(tree, &mut history).await?;
+        }
+    }
+
+    if policy != Policy::Keep {
+        for znode in &backup.znodes {
+            znodes::advance_sequence(tree, znode, interrupt).await?;
+        }
+        users = restore_users(tree, &backup.users, &sources, &mut history, policy, report).await?;
+    }
+    report.kept.users = differing(&backup.users, &users);
+    for (name, user) in &users.by_name {
+        if user.secrets.iter().any(|secret| backup.users.grants(name, Some(secret)) == Err(Denied::Revoked)) {
+            note(format_args!("warning: user {name} still has a secret that the backup lists as revoked"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the resulting users.
+async fn restore_users(
+    tree: Tree<'_>,
+    backup: &Users,
+    sources: &BTreeSet<ClusterId>,
+    history: &mut Record<History>,
+    policy: Policy,
+    report: &mut Report,
+) -> Result<Users, CliError> {
+    let Record { value: current, version } = read_users(tree).await?;
+    let mut merged = current.clone().with_restored(backup, policy == Policy::Overwrite);
+    report.restored.users = differing(&merged, &current);
+    if report.restored.users.is_empty() {
+        history.value.complete_at(sources, &current, current.version);
+        return save(tree, history).await.map(|()| current);
+    }
+    merged.version = current.version + VERSION_STEP;
+    history.value.complete_at(sources, &current, merged.version);
+    save(tree, history).await?;
+    let mut merged = Record { value: merged, version };
+    if !tree.write(USERS, &mut merged).await? {
+        return Err(CliError::Usage("the users changed during the restore, which is incomplete; run it again".into()));
+    }
+    if !tree.client.users(true).await.is_ok_and(|users| users.missing.is_empty()) {
+        note("note: some nodes have not confirmed the restored users; `kv-cli user wait` waits for them");
+    }
+    Ok(merged.value)
+}
+
+async fn read_users(tree: Tree<'_>) -> Result<Record<Users>, CliError> {
+    Ok(tree.read(USERS).await?.unwrap_or_default())
+}
+
+async fn save(tree: Tree<'_>, history: &mut Record<History>) -> Result<(), CliError> {
+    match tree.write(HISTORY, history).await? {
+        true => Ok(()),
+        false => Err(CliError::Usage("another restore is running; run this one again when it has finished".into())),
+    }
+}
+
+/// The names of `users` that are missing or different in `other`.
+fn differing(users: &Users, other: &Users) -> Vec<String> {
+    let differing = users.by_name.iter().filter(|(name, user)| other.by_name.get(*name) != Some(*user));
+    differing.map(|(name, _)| name.clone()).collect()
+}

@@ -1,0 +1,87 @@
+//! Merges a backup's objects into a cluster.
+//!
+//! Each object is sent unchanged to the current primaries of its key, which merge it with their own copy. No new
+//! versions are created and no store continues another store's counters. The result is therefore independent of the
+//! source cluster, the number of nodes and the order of keys.
+
+use std::path::Path;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kv::client::{Client, ClientError, Failure};
+use kv::core::key::Key;
+use tokio::task::{JoinError, JoinSet};
+
+use crate::backup::objects::{Chunk, Reader, Totals};
+use crate::exit::CliError;
+use crate::in_flight::InFlight;
+use crate::interrupt::Interrupt;
+use crate::progress::Progress;
+
+pub struct Target {
+    pub client: Client,
+    /// See [`Client::merge`].
+    pub held_ms: Option<u64>,
+    pub concurrency: u16,
+}
+
+/// The size of a merged object and the time it was sent.
+type MergeResult = Result<(usize, Instant), ClientError>;
+
+/// Fails if the cluster rejects a backup of this age. Only the nodes know the limit. They check it before they decode
+/// the object, and an empty object is invalid, so nothing is written.
+pub async fn check_age(client: &Client, held_ms: Option<u64>) -> Result<(), CliError> {
+    match client.merge(Key::bare("restore"), Bytes::new(), held_ms).await {
+        Err(error @ ClientError::Failure(Failure::Outdated { .. })) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the totals of the readable objects. Without a target, only reads them.
+pub async fn merge(
+    folder: &Path,
+    mut reader: Reader,
+    target: Option<Target>,
+    progress: &mut Progress,
+    interrupt: &mut Interrupt,
+) -> Result<Totals, CliError> {
+    let (mut keys, mut bytes) = (0, 0);
+    let mut running = JoinSet::<MergeResult>::new();
+    let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
+    while let Some(chunk) = reader.next().map_err(|error| CliError::file(folder, error))? {
+        interrupt.check().await?;
+        let Chunk::Intact(objects, chunk_bytes) = chunk else { continue };
+        let chunk_keys = objects.len() as u64;
+        for (key, object) in objects {
+            let Some(Target { client, held_ms, .. }) = &target else { break };
+            while !in_flight.has_room() {
+                finish_one(&mut running, &mut in_flight, interrupt).await?;
+            }
+            let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.0.len(), Instant::now());
+            in_flight.begin(size);
+            running.spawn(async move { client.merge(key, object.0, held_ms).await.map(|_| (size, sent)) });
+        }
+        (keys, bytes) = (keys + chunk_keys, bytes + chunk_bytes);
+        progress.advance_by(chunk_bytes, chunk_keys);
+    }
+    while !running.is_empty() {
+        finish_one(&mut running, &mut in_flight, interrupt).await?;
+    }
+    Ok(Totals { keys, bytes, checksum: reader.checksum() })
+}
+
+async fn finish_one(
+    running: &mut JoinSet<MergeResult>,
+    in_flight: &mut InFlight,
+    interrupt: &mut Interrupt,
+) -> Result<(), CliError> {
+    tokio::select! {
+        biased;
+        exit = interrupt.recv() => Err(CliError::Interrupted(exit)),
+        Some(done) = running.join_next() => {
+            let (size, sent) = done.map_err(|error: JoinError| CliError::Runtime(error.into()))??;
+            in_flight.end(size, sent, Instant::now());
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Detects a restore that would lose siblings.
+//!
+//! A last-write-wins bucket keeps only the newest sibling but remembers the versions of the others, so a later restore
+//! cannot bring them back.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use kv::core::bucket::{Buckets, Conflict};
+use kv::core::version::Object;
+
+use super::buckets::ByName;
+use crate::backup::objects::Chunk;
+use crate::backup::{Manifest, folder};
+use crate::exit::CliError;
+use crate::interrupt::Interrupt;
+use crate::name::Name;
+
+/// The most buckets to name in the error.
+const NAMED_MAX: usize = 10;
+
+/// Fails if the backup has siblings that a cluster with the buckets `target` would discard. Reads the objects only if
+/// the properties allow that.
+pub async fn check(
+    path: &Path,
+    manifest: &Manifest,
+    target: &ByName,
+    interrupt: &mut Interrupt,
+) -> Result<(), CliError> {
+    let (before, after) = (Buckets::new(&manifest.buckets), Buckets::new(target));
+    let discards =
+        |name: &[u8]| before.get(name).conflict != Conflict::Lww && after.get(name).conflict == Conflict::Lww;
+    if !manifest.buckets.keys().chain(target.keys()).any(|name| discards(name.as_bytes())) {
+        return Ok(());
+    }
+    let (mut reader, mut affected) = (folder::open(path)?.1, BTreeSet::new());
+    while let Some(chunk) = reader.next().map_err(|error| CliError::file(path, error))? {
+        interrupt.check().await?;
+        let Chunk::Intact(objects, _) = chunk else { continue };
+        for (key, object) in objects {
+            if affected.len() < NAMED_MAX && discards(&key.bucket) && has_siblings(&object.0) {
+                affected.insert(Name::from(&key.bucket[..]).argument());
+            }
+        }
+    }
+    if affected.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "nothing was restored: the backup has siblings that these buckets would discard, because they now have \
+         conflict=lww: {}\nTo keep the siblings, run `kv-cli bucket set BUCKET conflict=siblings` and restore again. \
+         To keep only the newest value of each key, add --drop-siblings.",
+        Vec::from_iter(affected).join(", ")
+    )))
+}
+
+/// Whether an encoded object has several values that have not expired.
+pub fn has_siblings(object: &Bytes) -> bool {
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+    Object::decode(object).is_ok_and(|object| object.values_count(now_ms) > 1)
+}
