@@ -41,7 +41,8 @@ impl From<nookeeper::Status> for NookeeperReport {
         let session = |session: &SessionStatus| SessionReport {
             session: session.id.0,
             timeout_ms: session.timeout_ms,
-            silent_ms: Some(session.silent_ms),
+            // Session clocks stand still without a leader.
+            silent_ms: status.leader.map(|_| session.silent_ms),
         };
         NookeeperReport {
             role,
@@ -134,6 +135,8 @@ mod tests {
         assert_eq!(role(id(1), None, None), KeeperRole::Candidate);
         assert_eq!(role(id(3), None, None), KeeperRole::Learner);
         assert_eq!(role(id(2), Some(id(2)), Some("the disk failed")), KeeperRole::Stopped);
+        let leaderless = NookeeperReport::from(nookeeper::Status { leader: None, ..status.clone() });
+        assert_eq!(leaderless.sessions[0].silent_ms, None);
         let report = NookeeperReport::from(status);
         assert_eq!((report.leader, report.revision, report.applied, report.last_log), (Some(NodeId(12)), 7, 8, 9));
         assert_eq!(report.learners[0].node, NodeId(13));

@@ -191,3 +191,46 @@ async fn a_change_and_who_waits_for_it_are_told() {
         assert!(text.contains(expected), "{expected}\n{text}");
     }
 }
+
+async fn status_of(report: ClusterReport) -> String {
+    stdout(&cli(&showing(report).await, &["cluster", "status"]).await).into()
+}
+
+#[tokio::test]
+async fn too_few_members_for_the_replication_factor_are_reported() {
+    let mut report = healthy();
+    report.members.pop();
+    let text = status_of(report).await;
+    assert!(text.contains("partitions have only 2 of 3 primaries") && !text.contains("all 3"), "{text}");
+}
+
+#[tokio::test]
+async fn removal_is_predicted_and_suggested_only_if_it_can_be_committed() {
+    let cases = [(&["a", "a", "a"][..], false), (&["a", "b", "c", "a"], false), (&["a", "b", "c", "c"], true)];
+    for (zones, is_removable) in cases {
+        let mut report = healthy();
+        let partitions = 192 / zones.len() as u32;
+        let owner = |(node, zone): (u32, &&str)| MemberReport {
+            zone: zone.to_string(),
+            partitions,
+            ..member(node, node != 3, Liveness::Gone)
+        };
+        report.members = (1..).zip(zones).map(owner).collect();
+        report.findings = vec![Finding::NodeDown { node: NodeId(3), partitions }];
+        let hold = Some(Hold::NotYet { left_ms: 60_000 });
+        report.down = vec![DownReport { node: NodeId(3), store: StoreId(3), since_ms: 0, hold, is_automatic: true }];
+        let text = status_of(report).await;
+        let shown = ["It will be removed", "cluster remove 3", "cluster replace 3"].map(|words| text.contains(words));
+        assert_eq!(shown, [is_removable, is_removable, !is_removable], "{text}");
+    }
+}
+
+#[tokio::test]
+async fn without_a_leader_heartbeats_are_unknown_and_recovery_is_mentioned() {
+    let (node, reason) = (NodeId(3), "connection refused".into());
+    let unreached = Finding::NodeUnreached { node, partitions: 64, reason, session_ends_ms: Some(9_800) };
+    let findings = vec![Finding::NoLeader { reached: 1, needed: 2 }, unreached];
+    let text = status_of(ClusterReport { findings, ..healthy() }).await;
+    assert!(text.contains("1 voter reachable") && text.contains("`kv-server recover`"), "{text}");
+    assert!(!text.contains(" ago") && !text.contains("The session expires in"), "{text}");
+}

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::command_line::Cli;
-use crate::process::Cluster;
+use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
 /// Starts three nodes that have all partitions, and node 4, which has joined but has none.
@@ -100,4 +100,20 @@ async fn what_would_do_harm_is_refused_and_says_what_to_do() {
     assert_eq!(cli.run(&["cluster", "turn-back", "--yes"]).0, 1, "nothing runs");
     let after = cli.prints(&["cluster", "auto-remove", "2h"]);
     assert_eq!(after, "nodes that are down for 2h 0m are removed automatically\n");
+}
+
+#[tokio::test]
+async fn a_store_can_be_forgotten_as_soon_as_its_removal_is_committed() {
+    let mut nodes = Cluster::start_with(Setup { partitions: 8, sync: "never", ..Setup::default() }).await;
+    let cli = Cli::of(&nodes);
+    nodes.stop(3).await;
+    let status = async |words: &str| {
+        until(words, async || cli.run(&["cluster", "status"]).1.contains(words).then_some(())).await
+    };
+    status("It is not removed automatically: each partition would have 2 replicas").await;
+    cli.prints(&["cluster", "remove", "3"]);
+    assert!(refused(&cli, &["cluster", "forget", "3", "--yes"]).contains("commit that first"));
+    cli.prints(&["cluster", "commit", "--force", "--yes"]);
+    cli.prints(&["cluster", "forget", "3", "--yes"]);
+    status("partitions have only 2 of 3 primaries").await;
 }

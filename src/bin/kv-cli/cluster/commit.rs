@@ -16,6 +16,7 @@ use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::preview::preview;
 use crate::rebalance::summary;
 use crate::table::list;
+use crate::text::count;
 
 const AFTER_HELP: &str = "\
 Shows the plan, asks for confirmation and commits exactly that plan. If another operator has staged or committed \
@@ -64,7 +65,8 @@ impl Commit {
             output.json(&json!({ "committed": number, "replicas": replicas, "plan": plan::as_json(&planned) }));
         } else {
             output.line(format_args!(
-                "rebalance {number} started: {replicas} replicas to copy; `kv-cli{} cluster watch` shows progress",
+                "rebalance {number} started: {} to copy; `kv-cli{} cluster watch` shows progress",
+                count(replicas, "replica"),
                 changes.cluster
             ));
         }

@@ -8,6 +8,7 @@ use kv::core::ring::change::Standing;
 use kv::wire::report::{ClusterReport, Finding, StoreFate};
 
 use crate::table::millis;
+use crate::text::count;
 
 pub struct Advice {
     pub summary: String,
@@ -27,7 +28,7 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
     };
     match finding {
         Finding::NoOwner { partitions } => advice(
-            format!("{partitions} partitions have no reachable primary."),
+            format!("No primary is reachable for {}.", count(partitions, "partition")),
             "Strict requests for them fail; fallbacks serve sloppy requests. Start the nodes that are down.",
             status,
         ),
@@ -47,8 +48,16 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
             service,
         ),
         Finding::NoLeader { reached, needed } => advice(
-            format!("The coordination service has no leader: {reached} voters reachable, {needed} required."),
-            "Cluster metadata cannot change; reads and sloppy writes continue. Start the voters that are down.",
+            format!(
+                "The coordination service has no leader: {} reachable, {needed} required.",
+                count(reached, "voter")
+            ),
+            if reached < needed {
+                "Cluster metadata cannot change; reads and sloppy writes continue. Start the voters that are down. \
+                 If a majority is permanently lost, use `kv-server recover` as described in docs/recovery.md."
+            } else {
+                "Cluster metadata cannot change until an election ends; reads and sloppy writes continue."
+            },
             service,
         ),
         Finding::ServiceTrouble { reason } => {
@@ -62,19 +71,22 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
                     "Other nodes are copying its partitions. If it returns, it hands off any data that only it has.",
                     format!("kv-cli{cluster} cluster watch"),
                 ),
-                _ => down::advise(*node, *partitions, report.down.iter().find(|down| down.node == *node), cluster),
+                _ => {
+                    let down = report.down.iter().find(|down| down.node == *node && has_leader(report));
+                    down::advise(*node, *partitions, down, down::obstacle(*node, report), cluster)
+                }
             }
         }
         Finding::NodeUnreached { node, partitions, reason, session_ends_ms } => advice(
             format!(
-                "Node {node} cannot be reached ({reason}); it is a primary for {partitions} partitions. Its session \
-                 has not expired yet."
+                "Node {node} cannot be reached ({reason}); it is a primary for {}. Its session has not expired yet.",
+                count(partitions, "partition")
             ),
             &match session_ends_ms {
-                Some(0) => {
-                    "The session has timed out and will expire as soon as the coordination service has a leader."
-                        .to_string()
+                _ if !has_leader(report) => {
+                    "Sessions do not expire while the coordination service has no leader.".into()
                 }
+                Some(0) => "The session has timed out and is about to expire.".to_string(),
                 Some(ms) => format!(
                     "The session expires in {} unless a heartbeat arrives; the node is then marked as down.",
                     millis(*ms)
@@ -116,6 +128,15 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
         ),
         Finding::Store { store, node, fate } => store_advice(*store, &node.to_string(), fate, cluster),
     }
+}
+
+pub fn has_leader(report: &ClusterReport) -> bool {
+    !report.findings.iter().any(|finding| matches!(finding, Finding::NoLeader { .. }))
+}
+
+/// Below the replication factor if the ring has too few members.
+pub fn primaries_per_partition(report: &ClusterReport) -> u32 {
+    report.members.iter().map(|member| member.partitions).sum::<u32>() / report.partitions.max(1)
 }
 
 fn store_advice(store: StoreId, node: &str, fate: &StoreFate, cluster: &str) -> Advice {

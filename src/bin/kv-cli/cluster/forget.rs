@@ -1,8 +1,16 @@
 //! `kv-cli cluster forget`: declares a data directory permanently lost.
 
+use std::time::{Duration, Instant};
+
 use clap::Args;
+use kv::client::ClientError;
+use kv::coordination::registry::StoreState;
+use kv::core::id::NodeId;
+use kv::core::ring::change::{Action, Direction};
 use kv::wire::change::{ChangeAnswer, ChangeRequest};
+use kv::wire::tree::TreeFailure;
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::stores::{StoreInfo, StoreSelector, list_stores, pick};
 use crate::confirm;
@@ -10,6 +18,10 @@ use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::output::{Output, note};
 use crate::rebalance::client::RebalanceClient;
+
+/// How long to wait for a committed removal to reach the ring.
+const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const AFTER_HELP: &str = "\
 A store is one data directory. A removed node's store is still expected to return and hand off any data that only it \
@@ -44,9 +56,7 @@ impl Forget {
             note("nothing was forgotten");
             return Ok(Exit::Usage);
         }
-        let ChangeAnswer::Forgotten { store, node } =
-            changes.ask(ChangeRequest::Forget { store: selected.store }).await?
-        else {
+        let ChangeAnswer::Forgotten { store, node } = forget(&changes, selected).await? else {
             return Err(CliError::unexpected_response());
         };
         if output.is_json() {
@@ -56,6 +66,34 @@ impl Forget {
         }
         Ok(Exit::Done)
     }
+}
+
+/// A removal reaches the ring shortly after its commit. Until then the nodes refuse to forget the store.
+async fn forget(changes: &RebalanceClient, selected: &StoreInfo) -> Result<ChangeAnswer, CliError> {
+    let is_lost_member = selected.state == StoreState::Member && !selected.is_live;
+    let (began, node) = (Instant::now(), selected.node);
+    loop {
+        let may_wait = is_lost_member && is_being_removed(changes, node).await?;
+        match changes.ask(ChangeRequest::Forget { store: selected.store }).await {
+            Err(CliError::Client(ClientError::Tree(TreeFailure::Invalid { .. }))) if may_wait => {}
+            answer => return answer,
+        }
+        if began.elapsed() > REMOVAL_WAIT_MAX {
+            return Err(CliError::Usage(format!(
+                "the removal of node {node} is committed but has not started, so nothing was forgotten; check \
+                 `kv-cli{} cluster watch` and retry",
+                changes.cluster
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn is_being_removed(changes: &RebalanceClient, lost: NodeId) -> Result<bool, CliError> {
+    let removes =
+        |action: &Action| matches!(action, Action::Remove { node } | Action::Replace { node, .. } if *node == lost);
+    let running = changes.progress().await?.filter(|change| change.ended_ms.is_none());
+    Ok(running.is_some_and(|change| change.direction == Direction::Forward && change.actions.iter().any(removes)))
 }
 
 fn consequences(selected: &StoreInfo) -> String {

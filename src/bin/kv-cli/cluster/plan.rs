@@ -12,6 +12,7 @@ use crate::rebalance::preview::{Preview, preview};
 use crate::rebalance::remedies;
 use crate::rebalance::summary;
 use crate::table::{Table, bytes};
+use crate::text::count;
 
 const AFTER_HELP: &str = "\
 Shows each node's role, zone, weight and partition count before and after the staged changes, the partitions it gains \
@@ -35,7 +36,7 @@ impl Plan {
         if output.is_json() {
             output.json(&as_json(&planned));
         } else {
-            print(&planned, &changes.cluster, output);
+            print_with_next_step(&planned, &changes.cluster, output);
         }
         Ok(if planned.plan.refusals.is_empty() { Exit::Done } else { Exit::Usage })
     }
@@ -64,7 +65,11 @@ pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
         output.line(format_args!("* {kind}: {}.", refusal.refusal));
         output.line(format_args!("  {}", remedies::for_refusal(&refusal.refusal, cluster)));
     }
-    if refusals.is_empty() && running.is_none() {
+}
+
+fn print_with_next_step(planned: &Preview, cluster: &str, output: &mut Output) {
+    print(planned, cluster, output);
+    if planned.plan.refusals.is_empty() && planned.plan.running.is_none() {
         output.line(format_args!("`kv-cli{cluster} cluster commit` starts the rebalance."));
     }
 }
@@ -119,7 +124,7 @@ fn totals(planned: &Preview) -> String {
         };
         format!("\nThe minimum is {}: {}.\n{even}", fewest.replicas, fewest.because)
     });
-    format!("{moved} of {partitions} partitions move; {replicas} replicas to copy{copied}.{few}")
+    format!("{moved} of {partitions} partitions move; {} to copy{copied}.{few}", count(replicas, "replica"))
 }
 
 pub fn as_json(planned: &Preview) -> Value {
@@ -150,7 +155,7 @@ mod tests {
 
     fn shown(planned: &Preview) -> String {
         let mut output = Output::new(false);
-        print(planned, " -x", &mut output);
+        print_with_next_step(planned, " -x", &mut output);
         output.text()
     }
 
@@ -178,6 +183,13 @@ mod tests {
         let text = shown(&planned(&[]));
         let reason = kv::core::ring::change::Refusal::Nothing;
         assert!(text.starts_with(&format!("\n* Impossible: {reason}.\n  Stage a change first")), "{text}");
+    }
+
+    #[test]
+    fn the_plan_that_commit_prints_does_not_suggest_commit() {
+        let mut output = Output::new(false);
+        print(&planned(&[Action::Join { node: NodeId(4) }]), "", &mut output);
+        assert!(!output.text().contains("cluster commit"), "{}", output.text());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use kv::core::id::NodeId;
 use kv::wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
 
-use super::findings::advise;
+use super::findings::{advise, has_leader, primaries_per_partition};
 use crate::connection::ConnectOptions;
 use crate::coord::session;
 use crate::exit::{CliError, Exit};
@@ -133,7 +133,7 @@ fn members(report: &ClusterReport) -> Table {
         let node = if *node == NodeId(0) { "-".into() } else { node.to_string() };
         let zone = if zone.is_empty() { "-".into() } else { zone.clone() };
         let link = if *up { "up" } else { "down" }.into();
-        let [session, heard] = liveness(member.liveness);
+        let [session, heard] = liveness(member.liveness, has_leader(report));
         let store = table::store(*store);
         let numbers = [weight.to_string(), partitions.to_string()];
         let start = [node, address.clone(), summary::standing(*standing).into(), zone];
@@ -142,11 +142,13 @@ fn members(report: &ClusterReport) -> Table {
     table
 }
 
-fn liveness(liveness: Liveness) -> [String; 2] {
+/// Heartbeats are not recorded without a leader.
+fn liveness(liveness: Liveness, has_leader: bool) -> [String; 2] {
     match liveness {
         Liveness::Unknown => ["?".into(), "?".into()],
         Liveness::Gone => ["none".into(), "-".into()],
         Liveness::Live { session: number, silent_ms, .. } => {
+            let silent_ms = silent_ms.filter(|_| has_leader);
             [session(number), silent_ms.map_or("?".into(), |silent_ms| format!("{} ago", millis(silent_ms)))]
         }
     }
@@ -155,7 +157,14 @@ fn liveness(liveness: Liveness) -> [String; 2] {
 fn under_replicated(report: &ClusterReport) -> String {
     let lacking = &report.under_replicated;
     if lacking.partitions == 0 {
-        return format!("Every partition has all {} of its primaries.", report.replication);
+        return match (primaries_per_partition(report), report.replication) {
+            (1, 1) => "Every partition has its primary.".into(),
+            (have, wanted) if have < wanted.into() => format!(
+                "Under-replicated: partitions have only {have} of {wanted} primaries, because too few nodes have \
+                 partitions. Join another node."
+            ),
+            (_, wanted) => format!("Every partition has all {wanted} of its primaries."),
+        };
     }
     let gaps: Vec<_> = lacking
         .gaps

@@ -66,7 +66,7 @@ pub fn remove(node: NodeId, cluster: &str) -> String {
     format!("kv-cli{cluster} cluster remove {node}")
 }
 
-fn replace(node: NodeId, cluster: &str) -> String {
+pub fn replace(node: NodeId, cluster: &str) -> String {
     format!("kv-cli{cluster} cluster replace {node} --by NODE")
 }
 

@@ -40,7 +40,7 @@ pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Resul
                 Standing::Replaced => {
                     format!("store {store} still has partitions; wait until node {node} has taken them over")
                 }
-                _ => format!("store {store} owns partitions: remove node {node} first"),
+                _ => format!("store {store} owns partitions: remove or replace node {node}, and commit that first"),
             });
         }
         let goes_at_once = member.is_some_and(|member| member.standing == Standing::Guest) && !ring.value.names(store);

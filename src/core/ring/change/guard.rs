@@ -65,6 +65,13 @@ pub fn may_remove(
         Some(number) => return Err(Hold::ChangeRuns { number }),
         None => {}
     }
+    let stay = situation.parties.iter().filter(|party| party.share() > 0 && !stores.contains(&party.store)).count();
+    let owners = situation.owners.iter().map(Vec::len).min().unwrap_or(0);
+    if stay < owners.min(situation.replication.into()) {
+        // Waiting does not help, and this check is much cheaper than a plan.
+        let (before, after, replication) = (owners as u8, stay as u8, situation.replication);
+        return Err(Hold::Refused(Refusal::FewerOwners { before, after, replication }));
+    }
     if suspect.down_ms < after_ms {
         return Err(Hold::NotYet { left_ms: after_ms - suspect.down_ms });
     }
@@ -83,13 +90,6 @@ pub fn may_remove(
     let lacking = others(&|partition, party| unsynced.contains(&(party.store, partition)));
     if !lacking.is_empty() {
         return Err(Hold::NotInSync { nodes: lacking });
-    }
-    let stay = situation.parties.iter().filter(|party| party.share() > 0 && !stores.contains(&party.store)).count();
-    let owners = situation.owners.iter().map(Vec::len).min().unwrap_or(0);
-    if stay < owners.min(situation.replication.into()) {
-        // Checked here to avoid computing a plan, which is expensive.
-        let (before, after, replication) = (owners as u8, stay as u8, situation.replication);
-        return Err(Hold::Refused(Refusal::FewerOwners { before, after, replication }));
     }
     let plan = plan(situation, &[Action::Remove { node: suspect.node }]);
     match plan.refusals.first() {

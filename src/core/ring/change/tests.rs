@@ -534,7 +534,9 @@ mod removal {
     #[test]
     fn no_auto_removal_below_the_replication_factor() {
         let fewer = Refusal::FewerOwners { before: 3, after: 2, replication: 3 };
-        assert_eq!(judge(&with_down(&[0], 3), after(60), None), Err(Hold::Refused(fewer)));
+        for minutes in [1, 60] {
+            assert_eq!(judge(&with_down(&[0], 3), after(minutes), None), Err(Hold::Refused(fewer.clone())));
+        }
         let guest = Suspect { node: NodeId(4), ..after(60) };
         assert_eq!(judge(&with_down(&[3], 3), guest, None), Err(Hold::Idle));
         assert_eq!(judge(&with_down(&[3], 3), guest, Some(7)), Err(Hold::Idle));

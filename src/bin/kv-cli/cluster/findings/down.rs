@@ -1,28 +1,57 @@
 //! Advice for a node that is down, including whether and when it is removed automatically.
 
-use kv::core::id::NodeId;
-use kv::core::ring::change::Hold;
-use kv::wire::change::DownReport;
+use std::collections::BTreeSet;
 
-use super::Advice;
+use kv::core::id::NodeId;
+use kv::core::ring::change::{Hold, Refusal};
+use kv::wire::change::DownReport;
+use kv::wire::report::ClusterReport;
+
+use super::{Advice, primaries_per_partition};
 use crate::rebalance::remedies;
 use crate::table::millis;
+use crate::text::count;
 
 /// `down` is `None` if the coordination service was not queried or has not detected the failure yet.
-pub fn advise(node: NodeId, partitions: u32, down: Option<&DownReport>, cluster: &str) -> Advice {
+pub fn advise(
+    node: NodeId,
+    partitions: u32,
+    down: Option<&DownReport>,
+    obstacle: Option<Refusal>,
+    cluster: &str,
+) -> Advice {
     let summary = match partitions {
         0 => format!("Node {node} is down; it has no partitions."),
-        _ => format!("Node {node} is down; it is a primary for {partitions} partitions."),
+        _ => format!("Node {node} is down; it is a primary for {}.", count(partitions, "partition")),
     };
     let start = "Start it. It then receives the writes that it missed.".to_string();
-    let (removal, command) = down.map(|down| removal(down, cluster)).unzip();
+    let (removal, command) = down.map(|down| removal(down, obstacle, cluster)).unzip();
     let command = command.unwrap_or_else(|| format!("kv-cli{cluster} status"));
     Advice { summary, details: [start].into_iter().chain(removal).collect(), commands: vec![command] }
 }
 
+/// Why a plan that only removes `node` would be rejected, however long the node stays down.
+pub fn obstacle(node: NodeId, report: &ClusterReport) -> Option<Refusal> {
+    let owners = || report.members.iter().filter(|member| member.partitions > 0);
+    let others = || owners().filter(|member| member.node != node);
+    let replicas = primaries_per_partition(report) as usize;
+    if others().count() < replicas {
+        let (before, after) = (replicas as u8, others().count() as u8);
+        return Some(Refusal::FewerOwners { before, after, replication: report.replication });
+    }
+    let before = BTreeSet::from_iter(owners().map(|member| &member.zone)).len().min(replicas);
+    let after = BTreeSet::from_iter(others().map(|member| &member.zone)).len();
+    (after < before).then_some(Refusal::FewerZones { before: before as u8, after: after as u8 })
+}
+
 /// Describes the state of automatic removal and returns a command to suggest.
-fn removal(down: &DownReport, cluster: &str) -> (String, String) {
+fn removal(down: &DownReport, obstacle: Option<Refusal>, cluster: &str) -> (String, String) {
     let node = down.node;
+    if let Some(obstacle) = obstacle.filter(|_| !matches!(down.hold, Some(Hold::ChangeRuns { .. }))) {
+        let shown =
+            format!("It is not removed automatically: {obstacle}. If it is permanently lost, start a new node and:");
+        return (shown, remedies::replace(node, cluster));
+    }
     match &down.hold {
         _ if !down.is_automatic => {
             let never = "It is not removed automatically (auto_remove_after is never). If it is permanently lost:";
@@ -54,7 +83,7 @@ mod tests {
 
     fn shown(hold: Option<Hold>, is_automatic: bool) -> (String, String) {
         let down = DownReport { node: NODE, store: StoreId(3), since_ms: 0, hold, is_automatic };
-        let Advice { summary, details, commands } = advise(NODE, 64, Some(&down), " -x");
+        let Advice { summary, details, commands } = advise(NODE, 64, Some(&down), None, " -x");
         assert_eq!(summary, "Node 3 is down; it is a primary for 64 partitions.");
         assert_eq!((details.len(), commands.len()), (2, 1));
         (details[1].clone(), commands[0].clone())
@@ -75,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_node_without_partitions_is_reported_as_such() {
-        let advice = advise(NODE, 0, None, "");
+        let advice = advise(NODE, 0, None, None, "");
         assert_eq!((advice.summary.as_str(), advice.details.len()), ("Node 3 is down; it has no partitions.", 1));
     }
 }
