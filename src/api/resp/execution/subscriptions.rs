@@ -48,7 +48,7 @@ impl Subscriptions {
         let compile = |topic: &Bytes| -> CommandResult<Option<Pattern>> {
             check_topic(topic, &limits.object)?;
             let pattern = (kind == TopicKind::Pattern).then(|| Pattern::new(topic));
-            caller.may(need(Right::Read, pattern.as_ref().map_or(topic, Pattern::prefix)))?;
+            caller.may(need(Right::Read, pattern.as_ref().map_or(&topic[..], |pattern| pattern.prefix())))?;
             Ok(pattern)
         };
         let patterns: Vec<_> = topics.iter().map(compile).collect::<Result<_, _>>()?;
