@@ -132,6 +132,10 @@ pub trait Engine: Ranges + 'static {
         reserve_bytes
     }
 
+    /// Reports that applied batches have overwritten or removed this many bytes of [`Space::Objects`], keys included.
+    /// The engine may use it to decide when to reclaim their space.
+    fn note_replaced(&self, _bytes: u64) {}
+
     /// Approximate disk usage. May walk a directory, so keep it off the request path.
     fn disk_bytes(&self) -> u64;
 }

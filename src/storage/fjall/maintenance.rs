@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -12,10 +11,11 @@ use std::time::Duration;
 use ::fjall::{Database, Keyspace};
 
 use super::disposal::Disposal;
+use super::garbage::GarbageMeter;
 use super::leftovers::DeferredCleanup;
 use super::numbered::Numbered;
 use super::pacing::CompactionPacer;
-use super::reclaim::{self, SpaceReclaimer};
+use super::reclaim::SpaceReclaimer;
 use super::snapshots::Snapshots;
 use super::space_budget::SpaceBudget;
 use super::tables_folder;
@@ -33,8 +33,7 @@ pub(super) struct MaintenanceParts {
     pub pacer: CompactionPacer,
     pub budget: Arc<SpaceBudget>,
     pub snapshots: Snapshots,
-    /// The number of batches applied.
-    pub applied: Arc<AtomicU64>,
+    pub meter: Arc<GarbageMeter>,
 }
 
 /// Dropping this stops and joins the threads, which hold handles on the database.
@@ -45,9 +44,10 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     pub fn start(path: &Path, parts: MaintenanceParts) -> io::Result<Maintenance> {
-        let MaintenanceParts { database, spaces, pacer, budget, snapshots, applied } = parts;
-        let mut reclaim = SpaceReclaimer::new(database.clone(), spaces.clone(), budget.clone(), applied);
-        let reclaim = Repeating::start(reclaim::THREAD, move || {
+        let MaintenanceParts { database, spaces, pacer, budget, snapshots, meter } = parts;
+        let mut reclaim =
+            SpaceReclaimer::new(database.clone(), spaces.clone(), budget.clone(), snapshots.clone(), meter);
+        let reclaim = Repeating::start("squeezing", move || {
             reclaim.poll();
             ROOM_CHECK
         })?;

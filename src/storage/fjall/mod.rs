@@ -9,8 +9,8 @@
 //!
 //! - A journal is preallocated at 64 MiB, but sparsely, so a new store occupies a few kilobytes.
 //! - A failed write, also in the background, poisons the database. The usual cause is a full disk, so `space_budget.rs`
-//!   computes the space to keep free, `reserve.rs` rejects writes below a minimum, and `reclaim.rs` reclaims the
-//!   space of deleted data.
+//!   computes the space to keep free, and `reserve.rs` rejects writes below a minimum.
+//! - Deleted data keeps its space until new data displaces it. `garbage.rs` measures it and `reclaim.rs` frees it.
 //! - A failed batch may still reach the journal from fjall's buffer on close, so its outcome is unknown.
 //! - If background work fails, fjall's write stall never ends. [`Engine::apply`] stalls earlier and checks for errors.
 //! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
@@ -30,9 +30,11 @@
 
 mod batches;
 mod disposal;
+mod garbage;
 mod journal;
 mod leftovers;
 mod maintenance;
+mod major;
 mod manifest;
 mod numbered;
 mod pacing;
@@ -49,7 +51,6 @@ mod writeback;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -62,6 +63,7 @@ use bytes::Bytes;
 use rand::rngs::OsRng;
 use rand::{Rng, TryRngCore};
 
+use self::garbage::GarbageMeter;
 use self::journal::Journals;
 use self::maintenance::{Maintenance, MaintenanceParts};
 use self::pacing::CompactionPacer;
@@ -117,8 +119,7 @@ pub struct FjallEngine {
     budget: Arc<SpaceBudget>,
     snapshots: Snapshots,
     syncs: Mutex<Syncs>,
-    /// The number of batches applied.
-    applied: Arc<AtomicU64>,
+    meter: Arc<GarbageMeter>,
     discarded_bytes: u64,
     /// The first write failure, which all later writes repeat.
     poison: OnceLock<String>,
@@ -160,14 +161,16 @@ impl FjallEngine {
         let spaces = [space(Space::Objects)?, space(Space::Hints)?, space(Space::Meta)?];
         let at_path = |error| StorageError::io(path, error);
         let syncs = Syncs::new(path.into()).map_err(at_path)?;
-        let (snapshots, applied) = (Snapshots::default(), Arc::new(AtomicU64::new(0)));
+        // A lost estimate only delays a compaction.
+        let saved = spaces[Space::Meta as usize].get(garbage::KEY).ok().flatten();
+        let (snapshots, meter) = (Snapshots::default(), Arc::new(GarbageMeter::new(saved.as_deref())));
         let parts = MaintenanceParts {
             database: database.clone(),
             spaces: spaces.to_vec(),
             pacer,
             budget: budget.clone(),
             snapshots: snapshots.clone(),
-            applied: applied.clone(),
+            meter: meter.clone(),
         };
         let maintenance = with_low_priority(|| Maintenance::start(path, parts)).map_err(at_path)?;
         Ok(FjallEngine {
@@ -177,7 +180,7 @@ impl FjallEngine {
             budget,
             snapshots,
             syncs: Mutex::new(syncs),
-            applied,
+            meter,
             discarded_bytes,
             poison: OnceLock::new(),
             spaces,
@@ -225,11 +228,11 @@ impl Engine for FjallEngine {
         Ok(found.map(Bytes::from))
     }
 
-    fn apply(&self, batch: Batch) -> Result<(), StorageError> {
+    fn apply(&self, mut batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
         self.reserve.admit(&self.path, &batch)?;
         self.catch_up()?;
-        self.applied.fetch_add(1, Ordering::Relaxed);
+        self.meter.on_apply(&mut batch);
         // All changes of a batch share a sequence number; of two changes to one key, the later wins.
         let mut changes = self.database.batch();
         for (space, key, value) in batch.changes {
@@ -264,6 +267,10 @@ impl Engine for FjallEngine {
     /// Uses the reserve that the engine was opened with.
     fn bytes_wanted(&self, _: u64) -> u64 {
         self.budget.bytes_wanted()
+    }
+
+    fn note_replaced(&self, bytes: u64) {
+        self.meter.on_replaced(bytes);
     }
 
     fn disk_bytes(&self) -> u64 {

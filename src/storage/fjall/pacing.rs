@@ -5,18 +5,20 @@
 //! milliseconds. It stops sleeping when level-0 runs pile up, since every read must search those.
 //!
 //! A compaction also waits while the [`SpaceBudget`] has no space for it, because a write to a full disk would poison
-//! the engine. One that was started to [reclaim space](super::reclaim) is aborted instead.
+//! the engine. One that was started to [reclaim space](super::reclaim) is aborted instead, and also before it would
+//! stall writes.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use ::fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 use ::fjall::{AbstractTree, Keyspace, LsmError};
 
-use super::reclaim;
+use super::YOUNG_RUNS_MAX;
+use super::major::MajorCompaction;
 use super::space_budget::SpaceBudget;
 
 /// How long a compaction runs between two pauses.
@@ -26,23 +28,26 @@ const PAUSE: Duration = Duration::from_millis(8);
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Pauses stop at this many level-0 runs. Fjall starts compacting at four.
 const YOUNG_RUNS_URGENT: usize = 8;
+/// A major compaction, which keeps fjall from merging level 0, is aborted at this many runs.
+const YOUNG_RUNS_ABORT: usize = YOUNG_RUNS_MAX * 2 / 3;
 
 #[derive(Clone)]
 pub(super) struct CompactionPacer {
     budget: Arc<SpaceBudget>,
-    is_urgent: Arc<AtomicBool>,
+    /// The most level-0 runs in any space.
+    young_runs: Arc<AtomicUsize>,
     is_closing: Arc<AtomicBool>,
 }
 
 impl CompactionPacer {
     pub fn new(budget: Arc<SpaceBudget>) -> CompactionPacer {
-        CompactionPacer { budget, is_urgent: Arc::default(), is_closing: Arc::default() }
+        CompactionPacer { budget, young_runs: Arc::default(), is_closing: Arc::default() }
     }
 
     /// Checks whether compaction is falling behind. Call it every few milliseconds.
     pub fn poll(&self, spaces: &[Keyspace]) {
-        let is_behind = spaces.iter().any(|space| space.tree.l0_run_count() >= YOUNG_RUNS_URGENT);
-        self.is_urgent.store(is_behind, Ordering::Relaxed);
+        let young_runs = spaces.iter().map(|space| space.tree.l0_run_count()).max();
+        self.young_runs.store(young_runs.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Ends all pauses, because shutdown waits for the compactions to finish or abort.
@@ -51,11 +56,8 @@ impl CompactionPacer {
     }
 
     /// Blocks until there is space to continue. `waited` is the compaction's total wait so far. Fails if there is no
-    /// space and waiting is not allowed, or if a reclaiming compaction meets a shutdown.
+    /// space and waiting is not allowed.
     fn wait_for_room(&self, may_wait: bool, waited: &mut Duration) -> io::Result<()> {
-        if !may_wait && self.is_closing.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
         let has_room = |waited| match waited < PATIENCE {
             true => self.budget.bytes_for_merges() > 0,
             false => self.budget.bytes_for_the_last_merge() > 0,
@@ -77,8 +79,8 @@ impl Factory for CompactionPacer {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        let may_wait = !reclaim::is_this_thread();
-        Box::new(PacingFilter { pacer: self.clone(), resumed: None, may_wait, waited: Duration::ZERO })
+        let major = MajorCompaction::of_this_thread();
+        Box::new(PacingFilter { pacer: self.clone(), resumed: None, major, waited: Duration::ZERO })
     }
 }
 
@@ -87,23 +89,48 @@ struct PacingFilter {
     pacer: CompactionPacer,
     /// The end of the last pause; `None` before the first record.
     resumed: Option<Instant>,
-    /// Whether to wait for space instead of aborting.
-    may_wait: bool,
+    /// Set until a major compaction has finished.
+    major: Option<MajorCompaction>,
     waited: Duration,
+}
+
+impl PacingFilter {
+    fn pause(&mut self) -> io::Result<()> {
+        let is_first = self.resumed.replace(Instant::now()).is_none();
+        let is_closing = self.pacer.is_closing.load(Ordering::Relaxed);
+        let young_runs = self.pacer.young_runs.load(Ordering::Relaxed);
+        if self.major.is_some() && (is_closing || young_runs >= YOUNG_RUNS_ABORT) {
+            return Err(io::Error::other("postponed for a shutdown or for new writes; no data is affected"));
+        }
+        self.pacer.wait_for_room(self.major.is_none(), &mut self.waited)?;
+        let blocks_others = self.major.as_mut().is_some_and(MajorCompaction::blocks_others);
+        if !(is_first || is_closing || blocks_others || young_runs >= YOUNG_RUNS_URGENT) {
+            thread::sleep(PAUSE);
+        }
+        self.resumed = Some(Instant::now());
+        Ok(())
+    }
 }
 
 impl CompactionFilter for PacingFilter {
     fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         if self.resumed.is_none_or(|resumed| resumed.elapsed() >= STEP) {
-            self.pacer.wait_for_room(self.may_wait, &mut self.waited).map_err(LsmError::Io)?;
-            let may_pause =
-                [&self.pacer.is_urgent, &self.pacer.is_closing].iter().all(|no| !no.load(Ordering::Relaxed));
-            if may_pause && self.resumed.is_some() {
-                thread::sleep(PAUSE);
-            }
-            self.resumed = Some(Instant::now());
+            self.pause().map_err(LsmError::Io)?;
         }
         Ok(Verdict::Keep)
+    }
+
+    fn finish(mut self: Box<Self>) {
+        self.major = None;
+    }
+}
+
+impl Drop for PacingFilter {
+    fn drop(&mut self) {
+        // Before the first record, fjall may still hold locks that a flush needs.
+        if let Some(major) = self.major.as_ref().filter(|_| self.resumed.is_some()) {
+            major.delete_output();
+        }
     }
 }
 
@@ -157,6 +184,17 @@ mod tests {
         assert!(!merged.is_finished(), "it fills the disk");
         free.store(1 << 30, Ordering::Relaxed);
         assert!(merged.join().unwrap());
+    }
+
+    #[test]
+    fn a_major_compaction_yields_to_writes_and_leaves_no_output() {
+        let dir = tempfile::tempdir().unwrap();
+        let pacer = CompactionPacer::new(Arc::new(SpaceBudget::of(|| u64::MAX, 0)));
+        let (_database, space) = written(dir.path(), pacer.clone());
+        pacer.young_runs.store(YOUNG_RUNS_ABORT, Ordering::Relaxed);
+        assert!(super::super::major::compact(&space, 0).is_err());
+        let files = std::fs::read_dir(super::super::tables_folder(&space)).unwrap().count();
+        assert_eq!((files, space.len().unwrap()), (space.table_count(), 20_000));
     }
 
     /// A compaction frees space only when it ends, so waiting for space could last for ever.

@@ -1,49 +1,82 @@
-//! Reclaims the space of deleted data when the disk is nearly full.
+//! Reclaims the space of deleted, overwritten and expired data.
 //!
-//! Deleted data stays on disk until a compaction meets its tombstone, and fjall compacts only levels that have grown.
-//! That would never happen on a disk that accepts only deletes. So after any write to such a disk, this module flushes
-//! the memtables, which also frees journals, and runs a major compaction of each space.
+//! Fjall flushes only full memtables and compacts only levels that have grown, so garbage stays until enough new data
+//! follows it. This module flushes the memtables, which frees the old journals, and runs a major compaction when:
 //!
-//! That needs as much free space as the surviving data. If space runs out, the compaction is aborted and its output
-//! deleted; a hopeless one is not started. Space must then come from fjall's own compactions or from the operator.
+//! - a quarter of the data is [garbage](super::garbage), too much for the current writes to displace soon, and the
+//!   compaction is likely to end before they need another. It rewrites at most three bytes for each that it frees.
+//! - anything was written to a disk that is nearly full, and so accepts only deletes.
+//!
+//! A major compaction needs as much free space as the surviving data. It is aborted if space runs out or writes would
+//! stall, and a hopeless one is not started. Space must then come from fjall's own compactions or from the operator.
 
-use std::fs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use ::fjall::{AbstractTree, Database, Keyspace};
 
-use super::numbered::number;
+use super::super::Space;
+use super::garbage::{self, GarbageMeter, Reading};
+use super::major;
+use super::snapshots::Snapshots;
 use super::space_budget::SpaceBudget;
-use super::tables_folder;
 
-const LOG_TARGET: &str = "kv::storage::fjall::squeezing";
+pub(super) const LOG_TARGET: &str = "kv::storage::fjall::squeezing";
 
-pub(super) const THREAD: &str = "squeezing";
-
-/// The minimum interval between two attempts.
+/// The minimum interval between two attempts. It doubles with each failure, unless the disk is nearly full.
 const PAUSE: Duration = Duration::from_secs(10);
-
+const DOUBLINGS_MAX: u32 = 9;
 /// An attempt needs at least the space's size divided by this to be free.
 const LEFT_MIN: u64 = 4;
+/// At least the data's size divided by this must be garbage.
+const GARBAGE_DIVISOR: u64 = 4;
+/// Garbage that is smaller than the writes of this many seconds is left to fjall.
+const WRITE_SECONDS: u64 = 60;
+/// The assumed speed of a compaction.
+const COMPACTION_BYTES_PER_S: u64 = 100 << 20;
+/// How much may be written during a compaction: about a third of what would stall writes.
+const BACKLOG_BYTES_MAX: u64 = 128 << 20;
 
-pub(super) fn is_this_thread() -> bool {
-    thread::current().name() == Some(THREAD)
+/// What decides whether to reclaim, in bytes.
+#[derive(Clone, Copy)]
+struct Usage {
+    size: u64,
+    garbage: u64,
+    written_per_s: u64,
+    free: u64,
+}
+
+impl Usage {
+    fn is_significant(self, bytes: u64) -> bool {
+        bytes >= garbage::BYTES_MIN.max(self.written_per_s * WRITE_SECONDS)
+    }
+
+    fn needs_compaction(self) -> bool {
+        self.is_significant(self.garbage)
+            && self.garbage >= self.size / GARBAGE_DIVISOR
+            && self.size / COMPACTION_BYTES_PER_S * self.written_per_s <= BACKLOG_BYTES_MAX
+            && self.size.saturating_sub(self.garbage) < self.free
+    }
 }
 
 pub(super) struct SpaceReclaimer {
     database: Database,
     spaces: Vec<Keyspace>,
     budget: Arc<SpaceBudget>,
-    /// The number of batches applied.
-    applied: Arc<AtomicU64>,
-    /// The value of `applied` that the last attempt covered.
-    merged: u64,
-    /// The value of `applied` when the current attempt flushed the memtables.
-    flushed: Option<u64>,
+    snapshots: Snapshots,
+    meter: Arc<GarbageMeter>,
+    /// [`Reading::written`] at the last polls, oldest first.
+    written: [u64; 3],
+    /// The size of the objects, and [`Reading::written`] when it was measured.
+    measured: (u64, u64),
+    /// The meter when the memtables were last flushed here.
+    flushed: Reading,
+    /// Whether a compaction is to follow that flush.
+    is_pending: bool,
+    /// The number of batches that the last compaction covered.
+    compacted_batches: u64,
     last: Option<Instant>,
+    failures: u32,
 }
 
 impl SpaceReclaimer {
@@ -51,60 +84,111 @@ impl SpaceReclaimer {
         database: Database,
         spaces: Vec<Keyspace>,
         budget: Arc<SpaceBudget>,
-        applied: Arc<AtomicU64>,
+        snapshots: Snapshots,
+        meter: Arc<GarbageMeter>,
     ) -> SpaceReclaimer {
-        SpaceReclaimer { database, spaces, budget, applied, merged: 0, flushed: None, last: None }
+        SpaceReclaimer {
+            database,
+            spaces,
+            budget,
+            snapshots,
+            meter,
+            written: [0; 3],
+            measured: (0, 0),
+            flushed: Reading::default(),
+            is_pending: false,
+            compacted_batches: 0,
+            last: None,
+            failures: 0,
+        }
     }
 
-    /// Starts or continues an attempt if one is needed. Call it about once a second.
+    /// Starts or continues an attempt if one is needed. Call it once a second.
     pub fn poll(&mut self) {
-        if !self.budget.is_short() {
-            self.flushed = None;
+        if self.is_pending {
+            return self.compact();
+        }
+        self.measure();
+        let reading = self.meter.read();
+        let written_per_s = (reading.written - self.written[0]) / self.written.len() as u64;
+        self.written = [self.written[1], self.written[2], reading.written];
+        let is_short = self.budget.is_short();
+        let pause = PAUSE * (1 << if is_short { 0 } else { self.failures.min(DOUBLINGS_MAX) });
+        if self.last.is_some_and(|last| last.elapsed() < pause) {
             return;
         }
-        let applied = self.applied.load(Ordering::Relaxed);
-        match self.flushed {
-            None if applied != self.merged && self.last.is_none_or(|last| last.elapsed() >= PAUSE) => {
-                self.flushed = Some(applied);
-                for space in &self.spaces {
-                    if let Err(error) = space.rotate_memtable() {
-                        log::warn!(target: LOG_TARGET, "cannot flush the memtables to reclaim disk space: {error}");
-                    }
+        let free = self.budget.bytes_for_merges();
+        let usage = Usage { size: self.measured.0, garbage: reading.garbage, written_per_s, free };
+        self.is_pending = usage.needs_compaction() || is_short && reading.batches != self.compacted_batches;
+        let has_old_journals = self.database.journal_count() > 1;
+        if self.is_pending || has_old_journals && usage.is_significant(reading.replaced - self.flushed.replaced) {
+            self.flushed = reading;
+            for space in &self.spaces {
+                if let Err(error) = space.rotate_memtable() {
+                    log::warn!(target: LOG_TARGET, "cannot flush the memtables to reclaim disk space: {error}");
                 }
             }
-            Some(flushed) if !self.is_busy() => {
-                self.spaces.iter().for_each(|space| self.merge(space));
-                (self.merged, self.flushed, self.last) = (flushed, None, Some(Instant::now()));
-            }
-            _ => {}
         }
     }
 
-    fn is_busy(&self) -> bool {
-        self.database.active_compactions() > 0 || self.spaces.iter().any(|space| space.tree.sealed_memtable_count() > 0)
+    /// Tells the meter how much fjall has freed since the last call.
+    fn measure(&mut self) {
+        let tree = &self.spaces[Space::Objects as usize].tree;
+        let (written, memtable) = (self.meter.read().written, tree.active_memtable());
+        // The size of a memtable that is being flushed is not available.
+        let is_flushing = tree.sealed_memtable_count() > 0;
+        let size = tree.disk_space() + memtable.size();
+        if !is_flushing {
+            let (size_before, written_before) = std::mem::replace(&mut self.measured, (size, written));
+            self.meter.on_freed((size_before + written - written_before).saturating_sub(size));
+        }
     }
 
-    fn merge(&self, space: &Keyspace) {
-        if space.tree.disk_space() / LEFT_MIN > self.budget.bytes_for_merges() {
+    fn compact(&mut self) {
+        let is_flushing = self.spaces.iter().any(|space| space.tree.sealed_memtable_count() > 0);
+        if is_flushing || self.database.active_compactions() > 0 {
             return;
         }
-        // Compactions start after a flush, so with this lock no other table is created meanwhile.
-        let _alone = space.tree.get_flush_lock();
-        if let Err(error) = space.major_compact() {
-            log::info!(target: LOG_TARGET, "compaction could not reclaim disk space; delete more data: {error}");
-            delete_unfinished(space);
+        // While a snapshot is open, as during a backup, the old tables could not be deleted anyway.
+        let Some(watermark) = self.snapshots.unread_before(&self.database) else { return };
+        let mut is_done = true;
+        for (name, space) in Space::ALL.into_iter().zip(&self.spaces) {
+            let size = space.tree.disk_space();
+            if size / LEFT_MIN > self.budget.bytes_for_merges() {
+                is_done = false;
+            } else if size > 0
+                && let Err(error) = major::compact(space, watermark)
+            {
+                log::info!(target: LOG_TARGET, "a compaction to reclaim disk space was abandoned: {error}");
+                is_done = false;
+            } else if name == Space::Objects {
+                self.meter.on_freed(self.flushed.garbage);
+                self.measured = (0, self.meter.read().written);
+            }
         }
+        self.failures = if is_done { 0 } else { self.failures + 1 };
+        (self.compacted_batches, self.is_pending, self.last) = (self.flushed.batches, false, Some(Instant::now()));
     }
 }
 
-/// Deletes the output of an aborted compaction: the tables numbered above all that are in use.
-fn delete_unfinished(space: &Keyspace) {
-    let newest = space.tree.current_version().iter_tables().map(|table| table.id()).max();
-    for table in fs::read_dir(tables_folder(space)).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if number(&table) > newest
-            && let Err(error) = fs::remove_file(&table)
-        {
-            log::warn!(target: LOG_TARGET, "cannot delete the unfinished table {}: {error}", table.display());
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn a_compaction_must_be_worthwhile_and_affordable() {
+        let idle = Usage { size: GIB, garbage: GIB / 2, written_per_s: 0, free: GIB };
+        assert!(idle.needs_compaction());
+        assert!(Usage { written_per_s: MIB, ..idle }.needs_compaction());
+        assert!(!Usage { written_per_s: 10 * MIB, ..idle }.needs_compaction(), "new data will displace it");
+        assert!(!Usage { garbage: GIB / 5, ..idle }.needs_compaction(), "it would rewrite too much");
+        assert!(!Usage { size: MIB, garbage: MIB, ..idle }.needs_compaction(), "it would free too little");
+        assert!(!Usage { free: GIB / 4, ..idle }.needs_compaction(), "its output does not fit");
+        let large = Usage { size: 100 * GIB, garbage: 50 * GIB, free: 100 * GIB, ..idle };
+        assert!(large.needs_compaction());
+        assert!(!Usage { written_per_s: MIB, ..large }.needs_compaction(), "writes would stall");
     }
 }

@@ -44,6 +44,32 @@ fn refuses_writes_below_the_reserve_and_still_reads() {
 }
 
 #[test]
+fn an_idle_engine_frees_replaced_values_even_after_a_restart() {
+    const VALUE_BYTES: usize = 100_000;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let write = |number: u8, bytes: usize| {
+        let mut batch = Batch::default();
+        batch.put(Space::Objects, vec![number], vec![number; bytes]);
+        engine.apply(batch).unwrap();
+    };
+    (0..200).for_each(|number| write(number, VALUE_BYTES));
+    engine.spaces[Space::Objects as usize].rotate_memtable_and_wait().unwrap();
+    engine.note_replaced(199 * VALUE_BYTES as u64);
+    (1..200).for_each(|number| write(number, 1));
+    drop(engine);
+
+    let (engine, began) = (open(dir.path()), std::time::Instant::now());
+    assert!(engine.disk_bytes() > 15 << 20);
+    while engine.disk_bytes() > 2 << 20 {
+        assert!(began.elapsed() < Duration::from_secs(120), "{} bytes are left", engine.disk_bytes());
+        thread::sleep(Duration::from_millis(100));
+    }
+    let length = |key: u8| engine.get(Space::Objects, &[key]).unwrap().unwrap().len();
+    assert_eq!([0, 1, 199].map(length), [VALUE_BYTES, 1, 1]);
+}
+
+#[test]
 fn a_second_opening_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let _held = open(dir.path());
