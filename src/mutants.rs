@@ -101,6 +101,8 @@ pub enum Mutant {
     ForgetBallotCeiling,
     /// An ordered read counts a fallback in place of a primary that is only slow.
     HedgeToFallback,
+    /// A replica strips expired values by its own clock alone.
+    StripByOwnClock,
 }
 
 #[cfg(feature = "mutants")]
@@ -150,6 +152,8 @@ mod active {
         /// Reaping mutants, found by the full-node simulation with deletes and a short grace period.
         pub const REAPING: [Mutant; 3] =
             [Mutant::ReapWithoutAskingAll, Mutant::ReapUnconditionally, Mutant::ReapBeforeGrace];
+        /// Expiry mutants, found by a simulation in which a clock jumps forward.
+        pub const EXPIRY: [Mutant; 1] = [Mutant::StripByOwnClock];
         /// Anti-entropy mutants, found by a simulation in which diverged keys are never read.
         pub const REPAIR: [Mutant; 1] = [Mutant::SkipLastLeaf];
 

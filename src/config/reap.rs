@@ -17,7 +17,7 @@ pub struct ReapConfig {
     pub grace_ms: u64,
     /// Time between scans of each partition.
     pub interval_ms: u64,
-    /// Keys per request to the other primaries.
+    /// Keys per request to the other primaries, unless reaping is behind.
     pub batch: u16,
     /// Rate limit of those requests.
     pub keys_per_s_max: u32,
@@ -31,19 +31,21 @@ impl Default for ReapConfig {
             grace_ms: 24 * 3_600_000,
             interval_ms: 60_000,
             batch: 512,
-            keys_per_s_max: 2000,
+            keys_per_s_max: 1_000_000,
             context_entries_min: 8,
         }
     }
 }
 
 impl ReapConfig {
+    pub(crate) const BATCH_MAX: u16 = 4096;
+
     pub(super) fn read(&mut self, table: &mut Table) {
         table.value("grace", &mut self.grace_ms, "a duration from 1s to 365d, as in \"24h\"", |value| {
             parse_ms(value.as_str()?).filter(|ms| GRACE_MS.contains(ms))
         });
         table.number("interval_ms", &mut self.interval_ms, 1..=86_400_000, "a number of milliseconds");
-        table.number("batch", &mut self.batch, 1..=4096, "a number of keys");
+        table.number("batch", &mut self.batch, 1..=Self::BATCH_MAX.into(), "a number of keys");
         table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=1_000_000, "a number of keys per second");
         table.number("context_entries_min", &mut self.context_entries_min, 1..=10_000, "a number of entries");
     }

@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::env::BootTime;
 use crate::core::id::{NodeId, StoreId};
+use crate::core::reap::horizon::{Horizon, majority_offset};
 use crate::core::ring::Member;
 use crate::core::skew::{APART_MS_MAX, agreed};
 use crate::wire::heartbeat::Told;
@@ -21,6 +22,8 @@ use crate::wire::heartbeat::Told;
 const ROUND_TRIP_MS_MAX: u64 = APART_MS_MAX / 2;
 /// Without a majority, skew is reported only after this many samples, because other peers may not have responded yet.
 const ANSWERS_WITHOUT_MAJORITY: u32 = 20;
+/// An older sample says too little about a clock to destroy data by it.
+const SAMPLE_AGE_MS_MAX: i64 = 60_000;
 const ADVICE: &str = "; synchronize the clocks, for example with NTP";
 /// The value of `agreed` before a majority has agreed.
 const UNKNOWN: i64 = i64::MIN;
@@ -48,6 +51,8 @@ struct Clock {
     began: i64,
     /// Samples received.
     answers: u32,
+    /// When the last sample arrived, in milliseconds since boot.
+    sampled_ms: i64,
     /// The offset from the reference time.
     ahead_ms: i64,
     is_off: bool,
@@ -79,9 +84,19 @@ impl Clocks {
         let mut state = self.lock();
         let clock = state.others.entry(by.store).or_default();
         (clock.node, clock.began) = (by.node, began(told.wall_ms + told.round_trip_ms / 2));
-        clock.answers = clock.answers.saturating_add(1);
+        (clock.answers, clock.sampled_ms) = (clock.answers.saturating_add(1), millis(at));
         state.own.began = began(own_ms);
         state.compare().inspect(|agreed| self.agreed.store(*agreed, Ordering::Relaxed));
+    }
+
+    /// The latest expiry whose value may be stripped; `None` without recent samples from a majority of `members`.
+    /// `own_ms` is this node's corrected time.
+    pub(super) fn horizon_ms(&self, horizon: &mut Horizon, members: usize, own_ms: u64, at: BootTime) -> Option<u64> {
+        let (at_ms, state) = (millis(at), self.lock());
+        let own = (own_ms as i64).saturating_sub(at_ms);
+        let recent = state.others.values().filter(|clock| at_ms - clock.sampled_ms <= SAMPLE_AGE_MS_MAX);
+        let offset = majority_offset(recent.map(|clock| clock.began).chain([own]).collect(), members)?;
+        Some(horizon.advance(offset.min(own), at_ms))
     }
 
     /// Drops the samples of a store that is no longer a member.

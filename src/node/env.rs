@@ -18,6 +18,7 @@ use super::watchdog::Watchdog;
 use crate::coordination::clock;
 use crate::core::id::StoreId;
 use crate::core::key::Key;
+use crate::core::reap::horizon::Horizon;
 use crate::core::ring::{Member, Ring};
 use crate::core::version::{Dot, Object, Timestamp};
 use crate::node::hybrid::HybridClock;
@@ -67,6 +68,9 @@ pub trait Observer: Send + Sync {
 
     /// `store` purged a tombstone.
     fn reaped(&self, _store: StoreId, _key: &Key) {}
+
+    /// `store` dropped the bytes of a value that expired at this Unix time.
+    fn stripped(&self, _store: StoreId, _key: &Key, _expired_ms: u64) {}
 
     /// The node of `store` published a ring. Epochs increase within one start.
     fn published(&self, _store: StoreId, _ring: &Ring) {}
@@ -190,6 +194,15 @@ impl Env {
 
     pub fn clocks(&self) -> &Clocks {
         &self.clocks
+    }
+
+    /// The latest expiry whose value may be stripped in a ring of this many members, if enough clocks are known.
+    pub(super) fn expiry_horizon_ms(&self, horizon: &mut Horizon, members: usize) -> Option<u64> {
+        self.clocks.horizon_ms(horizon, members, self.wall_ms(), self.boot_time())
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.made.elapsed()
     }
 
     /// Records a peer's time sample.

@@ -157,8 +157,11 @@ impl Inbound {
             | ToReplica::Objects { partition, .. }
             | ToReplica::Missed { partition, .. }
             | ToReplica::Reap { partition, .. }
+            | ToReplica::CountBuckets { partition, .. }
             | ToReplica::Count { partition, .. } => *partition,
-            ToReplica::Scan { scan, .. } => scan.partition,
+            ToReplica::Scan { scan, .. } | ToReplica::ScanValues { scan, .. } | ToReplica::ScanNames { scan, .. } => {
+                scan.partition
+            }
             ToReplica::Forward { .. }
             | ToReplica::ForwardOrdered { .. }
             | ToReplica::DrainedAck
@@ -228,6 +231,9 @@ impl Weigh for ToCoordinator {
                 ToCoordinator::Clocks { result: Ok(page), .. } => clocks_weight(page),
                 ToCoordinator::Page { result: Ok(page), .. } => page.weight(),
                 ToCoordinator::Scanned { scanned, .. } => scanned.weight(),
+                ToCoordinator::BucketsCounted { buckets: Some(buckets), .. } => {
+                    buckets.keys().map(|bucket| OVERHEAD + bucket.len()).sum()
+                }
                 ToCoordinator::Script { source: Some(source), .. } => source.len(),
                 ToCoordinator::Forwarded { result: Ok(Answer::Read { values, .. }), .. } => {
                     values.iter().map(Value::weight).sum()

@@ -85,6 +85,14 @@ pub struct ScannedKey {
     pub object: Object,
 }
 
+/// The number of keys that have a value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeyCount {
+    pub keys: u64,
+    /// Those of them whose values all have a TTL.
+    pub expiring: u64,
+}
+
 impl Scan {
     /// The storage key for a name or name prefix.
     pub fn stored(&self, name: &Bytes) -> Bytes {

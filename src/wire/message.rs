@@ -4,12 +4,14 @@
 //! repeats it, and replies arrive in any order. Clocks differ, so `timeout_ms` and `deadline_ms` are the milliseconds
 //! remaining: the receiver counts from arrival and drops expired requests before working on them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessAnswer, AccessRequest};
 use super::exchange::{LeavesAnswer, SumsAnswer};
-use super::list::{ListPage, ListRequest, Scan, Scanned};
+use super::list::{KeyCount, ListPage, ListRequest, Scan, Scanned};
 use super::report::{Inspect, Inspection};
 use super::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use crate::core::id::{Epoch, Partition, StoreId};
@@ -186,6 +188,12 @@ pub enum ToReplica {
         #[serde(with = "crate::core::blob")]
         bucket: Bytes,
     },
+    /// Like `Count`, for every bucket. Answered by [`ToCoordinator::BucketsCounted`]. Since version 4.
+    CountBuckets { id: u64, partition: Partition },
+    /// Like `Scan`, without the tombstones. Since version 4.
+    ScanValues { id: u64, deadline_ms: u32, scan: Scan },
+    /// Like `Scan`, for only the keys with these sorted names. Since version 4.
+    ScanNames { id: u64, deadline_ms: u32, scan: Scan, names: Vec<Bytes> },
     /// A request to the node's script cache, answered by [`ToCoordinator::Script`]. Idempotent; a lost answer counts as
     /// a cache miss. Since version 4.
     Script { id: u64, request: ScriptRequest },
@@ -241,6 +249,9 @@ impl ToReplica {
     pub fn version(&self) -> u16 {
         match self {
             ToReplica::Script { .. }
+            | ToReplica::CountBuckets { .. }
+            | ToReplica::ScanValues { .. }
+            | ToReplica::ScanNames { .. }
             | ToReplica::ForwardOrdered { .. }
             | ToReplica::Claim { .. }
             | ToReplica::Propose { .. }
@@ -258,6 +269,8 @@ impl ToReplica {
             ToReplica::Store { deadline_ms, .. }
             | ToReplica::Fetch { deadline_ms, .. }
             | ToReplica::Forward { deadline_ms, .. }
+            | ToReplica::ScanValues { deadline_ms, .. }
+            | ToReplica::ScanNames { deadline_ms, .. }
             | ToReplica::ForwardOrdered { deadline_ms, .. }
             | ToReplica::Claim { deadline_ms, .. }
             | ToReplica::Propose { deadline_ms, .. }
@@ -284,6 +297,9 @@ impl ToReplica {
             | ToReplica::Missed { id, .. }
             | ToReplica::Reap { id, .. }
             | ToReplica::Count { id, .. }
+            | ToReplica::CountBuckets { id, .. }
+            | ToReplica::ScanValues { id, .. }
+            | ToReplica::ScanNames { id, .. }
             | ToReplica::Script { id, .. }
             | ToReplica::Scan { id, .. } => *id,
             ToReplica::Ping(_) | ToReplica::Release { .. } | ToReplica::DrainedAck => 0,
@@ -308,6 +324,7 @@ impl ToCoordinator {
             | ToCoordinator::Page { id, .. }
             | ToCoordinator::Reap { id, .. }
             | ToCoordinator::Counted { id, .. }
+            | ToCoordinator::BucketsCounted { id, .. }
             | ToCoordinator::Script { id, .. }
             | ToCoordinator::Scanned { id, .. } => *id,
             ToCoordinator::Pong(_) | ToCoordinator::Drained => 0,
@@ -356,6 +373,8 @@ pub enum ToCoordinator {
     Pong(u64),
     /// The result of [`ToReplica::Count`]; `None` if the replica does not know the count.
     Counted { id: u64, partition: Partition, keys: Option<u64> },
+    /// The result of [`ToReplica::CountBuckets`]; `None` if the replica does not know the counts.
+    BucketsCounted { id: u64, partition: Partition, buckets: Option<BTreeMap<Bytes, KeyCount>> },
     /// The answer to [`ToReplica::Script`].
     Script {
         id: u64,

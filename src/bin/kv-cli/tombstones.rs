@@ -21,8 +21,8 @@ const AFTER_HELP: &str = "\
 Deleting a key leaves a tombstone on each primary so that a stale replica cannot resurrect it. A tombstone is reaped \
 (purged) once all primaries have had it for the grace period (reap.grace) and every other node, including any that is \
 temporarily out of the ring, has confirmed that it has no copy. An unreachable node blocks reaping: restart it, or \
-declare its data lost with `kv-cli cluster forget`. EXPIRED values are handled the same way, starting from their \
-expiry time.
+declare its data lost with `kv-cli cluster forget`. A value with a TTL is EXPIRING, then EXPIRED for a few seconds, \
+and then dropped, which leaves a tombstone.
 
 A key is counted on every node that stores it. DUE counts the keys whose grace period has ended on that node.
 

@@ -5,6 +5,9 @@
 //! deleted and expired keys are removed ([`live`]). The client keeps the [`Cursor`], so nodes hold no listing state and
 //! any node can serve the next page.
 //!
+//! Primaries normally leave out their tombstones. A key that only some of them return is then looked up on a quorum, so
+//! that a tombstone still hides the value of a stale replica.
+//!
 //! Keys are ordered by partition and then by name, which never changes, and a cursor only moves forward. Despite
 //! failures and rebalances, no key appears twice, and no key that exists throughout is omitted. A key written or
 //! deleted meanwhile may or may not appear. Each page is as recent as a read at the same quorum, but the pages do not

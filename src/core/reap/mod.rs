@@ -2,7 +2,8 @@
 //!
 //! A tombstone must outlive every copy of the values that it covers, or anti-entropy would resurrect them. It may be
 //! purged only when no such copy exists on any disk or in flight, and none can be created. The same rule applies to
-//! version vector entries whose actor has no live sibling. An expired value counts as a tombstone from its expiry.
+//! version vector entries whose actor has no live sibling. An expired value counts as a tombstone from its expiry, and
+//! each replica strips its bytes soon after (`horizon`).
 //!
 //! # Protocol
 //!
@@ -66,6 +67,8 @@
 //! but all primaries must still agree.
 
 mod grace;
+#[cfg(feature = "server")]
+pub(crate) mod horizon;
 mod question;
 pub mod queue;
 mod round;

@@ -23,7 +23,7 @@ pub struct Entry {
     /// The start of the grace period, in Unix milliseconds by this store's clock.
     pub since_ms: u64,
     pub clock: Clock,
-    /// Whether the record has values with a TTL, as opposed to only tombstones.
+    /// Whether the record still stores values, as opposed to only tombstones and stripped values.
     pub expires: bool,
 }
 

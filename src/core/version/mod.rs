@@ -21,6 +21,8 @@
 mod actor;
 mod clock;
 mod context;
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node strips expired values"))]
+mod expiry;
 #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node accepts proposals"))]
 pub mod fence;
 mod form;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::form::Out;
-use super::{Actor, Clock, Malformed, Object, Payload, Sibling};
+use super::{Actor, Clock, Malformed, Object};
 use crate::core::blob;
 
 /// Header flag: a mark follows.
@@ -34,16 +34,14 @@ pub struct Summary {
     pub since_ms: u64,
     /// See [`Object::fades`].
     pub fades: bool,
-    /// An expired value counts until it is reaped.
+    /// An expired value counts until it is stripped.
     pub has_value: bool,
 }
 
 impl Record {
     pub fn summary(&self) -> Summary {
         let Record { since_ms, object, .. } = self;
-        let is_value = |sibling: &Sibling| sibling.payload != Payload::Tombstone;
-        let has_value = object.siblings.iter().any(is_value);
-        Summary { clock: object.clock(), since_ms: *since_ms, fades: object.fades(), has_value }
+        Summary { clock: object.clock(), since_ms: *since_ms, fades: object.fades(), has_value: object.has_value() }
     }
 
     /// Restarts the grace period after the object has changed.

@@ -265,13 +265,17 @@ impl Weigh for ToReplica {
                 | ToReplica::Release { key, .. } => key.name.len(),
                 ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => request.weight(),
                 ToReplica::Count { bucket, .. } => bucket.len(),
-                ToReplica::Scan { scan, .. } => scan.prefix.len() + scan.after.as_ref().map_or(0, Bytes::len),
+                ToReplica::Scan { scan, .. } | ToReplica::ScanValues { scan, .. } => {
+                    scan.prefix.len() + scan.after.as_ref().map_or(0, Bytes::len)
+                }
+                ToReplica::ScanNames { names, .. } => names.iter().map(|name| size_of::<Bytes>() + name.len()).sum(),
                 ToReplica::Clocks { leaves, after, .. } => 4 * leaves.len() + after.as_ref().map_or(0, Bytes::len),
                 ToReplica::Sums { nodes, .. } => size_of_val(&nodes[..]),
                 ToReplica::Pull { after, .. } => after.as_ref().map_or(0, Bytes::len),
                 ToReplica::Objects { keys, .. } => keys.iter().map(|key| size_of::<Bytes>() + key.len()).sum(),
                 ToReplica::Reap { question, .. } => reap_weight(question),
                 ToReplica::Leaves { .. }
+                | ToReplica::CountBuckets { .. }
                 | ToReplica::Missed { .. }
                 | ToReplica::Script { .. }
                 | ToReplica::Ping(_)
@@ -288,6 +292,8 @@ impl Weigh for ToReplica {
         | ToReplica::ForwardOrdered { deadline_ms, .. }
         | ToReplica::Claim { deadline_ms, .. }
         | ToReplica::Propose { deadline_ms, .. }
+        | ToReplica::ScanValues { deadline_ms, .. }
+        | ToReplica::ScanNames { deadline_ms, .. }
         | ToReplica::Scan { deadline_ms, .. } = self
         {
             *deadline_ms = deadline_ms.saturating_sub(waited_ms);

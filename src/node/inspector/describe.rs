@@ -80,11 +80,11 @@ fn held(object: &Object) -> HeldReport {
     let siblings = object.siblings.iter().map(|sibling| SiblingReport {
         dot: sibling.dot.to_string(),
         bytes: match &sibling.payload {
-            Payload::Value(bytes) => Some(bytes.len() as u64),
-            Payload::Tombstone => None,
+            Payload::Value(bytes) if !sibling.is_stripped() => Some(bytes.len() as u64),
+            _ => None,
         },
         written_ms: sibling.written_ms(),
-        expires_ms: sibling.expires_ms,
+        expires_ms: sibling.expires_ms.filter(|_| !sibling.is_stripped()),
     });
     HeldReport { context: entries.join(" "), siblings: siblings.collect() }
 }

@@ -1,7 +1,7 @@
-//! Counts a bucket's keys from the counters that replicas maintain.
+//! Counts keys from the counters that replicas maintain.
 //!
-//! One primary of each partition is asked, preferably this node. If it has no count, because it is still counting, is
-//! down or runs an older release, the partition is reported as unknown and the caller has to list it.
+//! One primary of each partition is asked. If it has no count, because it is still counting, is down or runs an older
+//! release, the partition is reported as unknown.
 
 use std::collections::BTreeMap;
 
@@ -9,39 +9,59 @@ use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::messages::Counted;
 use super::{Lister, reading_set};
 use crate::core::id::{Partition, StoreId};
 use crate::node::env::{Moment, now};
+use crate::wire::list::KeyCount;
 use crate::wire::message::ToReplica;
+
+/// Requests the number of keys in every bucket.
+#[derive(Message)]
+#[rtype(result = "BucketCounts")]
+pub(super) struct CountBuckets {
+    pub deadline: Moment,
+}
+
+#[derive(Default)]
+pub(super) struct BucketCounts {
+    pub buckets: BTreeMap<Bytes, KeyCount>,
+    /// Partitions that `buckets` does not include.
+    pub unknown: Vec<Partition>,
+}
 
 /// A count in progress. All its requests share one ID.
 pub(super) struct PendingCount {
-    counted: Counted,
+    counted: BucketCounts,
     /// The partitions still awaited, each with the store that was asked.
     missing: BTreeMap<Partition, StoreId>,
     alarm: SpawnHandle,
-    answer: oneshot::Sender<Counted>,
+    answer: oneshot::Sender<BucketCounts>,
 }
 
 impl Lister {
+    /// Counts one bucket, preferably on this node, or else all buckets on the first primaries, since only they hold the
+    /// buckets with a smaller N.
     pub(super) fn count(
         &mut self,
-        bucket: &Bytes,
+        bucket: Option<&Bytes>,
         deadline: Moment,
         ctx: &mut Context<Self>,
-    ) -> oneshot::Receiver<Counted> {
+    ) -> oneshot::Receiver<BucketCounts> {
         let (answer, answered) = oneshot::channel();
         let (view, reached) = (self.parts.ring.load_full(), self.parts.health.load_full());
         let id = self.stores.number();
-        let n = view.buckets.get(bucket).n.unwrap_or(view.ring.replication);
-        let (mut missing, mut counted) = (BTreeMap::new(), Counted::default());
+        let n = bucket.and_then(|bucket| view.buckets.get(bucket).n).unwrap_or(view.ring.replication);
+        let (mut missing, mut counted) = (BTreeMap::new(), BucketCounts::default());
         for partition in (0..view.ring.partitions()).map(|partition| Partition(partition as u16)) {
             let owners: Vec<StoreId> = reading_set(&view, partition, n).collect();
-            let reaches = |owner: &&StoreId| reached.binary_search(owner).is_ok();
-            let own = owners.iter().find(|owner| **owner == self.parts.store);
+            let reaches = |owner: &&StoreId| **owner == self.parts.store || reached.binary_search(owner).is_ok();
+            let own = owners.iter().find(|owner| bucket.is_some() && **owner == self.parts.store);
             if let Some(owner) = own.or_else(|| owners.iter().find(reaches)) {
-                self.stores.ask(*owner, partition, ToReplica::Count { id, partition, bucket: bucket.clone() });
+                let request = match bucket {
+                    Some(bucket) => ToReplica::Count { id, partition, bucket: bucket.clone() },
+                    None => ToReplica::CountBuckets { id, partition },
+                };
+                self.stores.ask(*owner, partition, request);
                 missing.insert(partition, *owner);
             } else {
                 counted.unknown.push(partition);
@@ -56,15 +76,25 @@ impl Lister {
         answered
     }
 
-    /// Records a partition's count. `None` means that the primary does not know it.
-    pub(super) fn on_counted(&mut self, id: u64, partition: Partition, keys: Option<u64>, ctx: &mut Context<Self>) {
+    /// Records a partition's counts. `None` means that the primary does not know them.
+    pub(super) fn on_counted(
+        &mut self,
+        id: u64,
+        partition: Partition,
+        buckets: Option<BTreeMap<Bytes, KeyCount>>,
+        ctx: &mut Context<Self>,
+    ) {
         let Some(counting) = self.counting.get_mut(&id) else { return };
         if counting.missing.remove(&partition).is_none() {
             return;
         }
-        match keys {
-            Some(keys) => counting.counted.keys += keys,
-            None => counting.counted.unknown.push(partition),
+        if buckets.is_none() {
+            counting.counted.unknown.push(partition);
+        }
+        for (bucket, count) in buckets.into_iter().flatten() {
+            let total = counting.counted.buckets.entry(bucket).or_default();
+            total.keys += count.keys;
+            total.expiring += count.expiring;
         }
         self.end_count(id, ctx);
     }

@@ -1,11 +1,14 @@
 //! The lister's message handlers.
 
 use actix::prelude::*;
+use bytes::Bytes;
 
+use super::counting::{BucketCounts, CountBuckets};
 use super::messages::{Count, Counted, List};
 use super::{Lister, Outcome};
 use crate::core::request::Failure;
 use crate::node::stores::{AskThrough, StoreEvent};
+use crate::wire::list::KeyCount;
 use crate::wire::message::ToCoordinator;
 
 impl Actor for Lister {
@@ -38,8 +41,20 @@ impl Handler<Count> for Lister {
     type Result = ResponseFuture<Counted>;
 
     fn handle(&mut self, Count { bucket, deadline }: Count, ctx: &mut Context<Self>) -> Self::Result {
-        let counted = self.count(&bucket, deadline, ctx);
-        Box::pin(async move { counted.await.unwrap_or_default() })
+        let counts = self.count(Some(&bucket), deadline, ctx);
+        Box::pin(async move {
+            let BucketCounts { buckets, unknown } = counts.await.unwrap_or_default();
+            Counted { keys: buckets.values().map(|count| count.keys).sum(), unknown }
+        })
+    }
+}
+
+impl Handler<CountBuckets> for Lister {
+    type Result = ResponseFuture<BucketCounts>;
+
+    fn handle(&mut self, CountBuckets { deadline }: CountBuckets, ctx: &mut Context<Self>) -> Self::Result {
+        let counts = self.count(None, deadline, ctx);
+        Box::pin(async move { counts.await.unwrap_or_default() })
     }
 }
 
@@ -52,7 +67,13 @@ impl Handler<StoreEvent> for Lister {
                 for answer in answers {
                     match answer {
                         ToCoordinator::Scanned { id, scanned } => self.on_scanned(id, from, Ok(scanned), ctx),
-                        ToCoordinator::Counted { id, partition, keys } => self.on_counted(id, partition, keys, ctx),
+                        ToCoordinator::Counted { id, partition, keys } => {
+                            let unnamed = |keys| [(Bytes::new(), KeyCount { keys, expiring: 0 })].into();
+                            self.on_counted(id, partition, keys.map(unnamed), ctx);
+                        }
+                        ToCoordinator::BucketsCounted { id, partition, buckets } => {
+                            self.on_counted(id, partition, buckets, ctx);
+                        }
                         ToCoordinator::Failed { id, error } => self.on_scanned(id, from, Err(error), ctx),
                         _ => {}
                     }

@@ -32,7 +32,7 @@ pub struct Count {
 /// A possibly partial key count.
 #[derive(Clone, PartialEq, Eq, Debug, Default, MessageResponse)]
 pub struct Counted {
-    /// Keys that have a value. Some may have expired.
+    /// Keys that have an unexpired value.
     pub keys: u64,
     /// Partitions that `keys` does not include.
     pub unknown: Vec<Partition>,

@@ -6,11 +6,15 @@
 //! that are deleted or have expired by this node's clock are removed. If too few primaries respond, the request fails
 //! and names the partition and the missing nodes; results are never silently incomplete.
 //!
+//! Primaries leave out their tombstones, so the keys that only some of them return take a second request. If a primary
+//! runs a release that cannot leave them out, the page restarts with full scans.
+//!
 //! A replica whose ring does not make it a primary rejects the request. If this node's ring has changed meanwhile, the
 //! page restarts under the new ring.
 
 mod counting;
 mod handlers;
+pub(crate) mod keyspace;
 pub mod messages;
 mod page;
 
@@ -22,6 +26,7 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 
 use self::counting::PendingCount;
+use self::keyspace::LastCount;
 use self::page::{PageRequest, owner_page};
 use super::env::{Env, Moment, now};
 use super::replica::Replica;
@@ -34,7 +39,7 @@ use crate::core::listing::{Coverage, CoverageStep};
 use crate::core::quorum::size::read_sizes;
 use crate::core::request::{Failure, Options};
 use crate::wire::list::{ListPage, ListRequest, Scanned};
-use crate::wire::message::{ReplicaError, ToReplica};
+use crate::wire::message::ReplicaError;
 
 /// The retry delay suggested when `limits.listings_max` is reached.
 const BUSY_MS: u32 = 50;
@@ -55,6 +60,7 @@ pub struct Lister {
     stores: Stores,
     gathering: BTreeMap<u64, PendingPage>,
     counting: BTreeMap<u64, PendingCount>,
+    last_count: LastCount,
 }
 
 type Outcome = Result<ListPage, Failure>;
@@ -78,7 +84,13 @@ impl Lister {
     /// The actor cannot reach other nodes until `AskThrough` gives it a connection pool.
     pub fn new(parts: ListerParts) -> Lister {
         let stores = Stores::new(Origin::Lister, parts.store, parts.replicas.clone());
-        Lister { parts, stores, gathering: BTreeMap::new(), counting: BTreeMap::new() }
+        Lister {
+            parts,
+            stores,
+            gathering: BTreeMap::new(),
+            counting: BTreeMap::new(),
+            last_count: LastCount::default(),
+        }
     }
 
     fn begin(
@@ -134,9 +146,11 @@ impl Lister {
             CoverageStep::Ask(stores) => self.ask(id, stores),
             CoverageStep::Enough => {
                 let Some(gathered) = self.remove(id, ctx) else { return };
-                let PendingPage { asked, view, coverage, answer, .. } = gathered;
-                let page = asked.page(&view, coverage.into_pages(), self.parts.env.wall_ms());
-                drop(answer.send(Ok(page)));
+                let PendingPage { mut asked, view, coverage, deadline, answer, .. } = gathered;
+                match asked.page(&view, coverage.into_pages(), self.parts.env.wall_ms()) {
+                    Some(page) => drop(answer.send(Ok(page))),
+                    None => self.gather(asked, deadline, answer, ctx),
+                }
             }
             CoverageStep::Short => self.fall_short(id, ctx),
         }
@@ -144,10 +158,9 @@ impl Lister {
 
     fn ask(&mut self, id: u64, stores: Vec<StoreId>) {
         let Some(gathering) = self.gathering.get(&id) else { return };
-        let (scan, epoch) = (gathering.asked.scan(), gathering.view.ring.epoch);
+        let (asked, epoch) = (&gathering.asked, gathering.view.ring.epoch);
         for store in stores {
-            let (scan, deadline_ms) = (scan.clone(), millis_left(gathering.deadline));
-            self.stores.ask(store, scan.partition, ToReplica::Scan { id, epoch, deadline_ms, scan });
+            self.stores.ask(store, asked.cursor.partition, asked.message(id, epoch, millis_left(gathering.deadline)));
         }
         self.stores.send();
     }
@@ -157,7 +170,8 @@ impl Lister {
             return self.count_without(id, |asked| asked == from, ctx);
         };
         let has_moved = matches!(result, Err(ReplicaError::Moved(_)));
-        if has_moved && self.parts.ring.load().ring.epoch > gathering.view.ring.epoch {
+        let is_older = matches!(result, Err(ReplicaError::Older)) && gathering.asked.use_full_scans();
+        if is_older || has_moved && self.parts.ring.load().ring.epoch > gathering.view.ring.epoch {
             if let Some(PendingPage { asked, deadline, answer, .. }) = self.remove(id, ctx) {
                 self.gather(asked, deadline, answer, ctx);
             }

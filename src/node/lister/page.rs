@@ -1,5 +1,8 @@
 //! Validates a listing request, turns it into replica scans, and builds the page from their results.
 
+use bytes::Bytes;
+
+use crate::core::id::Epoch;
 use crate::core::key::Key;
 use crate::core::limits::Limits;
 use crate::core::listing::{Cursor, OwnerPage, PAGE_KEYS_MAX, Shortfall, live, merge};
@@ -7,13 +10,24 @@ use crate::core::request::{Failure, Value};
 use crate::core::version::{Malformed, Object};
 use crate::node::view::RingView;
 use crate::wire::list::{ListPage, ListRequest, Listed, Scan, Scanned, ScannedKey};
-use crate::wire::message::ReplicaError;
+use crate::wire::message::{ReplicaError, ToReplica};
+
+/// What the primaries are asked for.
+enum Stage {
+    /// All keys of the range, tombstones included.
+    Full,
+    /// The keys that have a value.
+    Values,
+    /// The `names` in `values` that some primary left out, perhaps because it has a tombstone.
+    Lookup { values: OwnerPage, names: Vec<Bytes> },
+}
 
 pub(super) struct PageRequest {
     pub request: ListRequest,
     /// Whether to include deleted and expired keys.
     deleted: bool,
     pub cursor: Cursor,
+    stage: Stage,
 }
 
 impl PageRequest {
@@ -33,24 +47,45 @@ impl PageRequest {
             limits.check_prefix(&request.bucket, name)?;
         }
         request.keys_max = request.keys_max.clamp(1, PAGE_KEYS_MAX);
-        Ok(PageRequest { request, deleted, cursor })
+        Ok(PageRequest { request, deleted, cursor, stage: if deleted { Stage::Full } else { Stage::Values } })
     }
 
-    /// The scan to send to each primary.
-    pub fn scan(&self) -> Scan {
+    /// Returns whether that is a change.
+    pub fn use_full_scans(&mut self) -> bool {
+        !matches!(std::mem::replace(&mut self.stage, Stage::Full), Stage::Full)
+    }
+
+    /// The request to send to each primary.
+    pub fn message(&self, id: u64, epoch: Epoch, deadline_ms: u32) -> ToReplica {
         let ListRequest { bucket, prefix, keys_max, values, .. } = self.request.clone();
         let Cursor { partition, after } = self.cursor.clone();
-        Scan { partition, bucket, prefix, after, keys_max, values }
+        let scan = Scan { partition, bucket, prefix, after, keys_max, values };
+        match &self.stage {
+            Stage::Full => ToReplica::Scan { id, epoch, deadline_ms, scan },
+            Stage::Values => ToReplica::ScanValues { id, deadline_ms, scan },
+            Stage::Lookup { names, .. } => ToReplica::ScanNames { id, deadline_ms, scan, names: names.clone() },
+        }
     }
 
-    /// Merges the primaries' pages. `now_ms` decides which values have expired.
-    pub fn page(self, view: &RingView, pages: Vec<OwnerPage>, now_ms: u64) -> ListPage {
-        let PageRequest { request, deleted, cursor } = self;
-        let conflict = view.buckets.get(&request.bucket).conflict;
-        let merged = merge(pages, request.keys_max as usize, conflict);
+    /// Merges the primaries' pages. `now_ms` decides which values have expired. `None` if the primaries must be asked
+    /// again, with the next [`PageRequest::message`].
+    pub fn page(&mut self, view: &RingView, mut pages: Vec<OwnerPage>, now_ms: u64) -> Option<ListPage> {
+        let PageRequest { request, deleted, cursor, stage } = self;
+        let mut names = vec![];
+        match stage {
+            Stage::Full => {}
+            Stage::Values => names = partly_listed(&pages),
+            Stage::Lookup { values, .. } => pages.push(std::mem::take(values)),
+        }
+        let merged = merge(pages, request.keys_max as usize, view.buckets.get(&request.bucket).conflict);
+        names.retain(|name| find(&merged.entries, name).is_some_and(|object| !object.is_deleted(now_ms)));
+        if !names.is_empty() {
+            *stage = Stage::Lookup { values: OwnerPage { entries: merged.entries, end: merged.end }, names };
+            return None;
+        }
         let partitions = view.ring.partitions();
         let next = cursor.advance(merged.end, partitions);
-        let listed = |(name, object): (bytes::Bytes, Object)| {
+        let listed = |(name, object): (Bytes, Object)| {
             let key = Key::new(request.bucket.clone(), name.clone());
             let values = || Value::all(&object, now_ms);
             Listed {
@@ -59,21 +94,35 @@ impl PageRequest {
                 context: request.values.then(|| object.context.encode(&key)),
             }
         };
-        ListPage {
-            keys: match deleted {
+        Some(ListPage {
+            keys: match *deleted {
                 true => merged.entries.into_iter().map(listed).collect(),
                 false => live(merged.entries, now_ms).map(listed).collect(),
             },
             partitions_done: next.as_ref().map_or(partitions, |next| next.partition.0.into()),
             next: next.map(|next| next.encode()),
             partitions,
-        }
+        })
     }
 
     pub fn not_covered(&self, view: &RingView, short: Shortfall) -> Failure {
         let missing = short.missing.into_iter().map(|(store, why)| (view.ring.node_of(store), why)).collect();
         Failure::NotCovered { partition: self.cursor.partition, needed: short.needed, owners: short.owners, missing }
     }
+}
+
+fn find<'a>(entries: &'a [(Bytes, Object)], name: &Bytes) -> Option<&'a Object> {
+    entries.binary_search_by(|(other, _)| other.cmp(name)).ok().map(|index| &entries[index].1)
+}
+
+/// The names that are in some of the pages but not in all, sorted.
+fn partly_listed(pages: &[OwnerPage]) -> Vec<Bytes> {
+    let names = pages.iter().flat_map(|page| &page.entries).map(|(name, _)| name);
+    let is_missing = |name: &&Bytes| pages.iter().any(|page| find(&page.entries, name).is_none());
+    let mut names: Vec<Bytes> = names.filter(is_missing).cloned().collect();
+    names.sort_unstable();
+    names.dedup();
+    names
 }
 
 /// Decodes a replica's scan result.

@@ -1,5 +1,5 @@
 //! Finds reap candidates: due entries in the tombstone queue, and causal contexts to prune from a slow scan of all
-//! keys.
+//! keys. That scan also finds the expired values that the queue does not show.
 
 use std::collections::BTreeMap;
 
@@ -45,9 +45,11 @@ pub(super) fn queued(
         if entry.since_ms > until_ms {
             return Ok(page);
         }
-        // A record and its queue entry are written in one batch, so a mismatch means that the entry is stale.
+        // A record and its queue entry are written in one batch, so a mismatch means that the entry is stale. Only
+        // `expires` may have changed since the scan, if the value was stripped meanwhile.
         let record = engine.get(Space::Objects, &entry.stored)?;
-        if record.and_then(|record| queue::entry_of(&entry.stored, &record)).as_ref() == Some(&entry) {
+        let current = record.and_then(|record| queue::entry_of(&entry.stored, &record));
+        if current.is_some_and(|current| (current.since_ms, current.clock) == (entry.since_ms, entry.clock)) {
             page.due.push(Candidate { stored: entry.stored, clock: entry.clock, prunes: false });
         } else {
             page.stale.push(key.clone());
@@ -71,6 +73,8 @@ pub(super) struct Search {
     after: Option<Bytes>,
     prunable: BTreeMap<Partition, Vec<Candidate>>,
     entries_most: usize,
+    /// The stored keys that still have an expired value. The caller takes them after each step.
+    pub expired: Vec<(Partition, Bytes)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +83,8 @@ pub(super) struct PruneCriteria {
     pub entries_min: usize,
     /// The version must have been stored at or before this time.
     pub until_ms: u64,
+    /// Decides which values have expired.
+    pub now_ms: u64,
 }
 
 impl Search {
@@ -121,6 +127,9 @@ impl Search {
         // Anti-entropy repairs unreadable records.
         let Ok(Record { since_ms, object, .. }) = Record::decode(record) else { return };
         self.entries_most = self.entries_most.max(object.context.entries());
+        if object.is_strippable(criteria.now_ms) {
+            self.expired.push((partition, stored.clone()));
+        }
         // Tombstones and expiring values are purged whole instead.
         if object.fades() || since_ms > criteria.until_ms || object.idle_entries() < criteria.entries_min {
             return;

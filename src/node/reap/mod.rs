@@ -15,7 +15,7 @@ pub mod messages;
 mod report;
 mod requests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,10 +27,10 @@ use self::messages::ReportReaping;
 use super::disk::Disk;
 use super::env::{Env, Moment, now};
 use super::periodic;
-use super::replica::Replica;
 use super::replica::messages::Flushed;
+use super::replica::{Replica, StripExpired};
 use super::stats::{Counter, Gauge, Stats};
-use super::stores::{AskThrough, Origin, StoreEvent, Stores};
+use super::stores::{AskThrough, Origin, StoreEvent, Stores, arbiter_of};
 use super::transfer::Watched;
 use super::view::SharedRing;
 use crate::config::Config;
@@ -68,6 +68,8 @@ pub struct Reaper {
     /// The next partition to check.
     next: u32,
     rounds: BTreeMap<Partition, ActiveRound>,
+    /// The rounds that wait to start a page because too many keys are in flight, oldest first.
+    ready: VecDeque<Partition>,
     /// The partition and recipient of each outstanding request.
     questions: BTreeMap<u64, (Partition, StoreId)>,
     search: Search,
@@ -87,6 +89,10 @@ struct ActiveRound {
     /// The position in the tombstone queue.
     after: Option<Bytes>,
     at_end: bool,
+    /// When the round was first ready for a page.
+    ready_since: Option<Duration>,
+    /// The keys in the current page.
+    page_keys: usize,
     /// The outstanding requests, which time out at `deadline`.
     waiting: BTreeSet<u64>,
     deadline: Duration,
@@ -102,6 +108,7 @@ impl Reaper {
             started: now(),
             next: 0,
             rounds: BTreeMap::new(),
+            ready: VecDeque::new(),
             questions: BTreeMap::new(),
             search: Search::default(),
             pace,
@@ -124,6 +131,7 @@ impl Reaper {
         if !self.stores.can_ask() {
             return;
         }
+        self.resume_ready(ctx);
         let view = self.parts.ring.load_full();
         let all = view.ring.partitions();
         let interval_ms = u128::from(self.parts.config.node.reap.interval_ms);
@@ -139,11 +147,15 @@ impl Reaper {
         let (view, own, reap) = (self.parts.ring.load(), self.parts.own, &self.parts.config.node.reap);
         let ring = &view.ring;
         let owned = |partition| ring.owners(partition).any(|owner| owner.store == own);
-        let criteria = PruneCriteria { entries_min: reap.context_entries_min.into(), until_ms: self.until_ms(0) };
+        let (until_ms, now_ms) = (self.until_ms(0), self.parts.env.wall_ms());
+        let criteria = PruneCriteria { entries_min: reap.context_entries_min.into(), until_ms, now_ms };
         match self.search.look(&*self.parts.engine, ring.partitions(), owned, SEARCHED_MAX, criteria) {
             Ok(Some(entries_most)) => self.parts.stats.set(Gauge::ContextEntriesMost, entries_most as u64),
             Ok(None) => {}
             Err(error) => log::warn!("cannot scan for causal contexts to prune: {error}"),
+        }
+        for (partition, stored) in self.search.expired.drain(..) {
+            self.parts.replicas[arbiter_of(partition, self.parts.replicas.len())].do_send(StripExpired(stored));
         }
     }
 
@@ -173,6 +185,8 @@ impl Reaper {
                         until_ms,
                         after: None,
                         at_end: false,
+                        ready_since: None,
+                        page_keys: 0,
                         waiting: BTreeSet::new(),
                         deadline: Duration::ZERO,
                     };
@@ -257,6 +271,7 @@ impl Handler<StoreEvent> for Reaper {
             StoreEvent::Own(_) | StoreEvent::Silent { .. } => {}
             StoreEvent::Lost { from } => self.lost(from),
         }
+        self.resume_ready(ctx);
     }
 }
 

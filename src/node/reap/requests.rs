@@ -5,12 +5,16 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::{Reaper, due};
+use crate::config::ReapConfig;
 use crate::core::id::{Partition, StoreId};
 use crate::core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
 use crate::storage::{Batch, Space, StorageError};
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 type Response = Result<ReapAnswer, ReplicaError>;
+
+/// No page starts while this many keys are in flight. More would only wait in the replicas' queues until they time out.
+const KEYS_IN_FLIGHT_MAX: usize = 2048;
 
 /// Extracts the request ID and result. `None` for a message that cannot answer a reap request.
 pub(super) fn response_of(answer: ToCoordinator) -> Option<(u64, Response)> {
@@ -47,14 +51,20 @@ impl Reaper {
                 RoundStep::Ask(whom, question) => return self.ask(partition, whom, question, ctx),
                 RoundStep::Rest(until) => return self.again(partition, until.saturating_sub(clock), ctx),
                 RoundStep::Fill => {
+                    running.page_keys = 0;
+                    let backlog = clock.saturating_sub(*running.ready_since.get_or_insert(clock));
+                    if !self.has_room() {
+                        return self.ready.push_back(partition);
+                    }
                     let wait = self.pace.wait(clock);
                     if !wait.is_zero() {
                         return self.again(partition, wait, ctx);
                     }
-                    match self.fill(partition, ctx) {
+                    match self.fill(partition, self.page_keys_max(backlog), ctx) {
                         Ok(candidates) => {
                             self.pace.spend(candidates.len() as u64);
                             if let Some(running) = self.rounds.get_mut(&partition) {
+                                running.page_keys = candidates.len();
                                 running.round.fill(candidates);
                             }
                         }
@@ -72,13 +82,38 @@ impl Reaper {
         }
     }
 
+    fn has_room(&self) -> bool {
+        self.rounds.values().map(|running| running.page_keys).sum::<usize>() < KEYS_IN_FLIGHT_MAX
+    }
+
+    pub(super) fn resume_ready(&mut self, ctx: &mut Context<Self>) {
+        while !self.ready.is_empty()
+            && self.has_room()
+            && let Some(partition) = self.ready.pop_front()
+        {
+            self.advance(partition, ctx);
+        }
+    }
+
+    /// A saturated replica handles a fixed number of pages per second. Once a round has spent longer on its pages than
+    /// on its wait, they grow, so that reaping keeps up with the writes.
+    fn page_keys_max(&self, backlog: Duration) -> usize {
+        let config = &self.parts.config.node;
+        let is_behind = backlog > config.reap.version_lasts(&config.timing);
+        usize::from(if is_behind { ReapConfig::BATCH_MAX } else { config.reap.batch })
+    }
+
     fn again(&self, partition: Partition, wait: Duration, ctx: &mut Context<Self>) {
         ctx.run_later(wait, move |this, ctx| this.advance(partition, ctx));
     }
 
     /// The partition's next page of candidates: due tombstones first, then contexts to prune.
-    fn fill(&mut self, partition: Partition, ctx: &mut Context<Self>) -> Result<Vec<Candidate>, StorageError> {
-        let limit = self.parts.config.node.reap.batch.into();
+    fn fill(
+        &mut self,
+        partition: Partition,
+        limit: usize,
+        ctx: &mut Context<Self>,
+    ) -> Result<Vec<Candidate>, StorageError> {
         while let Some(running) = self.rounds.get_mut(&partition).filter(|running| !running.at_end) {
             let (engine, after) = (&*self.parts.engine, running.after.as_ref());
             let page = due::queued(engine, partition, running.until_ms, after, limit)?;

@@ -15,7 +15,7 @@ use crate::wire::list::{Scan, Scanned, ScannedKey};
 use crate::wire::message::{self, ReplicaError};
 
 /// Entries in the first step: few, since they may be large.
-const FIRST_STEP: usize = 8;
+pub(super) const FIRST_STEP: usize = 8;
 
 pub(super) fn read_page(records: &RecordStore, scan: &Scan) -> Result<Scanned, ReplicaError> {
     let prefix = scan.stored(&scan.prefix);
@@ -41,7 +41,7 @@ pub(super) fn read_page(records: &RecordStore, scan: &Scan) -> Result<Scanned, R
     }
 }
 
-struct Page {
+pub(super) struct Page {
     entries: Vec<ScannedKey>,
     values: bool,
     keys_max: usize,
@@ -51,12 +51,12 @@ struct Page {
 }
 
 impl Page {
-    fn new(scan: &Scan) -> Page {
+    pub fn new(scan: &Scan) -> Page {
         let keys_max = scan.keys_max.clamp(1, PAGE_KEYS_MAX) as usize;
         Page { entries: vec![], values: scan.values, keys_max, keys: 0, last: None, bytes: 0 }
     }
 
-    fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.keys >= self.keys_max || self.bytes >= PAGE_BYTES_MAX
     }
 
@@ -70,7 +70,13 @@ impl Page {
         (PAGE_BYTES_MAX.saturating_sub(self.bytes) / average).clamp(1, keys_left)
     }
 
-    fn add(&mut self, name: Bytes, record: Bytes) -> Result<(), ReplicaError> {
+    /// Reduces a step to what will probably fit the page's bytes.
+    pub fn fitting(&self, step: usize) -> usize {
+        let average = self.bytes.checked_div(self.keys).unwrap_or(0).max(1);
+        (PAGE_BYTES_MAX.saturating_sub(self.bytes) / average).clamp(1, step)
+    }
+
+    pub fn add(&mut self, name: Bytes, record: Bytes) -> Result<(), ReplicaError> {
         self.keys += 1;
         self.bytes += name.len() + record.len();
         let (_, mut object) = Record::split(&record).map_err(malformed)?;
@@ -82,8 +88,12 @@ impl Page {
         Ok(())
     }
 
-    fn end(self) -> Scanned {
+    pub fn end(self) -> Scanned {
         Scanned { entries: self.entries, end: self.last }
+    }
+
+    pub fn until(self, end: Option<Bytes>) -> Scanned {
+        Scanned { entries: self.entries, end }
     }
 }
 

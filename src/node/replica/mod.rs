@@ -22,6 +22,7 @@
 //! | `HintStore` | `hints.rs` | hints for unreachable primaries |
 //! | `RecordStore` | `records.rs` | records, with their cache, Merkle trees and corruption tracking |
 //! | `Acceptor` | `acceptor.rs` | per-key Paxos state for atomic read-modify-write |
+//! | `Sweep` | `expiry.rs` | strips expired values |
 //! | `ReapParticipant` | `reaping.rs` | purges tombstones |
 //! | `CommitQueue` | `commit.rs` | batches writes and holds replies until they are durable |
 
@@ -30,10 +31,14 @@ mod admission;
 mod background;
 mod cache;
 mod commit;
+mod counting;
 mod damage;
 mod exchange;
+mod expiry;
+mod gaps;
 mod hints;
 mod listing;
+mod live_listing;
 mod merkle;
 pub mod messages;
 mod missed;
@@ -60,6 +65,7 @@ use self::acceptor::Acceptor;
 use self::admission::Admission;
 use self::background::BackgroundQueue;
 use self::commit::CommitQueue;
+use self::expiry::{Cursor, Sweep};
 use self::hints::HintStore;
 use self::messages::{Envelope, Flushed, Halt, ReplicaBatch, ReplicaSink, Settle, Unwritten};
 use self::parking::ParkedRequests;
@@ -70,6 +76,7 @@ use self::turn::{Outcome, Reply, Turn};
 use super::env::{Moment, Purpose, now};
 use super::ring_manager::RingChanged;
 use super::stats::Counter;
+use crate::core::id::{Partition, StoreId};
 use crate::core::quorum::age::Judgement;
 use crate::core::version::mint::Life;
 use crate::core::yielding::{self, PAUSE, STEP, Shown};
@@ -79,6 +86,7 @@ use crate::wire::message::{ReplicaError, ToCoordinator};
 
 pub(in crate::node) use cache::KeyCache;
 pub(in crate::node) use exchange::put;
+pub(in crate::node) use expiry::StripExpired;
 pub use hints::HintGauge;
 pub use merkle::SavedTrees;
 #[doc(hidden)]
@@ -97,6 +105,7 @@ pub struct Replica {
     hints: HintStore,
     records: RecordStore,
     acceptor: Acceptor,
+    sweep: Sweep,
     reaping: ReapParticipant,
     commits: CommitQueue,
     /// Issues the version vector actors for new writes. It is replaced, with a number from `rng`, after a failed write.
@@ -118,6 +127,10 @@ impl Replica {
             RecordStore::new(engine.clone(), parts.recent_bytes_max, parts.needs_sync.clone(), stats.clone());
         let is_pinned_here = |partition| placement.is_pinned_here(partition);
         records.merkle().update(|trees| parts.kept_trees.give(trees, placement.leaf_count(), is_pinned_here));
+        let partitions = (0..parts.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
+        for partition in partitions.filter(|partition| placement.is_pinned_here(*partition)) {
+            records.expiry.set(partition, Cursor::default());
+        }
         Replica {
             background: BackgroundQueue::default(),
             placement,
@@ -132,6 +145,7 @@ impl Replica {
             ),
             records,
             acceptor: Acceptor::open(&parts, arbiter),
+            sweep: Sweep::default(),
             reaping: ReapParticipant::new(&parts, life.incarnation()),
             commits: CommitQueue::default(),
             life,
@@ -142,20 +156,18 @@ impl Replica {
         }
     }
 
+    fn begin_turn(&self, asker: StoreId) -> Turn {
+        let (ticket, wall_ms) = (self.commits.next_ticket(), self.parts.env.wall_ms());
+        Turn { ticket, now: now(), wall_ms, asker, batch: Batch::default(), own: vec![] }
+    }
+
     /// Runs a batch of requests as one turn.
     fn execute(&mut self, ReplicaBatch { questions, sink }: ReplicaBatch, ctx: &mut Context<Self>) {
         if self.is_halting {
             // No reply, as if the node were already down.
             return;
         }
-        let mut turn = Turn {
-            ticket: self.commits.next_ticket(),
-            now: now(),
-            wall_ms: self.parts.env.wall_ms(),
-            asker: sink.asker(),
-            batch: Batch::default(),
-            own: vec![],
-        };
+        let mut turn = self.begin_turn(sink.asker());
         let (mut immediate, mut deferred) = (vec![], Vec::with_capacity(questions.len()));
         for envelope in questions {
             let id = envelope.id();
@@ -308,6 +320,10 @@ fn new_life(parts: &ReplicaParts, rng: &mut StdRng) -> Life {
 
 impl Actor for Replica {
     type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        super::periodic::repeat(ctx, expiry::TICK, 50, Replica::on_expiry_tick);
+    }
 }
 
 impl Handler<ReplicaBatch> for Replica {

@@ -6,6 +6,8 @@ use bytes::Bytes;
 
 use super::cache::{CachedRecord, KeyCache, Slot};
 use super::damage::DamageTracker;
+use super::expiry::ExpiryCursors;
+use super::gaps::Gaps;
 use super::merkle::MerkleIndex;
 use super::needs_sync::NeedsSync;
 use super::turn::{Turn, malformed, unreadable};
@@ -26,6 +28,8 @@ pub(super) struct RecordStore {
     cache: KeyCache,
     merkle: MerkleIndex,
     damage: DamageTracker,
+    pub expiry: ExpiryCursors,
+    pub gaps: Gaps,
     /// Reused for encoding keys, so that a cache hit allocates nothing.
     key_buffer: Vec<u8>,
 }
@@ -41,7 +45,17 @@ pub(super) struct MergeBase {
 impl RecordStore {
     pub fn new(engine: Arc<dyn Engine>, cache_bytes: usize, needs_sync: Arc<NeedsSync>, stats: Arc<Stats>) -> Self {
         let (merkle, damage) = (MerkleIndex::new(stats.clone()), DamageTracker::new(needs_sync, stats.clone()));
-        RecordStore { engine, stats, cache: KeyCache::new(cache_bytes), merkle, damage, key_buffer: vec![] }
+        let (expiry, gaps) = (ExpiryCursors::default(), Gaps::default());
+        RecordStore {
+            engine,
+            stats,
+            cache: KeyCache::new(cache_bytes),
+            merkle,
+            damage,
+            expiry,
+            gaps,
+            key_buffer: vec![],
+        }
     }
 
     /// The engine's view includes writes that are not durable yet; [`RecordStore::cache`] corrects it.
@@ -167,23 +181,22 @@ impl RecordStore {
     }
 
     pub fn on_flushed(&mut self, ticket: Ticket) {
-        self.cache.flushed(ticket, |key, before, after| self.merkle.on_flushed(key, before, after));
+        let mut replaced_bytes = 0;
+        self.cache.flushed(ticket, |key, before, after| {
+            self.merkle.on_flushed(key, before, after);
+            self.expiry.on_flushed(key, after);
+            self.gaps.on_flushed(key, after);
+            replaced_bytes += before.record.as_ref().map_or(0, |record| key.len() + record.len());
+        });
+        self.engine.note_replaced(replaced_bytes as u64);
     }
 
     /// Also drops all trees, because the failed writes may or may not be on the disk.
     pub fn on_failed(&mut self, ticket: Ticket, engine_shows_it: bool) {
         self.cache.failed(ticket, engine_shows_it, |_, _| {});
         self.merkle.update(|trees| trees.invalidate_all());
-    }
-
-    /// The number of a bucket's keys that have a value; `None` until the partition's tree is built. Writes in flight
-    /// are included, so that a client sees its own writes.
-    pub fn count_keys(&mut self, partition: Partition, leaf_count: usize, bucket: &[u8]) -> Option<u64> {
-        let durable = self.merkle.update(|trees| trees.key_count(partition, leaf_count, bucket))?;
-        let prefix = Key::new(Bytes::copy_from_slice(bucket), "").stored(partition);
-        let has_value = |cached: &CachedRecord| i64::from(cached.summary().is_some_and(|summary| summary.has_value));
-        let added = self.cache.all_unsettled(&prefix).map(|(_, before, after)| has_value(after) - has_value(before));
-        Some(durable.saturating_add_signed(added.sum()))
+        self.expiry.rewind();
+        self.gaps = Gaps::default();
     }
 
     /// Scans one page for the oldest incomplete tree. Damage found this way is already reflected in that tree.

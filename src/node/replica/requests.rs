@@ -10,7 +10,7 @@ use super::messages::{Envelope, OwnAnswer, OwnQuestion, Question};
 use super::needs_sync::Why;
 use super::records::{MergeBase, object_of};
 use super::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
-use super::{Replica, exchange, listing, missed};
+use super::{Replica, exchange, listing, live_listing, missed};
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::reap::{ReapAnswer, ReapQuestion};
@@ -71,14 +71,23 @@ impl Replica {
                 self.placement.check_primary(scan.partition)?;
                 ToCoordinator::Scanned { id, scanned: listing::read_page(&self.records, &scan)? }
             }
+            ToReplica::ScanValues { scan, .. } => {
+                self.admission.check_deadline(turn, expires)?;
+                self.placement.check_primary(scan.partition)?;
+                ToCoordinator::Scanned { id, scanned: live_listing::read_page(&mut self.records, &scan)? }
+            }
+            ToReplica::ScanNames { scan, names, .. } => {
+                self.admission.check_deadline(turn, expires)?;
+                self.placement.check_primary(scan.partition)?;
+                ToCoordinator::Scanned { id, scanned: live_listing::read_names(&self.records, &scan, names)? }
+            }
             ToReplica::Count { bucket, .. } => {
-                self.placement.check_partition(partition)?;
-                self.placement.check_primary(partition)?;
-                let keys = self.records.count_keys(partition, self.placement.leaf_count(), &bucket);
-                if keys.is_none() {
-                    self.start_building_trees(ctx);
-                }
+                let buckets = self.count_keys(turn, partition, ctx)?;
+                let keys = buckets.map(|buckets| buckets.get(&bucket).map_or(0, |count| count.keys));
                 ToCoordinator::Counted { id, partition, keys }
+            }
+            ToReplica::CountBuckets { .. } => {
+                ToCoordinator::BucketsCounted { id, partition, buckets: self.count_keys(turn, partition, ctx)? }
             }
             ToReplica::Leaves { .. } => {
                 self.placement.check_partition(partition)?;

@@ -51,6 +51,7 @@ pub struct Stats {
     sizes: Vec<Mutex<Histogram<u64>>>,
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
+    expired_keys: AtomicU64,
 }
 
 impl Default for Stats {
@@ -62,6 +63,7 @@ impl Default for Stats {
             latencies: Latency::ALL.iter().map(|_| histogram(LATENCY_US_MAX)).collect(),
             sizes: Size::ALL.iter().map(|_| histogram(SIZE_MAX)).collect(),
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
+            expired_keys: AtomicU64::new(0),
         }
     }
 }
@@ -112,6 +114,20 @@ impl Stats {
 
     pub fn requests(&self, kind: Kind, outcome: Outcome) -> u64 {
         self.requests[place(kind, outcome)].load(Ordering::Relaxed)
+    }
+
+    /// Reads that found a value, and reads that found none.
+    pub(crate) fn hits_and_misses(&self) -> (u64, u64) {
+        (self.requests(Kind::Read, Outcome::Ok), self.requests(Kind::Read, Outcome::NotFound))
+    }
+
+    pub(crate) fn count_expired_key(&self) {
+        self.expired_keys.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How often this node has stripped expired values from a key.
+    pub(crate) fn expired_keys(&self) -> u64 {
+        self.expired_keys.load(Ordering::Relaxed)
     }
 
     /// All counters, in declaration order.

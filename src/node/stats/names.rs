@@ -152,9 +152,9 @@ named! {
     Gauge {
         /// Bytes of Merkle leaves in memory.
         MerkleBytes => "merkle_bytes",
-        /// Deleted keys whose tombstones are not purged yet.
+        /// Deleted and expired keys whose tombstones are not purged yet.
         Tombstones => "tombstones",
-        /// Keys whose values all have a TTL, expired or not.
+        /// Keys whose values all have a TTL and are still stored, expired or not.
         ExpiringValues => "expiring_values",
         /// Entries in the largest causal context found by the last full scan; limited by `limits.context_entries_max`.
         ContextEntriesMost => "context_entries_most",

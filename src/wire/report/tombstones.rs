@@ -13,9 +13,9 @@ pub struct TombstonesReport {
     /// `None` covers all buckets.
     #[serde(with = "crate::core::blob::name")]
     pub bucket: Option<Bytes>,
-    /// Keys that have only tombstones.
+    /// Keys that have only tombstones, including those that expired values have left.
     pub tombstones: u64,
-    /// Keys whose values have expired.
+    /// Keys whose values have expired and are still stored.
     pub expired: u64,
     /// Keys whose values have a TTL and have not expired.
     pub expiring: u64,

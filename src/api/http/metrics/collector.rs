@@ -113,6 +113,15 @@ impl Collector for Snapshot {
             let mut metric = encoder.encode_descriptor(&name, counter.help(), None, MetricType::Counter)?;
             metric.encode_counter::<NoLabelSet, _, u64>(&self.stats.counted(*counter), None)?;
         }
+        let (hits, misses) = self.stats.hits_and_misses();
+        for (name, help, count) in [
+            ("kv_keyspace_hits", "Reads coordinated by this node that found a value.", hits),
+            ("kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses),
+            ("kv_expired_keys", "Keys whose expired values were dropped from this node.", self.stats.expired_keys()),
+        ] {
+            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            metric.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+        }
         for gauge in Gauge::ALL {
             let name = format!("kv_{}", gauge.name());
             encode_gauge(

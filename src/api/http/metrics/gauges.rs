@@ -1,6 +1,7 @@
 //! Gauges that are computed at scrape time, in addition to those in [`crate::node::stats`].
 
 use super::snapshot::Snapshot;
+use crate::wire::list::KeyCount;
 use crate::wire::report::ServiceReport;
 
 pub struct DerivedGauge {
@@ -18,8 +19,19 @@ fn number(of: impl Into<u64>) -> Option<f64> {
     Some(of.into() as f64)
 }
 
+/// Not a number while no partition can be counted.
+fn keys(snapshot: &Snapshot, of: fn(&KeyCount) -> u64) -> Option<f64> {
+    Some(snapshot.keyspace.as_ref().map_or(f64::NAN, |buckets| buckets.values().map(of).sum::<u64>() as f64))
+}
+
 /// In output order.
-pub const GAUGES: [DerivedGauge; 20] = [
+pub const GAUGES: [DerivedGauge; 22] = [
+    gauge("kv_keys", "Keys in the whole cluster that have a value; every node reports the total.", |s| {
+        keys(s, |count| count.keys)
+    }),
+    gauge("kv_keys_expiring", "Keys in the whole cluster whose values all have a TTL.", |s| {
+        keys(s, |count| count.expiring)
+    }),
     gauge("kv_uptime_seconds", "Time since the node started.", |s| number(s.status.uptime_s)),
     gauge("kv_requests_in_flight", "Requests in flight.", |s| number(s.in_flight)),
     gauge("kv_ring_epoch", "Ring version within the current generation.", |s| number(s.status.epoch.counter)),

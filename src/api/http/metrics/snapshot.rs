@@ -7,6 +7,7 @@ use crate::api::http::error::HttpError;
 use crate::core::id::NodeId;
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
+use crate::node::lister::keyspace::{self, Keyspace};
 use crate::node::stats::Stats;
 use crate::wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
 
@@ -22,6 +23,7 @@ pub struct Snapshot {
     pub status: StatusReport,
     pub cluster: ClusterReport,
     pub hints: HintsReport,
+    pub keyspace: Keyspace,
 }
 
 impl Snapshot {
@@ -34,7 +36,8 @@ impl Snapshot {
         let show = |what| node.show(caller, what);
         match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
             (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
-                Ok(Snapshot { stats, clocks, in_flight, certificate_left_s, status, cluster: *cluster, hints: *hints })
+                let (cluster, hints, keyspace) = (*cluster, *hints, node.keyspace(keyspace::RECENT).await);
+                Ok(Snapshot { stats, clocks, in_flight, certificate_left_s, status, cluster, hints, keyspace })
             }
             _ => Err(HttpError::stopping()),
         }

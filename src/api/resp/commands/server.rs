@@ -1,16 +1,21 @@
 //! Commands about the node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::glob::{self, Pattern};
+use super::task::{Scope, Task};
 use crate::api::http::metrics::resident_bytes;
 use crate::api::resp::arguments::{Arguments, weight};
 use crate::api::resp::error::CommandResult;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::session::Session;
+use crate::api::resp::store::bucket_of;
 use crate::config::SyncPolicy;
 use crate::core::access::{Need, Right};
 use crate::core::request;
+use crate::node::NodeHandle;
+use crate::node::lister::keyspace;
 use crate::node::stats::{Counter, Outcome};
 
 /// Clients choose their commands by this version.
@@ -49,19 +54,39 @@ pub fn config_get(arguments: &mut Arguments, session: &mut Session) -> CommandRe
     Ok(Reply::map(requested.map(|(name, value)| (name, Reply::text(value)))))
 }
 
-pub fn info(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let is_named = |name: &str| arguments.rest().iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()));
     let wants_all = arguments.rest().is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+    let is_shown = |name: &str| {
+        let need = if PUBLIC_SECTIONS.contains(&name) { Need::Login } else { Need::All(Right::Watch) };
+        let is_wanted = if wants_all { session.caller().could(need) } else { is_named(name) };
+        if is_wanted { session.caller().may(need).map(|()| true) } else { Ok(false) }
+    };
     let mut shown = vec![];
     for (name, lines) in info_sections(session) {
-        let need = if PUBLIC_SECTIONS.contains(&name) { Need::Login } else { Need::All(Right::Watch) };
-        let is_shown = if wants_all { session.caller().could(need) } else { is_named(name) };
-        if is_shown {
-            session.caller().may(need)?;
+        if is_shown(name)? {
             shown.push(format!("# {name}\r\n{lines}"));
         }
     }
-    Ok(Reply::Text(shown.join("\r\n")))
+    // A client that names the section expects it to include its earlier commands.
+    let (scope, age_max) =
+        if is_named("Keyspace") { (Scope::AllKeys, Duration::ZERO) } else { (Scope::Keys(vec![]), keyspace::RECENT) };
+    let client = is_shown("Keyspace")?.then(|| session.client.clone());
+    Ok(Task::new(scope, async move {
+        if let Some(client) = client {
+            shown.push(keyspace_section(client.node(), age_max).await);
+        }
+        Ok(Reply::Text(shown.join("\r\n")))
+    }))
+}
+
+async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
+    let buckets = node.keyspace(age_max).await.unwrap_or_default();
+    let lines = (0..node.config.node.resp.databases).filter_map(|database| {
+        let count = buckets.get(&bucket_of(database))?;
+        Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.expiring))
+    });
+    format!("# Keyspace\r\n{}", String::from_iter(lines))
 }
 
 fn info_sections(session: &Session) -> [(&'static str, String); 7] {
@@ -72,15 +97,18 @@ fn info_sections(session: &Session) -> [(&'static str, String); 7] {
     let kinds = [request::Kind::Read, request::Kind::Write];
     let requests: u64 =
         kinds.iter().flat_map(|kind| Outcome::ALL.iter().map(|outcome| node.stats.requests(*kind, *outcome))).sum();
+    let ((hits, misses), uptime_s) = (node.stats.hits_and_misses(), node.env.uptime().as_secs());
     let view = node.ring.load();
     let port = node.config.node.resp.listen.as_deref().and_then(|listen| listen.rsplit(':').next()).unwrap_or_default();
     [
         (
             "Server",
             format!(
-                "redis_version:{REDIS_VERSION}\r\nkv_version:{}\r\nredis_mode:standalone\r\nprocess_id:{}\r\ntcp_port:{port}\r\n",
+                "redis_version:{REDIS_VERSION}\r\nkv_version:{}\r\nredis_mode:standalone\r\nprocess_id:{}\r\n\
+                 tcp_port:{port}\r\nuptime_in_seconds:{uptime_s}\r\nuptime_in_days:{}\r\n",
                 env!("CARGO_PKG_VERSION"),
                 std::process::id(),
+                uptime_s / 86_400,
             ),
         ),
         ("Clients", format!("connected_clients:{clients}\r\nblocked_clients:0\r\n")),
@@ -91,8 +119,10 @@ fn info_sections(session: &Session) -> [(&'static str, String); 7] {
         (
             "Stats",
             format!(
-                "total_connections_received:{}\r\ntotal_commands_processed:{requests}\r\n",
+                "total_connections_received:{}\r\ntotal_commands_processed:{requests}\r\nexpired_keys:{}\r\n\
+                 evicted_keys:0\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\n",
                 node.stats.counted(Counter::Connections),
+                node.stats.expired_keys(),
             ),
         ),
         // Every node takes writes: to a client it is a master without replicas of its own.

@@ -116,7 +116,7 @@ const ALL_KEYS: &[Command] = &[
     Command::new("keys", 2, Read, "pattern", Task(keyspace::keys)).note("Slow on a large database; prefer `SCAN`."),
     Command::new("randomkey", 1, Read, "", Task(keyspace::randomkey)),
     Command::new("dbsize", 1, Read, "", Task(keyspace::dbsize))
-        .note("Asks one primary per key, so it may lag behind writes and expiry."),
+        .note("Asks one primary per key, so it may lag behind writes."),
     Command::new("flushdb", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushdb))
         .note("Deletes key by key; concurrent writes may survive."),
     Command::new("flushall", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushall))
@@ -180,7 +180,8 @@ const CLIENT: &[Command] = &[
 const SERVER: &[Command] = &[
     Command::new("command", -1, Login, "", Container(COMMAND)),
     Command::new("config", -2, Login, "", Container(CONFIG)),
-    Command::new("info", -1, Login, "[section ...]", Session(server::info)).note("Describes this node."),
+    Command::new("info", -1, Login, "[section ...]", Task(server::info))
+        .note("Describes this node, and counts the cluster's keys."),
     Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
     Command::new("time", 1, Login, "", Stateless(server::time)),
     Command::new("publish", 3, Login, "channel message", Stateless(server::publish))

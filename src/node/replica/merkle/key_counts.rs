@@ -6,13 +6,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::core::key::Key;
+use crate::core::version::Summary;
+use crate::wire::list::KeyCount;
 
 /// A partition with more buckets than this has no counts, and the caller counts by listing the keys.
 const BUCKETS_MAX: usize = 1024;
 
 /// `None` once the partition has exceeded [`BUCKETS_MAX`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct KeyCounts(Option<BTreeMap<Bytes, u64>>);
+pub struct KeyCounts(Option<BTreeMap<Bytes, KeyCount>>);
 
 impl Default for KeyCounts {
     fn default() -> Self {
@@ -20,26 +22,33 @@ impl Default for KeyCounts {
     }
 }
 
+/// What one record counts as.
+pub fn count_of(record: Option<Summary>) -> KeyCount {
+    let record = record.filter(|record| record.has_value);
+    KeyCount { keys: record.is_some().into(), expiring: record.is_some_and(|record| record.fades).into() }
+}
+
 impl KeyCounts {
-    /// Updates the count for a key, given whether it `had` a value before a write and `has` one after.
-    pub fn update(&mut self, stored: &Bytes, had: bool, has: bool) {
-        let Some(counts) = &mut self.0 else { return };
-        let Some((_, key)) = Key::from_stored(stored).filter(|_| had != has) else { return };
+    /// Replaces what a key counted as before a write with what it counts as after.
+    pub fn update(&mut self, stored: &Bytes, before: KeyCount, after: KeyCount) {
+        let Some(counts) = self.0.as_mut().filter(|_| before != after) else { return };
+        let Some((_, key)) = Key::from_stored(stored) else { return };
         if let Some(count) = counts.get_mut(&key.bucket) {
-            *count = count.saturating_add_signed(if has { 1 } else { -1 });
-            if *count == 0 {
+            count.keys = (count.keys + after.keys).saturating_sub(before.keys);
+            count.expiring = (count.expiring + after.expiring).saturating_sub(before.expiring);
+            if count.keys == 0 {
                 counts.remove(&key.bucket);
             }
         } else if counts.len() == BUCKETS_MAX {
             self.0 = None;
-        } else if has {
+        } else if after.keys > 0 {
             // A slice would keep the whole key in memory.
-            counts.insert(Bytes::copy_from_slice(&key.bucket), 1);
+            counts.insert(Bytes::copy_from_slice(&key.bucket), after);
         }
     }
 
-    pub fn get(&self, bucket: &[u8]) -> Option<u64> {
-        self.0.as_ref().map(|counts| counts.get(bucket).copied().unwrap_or(0))
+    pub fn into_buckets(self) -> Option<BTreeMap<Bytes, KeyCount>> {
+        self.0
     }
 }
 
@@ -51,9 +60,10 @@ mod tests {
     #[test]
     fn keys_are_counted_by_bucket_until_there_are_too_many() {
         let mut counts = KeyCounts::default();
-        let mut update = |bucket: &str, name: &str, had, has| {
-            counts.update(&Key::new(bucket.to_string(), name.to_string()).stored(Partition(1)), had, has);
-            counts.get(b"a")
+        let mut update = |bucket: &str, name: &str, had: bool, has: bool| {
+            let [before, after] = [had, has].map(|has| KeyCount { keys: has.into(), expiring: 0 });
+            counts.update(&Key::new(bucket.to_string(), name.to_string()).stored(Partition(1)), before, after);
+            counts.clone().into_buckets().map(|buckets| buckets.get(&b"a"[..]).map_or(0, |count| count.keys))
         };
         for (name, had, has, count) in
             [("x", false, true, 1), ("y", false, true, 2), ("x", true, true, 2), ("x", true, false, 1)]

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::key_counts::KeyCounts;
+use super::key_counts::{KeyCounts, count_of};
 use super::saved::SavedTree;
 use crate::core::id::Partition;
 use crate::core::merkle::{Leaves, UNREADABLE};
@@ -92,9 +92,9 @@ impl Trees {
         Ok(tree.map_or_else(|done_keys| SumsAnswer::Building { done_keys }, sums))
     }
 
-    /// The number of a bucket's keys that have a value; `None` until the tree is complete.
-    pub fn key_count(&mut self, partition: Partition, leaf_count: usize, bucket: &[u8]) -> Option<u64> {
-        self.tree(partition, leaf_count).ok()?.ok()?.key_counts.get(bucket)
+    /// `None` until the tree is complete.
+    pub fn key_counts(&mut self, partition: Partition, leaf_count: usize) -> Option<KeyCounts> {
+        Some(self.tree(partition, leaf_count).ok()?.ok()?.key_counts.clone())
     }
 
     /// A complete tree, or the number of keys scanned so far.
@@ -241,7 +241,7 @@ impl Tree {
     fn replace(&mut self, key: &Bytes, before: &CachedRecord, after: &CachedRecord) -> Option<Clock> {
         let (then, now) = (before.summary(), after.summary());
         self.leaves.replace(key, then.map(|then| then.clock), now.map(|now| now.clock));
-        self.key_counts.update(key, then.is_some_and(|then| then.has_value), now.is_some_and(|now| now.has_value));
+        self.key_counts.update(key, count_of(then), count_of(now));
         let bytes =
             |cached: &CachedRecord| cached.record.as_ref().map_or(0, |record| (key.len() + record.len()) as u64);
         self.keys = self.keys + now.iter().len() as u64 - then.iter().len() as u64;
