@@ -13,6 +13,7 @@ use kv::wire::change::ChangeReport;
 use kv::wire::report::{Inspect, Inspection, LocateReport};
 use tokio::time::{Instant, sleep};
 
+use crate::expiring;
 use crate::history::{Call, ClientId, Outcome, Quorums, What, WriteId};
 use crate::operator::progress;
 use crate::recorder::Recorder;
@@ -69,6 +70,9 @@ pub async fn judge(
         let operation = recorder.invoke(id, key, everybody, Call::Get);
         let read = read(&client, key, everybody).await.map_err(|error| format!("final read of {key}: {error}"))?;
         recorder.answer(operation, Outcome::Read(read));
+    }
+    for key in recorder.expiring_keys() {
+        expiring::read(&client, &recorder, &key).await.map_err(|error| format!("final read of {key}: {error}"))?;
     }
     for key in &recorder.counted_keys() {
         let operation = recorder.invoke(id, key, everybody(&ring), Call::Count);

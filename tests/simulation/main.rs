@@ -12,6 +12,7 @@ mod alone;
 mod availability;
 mod cluster;
 mod copies;
+mod expiring;
 mod home;
 mod judge;
 #[allow(dead_code, reason = "shared with other test targets")]

@@ -23,7 +23,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
-const RECORDED: [(Mutant, &[u64]); 43] = [
+const RECORDED: [(Mutant, &[u64]); 44] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -54,6 +54,7 @@ const RECORDED: [(Mutant, &[u64]); 43] = [
     (Mutant::ReapWithoutAskingAll, &[0, 6, 17]),
     (Mutant::ReapUnconditionally, &[0, 5, 15]),
     (Mutant::ReapBeforeGrace, &[0]),
+    (Mutant::StripByOwnClock, &[1]),
     (Mutant::SkipLastLeaf, &[1, 2, 3]),
     (Mutant::JudgeAtLoginOnly, &[0]),
     (Mutant::AwaitOnlyLiveNodes, &[0, 7, 9]),
@@ -86,6 +87,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if Mutant::REAPING.contains(&mutant) {
         return reaping_plan(mutant, seed);
+    }
+    if Mutant::EXPIRY.contains(&mutant) {
+        return Plan::expiring(seed);
     }
     if Mutant::COUNTING.contains(&mutant) {
         return counting_plan(seed);
@@ -444,6 +448,7 @@ fn every_mutant_is_found() {
         .chain(Mutant::ACCESS)
         .chain(Mutant::ORDERING)
         .chain(Mutant::STRICT_ORDERING)
+        .chain(Mutant::EXPIRY)
         .chain(others)
         .filter(is_wanted)
     {

@@ -9,8 +9,10 @@ use kv::core::ring::Ring;
 use kv::core::version::{Dot, Object, Payload};
 use kv::node::env::Observer;
 
+use crate::expiring;
 use crate::history::{Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
 use crate::redis_workload::KEY_PREFIX;
+use crate::run::EPOCH;
 
 impl State {
     fn tell(&mut self, store: StoreId, key: &Key, dot: Dot) {
@@ -145,6 +147,20 @@ impl Recorder {
         keys.collect()
     }
 
+    /// The keys whose write with a TTL was acknowledged, in that order.
+    pub fn expiring_keys(&self) -> Vec<Key> {
+        let state = self.state();
+        let keys = state.history.events().iter().filter_map(|event| match &event.what {
+            What::ExpiringWritten { key, .. } => Some(key.clone()),
+            _ => None,
+        });
+        keys.collect()
+    }
+
+    pub fn now(&self) -> Micros {
+        now(&self.state().history)
+    }
+
     pub fn history(&self) -> History {
         self.state().history.clone()
     }
@@ -178,6 +194,13 @@ impl Observer for Recorder {
         self.record(What::Reaped { store, key: key.clone() });
     }
 
+    fn stripped(&self, store: StoreId, key: &Key, expired_ms: u64) {
+        if key.name.starts_with(expiring::KEY_PREFIX.as_bytes()) {
+            let expires = expired_ms.saturating_sub(EPOCH.as_millis() as u64) * 1000;
+            self.record(What::Stripped { store, key: key.clone(), expires });
+        }
+    }
+
     fn published(&self, store: StoreId, ring: &Ring) {
         let mut state = self.state();
         let is_newer = state.ring.as_ref().is_none_or(|newest| newest.epoch < ring.epoch);
@@ -192,9 +215,9 @@ impl Observer for Recorder {
     }
 }
 
-/// Whether the key's values carry no [`WriteId`], so that its dots cannot be traced to writes.
+/// Whether the key's writes are not recorded as operations, so that its dots cannot be traced to them.
 fn is_edited(key: &Key) -> bool {
-    ["counter", "lock", KEY_PREFIX].iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))
+    ["counter", "lock", KEY_PREFIX, expiring::KEY_PREFIX].iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))
 }
 
 /// The current virtual time. Outside a simulated host, the time of the last event.

@@ -20,7 +20,7 @@ use crate::history::{ClientId, Fault, History};
 use crate::invariants::{self, Violation};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
-use crate::nemesis::{Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
+use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
 use crate::operator::{Deed, Desk, Operator, OperatorHabits};
 use crate::recorder::Recorder;
 use crate::redis_workload::{self, Workload, scenarios};
@@ -146,6 +146,20 @@ impl Plan {
         plan.habits.deletes = 35;
         plan.temper.pause_max = Duration::from_secs(4);
         plan.temper.fault_max = Duration::from_secs(6);
+        plan
+    }
+
+    /// Values expire and are reaped under clock skew. On odd seeds one clock also jumps far ahead.
+    pub fn expiring(seed: u64) -> Plan {
+        let mut plan = Plan::reaping(seed);
+        (plan.temper.forget, plan.habits.forgetful) = (None, false);
+        plan.skew_max_ms = 500;
+        plan.temper.faults.push(Kind::SetClock);
+        if seed % 2 == 1 {
+            plan.temper.faults = vec![Kind::ClockJump, Kind::ClockJump, Kind::Kill, Kind::Lonely];
+            plan.temper.pause_max = Duration::from_secs(2);
+        }
+        plan.habits.characters = &[Character::Expiring, Character::Expiring, Character::Expiring, Character::Context];
         plan
     }
 
@@ -309,7 +323,9 @@ pub fn run(plan: Plan) -> Report {
             || plan.redis.is_some()
             || plan.habits.characters.iter().any(|character| character.is_of_redis()),
     };
-    let recorder = Recorder::new(LWW, 2 * plan.skew_max_ms as u64 * 1000, plan.grace_ms.unwrap_or_default() * 1000);
+    let jump_ms = if plan.temper.faults.contains(&Kind::ClockJump) { CLOCK_JUMP_MS } else { 0 };
+    let skew_max_ms = (2 * plan.skew_max_ms + jump_ms) as u64;
+    let recorder = Recorder::new(LWW, skew_max_ms * 1000, plan.grace_ms.unwrap_or_default() * 1000);
     let mut sim = simulated_net::builder()
         .rng_seed(plan.seed)
         .epoch(UNIX_EPOCH + EPOCH)

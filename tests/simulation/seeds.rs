@@ -75,6 +75,13 @@ fn seeds_pass_while_deletes_are_reaped() {
     pass(Plan::reaping, "seeds_pass_while_deletes_are_reaped");
 }
 
+/// Values neither expire early nor return, although clocks are skewed and jump.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn seeds_pass_while_values_expire() {
+    pass(Plan::expiring, "seeds_pass_while_values_expire");
+}
+
 /// Backups are restored repeatedly within the grace period.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]

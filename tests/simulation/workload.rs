@@ -15,6 +15,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::cluster::LWW;
+use crate::expiring;
 use crate::history::{Call, ClientId, Covering, OperationId, Outcome, Quorums, WriteId};
 use crate::programs::Programmer;
 use crate::recorder::Recorder;
@@ -64,6 +65,8 @@ pub enum Character {
     Program,
     /// Redis clients use the key as a lock.
     Lock,
+    /// Each key is written with a TTL once, and then read.
+    Expiring,
 }
 
 impl Character {
@@ -81,6 +84,7 @@ impl Character {
             Character::Counter => Key::bare(format!("counter{number}")),
             Character::Program => Key::bare(format!("counter-of-programs{number}")),
             Character::Lock => Key::bare(format!("lock{number}")),
+            Character::Expiring => Key::bare(expiring::KEY_PREFIX),
         }
     }
 
@@ -132,6 +136,7 @@ impl Worker {
             Character::Counter => return self.count(&key).await,
             Character::Program => return self.programmer.count(&key, self.id, &self.recorder, &mut self.rng).await,
             Character::Lock => return self.programmer.take_turns(&key, self.id, &self.recorder).await,
+            Character::Expiring => return expiring::step(&self.client, &self.recorder, &mut self.rng).await,
             _ => {}
         }
         match choice {

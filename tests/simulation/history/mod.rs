@@ -204,6 +204,25 @@ pub enum What {
         store: StoreId,
         ring: Arc<Ring>,
     },
+    /// A write with a TTL was acknowledged. It began at `asked` and superseded the key's only other write.
+    ExpiringWritten {
+        key: Key,
+        write: WriteId,
+        asked: Micros,
+        ttl: Micros,
+    },
+    /// A strict read that began at `asked`, after that acknowledgement, returned these values.
+    ExpiringRead {
+        key: Key,
+        asked: Micros,
+        values: Vec<WriteId>,
+    },
+    /// A store drops the bytes of a value whose expiry is `expires` by a correct clock.
+    Stripped {
+        store: StoreId,
+        key: Key,
+        expires: Micros,
+    },
     /// A store reaps a deleted key.
     Reaped {
         store: StoreId,

@@ -43,6 +43,13 @@ impl fmt::Display for What {
                 moved(ring).try_for_each(|slice| write!(f, "; {slice}"))
             }
             What::Reaped { store, key } => write!(f, "{store:?} forgets {key}"),
+            What::ExpiringWritten { key, write, asked, ttl } => {
+                write!(f, "{write} of {key}, asked at {asked}, lives for {ttl} µs")
+            }
+            What::ExpiringRead { key, asked, values } => {
+                write!(f, "a read of {key}, asked at {asked}, returns {values:?}")
+            }
+            What::Stripped { store, key, expires } => write!(f, "{store:?} strips {key}, which expires at {expires}"),
             What::Struck(what) => write!(f, "nemesis: {what}"),
             What::Operated(what) => write!(f, "operator: {what}"),
             What::Faulted { store, fault } => write!(f, "{store:?}: {fault:?}"),

@@ -24,6 +24,7 @@
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |
 //! | [`forgetful_stores`] | P1, P6 | a rolled-back store never relies on its lease, and is detected and replaced | |
 //! | [`reaped`] | P2 | no key is reaped within the grace period of an acknowledged write; with a short grace period, no tombstone remains at the end | ReapBeforeGrace |
+//! | [`expiry`] | P2 | no store drops a value before it expires, whatever its clock shows; a key has its value until then and none after | StripByOwnClock |
 //! | [`ring_shape`] | P4 | in every epoch, each partition has enough distinct primaries, which keep their positions; epochs increase; no step is skipped | SurvivorsChangePlace |
 //! | [`shut_out`] | docs/security.md | after a user's removal is acknowledged or its certificate expires, only nodes reported as missing serve it | JudgeAtLoginOnly, AwaitOnlyLiveNodes, ConfirmUsersUnsaved |
 //!
@@ -46,6 +47,7 @@ mod context_monotonicity;
 mod convergence;
 mod counted_once;
 mod dot_uniqueness;
+mod expiry;
 mod false_supersession;
 mod forgetful_stores;
 mod left_empty;
@@ -75,7 +77,7 @@ use timeline::Timeline;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 20] = [
+const INVARIANTS: [(&str, Check); 21] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -95,6 +97,7 @@ const INVARIANTS: [(&str, Check); 20] = [
     ("forgetful stores", forgetful_stores::check),
     ("ring shape", ring_shape::check),
     ("reaped", reaped::check),
+    ("expiry", expiry::check),
     ("shut out", shut_out::check),
 ];
 

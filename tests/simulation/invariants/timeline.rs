@@ -135,6 +135,9 @@ impl<'h> Timeline<'h> {
                 | What::Operated(_)
                 | What::Struck(_)
                 | What::Reaped { .. }
+                | What::ExpiringWritten { .. }
+                | What::ExpiringRead { .. }
+                | What::Stripped { .. }
                 | What::Holds { .. }
                 | What::SessionBegan { .. }
                 | What::SessionEnded { .. }

@@ -1,5 +1,8 @@
 //! The kinds of faults.
 
+/// The offset of a clock after [`Kind::ClockJump`], longer than any TTL.
+pub const CLOCK_JUMP_MS: i64 = 30_000;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A process is killed.
@@ -29,6 +32,8 @@ pub enum Kind {
     FullDisk,
     /// A wall clock jumps to a random offset.
     SetClock,
+    /// The first node's clock jumps far ahead.
+    ClockJump,
     /// The link between the Raft leader and another node becomes slow, then fails.
     LateLeader,
     /// The Raft voters are partitioned from each other, or a majority of them is down.

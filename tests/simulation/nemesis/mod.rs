@@ -18,7 +18,7 @@ use crate::operator::Desk;
 use crate::shrink::Part;
 
 use jitter::Jitter;
-pub use kind::Kind;
+pub use kind::{CLOCK_JUMP_MS, Kind};
 
 /// The shortest pause between two faults.
 const PAUSE_MIN: Duration = Duration::from_millis(50);

@@ -4,6 +4,7 @@ use kv::core::id::StoreId;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
+use super::kind::CLOCK_JUMP_MS;
 use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, Nemesis, VOTERS, pairs};
 use crate::cluster::SimCluster;
 use crate::history::{Fault, What};
@@ -80,6 +81,10 @@ impl Nemesis {
             Kind::SetClock => {
                 let (node, most) = (self.running(cluster)?, cluster.skew_max_ms());
                 cluster.nodes[node].machine.set_clock(self.rng.random_range(-most..=most));
+                None
+            }
+            Kind::ClockJump => {
+                cluster.nodes[0].machine.set_clock(CLOCK_JUMP_MS);
                 None
             }
             Kind::LateLeader => {
