@@ -183,14 +183,19 @@ async fn names(client: &Client, prefix: &str) -> Vec<String> {
     names
 }
 
-fn used_bytes(path: &Path) -> u64 {
-    let inner = std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| used_bytes(&entry.path()));
+fn bytes_outside_journals(path: &Path) -> u64 {
+    if path.extension().is_some_and(|extension| extension == "jnl") {
+        return 0;
+    }
+    let inner =
+        std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| bytes_outside_journals(&entry.path()));
     path.metadata().map_or(0, |found| found.blocks() * 512) + inner.sum::<u64>()
 }
 
 #[tokio::test]
 async fn an_idle_node_frees_the_space_of_expired_and_deleted_values_after_a_restart() {
-    const KEYS: usize = 180;
+    /// More megabytes than a memtable holds.
+    const KEYS: usize = 60;
     let mut cluster = process::Cluster::start_with(Setup { nodes: 1, sync: "never", ..Setup::default() }).await;
     let (client, mut value) = (cluster.patient_client().await, vec![0; 1_000_000]);
     rand::rng().fill_bytes(&mut value);
@@ -205,9 +210,9 @@ async fn an_idle_node_frees_the_space_of_expired_and_deleted_values_after_a_rest
     for number in (1..KEYS).step_by(2) {
         client.delete(format!("key{number}")).await.unwrap();
     }
-    // The current journal stays, and holds up to 64 MB.
-    until_ok("the space is free", async || match used_bytes(&cluster.data(1)) {
-        ..80_000_000 => Ok(()),
+    // The current journal stays, and so may garbage of less than 8 MiB.
+    until_ok("the space is free", async || match bytes_outside_journals(&cluster.data(1)) {
+        ..10_000_000 => Ok(()),
         bytes => Err(bytes),
     })
     .await;
