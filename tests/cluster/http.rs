@@ -278,6 +278,20 @@ async fn keys_and_buckets_are_listed() {
 
     assert_eq!(http.get("/buckets?buckets=true").await.json(), json!({ "buckets": ["many"] }));
     assert_eq!(http.get("/types/t/buckets?buckets=true").await.json(), json!({ "buckets": ["typed"] }));
+    // A name that is not UTF-8, and text that looks like its encoding. Each is listed as its path.
+    let paths = ["%25FFid", "%FFid"];
+    for path in paths {
+        check(
+            &http.put(&format!("/buckets/odd/keys/{path}?w=3"), &["X-Riak-Index-name_bin: Zoë"], path).await,
+            204,
+            "",
+        );
+    }
+    let mut listed = texts(&http.get("/buckets/odd/keys?keys=true").await.json()["keys"]);
+    listed.sort();
+    assert_eq!(listed, paths);
+    assert_eq!(http.get("/buckets/odd/keys/%FFid").await.header("x-riak-index-name_bin"), Some("Zoë"));
+
     let stats = http.get("/stats").await.json();
     assert!(stats["node_puts_total"].as_u64().unwrap() >= 3 && stats["riak_kv_version"].is_string(), "{stats}");
     assert_eq!(http.get("/").await.json()["riak_kv_wm_buckets"], "/buckets");

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::error::HttpError;
 use super::name_source::NameSource;
-use super::target::escape;
+use super::target::{escape, unescape};
 
 struct ChunkedBody(mpsc::Receiver<Result<Bytes, HttpError>>);
 
@@ -135,9 +135,20 @@ async fn abort(chunks: &mpsc::Sender<Result<Bytes, HttpError>>, style: Style, er
     let _ = chunks.send(last).await;
 }
 
-/// Names that are not UTF-8 are percent-encoded.
+/// Names that are not UTF-8 are percent-encoded. So are names that could be mistaken for such an encoding, which keeps
+/// different names different.
 fn text(name: &[u8]) -> String {
-    std::str::from_utf8(name).map_or_else(|_| escape(name), String::from)
+    str::from_utf8(name).ok().filter(|text| !is_encoded_binary(text)).map_or_else(|| escape(name), String::from)
+}
+
+/// Whether `text` results from applying [`escape`] one or more times to bytes that are not UTF-8.
+fn is_encoded_binary(text: &str) -> bool {
+    // Each further application inserts `25` after every `%`.
+    let repeats = |rest: &str| rest.len() - rest.trim_start_matches("25").len();
+    let Some(inserted) = text.split('%').skip(1).map(repeats).min() else { return false };
+    let parts = text.split('%').enumerate().map(|(i, part)| if i == 0 { part } else { &part[inserted..] });
+    let once = parts.collect::<Vec<_>>().join("%");
+    unescape(&once).is_some_and(|bytes| str::from_utf8(&bytes).is_err() && escape(&bytes) == once)
 }
 
 /// Escapes `}`, because Riak's Python client treats the first one as the end of an object.
@@ -162,6 +173,19 @@ mod tests {
         assert_eq!(written(Style::Whole, "", &pages), r#"{"keys":["a","\"b\u007d","%FF%2F"]}"#);
         assert_eq!(written(Style::Stream, "", &pages), r#"{"keys":["a","\"b\u007d"]}{"keys":["%FF%2F"]}{"keys":[]}"#);
         assert_eq!([written(Style::Whole, "", &[]), written(Style::Stream, "", &[])], [r#"{"keys":[]}"#; 2]);
+    }
+
+    #[test]
+    fn different_names_are_listed_differently() {
+        for unchanged in ["100%", "a%20b", "caf%C3%A9", "%ff", "%FF id", "%25", "%2525", "%FF%", "Zoë"] {
+            assert_eq!(text(unchanged.as_bytes()), unchanged);
+        }
+        let mut name = b"%25\xff/25".to_vec();
+        for _ in 0..4 {
+            let listed = text(&name);
+            assert_eq!(listed, escape(&name));
+            name = listed.into_bytes();
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, LINK};
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::HttpError;
 use super::target::{Form, Target, bucket_path, escape, key_path, unescape};
@@ -28,7 +28,20 @@ pub struct Metadata {
     /// Sorted by name.
     user: Vec<(String, Bytes)>,
     /// Each field with its comma-separated values.
-    indexes: Vec<(String, String)>,
+    indexes: Vec<(String, IndexValues)>,
+}
+
+/// Stored as a string if it is UTF-8, because older releases accept only strings.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Deserialize)]
+struct IndexValues(Bytes);
+
+impl Serialize for IndexValues {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match str::from_utf8(&self.0) {
+            Ok(text) => to.serialize_str(text),
+            Err(_) => to.serialize_bytes(&self.0),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -82,7 +95,7 @@ impl Metadata {
         headers.extend(self.encoding.clone().map(|encoding| (CONTENT_ENCODING, encoding)));
         let prefixed = |prefix: &str, name: &str| HeaderName::from_bytes([prefix, name].concat().as_bytes()).ok();
         let user = self.user.iter().map(|(name, value)| (prefixed(USER_PREFIX, name), value.clone()));
-        let indexes = self.indexes.iter().map(|(name, value)| (prefixed(INDEX_PREFIX, name), value.clone().into()));
+        let indexes = self.indexes.iter().map(|(name, value)| (prefixed(INDEX_PREFIX, name), value.0.clone()));
         headers.extend(user.chain(indexes).filter_map(|(name, value)| Some((name?, value))));
         // These were valid headers when stored, unless another API wrote forged metadata.
         headers
@@ -111,7 +124,7 @@ fn links(headers: &HeaderMap) -> Result<Vec<Link>, HttpError> {
     let invalid = || HttpError::bad_request(form);
     let mut links = vec![];
     for value in headers.get_all(LINK) {
-        let value = value.to_str().map_err(|_| invalid())?;
+        let value = str::from_utf8(value.as_bytes()).map_err(|_| invalid())?;
         for link in value.split(',').map(str::trim).filter(|link| !link.is_empty()) {
             let (path, parameter) = link.strip_prefix('<').and_then(|link| link.split_once('>')).ok_or_else(invalid)?;
             let parameter = parameter.trim_start_matches([';', ' ']);
@@ -128,27 +141,25 @@ fn links(headers: &HeaderMap) -> Result<Vec<Link>, HttpError> {
     Ok(links)
 }
 
-/// Parses index headers: `_bin` fields take text and `_int` fields take integers, separated by commas.
-fn indexes(headers: &HeaderMap) -> Result<Vec<(String, String)>, HttpError> {
+/// Parses index headers: `_bin` fields take any bytes and `_int` fields take integers, separated by commas.
+fn indexes(headers: &HeaderMap) -> Result<Vec<(String, IndexValues)>, HttpError> {
     let mut indexes = vec![];
     for name in headers.keys() {
         let Some(field) = name.as_str().strip_prefix(INDEX_PREFIX) else { continue };
-        let lines = headers.get_all(name).map(HeaderValue::to_str).collect::<Result<Vec<_>, _>>();
-        let values = lines
-            .map_err(|_| HttpError::bad_request(format!("Could not parse field '{field}': not ASCII text.")))?
-            .join(", ");
+        let values = headers.get_all(name).map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b", "[..]);
         let is_integer = |value: &str| {
             let digits = value.strip_prefix('-').unwrap_or(value);
             !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
         };
         if field.ends_with("_int") {
-            if let Some(wrong) = values.split(',').map(str::trim).find(|value| !is_integer(value)) {
+            let text = String::from_utf8_lossy(&values);
+            if let Some(wrong) = text.split(',').map(str::trim).find(|value| !is_integer(value)) {
                 return Err(HttpError::bad_request(format!("Could not parse field '{field}', value '{wrong}'.")));
             }
         } else if !field.ends_with("_bin") {
             return Err(HttpError::bad_request(format!("Unknown field type for field: '{field}'.")));
         }
-        indexes.push((field.into(), values));
+        indexes.push((field.into(), IndexValues(values.into())));
     }
     indexes.sort();
     Ok(indexes)
@@ -196,6 +207,17 @@ mod tests {
             ("x-riak-index-age_int", "7, 8, 9"),
         ];
         assert_eq!(back, wanted);
+    }
+
+    #[test]
+    fn index_values_keep_their_bytes_and_their_stored_form() {
+        for value in ["Zoë".as_bytes(), b"Zo\xeb"] {
+            let mut sent = headers(&[("Content-Type", "text/plain")]);
+            sent.insert(HeaderName::from_static("x-riak-index-name_bin"), HeaderValue::from_bytes(value).unwrap());
+            let stored = Metadata::of(&sent).unwrap().encode();
+            assert_eq!(Metadata::decode(Some(&stored)).headers(Form::New, b"b").last().unwrap().1.as_bytes(), value);
+        }
+        assert_eq!(rmp_serde::to_vec(&IndexValues("Zoë".into())).unwrap(), rmp_serde::to_vec("Zoë").unwrap());
     }
 
     #[test]
