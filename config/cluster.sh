@@ -9,7 +9,8 @@ set -eu
 server=${1:?usage: config/cluster.sh KV_SERVER}
 config=$(dirname "$0")
 nodes="node1 node2 node3"
-unset KV_CONFIG KV_ID KV_LISTEN KV_HTTP KV_RESP KV_DATA_DIR KV_JOIN # they would override all three nodes' files
+# These variables would override all three nodes' files.
+for variable in $(env | sed -n 's/^\(KV_[A-Z_]*\)=.*/\1/p'); do unset "$variable"; done
 run=$(mktemp -d "${TMPDIR:-/tmp}/kv-cluster-XXXXXX")
 
 # say COLOUR NAME TEXT

@@ -6,6 +6,8 @@ cd "$(dirname "$0")/.."
 # The result must not depend on the caller's terminal, proxy or KV settings.
 exec </dev/null
 unset KV_CONFIG KV_ID KV_LISTEN KV_HTTP KV_RESP KV_DATA_DIR KV_JOIN KV_SERVERS KV_TLS KV_USER KV_SECRET
+unset KV_DEV KV_NODES KV_CLUSTER_NAME KV_ID_FROM_HOSTNAME KV_ADVERTISE KV_NODE_TLS KV_PUBLIC_TLS KV_INSECURE KV_NEW_DISK
+unset KV_SET KV_LOG_FORMAT
 unset RUST_LOG COLUMNS NO_COLOR
 export no_proxy=localhost,127.0.0.1${no_proxy:+,$no_proxy}
 

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::frontend::{Frontend, SEE_LOG};
-use super::{native, wrong_port};
+use super::{native, relay, wrong_port};
 use crate::core::access::Denied;
-use crate::core::id::StoreId;
+use crate::core::id::{NodeId, StoreId};
 use crate::node::access::Caller;
 use crate::node::admission::{Admission, Permit};
 use crate::node::bootstrap::Present;
@@ -25,6 +25,7 @@ use crate::wire::access::Login;
 use crate::wire::frame::{self, FrameReader, GREETING};
 use crate::wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Welcome};
 use crate::wire::net::{self, Detached, Listener, Stream};
+use crate::wire::relay::RelayHello;
 use crate::wire::stranger::Protocol;
 
 /// The listener's name in logs and reports.
@@ -59,8 +60,27 @@ struct Admitted {
 
 enum Kind {
     Client(NodeHandle),
-    Peer { node: NodeHandle, store: StoreId, arbiter: usize, version: u16, _present: Present },
+    /// A client that wants to reach another node through this one.
+    Relay(NodeHandle, NodeId),
+    Peer {
+        node: NodeHandle,
+        store: StoreId,
+        arbiter: usize,
+        version: u16,
+        _present: Present,
+    },
     Keeper(Keeper),
+}
+
+impl Admitted {
+    /// Applies the node that the client asked for, if any.
+    fn bound_for(self, target: Option<NodeId>) -> Admitted {
+        let kind = match (self.kind, target) {
+            (Kind::Client(node), Some(target)) if target != node.config.node.id => Kind::Relay(node, target),
+            (kind, _) => kind,
+        };
+        Admitted { kind, ..self }
+    }
 }
 
 enum Rejection {
@@ -111,10 +131,10 @@ impl Handshake {
     async fn exchange(&self, stream: Stream) -> io::Result<Option<(Admitted, Stream)>> {
         let stream = self.frontend.transport.accept(stream).await?;
         let mut reader = FrameReader::new(stream, GREETING);
-        let (answer, outcome) = match reader.read_one::<Hello>().await {
+        let (answer, outcome) = match reader.read_one().await.map(|hello| hello.map(RelayHello::into_parts)) {
             Ok(None) => return Ok(None),
-            Ok(Some(hello)) => match self.admit(&hello, reader.get_mut()) {
-                Ok((welcome, admitted)) => (welcome, Ok(Some(admitted))),
+            Ok(Some((hello, target))) => match self.admit(&hello, reader.get_mut()) {
+                Ok((welcome, admitted)) => (welcome, Ok(Some(admitted.bound_for(target)))),
                 Err(Rejection::Denied(denied)) => (Welcome::Refused(denial_refusal(&denied, &hello)), Ok(None)),
                 Err(Rejection::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
             },
@@ -245,6 +265,10 @@ async fn serve(
     let Admitted { kind, caller, permit: _permit } = admitted;
     match kind {
         Kind::Client(node) => native::serve(node, caller, arbiter, stream.attach()?, stop).await,
+        Kind::Relay(node, target) => {
+            drop(stop);
+            relay::serve(node, target, stream.attach()?).await
+        }
         Kind::Peer { node, store, version, _present, .. } => {
             drop(stop);
             inbound::serve_peer(node, arbiter, store, version, stream.attach()?).await

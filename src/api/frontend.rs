@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::{Arbiter, ArbiterHandle};
+use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -49,6 +50,8 @@ pub struct Frontend {
     pending: Arc<PendingHandshakes>,
     /// Held by the connection whose handshake starts next.
     turn: Arc<tokio::sync::Mutex<()>>,
+    /// Why clients would reject the certificates in use, as of the last check.
+    pub(super) certificate_problems: Arc<ArcSwap<Vec<String>>>,
 }
 
 impl Frontend {
@@ -72,6 +75,7 @@ impl Frontend {
             thread,
             pending: Arc::default(),
             turn: Arc::default(),
+            certificate_problems: Arc::default(),
         }
     }
 
@@ -157,20 +161,22 @@ impl Frontend {
         }
     }
 
-    /// Periodically checks the certificate file and flushes the audit log's summaries, also when no client connects.
+    /// Periodically checks the certificates and flushes the audit log's summaries, also when no client connects.
     pub async fn tend(self, mut stop: watch::Receiver<bool>) {
         let Some(tls) = &self.config.tls else { return };
-        let mut reported = Ok(());
         loop {
-            let checked = tls.check_node(self.reception.name().as_deref().map(String::as_str));
-            if let Some(bad) = checked.as_ref().err().filter(|_| checked != reported) {
-                log::error!(
-                    target: LOG,
-                    "{}: invalid node certificate: {bad}; issue a new one with `kv-cli certs --renew`",
-                    tls.path().display()
-                );
+            let own = ("node", tls.path(), tls.check_node(self.reception.name().as_deref().map(String::as_str)));
+            let public = tls.public().map(|public| ("public", public.path(), public.check()));
+            let mut problems = vec![];
+            for (kind, path, checked) in [own].into_iter().chain(public) {
+                let Err(bad) = checked else { continue };
+                let problem = format!("invalid {kind} certificate: {bad}");
+                if !self.certificate_problems.load().contains(&problem) {
+                    log::error!(target: LOG, "{}: {problem}", path.display());
+                }
+                problems.push(problem);
             }
-            reported = checked;
+            self.certificate_problems.store(problems.into());
             self.guard.sum_up();
             if timeout(CHECK_INTERVAL, stop.changed()).await.is_ok() {
                 return;
@@ -183,12 +189,12 @@ impl Frontend {
         Duration::from_millis(self.config.limits.handshake_timeout_ms)
     }
 
-    /// Performs the TLS handshake, if the client starts one.
+    /// Performs the TLS handshake of the HTTP or Redis port, if the client starts one.
     ///
     /// # Errors
     /// If the connection breaks, the handshake times out or the client's certificate is invalid.
     pub async fn secure(&self, stream: Stream) -> io::Result<Stream> {
-        timeout(self.patience(), self.transport.accept(stream)).await.unwrap_or_else(|_| {
+        timeout(self.patience(), self.transport.accept_public(stream)).await.unwrap_or_else(|_| {
             let reason = format!("no handshake in {} ms", self.patience().as_millis());
             Err(io::Error::new(io::ErrorKind::TimedOut, reason))
         })

@@ -8,12 +8,14 @@
 //! coordination service after the loss of a majority.
 
 pub mod acceptor;
+mod bind;
 pub mod frontend;
 pub mod http;
 pub mod native;
 mod pending;
 pub mod process;
 pub mod recovery;
+mod relay;
 pub mod resp;
 pub mod server;
 pub mod signals;

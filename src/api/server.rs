@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::acceptor;
+use super::bind::local_address;
 use super::frontend::Frontend;
 use super::http::server::Http;
 use super::resp;
@@ -70,17 +71,29 @@ impl Server {
         given: Option<Arc<dyn Service>>,
         env: Env,
     ) -> Result<Server, ServeError> {
-        let listen = &config.node.listen;
+        let mut resolved = config.clone();
+        let node = &mut resolved.node;
+        let ports = [
+            (Port::Native, Some(&mut node.listen)),
+            (Port::Http, node.http.listen.as_mut()),
+            (Port::Resp, node.resp.listen.as_mut()),
+        ];
+        for (port, listen) in ports {
+            if let Some(listen) = listen {
+                *listen = local_address(port, listen).await;
+            }
+        }
+        let listen = &resolved.node.listen;
         let listener = Listener::bind(listen).await.map_err(|error| ListenError::new(Port::Native, listen, error))?;
         let address = listener.local_addr();
-        let redis_listener = resp::listener::listen(config.node.resp.listen.as_ref()).await?;
+        let redis_listener = resp::listener::listen(resolved.node.resp.listen.as_ref()).await?;
         let (own, stats) = (Arc::new(config.node.clone()), Arc::new(Stats::default()));
         let (published, node) = watch::channel(None);
         let bootstrap = Bootstrap::new(config.clone(), home.clone(), env.clone())?;
         let reception = bootstrap.reception();
         let (stop, stopped) = watch::channel(false);
         let frontend = Frontend::new(reception.clone(), node, own, stats.clone(), env.clone());
-        let http = Http::start(&config, &frontend)?;
+        let http = Http::start(&resolved, &frontend)?;
         if let Some(listener) = redis_listener {
             resp::listener::open(&frontend, listener, stopped.clone());
         }

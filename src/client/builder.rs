@@ -21,6 +21,7 @@ pub(crate) struct Settings {
     pub seed: Option<u64>,
     pub transport: Transport,
     pub login: Option<Login>,
+    pub relay: bool,
 }
 
 /// Configures and connects a [`Client`].
@@ -57,6 +58,7 @@ impl Default for Builder {
             seed: None,
             transport: Transport::default(),
             login: None,
+            relay: false,
         })
     }
 }
@@ -76,7 +78,8 @@ impl Builder {
     }
 
     /// Enables TLS. The PEM file holds the client's certificate, its key and the trusted CA certificates, in that
-    /// order, and is reloaded when it changes.
+    /// order, and is reloaded when it changes. It may also be a directory with `tls.crt`, `tls.key` and `ca.crt`, or
+    /// with `ca.crt` alone.
     ///
     /// The client then connects only to peers with a node certificate. If several clusters share a CA, also set
     /// [`cluster`](Builder::cluster).
@@ -107,7 +110,8 @@ impl Builder {
         self
     }
 
-    /// Sets the timeout for connecting to one node, including the handshake. Default: 1 s.
+    /// Sets the timeout for connecting to one node, including the handshake. Default: 1 s. Resolving the node's name
+    /// counts only towards the request [timeout](Builder::timeout).
     pub fn connect_timeout(mut self, timeout: Duration) -> Builder {
         self.0.connect_timeout = timeout;
         self
@@ -126,6 +130,16 @@ impl Builder {
     /// overload are limited by the timeout and the [retry budget](crate::client#retries) instead.
     pub fn retries(mut self, retries: u32) -> Builder {
         self.0.retries = retries;
+        self
+    }
+
+    /// Lets the seed node that answered first relay connections to members whose advertised addresses do not work from
+    /// here, as behind a forwarded port. Default: false.
+    ///
+    /// Without it, reads and writes fall back to the seed nodes, but reports and backups, which need a particular node,
+    /// fail.
+    pub fn relay(mut self, relay: bool) -> Builder {
+        self.0.relay = relay;
         self
     }
 

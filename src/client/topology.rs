@@ -19,25 +19,36 @@ use tokio::time::{Instant, sleep};
 use super::ClientError;
 use super::budget::Budget;
 use super::builder::Settings;
-use super::link::{ConnectOptions, Link, LinkError, LinkRequest, LinkResponse, Rank};
+use super::link::{ConnectOptions, Link, LinkError, LinkRequest, LinkResponse, Rank, Relay};
 use crate::core::bucket::Bucket;
 use crate::core::id::{Epoch, NodeId, Partition, StoreId};
 use crate::core::key::Key;
+use crate::core::ring::Member;
 use crate::wire::report::{Inspect, Inspection, RingReport};
+use crate::wire::resolver;
+use crate::wire::servers::is_same_place;
 
 /// Delay before the next node is also asked for the ring.
 const STAGGER: Duration = Duration::from_millis(150);
 /// Minimum time between refreshes that node failures trigger.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
+/// How long a member's advertised address is tried alone if the client seems to be behind a forwarded port.
+const FORWARDED_HEAD_START: Duration = Duration::from_millis(100);
 
 pub(crate) struct Topology {
-    settings: Settings,
-    cluster: Arc<OnceLock<String>>,
+    links: LinkFactory,
     budget: Budget,
     state: Mutex<State>,
     /// Serializes refreshes.
     refresh_lock: tokio::sync::Mutex<()>,
     is_refreshing: AtomicBool,
+}
+
+struct LinkFactory {
+    settings: Settings,
+    cluster: Arc<OnceLock<String>>,
+    /// The address that relays connections, and the head start of direct ones.
+    relay: Option<(String, Duration)>,
 }
 
 struct State {
@@ -64,19 +75,25 @@ impl Topology {
             cluster.get_or_init(|| name.clone());
         }
         let mut rng = settings.seed.map_or_else(SmallRng::from_os_rng, SmallRng::seed_from_u64);
-        let seeds: Vec<Arc<Link>> =
-            settings.servers.iter().map(|s| open(s, &settings, &cluster, rng.random())).collect();
-        let report = ask_for_ring(seeds.clone(), None, Instant::now() + settings.timeout).await?;
-        cluster.get_or_init(|| report.cluster.clone());
-        let view = View::new(report, seeds, &BTreeMap::new(), |a| open(a, &settings, &cluster, rng.random()));
+        let mut links = LinkFactory { settings, cluster, relay: None };
+        let seeds: Vec<Arc<Link>> = links.settings.servers.iter().map(|s| links.open(s, None, &mut rng)).collect();
+        let (report, seed) = ask_for_ring(seeds.clone(), None, Instant::now() + links.settings.timeout).await?;
+        links.cluster.get_or_init(|| report.cluster.clone());
+        if links.settings.relay {
+            let member = seed.node().and_then(|node| report.ring.node(node));
+            let is_forwarded = member.is_none_or(|member| !is_same_place(&member.address, seed.address()));
+            let head_start = if is_forwarded { FORWARDED_HEAD_START } else { links.settings.connect_timeout };
+            links.relay = Some((seed.address().into(), head_start));
+        }
+        let view = View::new(report, seeds, &BTreeMap::new(), &links, &mut rng);
         let state = Mutex::new(State { view: Arc::new(view), refreshed_at: Instant::now(), rng });
         let refresh_lock = tokio::sync::Mutex::new(());
         let (budget, is_refreshing) = (Budget::default(), AtomicBool::new(false));
-        Ok(Topology { settings, cluster, budget, state, refresh_lock, is_refreshing })
+        Ok(Topology { links, budget, state, refresh_lock, is_refreshing })
     }
 
     pub fn settings(&self) -> &Settings {
-        &self.settings
+        &self.links.settings
     }
 
     pub fn budget(&self) -> &Budget {
@@ -115,15 +132,12 @@ impl Topology {
         }
         let mut candidates: Vec<Arc<Link>> = view.members.values().chain(&view.seeds).cloned().collect();
         candidates.sort_by_key(|link| link.rank());
-        let report = ask_for_ring(first.into_iter().chain(candidates).collect(), wanted, deadline).await?;
+        let (report, _) = ask_for_ring(first.into_iter().chain(candidates).collect(), wanted, deadline).await?;
         let mut state = self.lock();
         state.refreshed_at = Instant::now();
         if report.ring.epoch > view.report.ring.epoch {
             log::info!("the ring is at epoch {}", report.ring.epoch);
-            let rng = &mut state.rng;
-            let fresh = View::new(report, view.seeds.clone(), &view.members, |address| {
-                open(address, &self.settings, &self.cluster, rng.random())
-            });
+            let fresh = View::new(report, view.seeds.clone(), &view.members, &self.links, &mut state.rng);
             state.view = Arc::new(fresh);
         }
         Ok(())
@@ -150,7 +164,7 @@ impl Topology {
         }
         let topology = self.clone();
         tokio::spawn(async move {
-            let deadline = Instant::now() + topology.settings.timeout;
+            let deadline = Instant::now() + topology.settings().timeout;
             if let Err(error) = topology.refresh(wanted, None, deadline).await {
                 log::debug!("cannot refresh the ring: {error}");
             }
@@ -168,13 +182,24 @@ impl View {
         report: RingReport,
         seeds: Vec<Arc<Link>>,
         before: &BTreeMap<StoreId, Arc<Link>>,
-        mut open: impl FnMut(&str) -> Arc<Link>,
+        links: &LinkFactory,
+        rng: &mut SmallRng,
     ) -> View {
         let known: BTreeMap<&str, &Arc<Link>> =
             before.values().chain(&seeds).map(|link| (link.address(), link)).collect();
-        let mut link_to = |address: &str| known.get(address).map_or_else(|| open(address), |&link| link.clone());
-        let addresses = report.ring.members().iter().map(|m| (m.store, m.address.as_str()));
-        let members = addresses.map(|(store, address)| (store, link_to(address))).collect();
+        let mut link_to = |member: &Member| {
+            let known = known.get(member.address.as_str()).copied();
+            let reusable = match links.relay {
+                None => known,
+                // A link with a relay belongs to one store, and a forwarded seed port may lead to any node.
+                Some(_) => before.get(&member.store).filter(|link| link.address() == member.address).or_else(|| {
+                    let is_seed = |link: &&Arc<Link>| seeds.iter().any(|seed| Arc::ptr_eq(seed, link));
+                    known.filter(is_seed).filter(|seed| seed.node().is_none_or(|node| node == member.node))
+                }),
+            };
+            reusable.cloned().unwrap_or_else(|| links.open(&member.address, Some(member), rng))
+        };
+        let members = report.ring.members().iter().map(|member| (member.store, link_to(member))).collect();
         let buckets = report.buckets.iter().cloned().collect();
         View { report: Arc::new(report), buckets, members, seeds }
     }
@@ -201,12 +226,14 @@ impl View {
         }
         let others = ring.preference(partition, n).fallbacks;
         let others = others.iter().filter_map(|store| self.members.get(store)).filter(untried);
-        let seeds = self.seeds.iter().filter(untried);
-        best.into_iter()
-            .chain(others)
-            .min_by_key(|link| link.rank())
-            .or_else(|| seeds.min_by_key(|link| link.rank()))
-            .cloned()
+        let member = best.into_iter().chain(others).min_by_key(|link| link.rank());
+        let seed = self.seeds.iter().filter(untried).min_by_key(|link| link.rank());
+        // A forwarded port or load balancer that works is better than a member that does not.
+        let is_member = |seed: &Arc<Link>| self.members.values().any(|link| Arc::ptr_eq(link, seed));
+        let is_better = |seed: &&Arc<Link>| {
+            member.is_none_or(|member| seed.rank() < member.rank() && seed.is_connected() && !is_member(seed))
+        };
+        seed.filter(is_better).or(member).cloned()
     }
 
     pub fn pick_any(&self, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
@@ -226,25 +253,31 @@ impl View {
     }
 }
 
-fn open(address: &str, settings: &Settings, cluster: &Arc<OnceLock<String>>, seed: u64) -> Arc<Link> {
-    let options = ConnectOptions {
-        name: settings.name.clone(),
-        cluster: cluster.clone(),
-        connect_timeout: settings.connect_timeout,
-        dead_after: settings.dead_after,
-        transport: settings.transport.clone(),
-        login: settings.login.clone(),
-        seed,
-    };
-    Link::open(address.into(), options)
+impl LinkFactory {
+    /// `member` is the node that is expected at `address`, if that is known.
+    fn open(&self, address: &str, member: Option<&Member>, rng: &mut SmallRng) -> Arc<Link> {
+        let settings = &self.settings;
+        let relay = self.relay.clone().zip(member);
+        let options = ConnectOptions {
+            name: settings.name.clone(),
+            cluster: self.cluster.clone(),
+            connect_timeout: settings.connect_timeout,
+            dead_after: settings.dead_after,
+            transport: settings.transport.clone(),
+            login: settings.login.clone(),
+            relay: relay.map(|((via, head_start), to)| Relay { via, head_start, node: to.node, store: to.store }),
+            seed: rng.random(),
+        };
+        Link::open(address.into(), options)
+    }
 }
 
-/// Asks the links with staggered starts, and returns the first ring that is new enough.
+/// Asks the links with staggered starts, and returns the first ring that is new enough and its source.
 async fn ask_for_ring(
     links: Vec<Arc<Link>>,
     wanted: Option<Epoch>,
     deadline: Instant,
-) -> Result<RingReport, ClientError> {
+) -> Result<(RingReport, Arc<Link>), ClientError> {
     let mut rest = links.into_iter();
     let mut asked = JoinSet::new();
     let mut tried = Vec::new();
@@ -252,7 +285,7 @@ async fn ask_for_ring(
         match rest.next() {
             Some(link) => drop(asked.spawn(async move {
                 let response = link.ask(LinkRequest::Inspect(Inspect::Ring), deadline, None).await;
-                (link.address().to_string(), response)
+                (link, response)
             })),
             None if asked.is_empty() => return Err(ClientError::Connect { tried }),
             None => {}
@@ -262,18 +295,23 @@ async fn ask_for_ring(
             Some(answer) = asked.join_next() => answer,
             () = sleep(STAGGER), if rest.len() > 0 => continue,
         };
-        let Ok((address, response)) = answer else { continue };
+        let Ok((link, response)) = answer else { continue };
         let reason = match response {
             Ok(LinkResponse::Report(Ok(shown))) => match *shown {
-                Inspection::Ring(report) if wanted.is_none_or(|epoch| report.ring.epoch >= epoch) => return Ok(report),
+                Inspection::Ring(report) if wanted.is_none_or(|epoch| report.ring.epoch >= epoch) => {
+                    return Ok((report, link));
+                }
                 Inspection::Ring(report) => format!("its ring is at epoch {}", report.ring.epoch),
                 _ => "unexpected response to a ring request".into(),
             },
             Ok(LinkResponse::Report(Err(failure))) => failure.to_string(),
             Ok(_) => "unexpected response to a ring request".into(),
             Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => reason,
+            Err(LinkError::Late { .. }) if resolver::SYSTEM.is_waiting(link.address()) => {
+                "DNS did not resolve the name in time; raise the timeout".into()
+            }
             Err(LinkError::Late { .. }) => "no response in time".into(),
         };
-        tried.push((address, reason));
+        tried.push((link.address().into(), reason));
     }
 }

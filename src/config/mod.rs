@@ -1,7 +1,8 @@
 //! Configuration files and their validation. A node reads its configuration once, at startup.
 //!
 //! `cluster.toml` holds what all nodes share ([`ClusterConfig`]). A node's own file ([`NodeConfig`]) refers to it, and
-//! flags and environment variables override the values that differ between machines ([`Overrides`]).
+//! flags and environment variables override the values that differ between machines ([`Overrides`]). They can
+//! also replace both files ([`Loader`]).
 //!
 //! The cluster file only seeds a new cluster. Afterwards the coordination service is authoritative, and differences are
 //! logged. A joining node therefore has no cluster file: it names seed nodes ([`NodeConfig::join`]), and its
@@ -23,12 +24,15 @@ mod duration;
 mod hints;
 mod http;
 mod limits;
+mod loader;
 mod nearest;
 mod network;
 mod node;
+mod paths;
 mod problem;
 mod reap;
 mod resp;
+mod settings;
 mod source;
 mod start;
 mod storage;
@@ -44,15 +48,18 @@ pub use anti_entropy::AntiEntropyConfig;
 pub use cluster::{ClusterConfig, NodeEntry};
 pub use complaint::{Complaint, KeyHint};
 pub use coordination::{CoordinationConfig, CoordinationKind};
+pub use duration::parse as parse_duration;
 pub use hints::HintsConfig;
 pub use http::HttpConfig;
 pub use limits::NodeLimits;
+pub use loader::Loader;
 pub use network::{ListenError, Port};
 pub use node::NodeConfig;
+pub use paths::resolve;
 pub use problem::{ConfigError, Place, Problem};
 pub use reap::ReapConfig;
 pub use resp::RespConfig;
-pub use start::{Overrides, resolve};
+pub use start::Overrides;
 pub use storage::{EngineKind, StorageConfig, SyncPolicy};
 pub use text::read as read_text;
 pub use timing::Timing;

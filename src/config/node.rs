@@ -1,10 +1,10 @@
 //! The node file, such as `node1.toml`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::core::id::NodeId;
 use crate::wire::servers::{is_same_place, split_address};
-use crate::wire::tls::{Tls, Transport};
+use crate::wire::tls::{BadFile, Tls, Transport};
 
 use super::anti_entropy::AntiEntropyConfig;
 use super::cluster::{ClusterConfig, NodeEntry, WEIGHT_DEFAULT, WEIGHT_MAX, ZONE_DEFAULT};
@@ -13,11 +13,12 @@ use super::hints::HintsConfig;
 use super::http::HttpConfig;
 use super::limits::NodeLimits;
 use super::network::{is_loopback, is_same_port, is_unspecified};
+use super::paths::{check_data_dir, joined_cluster};
 use super::problem::Problems;
 use super::reap::ReapConfig;
 use super::resp::RespConfig;
 use super::source::Source;
-use super::storage::StorageConfig;
+use super::storage::{EngineKind, StorageConfig};
 use super::table::Table;
 use super::timing::Timing;
 use super::transfer::TransferConfig;
@@ -56,6 +57,14 @@ pub struct NodeConfig {
     pub reap: ReapConfig,
     pub anti_entropy: AntiEntropyConfig,
     pub resp: RespConfig,
+}
+
+/// The paths in a node file that [`NodeConfig`] has no field for.
+#[derive(Default)]
+pub(super) struct Files {
+    pub cluster: PathBuf,
+    /// Becomes part of [`NodeConfig::tls`].
+    pub public_tls: Option<PathBuf>,
 }
 
 impl Default for NodeConfig {
@@ -101,8 +110,8 @@ impl NodeConfig {
         Transport::new(self.tls.clone(), self.insecure)
     }
 
-    pub(super) fn read(&mut self, cluster: &mut PathBuf, table: &mut Table) {
-        table.path("cluster", cluster);
+    pub(super) fn read(&mut self, files: &mut Files, table: &mut Table) {
+        table.path("cluster", &mut files.cluster);
         table.value("join", &mut self.join, "a list of host:port, as in [\"10.0.0.1:8000\"]", |value| {
             let seeds = value.as_array().filter(|seeds| !seeds.is_empty())?.iter();
             seeds.map(|seed| seed.get_ref().as_str().map(String::from)).collect()
@@ -122,6 +131,11 @@ impl NodeConfig {
                 Some((path != "none").then(|| Tls::new(path)))
             },
         );
+        let expected = "\"none\" or the path of a file with a certificate and its key";
+        table.value("public_tls", &mut files.public_tls, expected, |value| {
+            let path = value.as_str().filter(|path| !path.is_empty())?;
+            Some((path != "none").then(|| path.into()))
+        });
         table.flag("insecure", &mut self.insecure);
         table.number("arbiters", &mut self.arbiters, 0..=1024, "a number of threads");
         table.section("http", |table| self.http.read(table));
@@ -153,8 +167,8 @@ impl NodeConfig {
         }
     }
 
-    /// The checks that need no node list.
-    pub(super) fn check(&self, source: &Source, problems: &mut Problems) {
+    /// Checks that a node with a cluster file or with `join` has the keys that it needs.
+    pub(super) fn check_required(&self, source: &Source, problems: &mut Problems) {
         let joins = source.has("join");
         for (key, needed, expected) in [
             ("cluster", !joins, "the path of cluster.toml, relative to this file; or join, to join a running cluster"),
@@ -169,10 +183,15 @@ impl NodeConfig {
         if joins && source.has("cluster") {
             problems.push(source.problem("join", Complaint::JoinWithCluster));
         }
-        for key in ["zone", "weight"] {
-            if !joins && source.has(key) {
-                problems.push(source.problem(key, Complaint::OnlyToJoin));
-            }
+    }
+
+    /// The checks that need no node list.
+    pub(super) fn check(&self, source: &Source, problems: &mut Problems) {
+        if source.has("data_dir")
+            && self.storage.engine != EngineKind::Memory
+            && let Err(complaint) = check_data_dir(&self.data_dir)
+        {
+            problems.push(source.problem("data_dir", complaint));
         }
         self.limits.check(source, problems);
         self.timing.check(source, problems);
@@ -182,16 +201,18 @@ impl NodeConfig {
     }
 
     /// Checks a joining node's addresses. Call after [`NodeConfig::complete`].
-    pub(super) fn check_joining(&self, source: &Source, problems: &mut Problems) {
+    pub(super) fn check_joining(&self, cluster: &ClusterConfig, source: &Source, problems: &mut Problems) {
         if let Some(bad) = self.join.iter().find_map(|seed| split_address(seed).err()) {
             problems.push(source.problem("join", bad.into()));
         }
+        let name = Some(cluster.name.clone()).filter(|name| !name.is_empty());
+        self.check_certificates(joined_cluster(&self.data_dir).or(name).as_deref(), source, problems);
         self.check_listen(source, problems);
         match split_address(&self.advertise) {
             Err(_) if !source.has("advertise") => {}
             Err(bad) => problems.push(source.problem("advertise", bad.into())),
             Ok((host, _)) if is_unspecified(host) => {
-                problems.push(source.problem("advertise", Complaint::AdvertiseUnspecified(self.listen.clone())));
+                problems.push(source.problem("advertise", Complaint::AdvertiseUnspecified(self.advertise.clone())));
             }
             Ok(_) => {}
         }
@@ -209,6 +230,10 @@ impl NodeConfig {
             let complaint = Complaint::AdvertiseDiffers { advertise, id: self.id, listed };
             problems.push(source.problem("advertise", complaint));
         }
+        for key in ["zone", "weight"].into_iter().filter(|key| source.has(key)) {
+            problems.push(source.problem(key, Complaint::OnlyToJoin));
+        }
+        self.check_certificates(Some(&cluster.name), source, problems);
         self.check_listen(source, problems);
         let limit = self.limits.object.bucket_bytes_max;
         if let Some(name) = cluster.buckets.keys().find(|name| name.len() > limit as usize) {
@@ -226,13 +251,20 @@ impl NodeConfig {
         self.insecure || self.tls.is_some()
     }
 
-    fn check_listen(&self, source: &Source, problems: &mut Problems) {
-        if let Some(tls) = &self.tls
-            && let Err(bad) = tls.check_node(None)
-        {
-            let complaint = Complaint::Certificates { file: tls.path().display().to_string(), bad };
-            problems.push(source.problem("tls", complaint));
+    fn check_certificates(&self, cluster: Option<&str>, source: &Source, problems: &mut Problems) {
+        let Some(tls) = &self.tls else { return };
+        let mut report = |key: &str, path: &Path, checked: Result<(), BadFile>| {
+            if let Err(bad) = checked {
+                problems.push(source.problem(key, Complaint::Certificates { file: path.display().to_string(), bad }));
+            }
+        };
+        report("tls", tls.path(), tls.check_node(cluster));
+        if let Some(public) = tls.public() {
+            report("public_tls", public.path(), public.check());
         }
+    }
+
+    fn check_listen(&self, source: &Source, problems: &mut Problems) {
         let http = self.http.listen.as_ref().map(|listen| ("http.listen", listen));
         for (key, listen) in [("listen", &self.listen)].into_iter().chain(http) {
             match split_address(listen) {

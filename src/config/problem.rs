@@ -80,17 +80,16 @@ impl Problems {
         }
     }
 
-    pub fn extend(&mut self, others: Problems) {
+    /// Returns whether there was nothing to add.
+    pub fn extend(&mut self, others: Problems) -> bool {
+        let was_empty = others.0.is_empty();
         self.0.extend(others.0);
+        was_empty
     }
 
     /// Whether `key` has a problem in any file.
     pub fn about(&self, key: &str) -> bool {
         self.0.iter().any(|problem| problem.key == key)
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     pub fn into_result<T>(mut self, value: T) -> Result<T, ConfigError> {

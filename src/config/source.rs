@@ -12,6 +12,8 @@ pub(super) struct Source {
     lines: BTreeMap<String, usize>,
     absent: BTreeSet<String>,
     arguments: BTreeMap<&'static str, &'static str>,
+    /// Keys set by a flag that can set any key.
+    settings: BTreeMap<String, &'static str>,
 }
 
 impl Source {
@@ -33,9 +35,18 @@ impl Source {
         self.arguments.insert(key, argument);
     }
 
+    pub fn set_by(&mut self, key: &str, origin: &'static str) {
+        self.settings.insert(key.into(), origin);
+    }
+
+    /// The keys in the file, with their lines.
+    pub fn lines(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.lines.iter().map(|(key, line)| (key.as_str(), *line))
+    }
+
     /// Whether `key` was set explicitly.
     pub fn has(&self, key: &str) -> bool {
-        self.lines.contains_key(key) || self.arguments.contains_key(key)
+        self.lines.contains_key(key) || self.arguments.contains_key(key) || self.settings.contains_key(key)
     }
 
     #[cfg(test)]
@@ -61,10 +72,11 @@ impl Source {
 
     pub fn problem(&self, key: impl Into<String>, complaint: Complaint) -> Problem {
         let key = key.into();
-        let place = match (self.arguments.get(key.as_str()), self.line(&key)) {
-            (Some(argument), _) => Place::Argument(argument),
-            (None, Some(line)) => Place::Line(self.file.clone(), line),
-            (None, None) => Place::File(self.file.clone()),
+        let place = match (self.arguments.get(key.as_str()), self.settings.get(&key), self.line(&key)) {
+            (Some(argument), ..) => Place::Argument(argument),
+            (None, Some(origin), _) => Place::File(origin.to_string()),
+            (None, None, Some(line)) => Place::Line(self.file.clone(), line),
+            (None, None, None) => Place::File(self.file.clone()),
         };
         Problem { place, key, complaint }
     }

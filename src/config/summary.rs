@@ -5,6 +5,7 @@ use crate::core::id::NodeId;
 use crate::core::key::DEFAULT_BUCKET;
 
 use super::duration::show_ms;
+use super::paths::exposed_key;
 use super::{ClusterConfig, Config, CoordinationKind, EngineKind, SyncPolicy};
 
 impl Config {
@@ -74,6 +75,10 @@ impl Config {
         }
         if node.is_locked() && node.resp.password.is_some() {
             warnings.push("UNUSED: resp.password is ignored with tls; create users with kv-cli user add".into());
+        }
+        let certificates = node.tls.iter().flat_map(|tls| [Some(tls.path()), tls.public().map(|public| public.path())]);
+        for file in certificates.flatten().filter_map(exposed_key) {
+            warnings.push(format!("EXPOSED: every user may read the private key in {}; run chmod o-r", file.display()));
         }
         if node.storage.engine == EngineKind::Memory {
             warnings.push("VOLATILE: all data is lost when this node stops (storage.engine = \"memory\")".into());

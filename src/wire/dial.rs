@@ -1,4 +1,4 @@
-//! Opens a connection to another node: TCP, TLS and the handshake, under one timeout.
+//! Opens a connection to another node: the name lookup, and then TCP, TLS and the handshake under one timeout.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::frame::{self, FrameReader, GREETING};
 use super::handshake::{Hello, Refusal, Welcome};
-use super::net::Stream;
+use super::net::{Destination, Stream};
 use super::stranger;
 use super::tls::Transport;
 
@@ -42,13 +42,18 @@ pub async fn dial(
     limit: Duration,
     transport: &Transport,
 ) -> Result<(Welcome, Stream), DialError> {
-    timeout(limit, handshake(address, hello, transport)).await.unwrap_or(Err(DialError::Silent(limit)))
+    let destination = Destination::resolve(address).await?;
+    timeout(limit, handshake(&destination, hello, transport)).await.unwrap_or(Err(DialError::Silent(limit)))
 }
 
-async fn handshake(address: &str, hello: &Hello, transport: &Transport) -> Result<(Welcome, Stream), DialError> {
+async fn handshake(
+    destination: &Destination<'_>,
+    hello: &Hello,
+    transport: &Transport,
+) -> Result<(Welcome, Stream), DialError> {
     let mut frame_bytes = BytesMut::new();
     frame::encode(hello, GREETING.frame_bytes_max, &mut frame_bytes);
-    let mut stream = transport.connect(address, hello.cluster.as_deref()).await?;
+    let mut stream = transport.connect_to(destination, hello.cluster.as_deref()).await?;
     stream.write_all(&frame_bytes).await?;
     stream.flush().await?;
     let mut reader = FrameReader::new(stream, GREETING);

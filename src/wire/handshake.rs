@@ -8,7 +8,7 @@ use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 /// The oldest and newest protocol versions supported. A release must support those of the previous release.
 ///
 /// Version 2 adds programs ([`crate::core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
-/// ordered requests, claims and proposals, and requests to the script cache.
+/// ordered requests, claims and proposals, requests to the script cache, and relayed connections.
 pub const VERSIONS: (u16, u16) = (1, 4);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].

@@ -19,7 +19,10 @@ pub mod join;
 pub mod list;
 pub mod message;
 pub mod net;
+#[cfg(feature = "client")]
+pub(crate) mod relay;
 pub mod report;
+pub(crate) mod resolver;
 pub mod servers;
 pub mod stranger;
 pub mod tls;

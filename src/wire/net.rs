@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
-use super::tls;
+use super::{resolver, tls};
 
 /// How long the peer has to read the final bytes before the socket closes.
 const LINGER: Duration = Duration::from_millis(500);
@@ -86,14 +86,37 @@ pub async fn hang_up(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     _ = tokio::time::timeout(LINGER, ended).await;
 }
 
-/// Connects to `host:port`, resolving the name on every call.
+/// Connects to `host:port`, resolving the name again.
 pub async fn connect(address: &str) -> io::Result<Stream> {
-    if let Some(world) = simulated() {
-        return world.connect(address).await.map(|stream| Stream::Plain(Socket::Simulated(stream)));
+    Destination::resolve(address).await?.connect().await
+}
+
+/// A `host:port` whose name has been resolved. The lookup is a separate step, so that connect timeouts can exclude it.
+pub(crate) enum Destination<'a> {
+    Real(Vec<SocketAddr>),
+    Simulated(&'static dyn World, &'a str),
+}
+
+impl<'a> Destination<'a> {
+    pub async fn resolve(address: &'a str) -> io::Result<Destination<'a>> {
+        match simulated() {
+            Some(world) => Ok(Destination::Simulated(world, address)),
+            None => resolver::SYSTEM.resolve(address).await.map(Destination::Real),
+        }
     }
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream.into())
+
+    pub async fn connect(&self) -> io::Result<Stream> {
+        match self {
+            Destination::Real(addresses) => {
+                let stream = TcpStream::connect(&addresses[..]).await?;
+                stream.set_nodelay(true)?;
+                Ok(stream.into())
+            }
+            Destination::Simulated(world, address) => {
+                world.connect(address).await.map(|stream| Stream::Plain(Socket::Simulated(stream)))
+            }
+        }
+    }
 }
 
 /// Raises the listen backlog from the usual 128. A client that finds it full retries only after a second.

@@ -19,11 +19,11 @@ use crate::process::{Cluster, Setup};
 use crate::skip::skip_part;
 use crate::wait::{SOON, until, until_ok};
 
-const CERTS: &str = "kv-cli certs --config cluster.toml";
-const ADMIN: &str = "KV_TLS=certs/admin.pem kv-cli";
+pub const CERTS: &str = "kv-cli certs --config cluster.toml";
+pub const ADMIN: &str = "KV_TLS=certs/admin.pem kv-cli";
 
 /// Runs a shell command in the cluster's directory. Returns the exit code and all output.
-fn typed(cluster: &Cluster, line: &str) -> (i32, String) {
+pub fn typed(cluster: &Cluster, line: &str) -> (i32, String) {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(line.replace("kv-cli", "\"$CLI\"")).current_dir(cluster.path("")).stdin(Stdio::null());
     shell.env("CLI", env!("CARGO_BIN_EXE_kv-cli")).env("KV_SERVERS", cluster.server_list());
@@ -32,17 +32,17 @@ fn typed(cluster: &Cluster, line: &str) -> (i32, String) {
 }
 
 #[track_caller]
-fn says(cluster: &Cluster, line: &str, code: i32, words: &str) {
+pub fn says(cluster: &Cluster, line: &str, code: i32, words: &str) {
     let said = typed(cluster, line);
     assert!(said.0 == code && said.1.contains(words), "{line}: not {code} and '{words}', but {said:?}");
 }
 
-fn read(cluster: &Cluster, file: &str) -> String {
+pub fn read(cluster: &Cluster, file: &str) -> String {
     fs::read_to_string(cluster.path(file)).unwrap()
 }
 
 /// Adds a user and saves the secret in a file named after the user.
-fn add(cluster: &Cluster, user: &str, grant: &str) -> String {
+pub fn add(cluster: &Cluster, user: &str, grant: &str) -> String {
     says(
         cluster,
         &format!("{ADMIN} --timeout 30s user add {user} >{user} && {ADMIN} --timeout 30s user grant {user} {grant}"),

@@ -67,6 +67,11 @@ impl Backend {
         self.frontend.config.is_locked()
     }
 
+    /// Why clients would reject the node's certificates.
+    pub(super) fn certificate_problems(&self) -> Vec<String> {
+        self.frontend.certificate_problems.load().to_vec()
+    }
+
     /// Counts a connection towards `limits.connections_max`, unless it already has a permit.
     pub fn admit_connection(&self, permit: &mut Option<Permit>) -> Result<(), HttpError> {
         if let (Some(permits), None) = (&self.permits, &permit) {

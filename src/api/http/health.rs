@@ -24,10 +24,10 @@ pub async fn live(backend: web::Data<Backend>) -> HttpResponse {
     HttpResponse::Ok().json(json!({ "live": true }))
 }
 
-/// 200 if the node is ready, accepts writes and reaches a majority of each partition's primaries; otherwise 503 with
-/// the reasons.
+/// 200 if the node is ready, has valid certificates, accepts writes and reaches a majority of each partition's
+/// primaries; otherwise 503 with the reasons.
 pub async fn ready(backend: web::Data<Backend>) -> HttpResponse {
-    let troubles = troubles(&backend).await;
+    let troubles = [backend.certificate_problems(), troubles(&backend).await].concat();
     let mut answer = if troubles.is_empty() { HttpResponse::Ok() } else { HttpResponse::ServiceUnavailable() };
     if !troubles.is_empty() {
         answer.insert_header((RETRY_AFTER, "1"));

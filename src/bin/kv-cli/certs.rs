@@ -11,11 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use kv::client::Client;
 use kv::core::access::{BadChange, is_name};
 use kv::wire::report::Inspect;
 use kv::wire::servers::split_address;
-use kv::wire::tls::{self, Authority, Holder, Tls};
+use kv::wire::tls::{self, Authority, Holder, Tls, node_name};
 use rustls::pki_types::ServerName;
 use serde_json::json;
 
@@ -48,6 +47,8 @@ Examples:
       Write a certificate for each node, and admin.pem for kv-cli, to the directory certs.
   kv-cli certs --config cluster.toml --node db4 --client web
       Also issue certificates for a node that will join at db4 and for the user web.
+  kv-cli certs --cluster-name shop --node kv --host kv.example.com
+      Without a cluster file: issue kv.pem, which several nodes can share.
   kv-cli certs --config cluster.toml --renew
       Reissue all certificates with the same CA. Running nodes reload a replaced file.
   kv-cli certs --config cluster.toml --new-authority
@@ -60,11 +61,15 @@ pub struct Certs {
     /// Output directory
     #[arg(long, value_name = "FOLDER", default_value = "certs", value_parser = options::path())]
     dir: PathBuf,
+    /// Name of the cluster, instead of --config
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    cluster_name: Option<String>,
     /// Host name or IP address of a node that is not in the cluster file
     #[arg(long, value_name = "HOST", value_parser = host)]
     node: Vec<String>,
-    /// Extra host name or IP address for all node certificates, such as a load balancer's
-    #[arg(long, value_name = "HOST", value_parser = host)]
+    /// Extra host name or IP address for all node certificates, including later ones, such as a load balancer's. It
+    /// may start with *.
+    #[arg(long, value_name = "HOST", value_parser = host_pattern)]
     host: Vec<String>,
     /// Issue a client certificate for this user, as NAME.pem
     #[arg(long, value_name = "NAME")]
@@ -91,19 +96,24 @@ fn host(text: &str) -> Result<String, &'static str> {
     name.map(|name| name.to_str().to_lowercase()).map_err(|_| "expected a host name or IP address without a port")
 }
 
+fn host_pattern(text: &str) -> Result<String, &'static str> {
+    text.strip_prefix("*.").map_or_else(|| host(text), |domain| Ok(format!("*.{}", host(domain)?)))
+}
+
 impl Certs {
     pub async fn run(self, connection: &ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let cluster = connection.cluster_file()?;
+        let cluster = self.cluster(connection)?;
         fs::create_dir_all(&self.dir).map_err(|error| CliError::file(&self.dir, error))?;
         let (is_first, existing) = (!self.dir.join(CA_CERT).exists(), self.existing()?);
         let changes_authority = is_first || self.new_authority || self.retire_authority;
         let mut wanted = self.wanted(&cluster, existing.clone())?;
+        let shared = shared_hosts(&cluster.name, &wanted);
         wanted.retain(|file, holder| changes_authority || self.renew || existing.get(file) != Some(holder));
         if wanted.is_empty() {
-            self.print(&[], &wanted, connection, output);
+            self.print(&[], &wanted, &shared, connection, output);
             return Ok(Exit::Done);
         }
-        let authority = self.authority(&cluster).await?;
+        let authority = self.authority(&cluster, connection).await?;
         let mut files = vec![];
         if changes_authority {
             files.extend(
@@ -120,8 +130,18 @@ impl Certs {
             fs::remove_file(self.dir.join(CROSS_CERT))
                 .map_err(|error| CliError::file(&self.dir.join(CROSS_CERT), error))?;
         }
-        self.print(&created, &wanted, connection, output);
+        self.print(&created, &wanted, &shared, connection, output);
         Ok(Exit::Done)
+    }
+
+    fn cluster(&self, connection: &ConnectOptions) -> Result<ClusterFile, CliError> {
+        match (connection.cluster_file()?, &self.cluster_name) {
+            (Some(file), None) => Ok(file),
+            (None, Some(name)) => Ok(ClusterFile { name: name.clone(), nodes: vec![] }),
+            _ => Err(CliError::Usage(
+                "pass either --config with the cluster.toml that lists the nodes, or --cluster-name".into(),
+            )),
+        }
     }
 
     /// Returns the identity in each PEM file of the output directory.
@@ -139,6 +159,7 @@ impl Certs {
         cluster: &ClusterFile,
         mut files: BTreeMap<String, Holder>,
     ) -> Result<BTreeMap<String, Holder>, CliError> {
+        let shared = [shared_hosts(&cluster.name, &files), self.host.clone()].concat();
         let mut nodes =
             Vec::from_iter(self.node.iter().map(|host| (format!("{}.pem", host.replace(':', "-")), host.clone())));
         for (id, address) in &cluster.nodes {
@@ -150,8 +171,7 @@ impl Certs {
         }
         let mut named = vec![(ADMIN.to_string(), Holder::admin(&cluster.name))];
         for (file, host) in nodes {
-            let hosts = if LOOPBACK.contains(&&*host) { LOOPBACK.map(String::from).into() } else { vec![host] };
-            named.push((file, Holder::node(&cluster.name, &hosts)));
+            named.push((file, Holder::node(&cluster.name, &own_hosts(&host))));
         }
         for user in &self.client {
             if !is_name(user) {
@@ -171,12 +191,12 @@ impl Certs {
             }
             add(&mut known.aliases, &holder.aliases);
         }
-        files.values_mut().filter(|holder| holder.is_node(None)).for_each(|node| add(&mut node.aliases, &self.host));
+        files.values_mut().filter(|holder| holder.is_node(None)).for_each(|node| add(&mut node.aliases, &shared));
         Ok(files)
     }
 
     /// Loads, creates or rotates the signing CA, as the options require.
-    async fn authority(&self, cluster: &ClusterFile) -> Result<Authority, CliError> {
+    async fn authority(&self, cluster: &ClusterFile, connection: &ConnectOptions) -> Result<Authority, CliError> {
         let [key, believed, vouched] = [CA_KEY, CA_CERT, CROSS_CERT].map(|file| self.dir.join(file));
         let read = |path: &Path| tls::read(path).map_err(|error| CliError::file(path, error));
         if !key.exists() {
@@ -212,7 +232,7 @@ impl Certs {
             (_, true, true) => {
                 authority.retire();
                 if !self.force {
-                    self.check_rollout(&authority, cluster).await?;
+                    self.check_rollout(&authority, cluster, connection).await?;
                 }
                 Ok(authority)
             }
@@ -221,11 +241,16 @@ impl Certs {
     }
 
     /// Checks that every member accepts a client that trusts only `authority`.
-    async fn check_rollout(&self, authority: &Authority, cluster: &ClusterFile) -> Result<(), CliError> {
+    async fn check_rollout(
+        &self,
+        authority: &Authority,
+        cluster: &ClusterFile,
+        connection: &ConnectOptions,
+    ) -> Result<(), CliError> {
         let text = authority.issue(&Holder::admin(&cluster.name), validity(1)).map_err(certificate_error)?;
         let file = tempfile::NamedTempFile::new_in(&self.dir).and_then(|file| fs::write(&file, text).map(|()| file));
         let file = file.map_err(|error| CliError::file(&self.dir, error))?;
-        let client = Client::builder().servers(cluster.nodes.iter().map(|(_, address)| address)).cluster(&cluster.name);
+        let client = connection.builder(None)?.cluster(&cluster.name);
         let problems: Vec<String> = match client.tls(file.path()).connect().await {
             Ok(client) => {
                 let failed =
@@ -271,6 +296,7 @@ impl Certs {
         &self,
         created: &[PathBuf],
         holders: &BTreeMap<String, Holder>,
+        shared_hosts: &[String],
         connection: &ConnectOptions,
         output: &mut Output,
     ) {
@@ -294,6 +320,9 @@ impl Certs {
             next("CA rotation, step 2 of 2", "these files no longer trust the old CA".into());
         }
         if let Some((file, node)) = holders.iter().find(|(_, holder)| holder.is_node(None)) {
+            if !shared_hosts.is_empty() {
+                next("Each node's file also names", shared_hosts.join(", "));
+            }
             next("Copy each node's file, e.g.", format!("scp {} {}:/etc/kv/tls.pem", path(file), quoted(&node.name)));
             if !(self.renew || self.new_authority || self.retire_authority) {
                 next("In each node's configuration", "tls = \"tls.pem\"   instead of insecure = true".into());
@@ -309,9 +338,11 @@ impl Certs {
             .iter()
             .for_each(|user| next("If the user does not exist", format!("kv-cli user add {user} --no-secret")));
         if self.dir.join(CROSS_CERT).exists() {
+            let name =
+                self.cluster_name.as_ref().map_or_else(String::new, |name| format!(" --cluster-name {}", quoted(name)));
             next(
                 "After deploying, run step 2",
-                format!("kv-cli certs{} --dir {} --retire-authority", connection.as_arguments(None), path("")),
+                format!("kv-cli certs{}{name} --dir {} --retire-authority", connection.as_arguments(None), path("")),
             );
         }
         output.line(format_args!(
@@ -319,6 +350,22 @@ impl Certs {
             path(CA_KEY)
         ));
     }
+}
+
+/// The names that a node certificate has because of the node's own host.
+fn own_hosts(host: &str) -> Vec<String> {
+    if LOOPBACK.contains(&host) { LOOPBACK.map(String::from).into() } else { vec![host.into()] }
+}
+
+/// The names that `--host` has added: every node certificate has them, and at least one is for another host.
+fn shared_hosts(cluster: &str, files: &BTreeMap<String, Holder>) -> Vec<String> {
+    let nodes: Vec<&Holder> = files.values().filter(|holder| holder.is_node(Some(cluster))).collect();
+    let is_shared = |name: &&String| {
+        ![node_name(None), node_name(Some(cluster))].contains(name)
+            && nodes.iter().all(|node| node.aliases.contains(name))
+            && nodes.iter().any(|node| !own_hosts(&node.name).contains(name))
+    };
+    nodes.iter().take(1).flat_map(|node| &node.aliases).filter(is_shared).cloned().collect()
 }
 
 fn add(names: &mut Vec<String>, more: &[String]) {

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use kv::client::{Client, servers};
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use kv::client::{Builder, Client, servers};
 use kv::config::resolve;
 
 use crate::exit::CliError;
@@ -27,8 +28,10 @@ pub struct ConnectOptions {
     /// Read the node list from a cluster.toml or node.toml
     #[arg(long, value_name = "FILE", global = true, value_parser = path())]
     config: Option<PathBuf>,
-    /// Connect with TLS. The PEM file holds a certificate, its key and the trusted CAs, or only the CAs
-    #[arg(long, value_name = "FILE", global = true, value_parser = path(), env = "KV_TLS", hide_env_values = true)]
+    /// Connect with TLS. The PEM file holds a certificate, its key and the trusted CAs, or only the CAs. A directory
+    /// holds tls.crt, tls.key and ca.crt, or only ca.crt
+    #[arg(long, value_name = "FILE", global = true, value_parser = path_or_empty())]
+    #[arg(env = "KV_TLS", hide_env_values = true)]
     tls: Option<PathBuf>,
     /// Authenticate as this user, with the secret in the KV_SECRET environment variable
     #[arg(long = "user", value_name = "NAME", global = true, env = "KV_USER", hide_env_values = true)]
@@ -36,6 +39,11 @@ pub struct ConnectOptions {
     /// Request timeout, such as 500ms or 2s
     #[arg(long, value_name = "TIME", global = true, value_parser = duration, default_value = "5s")]
     timeout: Duration,
+}
+
+/// An empty variable counts as unset, but clap's parser for paths rejects it.
+fn path_or_empty() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(|path| resolve(Path::new(""), Path::new(&path)))
 }
 
 /// The parts of a cluster configuration file that `kv-cli certs` needs.
@@ -48,14 +56,7 @@ pub struct ClusterFile {
 impl ConnectOptions {
     /// `position` is the command's positional SERVERS argument, which overrides every other source.
     pub async fn connect(&self, position: Option<&str>) -> Result<Client, CliError> {
-        let environment = std::env::var(KV_SERVERS).ok();
-        let addresses = self.addresses(position, environment)?;
-        let mut client = Client::builder()
-            .servers(addresses)
-            .name(concat!("kv-cli ", env!("CARGO_PKG_VERSION")))
-            .timeout(self.timeout)
-            .connect_timeout(self.timeout.min(Duration::from_secs(1)))
-            .retries(1);
+        let mut client = self.builder(position)?;
         if let Some(file) = self.tls() {
             client = client.tls(file);
         }
@@ -65,6 +66,19 @@ impl ConnectOptions {
                 .user(user, std::env::var(KV_SECRET).ok().filter(|secret| !secret.is_empty()).ok_or_else(missing)?);
         }
         Ok(client.connect().await?)
+    }
+
+    /// A client of the selected cluster, without credentials.
+    pub fn builder(&self, position: Option<&str>) -> Result<Builder, CliError> {
+        // A longer timeout also allows for a slower network, but leaves time to try other nodes.
+        let connect_timeout = (self.timeout / 5).clamp(Duration::from_secs(1), Duration::from_secs(4));
+        Ok(Client::builder()
+            .servers(self.addresses(position, std::env::var(KV_SERVERS).ok())?)
+            .name(concat!("kv-cli ", env!("CARGO_PKG_VERSION")))
+            .timeout(self.timeout)
+            .connect_timeout(connect_timeout.min(self.timeout))
+            .retries(1)
+            .relay(true))
     }
 
     pub fn tls(&self) -> Option<&Path> {
@@ -90,11 +104,9 @@ impl ConnectOptions {
         arguments
     }
 
-    /// Reads the file given with `--config`, which is required here.
-    pub fn cluster_file(&self) -> Result<ClusterFile, CliError> {
-        let file = self.config.as_ref().ok_or_else(|| {
-            CliError::Usage("--config is required: pass the cluster.toml that lists the nodes".into())
-        })?;
+    /// Reads the file given with `--config`, if any.
+    pub fn cluster_file(&self) -> Result<Option<ClusterFile>, CliError> {
+        let Some(file) = &self.config else { return Ok(None) };
         let (file, table) = shared(file)?;
         let name = table.get("name").and_then(toml::Value::as_str);
         let name = name.ok_or_else(|| CliError::file(&file, "the cluster name is missing; add name = \"...\""))?.into();
@@ -103,7 +115,7 @@ impl ConnectOptions {
             id.ok_or_else(|| CliError::file(&file, "each [[nodes]] entry needs an id"))
         });
         let ids: Vec<i64> = ids.collect::<Result<_, _>>()?;
-        Ok(ClusterFile { name, nodes: ids.into_iter().zip(nodes(&file, &table)?.unwrap_or_default()).collect() })
+        Ok(Some(ClusterFile { name, nodes: ids.into_iter().zip(nodes(&file, &table)?.unwrap_or_default()).collect() }))
     }
 
     fn addresses(&self, position: Option<&str>, environment: Option<String>) -> Result<Vec<String>, CliError> {

@@ -7,7 +7,7 @@ use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use humantime::DurationError;
 use kv::client::QuorumSize;
-use kv::config::resolve;
+use kv::config::{parse_duration, resolve};
 
 use crate::name::Name;
 
@@ -86,7 +86,7 @@ pub fn path() -> impl TypedValueParser<Value = PathBuf> {
 /// Parses a duration such as `500ms` or `1h 30m`. Units are case-insensitive, so `10M` is ten minutes, not months.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.to_ascii_lowercase();
-    let duration = match humantime::parse_duration(&text) {
+    let duration = match parse_duration(&text) {
         Ok(duration) => duration,
         // humantime converts milliseconds to 64-bit nanoseconds, which overflow at 584 years.
         Err(DurationError::NumberOverflow) => {
@@ -128,6 +128,7 @@ mod tests {
             "99999999999999999999s",
             "18446744073709551615s",
             "18446744073709551615d",
+            "18446744073709551615s 1000ms",
         ] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }

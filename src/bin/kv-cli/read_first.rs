@@ -19,6 +19,8 @@ pub async fn read_current(client: &Client, key: &Name, bucket: &Name) -> Result<
             }
             Ok(Some(read))
         }
+        // A user who may only write still replaces the value, as with any other client.
+        Err(ClientError::Failure(failure)) if failure.is_denied() => Ok(None),
         Err(
             error
             @ (ClientError::Connect { .. } | ClientError::Failure(Failure::Invalid(_) | Failure::TooLarge { .. })),

@@ -16,9 +16,9 @@ use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
 
 const AFTER_HELP: &str = "\
-STATE is as seen from this client. CANNOT REACH lists the peers that the node has no connection to. HINTS counts the \
-writes it stores for primaries that are down. Nodes with both tls and insecure = true also list their unencrypted and \
-anonymous clients.
+STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
+CANNOT REACH lists the peers that the node has no connection to. HINTS counts the writes it stores for primaries that \
+are down. Nodes with both tls and insecure = true also list their unencrypted and anonymous clients.
 
 Examples:
   kv-cli status

@@ -22,7 +22,7 @@ use crate::table::list;
 
 const AFTER_HELP: &str = "\
 Without --context or --sibling, the key is read first with the bucket's R, and the write replaces the values read. If \
-that read fails, the value is written without a causal context and a note is printed.
+that read fails, or the user may not read the key, the value is written without a causal context.
 
 Examples:
   kv-cli write foo bar                      use the bucket's write quorum

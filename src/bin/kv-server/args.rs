@@ -1,24 +1,26 @@
 //! Parses the command line and builds the node's configuration from it.
 
-use std::env;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{env, fs, io};
 
-use clap::builder::Resettable;
+use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use tempfile::TempDir;
 
-use kv::config::{Config, ConfigError, Overrides};
+use kv::config::{Config, ConfigError, Loader, Overrides};
 use kv::core::id::NodeId;
 use kv::wire::servers::entries;
 
 use crate::demo::Demo;
 use crate::logging::LogFormat;
 
+const KV_SET: &str = "KV_SET";
+
 const USAGE: &str = "\
-kv-server [check] --config FILE [OPTIONS]
+kv-server [check|health] --config FILE [OPTIONS]
+       kv-server [check|health] --nodes LIST --id ID --data-dir FOLDER [OPTIONS]
        kv-server recover --config FILE [--yes]
        kv-server ID LISTEN SERVERS [OPTIONS]
        kv-server --join HOST:PORT --listen HOST:PORT --data-dir FOLDER [OPTIONS]
@@ -35,6 +37,8 @@ Examples:
       Validate the file and print a summary of the configuration.
   kv-server 1 localhost:8000 \"1|localhost:8000,2|localhost:8001,3|localhost:8002\"
       Run node 1 of 3 without a configuration file, with its data in data/node1.
+  kv-server --nodes \"1|kv-0:8000,2|kv-1:8000,3|kv-2:8000\" --id-from-hostname --data-dir /var/lib/kv --tls /etc/kv
+      Run node 1 on the host kv-0, node 2 on kv-1 and node 3 on kv-2, with the same command.
   kv-server --join 10.0.0.1:8000 --listen 10.0.0.4:8000 --data-dir /var/lib/kv --insecure
       Add a node to the cluster that 10.0.0.1:8000 belongs to, without a configuration file.
   kv-server recover --config config/node1.toml
@@ -65,15 +69,20 @@ pub struct Arguments {
     short: Vec<String>,
 
     /// Run a single node with its data in a temporary directory, or in --data-dir
-    #[arg(long, global = true)]
+    #[arg(long, global = true, env = "KV_DEV", value_parser = BoolishValueParser::new())]
     dev: bool,
+
+    /// Run without a configuration file: the nodes that create the cluster, as ID|HOST:PORT,... A node with another ID
+    /// joins through them, and needs --advertise
+    #[arg(long, global = true, value_name = "LIST", env = "KV_NODES")]
+    nodes: Option<String>,
 
     /// Node configuration file, such as config/node1.toml
     #[arg(long, global = true, value_name = "FILE", env = "KV_CONFIG")]
     config: Option<PathBuf>,
 
     /// Format of the log on standard error
-    #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
+    #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT", env = "KV_LOG_FORMAT")]
     log_format: LogFormat,
 
     #[command(flatten)]
@@ -86,6 +95,8 @@ pub enum Command {
     Demo(Demo),
     /// Validate the configuration and print a summary
     Check,
+    /// Query /health/ready of the running node; exit with 0 if it is ready, otherwise with 1
+    Health,
     /// Make this stopped node the only voter after a majority of voters is permanently lost
     #[command(long_about = RECOVER_ABOUT)]
     Recover {
@@ -118,9 +129,21 @@ struct Flags {
     #[arg(long, global = true, env = "KV_ID", value_parser = clap::value_parser!(u32).range(1..))]
     id: Option<u32>,
 
+    /// Unless --id is set, use the number at the end of the host name plus one: the StatefulSet pod kv-0 is node 1
+    #[arg(long, global = true, env = "KV_ID_FROM_HOSTNAME", value_parser = BoolishValueParser::new())]
+    id_from_hostname: bool,
+
+    /// Cluster name, if there is no configuration file [default: kv]
+    #[arg(long, global = true, value_name = "NAME", env = "KV_CLUSTER_NAME")]
+    cluster_name: Option<String>,
+
     /// Native protocol listen address; overrides `listen`. With --dev, port 0 selects a free port
     #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_LISTEN")]
     listen: Option<String>,
+
+    /// Address at which nodes and clients reach this node; overrides `advertise`
+    #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_ADVERTISE")]
+    advertise: Option<String>,
 
     /// HTTP listen address; overrides `http.listen` [default: disabled]
     #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_HTTP")]
@@ -139,16 +162,64 @@ struct Flags {
     join: Vec<String>,
 
     /// Declare the previous data directory lost and replace it immediately, instead of waiting for it to return
-    #[arg(long, global = true)]
+    #[arg(long, global = true, env = "KV_NEW_DISK", value_parser = BoolishValueParser::new())]
     new_disk: bool,
 
     /// Enable TLS on all ports with this PEM file (certificate, key and trusted CAs; see kv-cli certs); overrides `tls`
-    #[arg(long, global = true, value_name = "FILE")]
+    // `KV_TLS` is kv-cli's variable, and is often exported in the shell that starts a node.
+    #[arg(long, global = true, value_name = "FILE", env = "KV_NODE_TLS")]
     tls: Option<PathBuf>,
 
+    /// Present this certificate and key on the HTTP and Redis ports instead; overrides `public_tls`
+    #[arg(long, global = true, value_name = "FILE", env = "KV_PUBLIC_TLS")]
+    public_tls: Option<String>,
+
     /// Accept unencrypted and unauthenticated connections, even from other machines
-    #[arg(long, global = true)]
+    #[arg(long, global = true, env = "KV_INSECURE", value_parser = BoolishValueParser::new())]
     insecure: bool,
+
+    /// Set any configuration key, as in storage.cache_bytes=1073741824; may be repeated. Keys of the cluster file apply
+    /// only without one [env: KV_SET, with one KEY=VALUE per line]
+    #[arg(long, global = true, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+}
+
+impl Flags {
+    fn loader(self) -> Loader {
+        let Flags { listen, http, resp, data_dir, new_disk, tls, insecure, .. } = self;
+        let id = self.id.or_else(|| self.id_from_hostname.then(id_from_hostname)).map(NodeId);
+        let join = self.join.iter().flat_map(|seeds| entries(seeds)).map(String::from).collect();
+        let mut loader = Loader::new(&Overrides { id, listen, http, resp, data_dir, tls, insecure, new_disk, join });
+        // clap would ignore the variable as soon as the flag is given, but the two should add up.
+        let variable = env::var(KV_SET).unwrap_or_default();
+        let lines = self.set.iter().flat_map(|setting| setting.lines());
+        let settings = variable.lines().map(|line| (line, KV_SET)).chain(lines.map(|line| (line, "--set")));
+        for (line, origin) in settings.filter(|(line, _)| !line.trim().is_empty()) {
+            let Some((key, value)) = line.split_once('=') else {
+                usage(ErrorKind::InvalidValue, &format!("{origin}: expected KEY=VALUE, found '{line}'"))
+            };
+            loader.set(key.trim(), value.trim(), origin);
+        }
+        for (key, value, origin) in [
+            ("name", self.cluster_name, "--cluster-name (KV_CLUSTER_NAME)"),
+            ("advertise", self.advertise, "--advertise (KV_ADVERTISE)"),
+            ("public_tls", self.public_tls, "--public-tls (KV_PUBLIC_TLS)"),
+        ] {
+            value.into_iter().for_each(|value| loader.set_text(key, &value, origin));
+        }
+        loader
+    }
+}
+
+/// A StatefulSet's ordinals start at 0, and node IDs at 1.
+fn id_from_hostname() -> u32 {
+    let name = env::var("HOSTNAME").ok().filter(|name| !name.is_empty());
+    let name = name.or_else(|| fs::read_to_string("/proc/sys/kernel/hostname").ok()).unwrap_or_default();
+    let ordinal = name.trim().split('.').next().and_then(|host| host.rsplit_once('-')?.1.parse::<u32>().ok());
+    ordinal.and_then(|ordinal| ordinal.checked_add(1)).unwrap_or_else(|| {
+        let message = format!("--id-from-hostname: '{}' does not end in -NUMBER, as kv-0 does; use --id", name.trim());
+        usage(ErrorKind::InvalidValue, &message)
+    })
 }
 
 pub struct Start {
@@ -171,30 +242,58 @@ impl Arguments {
     pub fn from_process() -> Arguments {
         let matches = hide_node_options_in_demo(Arguments::command().mut_args(without_empty)).get_matches();
         reject_conflicts(&matches);
-        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        // A start mode on the command line takes precedence over one in the environment.
+        if is_given(&matches, "nodes") {
+            arguments.config = None;
+        } else if is_given(&matches, "join") {
+            arguments.nodes = None;
+        }
+        let has_other_mode =
+            arguments.config.is_some() || arguments.nodes.is_some() || !arguments.overrides.join.is_empty();
+        arguments.dev &= is_given(&matches, "dev") || !has_other_mode;
+        arguments
     }
 
     pub fn start(self) -> Result<Start, StartError> {
-        let Flags { id, listen, http, resp, data_dir, join, new_disk, tls, insecure } = self.overrides;
-        let join = join.iter().flat_map(|seeds| entries(seeds)).map(String::from).collect();
-        let overrides = Overrides { id: id.map(NodeId), listen, http, resp, data_dir, tls, insecure, new_disk, join };
-        let (config, scratch) = match (&self.short[..], self.dev, &self.config) {
-            ([id, listen, servers], ..) => (short(id, listen, servers, &overrides)?, None),
-            (_, true, _) => dev(&overrides)?,
-            (_, _, Some(file)) => (Config::load(file, &overrides)?, None),
-            (_, _, None) if !overrides.join.is_empty() => (Config::join(&overrides)?, None),
-            (_, _, None) => usage(
-                ErrorKind::MissingRequiredArgument,
-                "no configuration given: use --config FILE, ID LISTEN SERVERS, --join HOST:PORT or --dev",
+        let (joins, has_data_dir) = (!self.overrides.join.is_empty(), self.overrides.data_dir.is_some());
+        let (loader, mut scratch) = (self.overrides.loader(), None);
+        let config = match (&self.short[..], self.dev, &self.config, &self.nodes) {
+            ([id, listen, servers], ..) => loader.short_form(short_id(id), listen, servers),
+            // The container image passes --dev by default. Each member would become a separate, insecure cluster.
+            (_, true, _, Some(_)) => usage(
+                ErrorKind::ArgumentConflict,
+                "--dev runs a single node, but KV_NODES is set; unset it, or pass --nodes instead of --dev",
             ),
-        };
+            (_, true, ..) if has_data_dir => loader.dev(Path::new("")),
+            (_, true, ..) => {
+                let directory = tempfile::Builder::new().prefix("kv-dev-").tempdir().map_err(StartError::Scratch)?;
+                loader.dev(&scratch.insert(directory).path().join("data"))
+            }
+            (_, _, Some(file), _) => loader.file(file),
+            (.., Some(nodes)) => loader.nodes(nodes),
+            _ if joins => loader.join(),
+            _ => usage(
+                ErrorKind::MissingRequiredArgument,
+                "no configuration given: use --config FILE, --nodes LIST, ID LISTEN SERVERS, --join HOST:PORT or --dev",
+            ),
+        }?;
         Ok(Start { config, log_format: self.log_format, scratch })
+    }
+
+    /// The node's HTTP address. `--http` alone is enough, and otherwise the configuration has it.
+    pub fn http_listen(self) -> Result<String, String> {
+        let listen = match self.overrides.http.clone() {
+            Some(listen) => Some(listen).filter(|listen| listen != "none"),
+            None => self.start().map_err(|error| error.to_string())?.config.node.http.listen,
+        };
+        listen.ok_or_else(|| "the node has no HTTP port to query; set http.listen (--http)".into())
     }
 }
 
-fn short(id: &str, listen: &str, servers: &str, overrides: &Overrides) -> Result<Config, ConfigError> {
+fn short_id(id: &str) -> NodeId {
     match id.parse() {
-        Ok(id) if id > 0 => Config::from_servers(NodeId(id), listen, servers, overrides),
+        Ok(id) if id > 0 => NodeId(id),
         _ => usage(
             ErrorKind::InvalidValue,
             &format!("invalid node ID '{id}' in ID LISTEN SERVERS: expected a positive integer"),
@@ -202,12 +301,8 @@ fn short(id: &str, listen: &str, servers: &str, overrides: &Overrides) -> Result
     }
 }
 
-fn dev(overrides: &Overrides) -> Result<(Config, Option<TempDir>), StartError> {
-    if overrides.data_dir.is_some() {
-        return Ok((Config::dev(Path::new(""), overrides)?, None));
-    }
-    let scratch = tempfile::Builder::new().prefix("kv-dev-").tempdir().map_err(StartError::Scratch)?;
-    Ok((Config::dev(&scratch.path().join("data"), overrides)?, Some(scratch)))
+fn is_given(matches: &ArgMatches, name: &str) -> bool {
+    matches.value_source(name) == Some(ValueSource::CommandLine)
 }
 
 /// The demo accepts and ignores the global node options. clap does not propagate a global option into a subcommand that
@@ -221,8 +316,14 @@ fn hide_node_options_in_demo(command: clap::Command) -> clap::Command {
 /// Rejects conflicting start modes on the command line. Environment variables never conflict, so `--dev` works in a
 /// shell that has `KV_CONFIG` set.
 fn reject_conflicts(matches: &ArgMatches) {
-    let given = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
-    let modes = [("short", "ID LISTEN SERVERS"), ("dev", "--dev"), ("config", "--config"), ("join", "--join")];
+    let given = |name: &str| is_given(matches, name);
+    let modes = [
+        ("short", "ID LISTEN SERVERS"),
+        ("dev", "--dev"),
+        ("config", "--config"),
+        ("nodes", "--nodes"),
+        ("join", "--join"),
+    ];
     let asked: Vec<&str> = modes.iter().filter(|(name, _)| given(name)).map(|(_, shown)| *shown).collect();
     // `--join` can supply the seed nodes for a configuration file.
     if let [first, second, ..] = asked[..]

@@ -1,8 +1,8 @@
 //! `kv-server demo`: runs a local three-node cluster, with each node in a child process.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{self, Write};
+use std::net::TcpListener;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
@@ -13,8 +13,8 @@ use kv::api::signals;
 use kv::testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Removed from the children's environment, because they would give all three nodes the same settings.
-const NODE_VARIABLES: [&str; 7] = ["KV_CONFIG", "KV_ID", "KV_LISTEN", "KV_HTTP", "KV_RESP", "KV_DATA_DIR", "KV_JOIN"];
+use crate::health;
+
 /// The default native, HTTP and Redis ports of node 1. Nodes 2 and 3 use the following ports.
 const PORTS: [u16; 3] = [8000, 8098, 6380];
 const NODES: usize = 3;
@@ -78,7 +78,7 @@ fn run_in(folder: &Path, base_port: Option<u16>, retention: &str) -> io::Result<
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             nodes.check_exits(announced)?;
-            if !announced && addresses.iter().all(|node| is_ready(&node[1])) {
+            if !announced && addresses.iter().all(|node| health::ask(&node[1]).is_ok_and(|(is_ready, _)| is_ready)) {
                 print!("{}", welcome(folder, &addresses, retention));
                 io::stdout().flush()?;
                 announced = true;
@@ -98,7 +98,8 @@ impl Nodes {
         let log = File::create(self.log(id))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("--config").arg(self.folder.join(format!("node{id}.toml")));
-        for variable in NODE_VARIABLES {
+        // These would give all three nodes the same settings.
+        for (variable, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"KV_")) {
             command.env_remove(variable);
         }
         // A separate process group keeps the terminal's Ctrl-C from reaching the children.
@@ -196,19 +197,6 @@ fn write_files(folder: &Path, addresses: Addresses) -> io::Result<Addresses> {
         fs::write(folder.join(format!("node{id}.toml")), text)?;
     }
     Ok(addresses)
-}
-
-/// Queries the node's readiness endpoint.
-fn is_ready(http: &str) -> bool {
-    let ask = || {
-        let mut stream = TcpStream::connect(http)?;
-        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-        stream.write_all(b"GET /health/ready HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer)?;
-        io::Result::Ok(answer.ends_with(b" 200"))
-    };
-    ask().unwrap_or(false)
 }
 
 fn welcome(folder: &Path, addresses: &Addresses, retention: &str) -> String {

@@ -3,6 +3,7 @@
 mod args;
 mod demo;
 mod files;
+mod health;
 mod logging;
 mod recover;
 
@@ -21,8 +22,10 @@ const EXIT_MISUSE: u8 = 2;
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_process();
     let command = arguments.command.take();
-    if let Some(Command::Demo(demo)) = command {
-        return demo.run();
+    match command {
+        Some(Command::Demo(demo)) => return demo.run(),
+        Some(Command::Health) => return health::run(arguments.http_listen()),
+        _ => {}
     }
     let Start { config, log_format, scratch } = match arguments.start() {
         Ok(start) => start,
@@ -32,7 +35,7 @@ fn main() -> ExitCode {
         }
     };
     match command {
-        None | Some(Command::Demo(_)) => {}
+        None | Some(Command::Demo(_) | Command::Health) => {}
         Some(Command::Check) => {
             // The reader may close the pipe after the first line.
             _ = writeln!(io::stdout(), "ok\n{}", config.summary());

@@ -16,14 +16,15 @@ use tokio::time::{sleep, timeout};
 
 use super::health::Health;
 use super::in_flight::InFlight;
-use super::{LinkRequest, LinkResponse, Queued};
+use super::{LinkRequest, LinkResponse, Queued, Relay};
 use crate::client::error::TLS_FAILURE;
-use crate::core::id::NodeId;
+use crate::core::id::{NodeId, StoreId};
 use crate::wire::access::Login;
 use crate::wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
 use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_USERS, Welcome};
 use crate::wire::message::{ToClient, ToNode};
-use crate::wire::net::Stream;
+use crate::wire::net::{Destination, Stream};
+use crate::wire::relay::{RelayAnswer, RelayHello};
 use crate::wire::stranger;
 use crate::wire::tls::Transport;
 
@@ -39,6 +40,7 @@ const CHECKS_PER_TIMEOUT: u32 = 5;
 /// Idle connections are pinged, so that the node does not close them.
 const IDLE_PING: Duration = Duration::from_secs(5);
 const NO_USERS: &str = "the node runs a release without authentication; upgrade it";
+const NO_RELAY: &str = "the node runs a release that cannot relay connections; upgrade it";
 
 /// Settings of a link's connections.
 #[derive(Clone)]
@@ -47,7 +49,7 @@ pub(crate) struct ConnectOptions {
     pub name: String,
     /// The expected cluster. If the application named none, the first ring sets it.
     pub cluster: Arc<OnceLock<String>>,
-    /// Covers the TCP connect and the handshake.
+    /// Covers the TCP connect and the handshake, but not the name lookup.
     pub connect_timeout: Duration,
     pub dead_after: Duration,
     /// Seeds the backoff jitter.
@@ -55,6 +57,7 @@ pub(crate) struct ConnectOptions {
     pub transport: Transport,
     /// `None` authenticates by certificate, or not at all.
     pub login: Option<Login>,
+    pub relay: Option<Relay>,
 }
 
 /// Runs until the queue's last sender is dropped.
@@ -75,7 +78,12 @@ pub(super) async fn run(
             },
             () = sleep(jittered(pause.unwrap_or_default(), &mut rng)), if pause.is_some() => None,
         };
-        match dial(&address, &options).await {
+        let dialled = match &options.relay {
+            // Boxed, so that links without a relay stay small.
+            Some(relay) => Box::pin(relay.dial(&address, &options)).await,
+            None => dial_directly(&address, &options).await,
+        };
+        match dialled {
             Ok(connection) => {
                 health.up(connection.node);
                 pause = Some(BACKOFF_FIRST);
@@ -109,27 +117,59 @@ fn jittered(pause: Duration, rng: &mut SmallRng) -> Duration {
     pause.mul_f64(rng.random_range(0.5..1.0))
 }
 
-struct Connection {
+pub(super) struct Connection {
     reader: FrameReader<ActivityReader>,
     writer: WriteHalf<Stream>,
     flight: Arc<InFlight>,
     frame_bytes_max: u32,
     version: u16,
     node: NodeId,
+    pub store: StoreId,
 }
 
-async fn dial(address: &str, options: &ConnectOptions) -> Result<Connection, String> {
-    match timeout(options.connect_timeout, handshake(address, options)).await {
-        Ok(Ok(connection)) => Ok(connection),
-        Ok(Err(error)) => Err(error.to_string()),
+pub(super) async fn dial_directly(address: &str, options: &ConnectOptions) -> Result<Connection, String> {
+    dial(address, None, options).await
+}
+
+pub(super) async fn dial_relayed(relay: &Relay, options: &ConnectOptions) -> Result<Connection, String> {
+    let outer = dial(&relay.via, Some(relay.node), options).await?;
+    if outer.node == relay.node {
+        return Ok(outer);
+    }
+    let Connection { mut reader, writer, .. } = outer;
+    let inner = async {
+        let answer: Option<RelayAnswer> = reader.read_one().await?;
+        answer.ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)?;
+        let (relayed, cluster) = (reader.into_inner()?.read.unsplit(writer), options.cluster.get().map(String::as_str));
+        let stream = options.transport.connect_through(relayed, cluster).await;
+        handshake(stream.map_err(|error| classify(error, options))?, None, options).await
+    };
+    within_timeout(inner, options).await
+}
+
+/// `target` asks the node at `address` to relay the connection, unless it is that node.
+async fn dial(address: &str, target: Option<NodeId>, options: &ConnectOptions) -> Result<Connection, String> {
+    let destination = Destination::resolve(address).await.map_err(|error| error.to_string())?;
+    let connect = async {
+        let stream = options.transport.connect_to(&destination, options.cluster.get().map(String::as_str)).await;
+        handshake(stream.map_err(|error| classify(error, options))?, target, options).await
+    };
+    within_timeout(connect, options).await
+}
+
+async fn within_timeout(
+    connect: impl Future<Output = io::Result<Connection>>,
+    options: &ConnectOptions,
+) -> Result<Connection, String> {
+    match timeout(options.connect_timeout, connect).await {
+        Ok(connected) => connected.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no handshake within {} ms", options.connect_timeout.as_millis())),
     }
 }
 
-async fn handshake(address: &str, options: &ConnectOptions) -> io::Result<Connection> {
-    let (cluster, name, transport) = (options.cluster.get().cloned(), options.name.clone(), &options.transport);
-    let classify = |error| if transport.has_tls() && is_from_tls(&error) { tls_failure(error) } else { error };
-    let stream = transport.connect(address, cluster.as_deref()).await.map_err(classify)?;
+async fn handshake(stream: Stream, target: Option<NodeId>, options: &ConnectOptions) -> io::Result<Connection> {
+    let (cluster, name) = (options.cluster.get().cloned(), options.name.clone());
+    let classify = |error| classify(error, options);
     let role = match options.login.clone() {
         None => Role::Client { name },
         Some(login) if stream.is_private() => Role::User { name, login },
@@ -137,7 +177,7 @@ async fn handshake(address: &str, options: &ConnectOptions) -> io::Result<Connec
             return Err(tls_failure("sending a secret to another machine requires TLS; set the CA certificate"));
         }
     };
-    let ((read, mut writer), hello) = (tokio::io::split(stream), Hello::new(cluster, role));
+    let ((read, mut writer), hello) = (tokio::io::split(stream), RelayHello::new(Hello::new(cluster, role), target));
     let mut out = BytesMut::new();
     frame::encode(&hello, GREETING.frame_bytes_max, &mut out);
     writer.write_all(&out).await.map_err(classify)?;
@@ -147,16 +187,22 @@ async fn handshake(address: &str, options: &ConnectOptions) -> io::Result<Connec
     // With TLS 1.3, the node's rejection of the client certificate arrives with the first read.
     match reader.read_one().await.map_err(|error| stranger::explain(classify(error), reader.unread()))? {
         None => Err(io::Error::other("the node closed the connection during the handshake")),
+        Some(Welcome::Refused(Refusal::NotKv)) if target.is_some() => Err(io::Error::other(NO_RELAY)),
         Some(Welcome::Refused(Refusal::NotKv)) if options.login.is_some() => Err(io::Error::other(NO_USERS)),
         Some(Welcome::Refused(refusal)) => Err(io::Error::other(refusal)),
         Some(Welcome::Keeper { .. }) => Err(io::Error::other("the node replied with a node-to-node handshake")),
-        Some(Welcome::Accepted { frame_bytes_max, in_flight_max, version, node, .. }) => {
+        Some(Welcome::Accepted { frame_bytes_max, in_flight_max, version, node, store, .. }) => {
             let limits = FrameLimits::default();
             reader.set_limits(FrameLimits { frame_bytes_max: frame_bytes_max.max(limits.frame_bytes_max), ..limits });
             flight.open(in_flight_max);
-            Ok(Connection { reader, writer, flight, frame_bytes_max: frame_bytes_max.max(1), version, node })
+            Ok(Connection { reader, writer, flight, frame_bytes_max: frame_bytes_max.max(1), version, node, store })
         }
     }
+}
+
+/// Marks an error that TLS caused.
+fn classify(error: io::Error, options: &ConnectOptions) -> io::Error {
+    if options.transport.has_tls() && is_from_tls(&error) { tls_failure(error) } else { error }
 }
 
 /// Whether an error on a TLS transport comes from TLS itself, not from the socket or the framing. rustls reports

@@ -10,6 +10,7 @@
 mod connection;
 mod health;
 mod in_flight;
+mod relay;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +30,7 @@ use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 pub(crate) use connection::ConnectOptions;
 use health::Health;
 pub(crate) use health::Rank;
+pub(crate) use relay::Relay;
 
 /// Queued requests per node. When the queue is full, callers wait until their deadline.
 const QUEUE: usize = 1024;

@@ -5,6 +5,7 @@ mod coordination;
 mod joining;
 mod node;
 mod reference;
+mod settings;
 mod syntax;
 
 use std::fs;

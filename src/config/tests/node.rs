@@ -80,6 +80,22 @@ fn a_tilde_is_home() {
 }
 
 #[test]
+fn an_unintended_data_directory_is_refused_unless_it_exists() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("c.toml"), CLUSTER).unwrap();
+    let with = |data_dir: &str| {
+        fs::write(folder.path().join("n.toml"), NODE.replace("\"d\"", &format!("{data_dir:?}"))).unwrap();
+        load_in(folder.path(), &Overrides::default())
+    };
+    for data_dir in ["$HOME/kv", "${DATA}", "kv/$(POD_NAME)", "%APPDATA%/kv", "~ann/kv", "{{ dir }}", "data\r"] {
+        assert!(one(with(data_dir)).contains("expected a path without variables"), "{data_dir}");
+        fs::create_dir_all(folder.path().join(data_dir)).unwrap();
+        with(data_dir).unwrap();
+    }
+    assert_eq!(one(with("c.toml/d")), "n.toml:3: data_dir: found the file \"c.toml\", expected a directory");
+}
+
+#[test]
 fn a_bad_argument_is_named() {
     let overrides = Overrides { id: Some(NodeId(9)), ..Default::default() };
     assert_eq!(

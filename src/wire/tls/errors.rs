@@ -2,7 +2,9 @@
 
 use std::io;
 
-use rustls::{AlertDescription, CertificateError, Error};
+use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose};
+
+const INVALID: &str = "is invalid; inspect it with `openssl x509 -text`, or issue one with `kv-cli certs`";
 
 /// Rewrites the message of a TLS error. Other errors pass through.
 pub fn explain(error: io::Error) -> io::Error {
@@ -18,32 +20,75 @@ pub(super) fn describe(error: &Error) -> String {
         Error::InvalidMessage(_) => {
             "the peer does not use TLS; a node needs a certificate (`tls` in its configuration)"
         }
-        Error::InvalidCertificate(error) => match error {
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => "its certificate has expired",
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "its certificate is not valid yet; check the clocks of both machines"
-            }
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate was issued by an untrusted CA"
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "its certificate does not identify a node of this cluster"
-            }
-            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                "its certificate has the wrong key usage; a node cannot use a client certificate"
-            }
-            other => return format!("its certificate is invalid: {other}"),
-        },
+        Error::InvalidCertificate(error) => return format!("its certificate {}", defect(error)),
+        Error::InconsistentKeys(_) => "its key does not match its first certificate; put that key's certificate first",
+        Error::PeerIncompatible(_) => {
+            "the peer has no TLS parameters in common with KV, which needs TLS 1.2 or 1.3 with X25519 or P-256"
+        }
         Error::AlertReceived(alert) => match alert {
-            Alert::CertificateExpired => "the peer rejected our certificate as expired",
-            Alert::UnknownCA | Alert::DecryptError => "the peer does not trust the CA of our certificate",
+            Alert::CertificateExpired => "the peer rejected our certificate as expired; renew it, or check the clocks",
+            Alert::UnknownCA | Alert::DecryptError => {
+                "the peer does not trust the CA of our certificate; use a certificate from a CA that it trusts"
+            }
             Alert::CertificateRequired | Alert::NoCertificate => "the peer requires a client certificate",
             Alert::BadCertificate | Alert::UnsupportedCertificate | Alert::CertificateUnknown => {
-                "the peer rejected our certificate"
+                "the peer rejected our certificate; its log has the reason"
             }
             other => return format!("the peer aborted the TLS handshake: {other:?}"),
         },
         other => return format!("TLS failed: {other}"),
     };
     message.into()
+}
+
+/// What is wrong with a certificate, and how to correct it.
+fn defect(error: &CertificateError) -> &'static str {
+    match error {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "has expired, or an intermediate has; renew it, for example with `kv-cli certs --renew`"
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet; check the clocks of both machines"
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "was issued by an untrusted CA; add that CA's certificate to the trusted ones, and put any intermediates \
+             after the certificate"
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "does not identify a node of this cluster; check the address and the cluster name"
+        }
+        CertificateError::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {
+            "does not allow client authentication; reissue it with clientAuth in extendedKeyUsage"
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "does not allow server authentication; reissue it with extendedKeyUsage = serverAuth, clientAuth"
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "has an unsupported signature; sign it with SHA-256 or SHA-384, using a CA whose key is ECDSA P-256 or \
+             P-384, Ed25519, or RSA with at least 2048 bits"
+        }
+        CertificateError::BadEncoding => "is malformed; copy or issue it again",
+        // rustls passes these on from its verifier, whose error type it does not export.
+        CertificateError::Other(other) => match other.0.to_string().as_str() {
+            "UnsupportedCertVersion" => {
+                "is X.509 version 1; reissue it as version 3 by adding an extension, such as basicConstraints = \
+                 CA:FALSE"
+            }
+            "CaUsedAsEndEntity" => {
+                "is a CA certificate (CA:TRUE), as self-signed ones usually are; have a CA issue one with \
+                 basicConstraints = CA:FALSE, for example with `kv-cli certs`"
+            }
+            "EndEntityUsedAsCa" => "has an issuer that is not a CA; reissue the issuer with basicConstraints = CA:TRUE",
+            "PathLenConstraintViolated" | "MaximumPathDepthExceeded" => {
+                "has more intermediates than its CAs allow; issue it from a CA closer to the root"
+            }
+            "NameConstraintViolation" => {
+                "has a name that its CA may not issue; use a CA whose name constraints permit all its names"
+            }
+            "UnsupportedCriticalExtension" => "has an unsupported critical extension; reissue it without that one",
+            _ => INVALID,
+        },
+        _ => INVALID,
+    }
 }

@@ -1,5 +1,5 @@
 use std::ops::Range;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tempfile::NamedTempFile;
 
@@ -25,7 +25,7 @@ fn file(text: &str) -> (Tls, NamedTempFile) {
 async fn interoperate(calling: &str, called: &str) -> bool {
     let ((calling, _one), (called, _other)) = (file(calling), file(called));
     let [near, far] = <[_; 2]>::from(tokio::io::duplex(1 << 16)).map(|end| Socket::Simulated(Box::new(end)));
-    let (near, far) = tokio::join!(calling.connect(near, Some("shop")), called.accept(far));
+    let (near, far) = tokio::join!(calling.connect(near, Some("shop")), accept(called.server().unwrap(), far));
     near.is_ok() && far.is_ok_and(|far| far.holder().is_some())
 }
 
@@ -82,20 +82,67 @@ fn invalid_file_is_not_reloaded() {
     tls.check_node(Some("shop")).unwrap();
     let used_after = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        tls.state().checked_at = Duration::ZERO;
-        tls.endpoints().unwrap().text.clone()
+        tls.0.file.state().checked_at = Duration::ZERO;
+        tls.endpoints().unwrap();
+        tls.0.file.state().loaded.as_ref().unwrap().0.to_string()
     };
     let past = SystemTime::now() - 2 * DAY..SystemTime::now() - DAY;
+    let named = |names: &[&str]| {
+        let aliases = names.iter().map(|name| name.to_string()).collect();
+        authority.issue(&Holder { name: "db1".into(), aliases }, days(1)).unwrap()
+    };
     for (bad, why) in [
         (String::new(), "no certificate"),
         (next[..next.find("-----BEGIN PRIVATE").unwrap()].into(), "no key"),
-        (authority.issue(&Holder::admin("shop"), days(1)).unwrap(), "a node cannot use a client certificate"),
+        (authority.issue(&Holder::admin("shop"), days(1)).unwrap(), "and has admin.shop.kv.internal"),
         (authority.issue(&Holder::node("other", &[]), days(1)).unwrap(), "does not identify a node of this cluster"),
         (authority.issue(&Holder::node("shop", &[]), past).unwrap(), "has expired"),
         (next.replace(&authority.believed, &foreign.believed), "untrusted CA"),
+        (named(&["node.shop.kv.internal"]), "needs the DNS names node.kv.internal and"),
+        (named(&["node.kv.internal", "*.shop.kv.internal"]), "and has node.kv.internal, *.shop.kv.internal"),
+        (node(&foreign), "changes the CA in one step"),
+        (node(&foreign) + &authority.believed, "changes the CA in one step"),
     ] {
         assert_eq!(used_after(&bad), first, "{why}");
-        let last_error = tls.state().last_error.clone().unwrap().to_string();
+        let last_error = tls.0.file.state().last_error.clone().unwrap().to_string();
+        assert!(last_error.contains(why), "{last_error}");
+    }
+    assert_eq!(used_after(&next), next);
+    // The three rounds that replace a CA whose key is lost.
+    for round in [next + &foreign.believed, node(&foreign) + &authority.believed, node(&foreign)] {
+        assert_eq!(used_after(&round), round);
+    }
+}
+
+#[test]
+fn an_expired_ca_is_refused() {
+    let authority = Authority::new(SystemTime::now() - 2 * DAY..SystemTime::now() - DAY).unwrap();
+    let error = file(&node(&authority)).0.check_node(Some("shop")).unwrap_err().to_string();
+    assert!(error.starts_with("the certificate of its CA has expired"), "{error}");
+}
+
+#[test]
+fn an_invalid_public_certificate_is_not_reloaded() {
+    let authority = Authority::new(days(20)).unwrap();
+    let (first, next) = (node(&authority), node(&authority));
+    let (_, file) = file(&first);
+    let public = PublicCertificate::new(file.path().into());
+    let used_after = |text: &str| {
+        std::fs::write(&file, text).unwrap();
+        public.0.state().checked_at = Duration::ZERO;
+        public.check().unwrap();
+        public.0.state().loaded.as_ref().unwrap().0.to_string()
+    };
+    assert_eq!(used_after(&first), first);
+    let past = SystemTime::now() - 2 * DAY..SystemTime::now() - DAY;
+    for (bad, why) in [
+        (authority.believed.clone(), "no key"),
+        (authority.believed.clone() + &next, "does not match"),
+        (authority.issue(&Holder::node("shop", &[]), past).unwrap(), "has expired"),
+        (authority.issue(&Holder::admin("shop"), days(1)).unwrap(), "serverAuth"),
+    ] {
+        assert_eq!(used_after(&bad), first, "{why}");
+        let last_error = public.0.state().last_error.clone().unwrap().to_string();
         assert!(last_error.contains(why), "{last_error}");
     }
     assert_eq!(used_after(&next), next);

@@ -1,8 +1,11 @@
 //! Chooses between TLS and plaintext for incoming and outgoing connections.
 
 use std::io;
+use std::sync::Arc;
 
-use super::super::net::{self, Stream};
+use rustls::ServerConfig;
+
+use super::super::net::{Destination, Stream};
 use super::Tls;
 
 /// The first byte of a TLS handshake.
@@ -34,23 +37,53 @@ impl Transport {
 
     /// Connects to `host:port`. With TLS, verifies that the peer is a node of `cluster`, or of any cluster for `None`.
     pub async fn connect(&self, address: &str, cluster: Option<&str>) -> io::Result<Stream> {
-        let (tls, socket) = match (&self.tls, net::connect(address).await?) {
+        self.connect_to(&Destination::resolve(address).await?, cluster).await
+    }
+
+    /// Like [`Transport::connect`], without the name lookup.
+    pub(crate) async fn connect_to(&self, destination: &Destination<'_>, cluster: Option<&str>) -> io::Result<Stream> {
+        let (tls, socket) = match (&self.tls, destination.connect().await?) {
             (Some(tls), Stream::Plain(socket)) => (tls, socket),
             (_, stream) => return Ok(stream),
         };
         match tls.connect(socket, cluster).await {
             // The peer has no certificate yet.
-            Err(error) if self.allows_plaintext && speaks_no_tls(&error) => net::connect(address).await,
+            Err(error) if self.allows_plaintext && speaks_no_tls(&error) => destination.connect().await,
             connected => connected.map_err(super::explain),
+        }
+    }
+
+    /// Like [`Transport::connect`], inside a connection that another node relays.
+    #[cfg(feature = "client")]
+    pub(crate) async fn connect_through(&self, relayed: Stream, cluster: Option<&str>) -> io::Result<Stream> {
+        // The inner connection has no socket of its own, and is private only if it has its own TLS.
+        let socket = crate::wire::net::Socket::Simulated(Box::new(relayed));
+        match &self.tls {
+            Some(tls) => tls.connect(socket, cluster).await.map_err(super::explain),
+            None => Ok(Stream::Plain(socket)),
         }
     }
 
     /// Accepts a connection, with TLS if the client starts a handshake. Fails on an invalid client certificate, but
     /// leaves authentication to the caller.
     pub async fn accept(&self, stream: Stream) -> io::Result<Stream> {
+        self.accept_with(Tls::server, stream).await
+    }
+
+    /// Like [`Transport::accept`], but presents the public certificate if there is one.
+    #[cfg(feature = "server")]
+    pub(crate) async fn accept_public(&self, stream: Stream) -> io::Result<Stream> {
+        self.accept_with(Tls::public_server, stream).await
+    }
+
+    async fn accept_with(
+        &self,
+        server: fn(&Tls) -> io::Result<Arc<ServerConfig>>,
+        stream: Stream,
+    ) -> io::Result<Stream> {
         match (&self.tls, stream) {
             (Some(tls), Stream::Plain(socket)) => match socket.peek().await? {
-                (Some(HANDSHAKE), socket) => tls.accept(socket).await.map_err(super::explain),
+                (Some(HANDSHAKE), socket) => super::accept(server(tls)?, socket).await.map_err(super::explain),
                 (_, socket) => Ok(Stream::Plain(socket)),
             },
             (_, stream) => Ok(stream),
