@@ -7,12 +7,16 @@ RUN cargo install --locked --path . --root /usr/local
 FROM docker.io/library/debian:bookworm-slim
 COPY --from=build /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
 COPY config/reference.toml /usr/share/doc/kv/
-RUN useradd --system --create-home --home-dir /var/lib/kv kv
-USER kv
+# Fixed IDs, so that mounted keys and volumes can be given to this user. A new volume inherits its mount point's owner.
+RUN groupadd --system --gid 999 kv \
+    && useradd --system --uid 999 --gid kv --home-dir /var/lib/kv kv \
+    && install -d -o kv -g kv -m 700 /var/lib/kv \
+    && install -d -o kv -g kv /etc/kv
+USER 999:999
 WORKDIR /var/lib/kv
 VOLUME /var/lib/kv
 EXPOSE 8000 8098 6380
 STOPSIGNAL SIGTERM
-# Default: a single node without authentication. For a cluster node: -v ./kv:/etc/kv kv --config /etc/kv/node1.toml
+# Default: a single node without authentication. For a cluster, see docs/containers.md.
 ENTRYPOINT ["kv-server"]
 CMD ["--dev", "--insecure", "--data-dir", "/var/lib/kv/dev", "--listen", "0.0.0.0:8000", "--http", "0.0.0.0:8098", "--resp", "0.0.0.0:6380"]

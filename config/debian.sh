@@ -15,7 +15,7 @@ sed 's|/usr/local/bin/|/usr/bin/|' 'config/systemd/kv@.service' >"$root/lib/syst
 # Same layout as the repository, so that relative links work.
 install -Dm644 -t "$root/usr/share/doc/kv" README.md
 install -Dm644 -t "$root/usr/share/doc/kv/docs" docs/*.md
-install -Dm644 -t "$root/usr/share/doc/kv/config" config/{reference.toml,grafana.json}
+install -Dm644 -t "$root/usr/share/doc/kv/config" config/{reference.toml,grafana.json,*.yaml,haproxy.cfg}
 install -Dm644 LICENSE-MIT "$root/usr/share/doc/kv/copyright"
 install -d "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d,man/man1}
 "$bin/kv-cli" completions bash >"$root/usr/share/bash-completion/completions/kv-cli"
@@ -35,7 +35,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: The KV project <kv@localhost>
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
-Depends: $needs
+Depends: $needs, passwd
 Suggests: redis-tools
 Section: database
 Priority: optional
@@ -43,12 +43,18 @@ Description: Dynamo-style replicated key-value store
  KV partitions keys by consistent hashing and replicates them with tunable
  quorums. The systemd unit kv@NAME runs the node of /etc/kv/NAME.toml.
 END
-cat >"$root/DEBIAN/postinst" <<'END'
+cat >"$root/DEBIAN/postrm" <<'END'
 #!/bin/sh
 set -e
 if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 END
-chmod 755 "$root/DEBIAN/postinst"
-cp "$root/DEBIAN/postinst" "$root/DEBIAN/postrm"
+# The name is taken while a node runs under an older unit, which had a dynamic user.
+cat "$root/DEBIAN/postrm" - >"$root/DEBIAN/postinst" <<'END'
+grep -q '^kv:' /etc/passwd || useradd --system --user-group --home-dir /var/lib/kv --shell /usr/sbin/nologin kv || {
+    echo 'Cannot create the user kv. Stop all kv@ units, then run: dpkg --configure kv' >&2
+    exit 1
+}
+END
+chmod 755 "$root"/DEBIAN/post{inst,rm}
 mkdir -p "$folder"
 dpkg-deb --root-owner-group -b "$root" "$folder/kv_${version}_$architecture.deb"

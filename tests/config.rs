@@ -13,10 +13,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// `kv-server` with its environment variables cleared.
 fn server() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-server"));
-    for variable in ["KV_CONFIG", "KV_ID", "KV_LISTEN", "KV_HTTP", "KV_RESP", "KV_DATA_DIR", "KV_JOIN", "RUST_LOG"] {
-        command.env_remove(variable);
-    }
-    command.current_dir(ROOT);
+    command.env_clear().current_dir(ROOT);
     command
 }
 
@@ -107,6 +104,70 @@ fn a_node_joins_without_a_file() {
     assert_eq!(err, "--join (KV_JOIN): 'b' has no port; give host:port, for example 127.0.0.1:8000\n");
 }
 
+#[test]
+fn a_node_is_configured_by_its_environment_alone() {
+    let check = |variables: &[(&str, &str)]| {
+        let mut command = server();
+        command.args(["check", "--set", "storage.sync=never"]).envs([
+            ("KV_NODES", "1|kv-0.kv:8000,2|kv-1.kv:8000,3|kv-2.kv:8000"),
+            ("KV_CLUSTER_NAME", "2024"),
+            ("KV_ID_FROM_HOSTNAME", "true"),
+            ("KV_DATA_DIR", "d"),
+            ("KV_INSECURE", "1"),
+            ("KV_NEW_DISK", ""),
+            ("KV_SET", "partitions = 16\n\nstorage.sync=interval\n"),
+            // Neither kv-cli's variables nor Kubernetes' service links concern a node.
+            ("KV_TLS", "admin.pem"),
+            ("KV_PORT", "tcp://10.0.0.1:8000"),
+        ]);
+        let (code, out, err) = outcome(command.envs(variables.iter().copied()));
+        format!("{code} {out}{err}")
+    };
+    let first = ("HOSTNAME", "kv-0");
+    for (variables, expected) in [
+        (
+            &[first][..],
+            "0 ok\nNode 1 of cluster '2024' listens on kv-0.kv:8000 and keeps its data in d (fjall, sync never)",
+        ),
+        (&[("HOSTNAME", "my-7-kv-2.kv.svc")], "0 ok\nNode 3 of"),
+        (&[("HOSTNAME", "kv-3"), ("KV_ADVERTISE", "kv-3.kv:8000")], "0 ok\nNode 4 listens on kv-3.kv:8000"),
+        (&[first, ("KV_ID", "2"), ("KV_DEV", "1")], "0 ok\nNode 2 of"),
+        (&[("HOSTNAME", "db")], "2 error: --id-from-hostname: 'db' does not end in -NUMBER"),
+        (&[first, ("KV_INSECURE", "false")], "2 command line: listen: kv-0.kv:8000 can be reached"),
+        (&[first, ("KV_SET", "arbiters")], "2 error: KV_SET: expected KEY=VALUE"),
+    ] {
+        let said = check(variables);
+        assert!(said.starts_with(expected), "{variables:?}: {said}");
+    }
+    assert!(check(&[first]).contains("each of its 16 partitions"));
+    let (code, _, err) = outcome(server().args(["check", "--dev"]).env("KV_NODES", "1|a:1"));
+    assert!(code == 2 && err.contains("--dev runs a single node, but KV_NODES is set"), "{err}");
+}
+
+#[test]
+fn every_start_flag_has_a_variable() {
+    let help = outcome(server().arg("--help")).1;
+    let options = help.split_once("Options:").unwrap().1.split_once("  -h, --help").unwrap().0;
+    let flags: Vec<&str> = options.split("\n      --").skip(1).collect();
+    assert!(flags.len() > 10, "{options}");
+    flags.iter().for_each(|flag| assert!(flag.contains("[env:"), "{flag}"));
+}
+
+#[test]
+fn keys_are_kept_out_of_git_and_container_builds() {
+    for (file, pattern) in [(".gitignore", "certs/"), (".dockerignore", "**/certs"), (".containerignore", "**/certs")] {
+        let ignored = fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
+        assert!(ignored.lines().any(|line| line == pattern), "{file}");
+    }
+}
+
+/// Another service may get a dynamic user's ID later, and could then read the key.
+#[test]
+fn systemd_runs_a_node_as_a_permanent_user() {
+    let unit = fs::read_to_string(Path::new(ROOT).join("config/systemd/kv@.service")).unwrap();
+    assert!(unit.contains("\nUser=kv\n") && !unit.contains("\nDynamicUser="));
+}
+
 /// Runs a node in a temporary directory until a log line contains `last`, and returns the log.
 fn log_until(last: &str, command: &mut Command) -> Vec<String> {
     let folder = tempfile::tempdir().unwrap();
@@ -148,7 +209,10 @@ fn a_dev_node_says_what_it_deletes_and_warns_only_of_what_is_insecure() {
 #[test]
 fn usage_errors_exit_with_2() {
     for (arguments, message) in [
-        (vec![], "no configuration given: use --config FILE, ID LISTEN SERVERS, --join HOST:PORT or --dev"),
+        (
+            vec![],
+            "no configuration given: use --config FILE, --nodes LIST, ID LISTEN SERVERS, --join HOST:PORT or --dev",
+        ),
         (vec!["check"], "no configuration given: "),
         (vec!["--dev", "--join", "a:1"], "--dev and --join cannot be used together"),
         (vec!["--join", "a:1", "--listen", "a:2"], "command line: data_dir: is missing; "),

@@ -1,0 +1,152 @@
+# Three nodes with TLS. Create the Secret kv-tls and set the image first; see docs/containers.md.
+
+# Gives each pod the name POD.kv-peers.NAMESPACE.svc.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kv-peers
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has reached its peers by these names.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: kv}
+  ports:
+    - {name: native, port: 8000}
+---
+# For applications. It routes only to nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kv
+spec:
+  selector: {app.kubernetes.io/name: kv}
+  ports:
+    - {name: native, port: 8000}
+    - {name: http, port: 8098}
+    - {name: resp, port: 6380}
+---
+# Quorums of two out of three replicas tolerate one missing node.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: kv}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: kv
+spec:
+  serviceName: kv-peers
+  replicas: 3
+  # The first pod cannot become ready alone. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  # Time for a restarted node to receive its hints before the next one stops.
+  minReadySeconds: 15
+  selector:
+    matchLabels: {app.kubernetes.io/name: kv}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: kv}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      # A node drains requests and flushes its writes. Killing it earlier loses nothing, but slows the next start.
+      terminationGracePeriodSeconds: 300
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        # Makes the data volume writable and the Secret readable for that user.
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        # In production, require this instead of preferring it.
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: kv}
+      containers:
+        - name: kv
+          image: registry.example.com/kv:latest
+          # Replaces the image's default arguments, which start a development node.
+          command: [kv-server]
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - {name: DOMAIN, value: "kv-peers.$(NAMESPACE).svc"}
+            - {name: KV_CLUSTER_NAME, value: kv}
+            # These three create the cluster. Further pods join through them, so the list never changes.
+            - {name: KV_NODES, value: "1|kv-0.$(DOMAIN):8000,2|kv-1.$(DOMAIN):8000,3|kv-2.$(DOMAIN):8000"}
+            - {name: KV_ID_FROM_HOSTNAME, value: "true"}
+            - {name: KV_ADVERTISE, value: "$(POD).$(DOMAIN):8000"}
+            - {name: KV_LISTEN, value: "0.0.0.0:8000"}
+            - {name: KV_HTTP, value: "0.0.0.0:8098"}
+            - {name: KV_RESP, value: "0.0.0.0:6380"}
+            - {name: KV_DATA_DIR, value: /var/lib/kv/data}
+            - {name: KV_NODE_TLS, value: /etc/kv}
+            - {name: KV_LOG_FORMAT, value: json}
+            # Any other keys, one per line. Without a CPU limit, a node would start one thread per core of the host.
+            - name: KV_SET
+              value: |
+                arbiters = 2
+          ports:
+            - {name: native, containerPort: 8000}
+            - {name: http, containerPort: 8098}
+            - {name: resp, containerPort: 6380}
+          # The health endpoints need neither TLS nor authentication. They open after the data directory, which may
+          # take a while after a crash.
+          startupProbe:
+            httpGet: {path: /health/live, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {path: /health/live, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /health/ready, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          lifecycle:
+            # Keeps serving until the Service has stopped routing to this pod.
+            preStop:
+              exec:
+                command: [sleep, "5"]
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/kv}
+            # Without subPath, so that the node sees renewed certificates.
+            - {name: tls, mountPath: /etc/kv, readOnly: true}
+      volumes:
+        - name: tls
+          secret:
+            secretName: kv-tls
+            defaultMode: 288 # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
