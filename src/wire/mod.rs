@@ -21,7 +21,10 @@ pub mod message;
 pub mod net;
 #[doc(hidden)]
 pub mod redis;
+#[cfg(feature = "client")]
+pub(crate) mod relay;
 pub mod report;
+pub(crate) mod resolver;
 pub mod servers;
 pub mod stranger;
 pub mod tls;
