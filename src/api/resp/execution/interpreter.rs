@@ -144,6 +144,10 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, publish
     let not_allowed = CommandError::other("This Redis command is not allowed from script");
     match call.command.handler {
         Handler::Stateless(function) => return function(&mut call.arguments(), entry.now_ms()),
+        // Redis 7.0 allows only two of the blocking commands.
+        _ if call.command.has(Flag::Blocks) && !matches!(call.command.name, "blmpop" | "bzmpop") => {
+            return Err(not_allowed);
+        }
         Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) | Handler::Task(_) => {}
         _ => return Err(not_allowed),
     }
