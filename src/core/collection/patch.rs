@@ -53,6 +53,8 @@ pub fn whole_bytes(value: &[u8]) -> usize {
 pub struct Plan {
     pub puts: Vec<(u64, Bytes)>,
     pub removals: Vec<u64>,
+    /// The size of the leaves that are overwritten or removed.
+    pub replaced_bytes: usize,
     /// Part of the old tree is unreadable, so `removals` may lack slots.
     pub is_incomplete: bool,
 }
@@ -80,7 +82,7 @@ pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<
     plan.puts.sort_unstable_by_key(|(slot, _)| *slot);
     let mut found = 0;
     if let Some(old) = old {
-        let walked = walk(old, |Reference { id, .. }, is_leaf| {
+        let walked = walk(old, |Reference { id, bytes, .. }, is_leaf| {
             if shared.binary_search(id).is_ok() {
                 found += 1;
                 return Ok(None);
@@ -88,6 +90,7 @@ pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<
             if plan.puts.binary_search_by_key(&id.slot, |(slot, _)| *slot).is_err() {
                 plan.removals.push(id.slot);
             }
+            plan.replaced_bytes += if is_leaf { *bytes } else { 0 };
             if is_leaf { Ok(None) } else { id.verify(load(id.slot)?).map(Some) }
         });
         plan.is_incomplete = walked.is_err();

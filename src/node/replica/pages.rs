@@ -26,6 +26,10 @@ impl PageChanges {
     pub fn none(key: Key) -> PageChanges {
         PageChanges { key, plan: Plan::default() }
     }
+
+    pub fn replaced_bytes(&self) -> usize {
+        self.plan.replaced_bytes
+    }
 }
 
 pub(super) struct PageWriter {

@@ -32,6 +32,8 @@ pub(super) struct RecordStore {
     merkle: MerkleIndex,
     damage: DamageTracker,
     pages: PageWriter,
+    /// The size of replaced pages and reap queue entries, until the engine is told.
+    replaced_bytes: usize,
     pub expiry: ExpiryCursors,
     pub gaps: Gaps,
     /// Reused for encoding keys, so that a cache hit allocates nothing.
@@ -58,6 +60,7 @@ impl RecordStore {
             merkle,
             damage,
             pages,
+            replaced_bytes: 0,
             expiry,
             gaps,
             key_buffer: vec![],
@@ -233,13 +236,16 @@ impl RecordStore {
         let may_orphan_pages = self.cache.durable(slot).record.as_deref().is_some_and(Record::is_paged);
         let key = || may_orphan_pages.then(|| Key::from_stored(self.cache.key(slot))).flatten().map(|(_, key)| key);
         if let Some(changes) = pages.or_else(|| key().map(PageChanges::none)) {
+            self.replaced_bytes += changes.replaced_bytes();
             self.pages.write(turn, changes);
         }
         let stored = self.key(slot).clone();
         let queue_entry = |summary: Summary| queue::Entry::of(&stored, &summary);
         if let Some(old) = self.cache.newest(slot).summary().and_then(queue_entry) {
             self.stats.shift(reap_gauge(&old), -1);
-            turn.batch.remove(Space::Meta, old.encode().0);
+            let (key, value) = old.encode();
+            self.replaced_bytes += key.len() + value.len();
+            turn.batch.remove(Space::Meta, key);
         }
         if let Some(entry) = new.summary().and_then(queue_entry) {
             self.stats.shift(reap_gauge(&entry), 1);
@@ -252,7 +258,7 @@ impl RecordStore {
 
     pub fn on_flushed(&mut self, ticket: Ticket) {
         self.pages.on_settled(ticket);
-        let mut replaced_bytes = 0;
+        let mut replaced_bytes = std::mem::take(&mut self.replaced_bytes);
         self.cache.flushed(ticket, |key, before, after| {
             self.merkle.on_flushed(key, before, after);
             self.expiry.on_flushed(key, after);

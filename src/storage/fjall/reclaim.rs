@@ -133,11 +133,11 @@ impl SpaceReclaimer {
 
     /// Tells the meter how much fjall has freed since the last call.
     fn measure(&mut self) {
-        let tree = &self.spaces[Space::Objects as usize].tree;
-        let (written, memtable) = (self.meter.read().written, tree.active_memtable());
+        let trees = garbage::SPACES.map(|space| &self.spaces[space as usize].tree);
+        let (written, memtables) = (self.meter.read().written, trees.map(|tree| tree.active_memtable()));
         // The size of a memtable that is being flushed is not available.
-        let is_flushing = tree.sealed_memtable_count() > 0;
-        let size = tree.disk_space() + memtable.size();
+        let is_flushing = trees.iter().any(|tree| tree.sealed_memtable_count() > 0);
+        let size = trees.iter().zip(memtables).map(|(tree, memtable)| tree.disk_space() + memtable.size()).sum();
         if !is_flushing {
             let (size_before, written_before) = std::mem::replace(&mut self.measured, (size, written));
             self.meter.on_freed((size_before + written - written_before).saturating_sub(size));
