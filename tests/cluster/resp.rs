@@ -143,7 +143,7 @@ async fn commands_answer_as_a_redis_does() {
         ("KEYS ?", "[\"c\", \"b\", \"d\", \"n\"]"),
         ("DEL b c d", "3"),
         ("NONSENSE", "-ERR unknown command 'NONSENSE', with args beginning with:"),
-        ("ZADD a 1 b", "-ERR unknown command 'ZADD': there are no sorted sets yet"),
+        ("XADD a * f v", "-ERR unknown command 'XADD': there are no streams"),
         ("CONFIG GET databases", "[\"databases\", \"16\"]"),
         ("CLIENT SETNAME me", "OK"),
         ("CLIENT GETNAME", "\"me\""),
