@@ -193,6 +193,9 @@ mod active {
             Mutant::ForgetBallotCeiling,
         ];
 
+        /// Mutants of collections, found by a simulation of Redis clients that use them.
+        pub const COLLECTIONS: [Mutant; 3] = [Mutant::PatchWrongBase, Mutant::LoseWakeUp, Mutant::DropMovedElement];
+
         /// Whether this mutant is active on the current thread. A simulation runs on one thread.
         pub fn is_active(self) -> bool {
             ACTIVE.get() == Some(self)

@@ -20,6 +20,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 
+use crate::collection_workload::pages;
 use crate::history::What;
 use crate::home::Drive;
 use crate::lock::lock;
@@ -193,6 +194,14 @@ impl Machine {
         let hints = hints.map(|(target, stored)| format!("{} for {target:?}", name(&stored)));
         let holds = scan(Space::Objects).map(|(stored, _)| name(&stored)).chain(hints).collect();
         self.recorder.record(What::Left { store, holds });
+        pages::audit(store, &engine, &self.recorder);
+    }
+
+    /// Audits the pages on the disk. A node that is still running loses its engine.
+    pub fn audit_pages(&self) {
+        if let Some(store) = self.store() {
+            pages::audit(store, &self.drive.disk().open(), &self.recorder);
+        }
     }
 
     /// Whether the node has left the ring since the last call.

@@ -11,6 +11,7 @@ mod invariants;
 mod alone;
 mod availability;
 mod cluster;
+mod collection_workload;
 mod copies;
 mod expiring;
 mod home;

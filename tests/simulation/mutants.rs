@@ -23,7 +23,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
-const RECORDED: [(Mutant, &[u64]); 44] = [
+const RECORDED: [(Mutant, &[u64]); 47] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -67,6 +67,9 @@ const RECORDED: [(Mutant, &[u64]); 44] = [
     (Mutant::AnswerFromCache, &[20, 22, 38]),
     (Mutant::SkipStrictRewrite, &[0]),
     (Mutant::ForgetBallotCeiling, &[1, 4, 5]),
+    (Mutant::PatchWrongBase, &[0, 1]),
+    (Mutant::LoseWakeUp, &[0]),
+    (Mutant::DropMovedElement, &[1, 3]),
     // Few seeds catch this mutant. The known one is listed twice so that only `make sim` runs it.
     (Mutant::ConfirmUsersUnsaved, &[1, 1]),
 ];
@@ -78,6 +81,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if let Some(plan) = ordering_plan(mutant, seed) {
         return plan;
+    }
+    if Mutant::COLLECTIONS.contains(&mutant) {
+        return Plan::collections_for(mutant, seed);
     }
     if Mutant::ACCESS.contains(&mutant) {
         return locked_plan(mutant, seed);
@@ -449,6 +455,7 @@ fn every_mutant_is_found() {
         .chain(Mutant::ORDERING)
         .chain(Mutant::STRICT_ORDERING)
         .chain(Mutant::EXPIRY)
+        .chain(Mutant::COLLECTIONS)
         .chain(others)
         .filter(is_wanted)
     {

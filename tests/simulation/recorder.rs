@@ -10,6 +10,7 @@ use kv::core::version::{Dot, Object, Payload};
 use kv::node::env::Observer;
 
 use crate::expiring;
+use crate::history::collections::{Command, Event};
 use crate::history::{Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::EPOCH;
@@ -137,11 +138,13 @@ impl Recorder {
         keys.collect()
     }
 
-    /// All keys that the Redis workload has used.
+    /// All keys that the Redis workloads have used.
     pub fn redis_keys(&self) -> BTreeSet<Key> {
         let state = self.state();
         let keys = state.history.events().iter().filter_map(|event| match &event.what {
             What::RedisInvoked { key, .. } => Some(key.clone()),
+            What::Collections(Event::Invoked { command: Command::Publish(_), .. }) => None,
+            What::Collections(Event::Invoked { key, .. }) => Some(key.clone()),
             _ => None,
         });
         keys.collect()

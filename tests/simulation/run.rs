@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::alone::alone;
 use crate::cluster::{COPY, LWW, Shape, SimCluster};
+use crate::collection_workload;
 use crate::history::{ClientId, Fault, History};
 use crate::invariants::{self, Violation};
 use crate::judge::{judge, wait_until_whole};
@@ -71,6 +72,8 @@ pub struct Plan {
     pub is_locked: bool,
     /// Replaces the usual clients with the Redis workload.
     pub redis: Option<redis_workload::Settings>,
+    /// Replaces the usual clients with the workload of collections and channels.
+    pub collections: Option<collection_workload::Settings>,
 }
 
 impl Plan {
@@ -133,7 +136,12 @@ impl Plan {
             restore_after: None,
             is_locked: false,
             redis: None,
+            collections: None,
         }
+    }
+
+    fn has_redis_workload(&self) -> bool {
+        self.redis.is_some() || self.collections.is_some()
     }
 
     /// The base plan with many keys, many deletes, a short grace period, and faults that outlast it.
@@ -292,6 +300,7 @@ struct Stage {
     verdict: RefCell<Option<Result<(), String>>>,
     desk: Rc<Desk>,
     redis: Option<Rc<Workload>>,
+    collections: Option<Rc<collection_workload::Workload>>,
 }
 
 impl Stage {
@@ -320,7 +329,7 @@ pub fn run(plan: Plan) -> Report {
         repair_ms: plan.repair_ms,
         tls: papers.as_deref().map(Papers::for_nodes),
         resp: plan.is_locked
-            || plan.redis.is_some()
+            || plan.has_redis_workload()
             || plan.habits.characters.iter().any(|character| character.is_of_redis()),
     };
     let jump_ms = if plan.temper.faults.contains(&Kind::ClockJump) { CLOCK_JUMP_MS } else { 0 };
@@ -347,6 +356,7 @@ pub fn run(plan: Plan) -> Report {
         verdict: RefCell::default(),
         desk: Rc::default(),
         redis: Workload::new(&plan, recorder.clone()),
+        collections: collection_workload::Workload::new(&plan, recorder.clone()),
     });
     let mut clients = vec![];
     for id in 0..CLIENTS {
@@ -358,6 +368,8 @@ pub fn run(plan: Plan) -> Report {
             stage.reached(Phase::Working).await?;
             if let Some(redis) = stage.redis.clone() {
                 redis.run_host(id).await;
+            } else if let Some(collections) = stage.collections.clone() {
+                collections.run_host(id).await;
             } else {
                 let client = connect(servers, seed ^ id as u64).await;
                 Worker::new(ClientId(id), client, recorder, seed, habits, part).run().await;
@@ -381,14 +393,15 @@ pub fn run(plan: Plan) -> Report {
     let copied = plan.copy.then(|| Recorder::new(LWW, 0, 0));
     let (seed, temper, part) = (plan.seed, plan.temper.clone(), plan.part.clone());
     // Most Redis clients keep their network, so that they observe both sides of a partition.
-    let exposed = if plan.redis.is_some() { &clients[..1] } else { &clients[..] };
+    let exposed = if plan.has_redis_workload() { &clients[..1] } else { &clients[..] };
     let mut nemesis = Nemesis::new(seed, temper, part, exposed.to_vec());
-    let success_percent_min = plan.redis.as_ref().map_or(0, |redis| redis.success_percent_min);
+    let success_percent_min = plan.redis.as_ref().map(|redis| redis.success_percent_min);
+    let success_percent_min = success_percent_min.or(plan.collections.as_ref().map(|own| own.success_percent_min));
     let trouble = play(&mut sim, &mut cluster, &stage, plan, &clients, &mut nemesis, copied.clone());
     let copy = copied.map(|copied| (copied.history(), cluster.copy().and_then(Machine::trouble)));
     drop((sim, cluster));
     let mut history = recorder.history();
-    history.redis_success_percent_min = success_percent_min;
+    history.redis_success_percent_min = success_percent_min.unwrap_or(0);
     // An incomplete history is not checked, so only its failure is reported.
     let violations = if trouble.is_none() { invariants::check(&history) } else { vec![] };
     Report { history, violations, strikes: nemesis.strikes, trouble, copy }
@@ -431,7 +444,7 @@ fn play(
             others.for_each(|(_, other)| sim.partition(client.as_str(), other.machine.name.as_str()));
         }
     }
-    if plan.redis.is_some() {
+    if plan.has_redis_workload() {
         // A stale reply shows only if clients are faster than replication.
         for (client, node) in clients.iter().flat_map(|client| cluster.nodes.iter().map(move |node| (client, node))) {
             sim.set_link_latency(client.as_str(), node.machine.name.as_str(), LATENCY_MIN);
@@ -448,6 +461,10 @@ fn play(
         if let Some(redis) = &stage.redis {
             redis.next_fault.set(nemesis.next_fault());
         }
+        if let Some(collections) = &stage.collections {
+            let are_up = cluster.may_stop().len() == cluster.nodes.len();
+            collections.set_healthy(nemesis.is_idle() && are_up);
+        }
         nemesis.obey(sim, cluster, &stage.desk, death);
         if let Some(trouble) = step(sim, cluster) {
             return Some(trouble);
@@ -463,6 +480,7 @@ fn play(
         }
     }
     cluster.record_registry();
+    cluster.nodes.iter().for_each(|node| node.machine.audit_pages());
     stage.verdict.take().and_then(Result::err)
 }
 
@@ -517,6 +535,10 @@ fn judging(
             for node in live {
                 verdict = verdict.and(redis.read_all(node.0).await);
             }
+        }
+        if let Some(collections) = stage.collections.as_ref().filter(|_| verdict.is_ok()) {
+            let live = all(&stage.desk.dead.borrow());
+            verdict = collections.read_all(&live).await;
         }
         *stage.verdict.borrow_mut() = Some(verdict);
         Ok(())

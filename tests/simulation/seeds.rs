@@ -62,6 +62,12 @@ fn seeds_pass_with_redis_healthy() {
     pass(Plan::redis_healthy, "seeds_pass_with_redis_healthy");
 }
 
+/// Collections keep their elements and pages under every fault, waiters are woken, and messages stay in order.
+#[test]
+fn seeds_pass_with_collections() {
+    pass(Plan::collections, "seeds_pass_with_collections");
+}
+
 /// The last write without a context wins, whichever nodes coordinated the writes.
 #[test]
 fn seeds_pass_while_clients_write_plainly() {

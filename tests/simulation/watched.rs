@@ -11,6 +11,7 @@ use kv::core::key::Key;
 use kv::core::version::Record;
 use kv::storage::{Batch, Engine, Ranges, Space, StorageError};
 
+use crate::collection_workload::pages;
 use crate::recorder::Recorder;
 
 /// The engine of one start of one store.
@@ -23,8 +24,9 @@ pub struct WatchedEngine {
 }
 
 impl WatchedEngine {
-    /// Wraps a newly opened engine and reports its existing contents as durable.
+    /// Wraps a newly opened engine and reports its existing contents as durable, after an audit of its pages.
     pub fn open(store: StoreId, engine: Arc<dyn Engine>, recorder: Arc<Recorder>) -> WatchedEngine {
+        pages::audit(store, &*engine, &recorder);
         let held = engine.scan(Space::Objects, &[], None, usize::MAX).expect("an open engine");
         held.iter().for_each(|(key, record)| report(store, key, record, &recorder));
         WatchedEngine { store, engine, recorder, unsynced: Mutex::default() }
@@ -33,8 +35,10 @@ impl WatchedEngine {
 
 fn report(store: StoreId, stored: &Bytes, record: &Bytes, recorder: &Recorder) {
     let (_, key) = Key::from_stored(stored).expect("a stored key");
-    let record = Record::decode(record).expect("a stored record");
-    recorder.durable(store, &key, &record.object);
+    match Record::decode(record) {
+        Ok(record) => recorder.durable(store, &key, &record.object),
+        Err(_) => pages::report_invalid(store, &key, recorder),
+    }
 }
 
 impl Engine for WatchedEngine {

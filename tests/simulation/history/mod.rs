@@ -7,6 +7,7 @@
 //! A history contains only observations. In particular, a client records which response its context came from, not what
 //! the context covers. `invariants::causality` derives that.
 
+pub mod collections;
 mod print;
 
 use std::collections::BTreeSet;
@@ -182,6 +183,7 @@ pub enum What {
         key: Key,
         outcome: linearizability::Outcome,
     },
+    Collections(collections::Event),
     /// A store minted a dot for a write. `dot` may use any format that preserves equality.
     Minted {
         store: StoreId,

@@ -20,6 +20,11 @@
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |
 //! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
 //! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
+//! | [`complete_pages`] | P1 | a store has all pages of its collections and no others, after every restart and at the end | PatchWrongBase |
+//! | [`lost_elements`] | P1, P10 | a strict read of a collection returns each acknowledged element that no command may have removed; a move never loses its element | DropMovedElement |
+//! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |
+//! | [`woken_waiters`] | docs/redis.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
+//! | [`ordered_messages`] | docs/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
 //! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |
 //! | [`forgetful_stores`] | P1, P6 | a rolled-back store never relies on its lease, and is detected and replaced | |
@@ -42,21 +47,26 @@
 //!
 //! The checks assume that the nemesis wipes or rolls back fewer than W replicas of any write.
 
+mod calls;
 mod causality;
+mod complete_pages;
 mod context_monotonicity;
 mod convergence;
 mod counted_once;
 mod dot_uniqueness;
 mod expiry;
+mod extra_elements;
 mod false_supersession;
 mod forgetful_stores;
 mod left_empty;
 mod linearizable;
 mod locked_once;
+mod lost_elements;
 mod lost_writes;
 #[cfg(test)]
 mod model;
 mod newest_survives;
+mod ordered_messages;
 mod phantoms;
 mod quorum_honesty;
 mod reaped;
@@ -69,6 +79,7 @@ mod sketch;
 mod stale_leases;
 mod strict_recency;
 mod timeline;
+mod woken_waiters;
 
 use std::fmt;
 
@@ -77,7 +88,7 @@ use timeline::Timeline;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 21] = [
+const INVARIANTS: [(&str, Check); 26] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -92,6 +103,11 @@ const INVARIANTS: [(&str, Check); 21] = [
     ("locked once", locked_once::check),
     ("linearizable", linearizable::check),
     ("redis availability", redis_availability::check),
+    ("complete pages", complete_pages::check),
+    ("lost elements", lost_elements::check),
+    ("extra elements", extra_elements::check),
+    ("woken waiters", woken_waiters::check),
+    ("ordered messages", ordered_messages::check),
     ("newest survives", newest_survives::check),
     ("stale leases", stale_leases::check),
     ("forgetful stores", forgetful_stores::check),

@@ -1,6 +1,7 @@
 //! Enough Redis operations succeed: all of them in a healthy cluster, and a share of them under faults, since a cluster
 //! that refuses everything is trivially linearizable.
 
+use super::calls::calls;
 use super::timeline::Timeline;
 use super::{Finding, linearizable};
 use crate::linearizability::Outcome;
@@ -10,15 +11,19 @@ const FAILURES_SHOWN: usize = 5;
 /// Compares the share of answered operations with the minimum that the history requires.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
     let history = timeline.history;
-    let mut records: Vec<_> = linearizable::records(history).into_values().flatten().collect();
-    let (total, percent_min) = (records.len(), history.redis_success_percent_min);
-    records.retain(|record| !matches!(record.outcome, Outcome::Answered(_)));
-    let succeeded = total - records.len();
+    let on_strings = linearizable::records(history).into_values().flatten();
+    let on_strings =
+        on_strings.map(|record| ([record.invoked, record.completed], matches!(record.outcome, Outcome::Answered(_))));
+    let on_collections = calls(history).into_iter().map(|call| (call.places(), call.is_done()));
+    let mut operations: Vec<_> = on_strings.chain(on_collections).collect();
+    let (total, percent_min) = (operations.len(), history.redis_success_percent_min);
+    operations.retain(|(_, is_answered)| !is_answered);
+    let succeeded = total - operations.len();
     if succeeded * 100 >= total * percent_min {
         return vec![];
     }
-    records.sort_by_key(|record| record.invoked);
-    let events = records.iter().take(FAILURES_SHOWN).flat_map(|record| [record.invoked, record.completed]);
+    operations.sort_unstable();
+    let events = operations.iter().take(FAILURES_SHOWN).flat_map(|(places, _)| *places);
     vec![Finding {
         about: "all keys".into(),
         what: format!("{succeeded} of {total} operations succeeded, but {percent_min}% must"),

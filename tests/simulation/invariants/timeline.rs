@@ -134,6 +134,7 @@ impl<'h> Timeline<'h> {
                 | What::RedisCompleted { .. }
                 | What::Operated(_)
                 | What::Struck(_)
+                | What::Collections(_)
                 | What::Reaped { .. }
                 | What::ExpiringWritten { .. }
                 | What::ExpiringRead { .. }

@@ -111,6 +111,11 @@ impl Nemesis {
         self.next
     }
 
+    /// Whether every fault that it has injected has ended.
+    pub fn is_idle(&self) -> bool {
+        self.endings.is_empty()
+    }
+
     /// Ends and starts the faults that are due.
     pub fn tick(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster) {
         let now = sim.elapsed();
