@@ -8,6 +8,7 @@
 //! measures the latency that users would see.
 
 mod cluster;
+mod collections;
 mod driver;
 mod exchange;
 mod floor;
@@ -38,6 +39,7 @@ Examples:
   kv-bench overload --times 2 --dir .          Twice the load that three nodes can sustain
   kv-bench protocols --dir .                   CPU time per operation for the native, Redis and HTTP protocols
   kv-bench protocols --tls --dir .             The overhead of TLS and authentication
+  kv-bench collections --dir .                 CPU time and memory of hashes, sorted sets and lists by size
   kv-bench unauthenticated --dir .             Latency during a flood of handshakes and failed logins
   kv-bench peers --dir .                       Comparison with Redis and etcd, if they are installed
   kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
@@ -66,6 +68,8 @@ enum Command {
     /// Compare CPU time per operation across the native, Redis and HTTP protocols
     #[command(name = "doors", visible_alias = "protocols")]
     Protocols(protocols::Protocols),
+    /// Compare CPU time per command on small and large Redis collections, and measure memory beyond the cache
+    Collections(collections::Collections),
     /// Measure request latency while unauthenticated clients flood a TLS cluster with connections
     #[command(name = "strangers", visible_alias = "unauthenticated")]
     Unauthenticated(unauthenticated::Unauthenticated),
@@ -109,6 +113,7 @@ async fn main() -> ExitCode {
         Command::Join(join) => join.execute().await,
         Command::Overload(overload) => overload.execute().await,
         Command::Protocols(protocols) => protocols.execute().await,
+        Command::Collections(collections) => collections.execute().await,
         Command::Unauthenticated(flood) => flood.execute().await,
         Command::Peers(peers) => peers.execute().await,
         Command::Exchange(exchange) => exchange.execute().await,

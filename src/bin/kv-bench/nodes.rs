@@ -93,9 +93,11 @@ struct ListenTable {
     listen: String,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Copy, Serialize)]
 struct StorageTable {
     sync: Sync,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cache_bytes: Option<u64>,
 }
 
 /// The node processes, in ID order, and their directory. Dropping this kills them and deletes the directory.
@@ -105,7 +107,7 @@ pub struct Nodes {
     /// Each node's RESP and HTTP addresses.
     others: Vec<[String; 2]>,
     directory: TempDir,
-    sync: Sync,
+    storage: StorageTable,
     transfer: toml::Table,
     /// The only user, if the cluster requires TLS.
     user: Option<Login>,
@@ -115,17 +117,24 @@ impl Nodes {
     /// Starts three nodes with their data under `below`, or in the temporary directory. `transfer` overrides
     /// `[transfer]` settings. Does not wait until the nodes are ready.
     pub fn start(sync: Sync, transfer: toml::Table, below: Option<&Path>) -> Result<Nodes, BenchError> {
-        Nodes::start_for(None, sync, transfer, below)
+        Nodes::start_for(None, StorageTable { sync, cache_bytes: None }, transfer, below)
+    }
+
+    /// Starts three nodes that never fsync and have the given `storage.cache_bytes`.
+    pub fn start_with_cache(cache_bytes: u64, below: Option<&Path>) -> Result<Nodes, BenchError> {
+        let storage = StorageTable { sync: Sync::Never, cache_bytes: Some(cache_bytes) };
+        Nodes::start_for(None, storage, toml::Table::new(), below)
     }
 
     /// Starts three nodes that require TLS and authentication. Call [`Nodes::add_user`] before sending requests.
     pub fn start_with_tls(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
-        Nodes::start_for(Some(Login { user: NAME.into(), secret: Secret::draw() }), sync, toml::Table::new(), below)
+        let user = Login { user: NAME.into(), secret: Secret::draw() };
+        Nodes::start_for(Some(user), StorageTable { sync, cache_bytes: None }, toml::Table::new(), below)
     }
 
     fn start_for(
         user: Option<Login>,
-        sync: Sync,
+        storage: StorageTable,
         transfer: toml::Table,
         below: Option<&Path>,
     ) -> Result<Nodes, BenchError> {
@@ -135,7 +144,7 @@ impl Nodes {
         };
         let directory = made.map_err(BenchError::io("create a directory for the nodes"))?;
         let (addresses, others) = free_addresses(NODES).map_err(BenchError::io("find free ports"))?;
-        let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, sync, transfer, user };
+        let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, storage, transfer, user };
         nodes.certify().map_err(BenchError::io("create certificates"))?;
         nodes.write_files().map_err(BenchError::io("write the nodes' configuration"))?;
         (1..=NODES).try_for_each(|id| nodes.spawn(id))?;
@@ -257,7 +266,7 @@ impl Nodes {
             data_dir: self.directory.path().join(format!("data{id}")),
             tls: self.certificate("node.pem"),
             arbiters: 1,
-            storage: StorageTable { sync: self.sync },
+            storage: self.storage,
             transfer: self.transfer.clone(),
             resp: ListenTable { listen: resp.clone() },
             http: ListenTable { listen: http.clone() },

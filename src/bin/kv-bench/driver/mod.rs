@@ -11,6 +11,7 @@ mod connection;
 mod fake_node;
 mod keep_going;
 mod line;
+mod resp;
 mod text;
 
 use std::cell::{Cell, RefCell};
@@ -34,6 +35,7 @@ use keep_going::{Loop, Source};
 
 pub use connection::Credentials;
 pub use line::{Interface, Line, kind};
+pub use resp::RespConnection;
 
 /// Requests in flight per connection during the initial load.
 const LOAD_IN_FLIGHT: usize = 16;

@@ -131,8 +131,12 @@ fn ask_resp(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, _: &str) {
         Some(value) => &[b"SET", name, value],
         None => &[b"GET", name],
     };
+    put_command(out, command);
+}
+
+pub fn put_command(out: &mut BytesMut, command: &[impl AsRef<[u8]>]) {
     out.put_slice(format!("*{}\r\n", command.len()).as_bytes());
-    for word in command {
+    for word in command.iter().map(AsRef::as_ref) {
         out.put_slice(format!("${}\r\n", word.len()).as_bytes());
         out.put_slice(word);
         out.put_slice(LINE_END);

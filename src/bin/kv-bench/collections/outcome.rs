@@ -1,0 +1,114 @@
+//! The report of `kv-bench collections`.
+
+use serde::Serialize;
+
+use super::SMALL_ELEMENTS;
+use super::workload::{Operation, Workload};
+use crate::machine::MemoryMib;
+use crate::report::{self, median};
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct Outcome {
+    /// Whether the load generator was pinned to its own core.
+    has_own_core: bool,
+    small_elements: u32,
+    large_elements: u32,
+    rows: Vec<Row>,
+    cache_mib: u16,
+    memory: Vec<MemorySample>,
+}
+
+/// CPU time of all nodes per command. Each figure is a median, and each ratio is taken within a round.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+struct Row {
+    operation: &'static str,
+    baseline: &'static str,
+    baseline_us: f64,
+    small_us: f64,
+    large_us: f64,
+    small_to_baseline: f64,
+    large_to_small: f64,
+}
+
+/// The resident memory of the node that has the most.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct MemorySample {
+    after: &'static str,
+    /// The size of the fields and values, which every node stores.
+    data_mib: u64,
+    resident_mib: f64,
+    peak_mib: f64,
+}
+
+impl MemorySample {
+    pub fn new(after: &'static str, data_mib: u64, nodes: &[MemoryMib]) -> MemorySample {
+        let largest = |figure: fn(&MemoryMib) -> f64| nodes.iter().map(figure).fold(0.0, f64::max);
+        MemorySample { after, data_mib, resident_mib: largest(|node| node.now), peak_mib: largest(|node| node.peak) }
+    }
+}
+
+impl Outcome {
+    /// Every round has the CPU time in microseconds of every workload.
+    pub fn new(
+        large_elements: u32,
+        rounds: &[Vec<(Workload, f64)>],
+        cache_mib: u16,
+        memory: Vec<MemorySample>,
+        has_own_core: bool,
+    ) -> Outcome {
+        let times = |operation, elements| {
+            let wanted = Workload { operation, elements };
+            rounds.iter().filter_map(move |round| round.iter().find(|cost| cost.0 == wanted)).map(|cost| cost.1)
+        };
+        let row = |operation: Operation| {
+            let baseline = times(operation.baseline(), 1);
+            let (small, large) = (times(operation, SMALL_ELEMENTS), times(operation, large_elements));
+            Row {
+                operation: operation.name(),
+                baseline: operation.baseline().name(),
+                baseline_us: median(baseline.clone()),
+                small_us: median(small.clone()),
+                large_us: median(large.clone()),
+                small_to_baseline: median(small.clone().zip(baseline).map(|(small, baseline)| small / baseline)),
+                large_to_small: median(large.zip(small).map(|(large, small)| large / small)),
+            }
+        };
+        let rows = Operation::ON_COLLECTIONS.map(row).into();
+        Outcome { has_own_core, small_elements: SMALL_ELEMENTS, large_elements, rows, cache_mib, memory }
+    }
+
+    pub fn print(&self, json: bool) {
+        report::show(self, json, || self.text());
+    }
+
+    fn text(&self) -> String {
+        let mut text = format!(
+            "CPU time of all nodes per command; small is {} elements and large is {}\n",
+            self.small_elements, self.large_elements
+        );
+        text += "           baseline      µs  small µs  large µs  small/baseline  large/small\n";
+        for row in &self.rows {
+            text += &format!(
+                "{:<10} {:>8} {:>7.1} {:>9.1} {:>9.1} {:>15.2} {:>12.2}\n",
+                row.operation,
+                row.baseline,
+                row.baseline_us,
+                row.small_us,
+                row.large_us,
+                row.small_to_baseline,
+                row.large_to_small
+            );
+        }
+        if !self.has_own_core {
+            text += "the load generator shared its core with the nodes\n";
+        }
+        if !self.memory.is_empty() {
+            text += &format!("\nMemory of the largest node, with a cache of {} MiB\n", self.cache_mib);
+            text += "after    data MiB  resident MiB  peak MiB\n";
+        }
+        for MemorySample { after, data_mib, resident_mib, peak_mib } in &self.memory {
+            text += &format!("{after:<8} {data_mib:>8} {resident_mib:>13.0} {peak_mib:>9.0}\n");
+        }
+        text
+    }
+}

@@ -1,0 +1,51 @@
+//! A RESP connection that sends arbitrary commands, one at a time.
+
+use std::io;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::connection::RESPONSE_TIMEOUT;
+use super::text::put_command;
+use crate::BenchError;
+
+pub struct RespConnection(BufReader<TcpStream>);
+
+impl RespConnection {
+    pub async fn open(address: &str) -> Result<RespConnection, BenchError> {
+        let stream = TcpStream::connect(address).await.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        Ok(RespConnection(BufReader::new(stream.map_err(BenchError::io(format!("connect to {address}")))?)))
+    }
+
+    /// Sends a command and discards its reply. Fails if the reply is an error, null or empty.
+    pub async fn execute(&mut self, command: &[Vec<u8>]) -> Result<(), BenchError> {
+        let result = timeout(RESPONSE_TIMEOUT, self.exchange(command)).await;
+        let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        result.map_err(|source| BenchError::Io { what: command[0].escape_ascii().to_string(), source })
+    }
+
+    async fn exchange(&mut self, command: &[Vec<u8>]) -> io::Result<()> {
+        let mut request = BytesMut::new();
+        put_command(&mut request, command);
+        self.0.get_mut().write_all(&request).await?;
+        let (mut unread, mut line, mut bulk) = (1, String::new(), vec![]);
+        while unread > 0 {
+            line.clear();
+            self.0.read_line(&mut line).await?;
+            let (marker, text) = line.trim_end().split_at_checked(1).ok_or(io::ErrorKind::UnexpectedEof)?;
+            match (marker, text.parse::<usize>()) {
+                ("+" | ":", _) => {}
+                ("*", Ok(length @ 1..)) => unread += length,
+                ("$", Ok(length)) => {
+                    bulk.resize(length + 2, 0);
+                    self.0.read_exact(&mut bulk).await?;
+                }
+                _ => return Err(io::Error::other(format!("the reply is {marker}{text}"))),
+            }
+            unread -= 1;
+        }
+        Ok(())
+    }
+}
