@@ -28,7 +28,9 @@ for (const RESP of [2, 3]) {
   assert.deepEqual(found.sort(), ['js:a', 'js:b', 'js:n']);
   await assert.rejects(client.incr('js'), /not an integer/);
   assert.deepEqual(await client.multi().set('js:tx', '1').incr('js:tx').exec(), ['OK', 2]);
-  await assert.rejects(client.hSet('js:h', 'field', 'value'), /no hashes yet/);
+  await client.hSet('js:hash', 'field', 'value');
+  assert.deepEqual({ ...await client.hGetAll('js:hash') }, { field: 'value' });
+  await assert.rejects(client.get('js:hash'), /WRONGTYPE/);
   assert.equal(await client.getDel('js'), 'bar');
   await client.close();
 }

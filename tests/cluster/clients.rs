@@ -1,45 +1,15 @@
-//! Unmodified Redis and Riak client libraries against a cluster.
-//!
-//! `make test-clients` installs the libraries from PyPI and npm into the build directory. Without them the tests are
-//! skipped, or fail if `KV_REQUIRE_CLIENTS` is set.
+//! Unmodified Redis and Riak client libraries against a cluster. `tests/redis/queues.rs` has the job queues.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+#[path = "../support/libraries.rs"]
+mod support;
+
+use std::path::Path;
 
 use kv::config::SyncPolicy;
 use kv::testing::{Cluster, free_addresses};
 
-use crate::skip::{skip_part, skip_unless_required};
-
-pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients");
-
-/// Returns the directory of the libraries, or reports the test as skipped.
-pub fn libraries() -> Option<PathBuf> {
-    installed().inspect_err(|why| skip_unless_required("KV_REQUIRE_CLIENTS", why)).ok()
-}
-
-/// Returns the directory of the libraries, or the reason why they cannot be used.
-pub fn installed() -> Result<PathBuf, &'static str> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients");
-    folder.join("installed").exists().then_some(folder).ok_or("the client libraries are missing: `make test-clients`")
-}
-
-/// A command whose environment points to the libraries.
-pub fn command(program: &str, libraries: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.env("PYTHONPATH", libraries.join("python")).env("PYTHONDONTWRITEBYTECODE", "1");
-    command.env("NODE_PATH", libraries.join("node_modules"));
-    command
-}
-
-/// Checks for an interpreter and its library, both system packages. Reports a partial skip if either is missing.
-fn has(program: &str, arguments: &[&str]) -> bool {
-    let has = Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success());
-    if !has {
-        skip_part(&format!("{program} or its Redis library is not installed"));
-    }
-    has
-}
+use self::support::has;
+pub use self::support::{SCRIPTS, command, installed, libraries};
 
 /// Runs a script and asserts that all its checks pass.
 fn run(program: &str, script: &str, libraries: &Path, address: &str) {

@@ -218,6 +218,9 @@ async fn what_is_refused_is_refused_whole_and_as_whose_it_was() {
             "OK QUEUED QUEUED QUEUED QUEUED -NOPERM 1",
         ),
         ("drop", "MULTI; SET a 1; SET b 1 NX; EXEC; DEL a; SET a 1; DEL a", "OK QUEUED -NOPERM -EXECABORT 1 OK 1"),
+        ("web", "RPUSH own4 a; LMOVE own4 other LEFT LEFT; BLPOP own4 other 0; LLEN own4", "1 -NOPERM -NOPERM 1"),
+        ("web", "SADD own5 a; SMOVE own5 seen2 a; SUNIONSTORE own5 other; SCARD own5", "1 -NOPERM -NOPERM 1"),
+        ("web", "SUNIONSTORE own6 own5 seen2; SUNIONSTORE seen2 own5; ZUNION 2 own5 other", "1 -NOPERM -NOPERM"),
         ("web", "AUTH drop wrong; ACL WHOAMI", r#"-WRONGPASS "web""#),
         ("drop", "SET own 1 GET; SET own 2; DEL own; AUTH web secret-of-web; GET own", "-NOPERM OK 1 OK nil"),
         (
@@ -241,6 +244,31 @@ async fn what_is_refused_is_refused_whole_and_as_whose_it_was() {
     for key in ["new", "seen"] {
         assert_eq!(locked.admin.get(key).await.unwrap().value(), None);
     }
+}
+
+#[tokio::test]
+async fn grants_cover_channels() {
+    let locked = Locked::start().await;
+    let on_news = |right| grants(&[right], Some("redis-channels"), Some("news."));
+    locked.add("reader", [on_news(Right::Read), grants(&[Right::Read], Some("default"), None)].concat()).await;
+    locked.add("writer", on_news(Right::Write)).await;
+    let (mut reader, mut writer) = (locked.redis("reader").await, locked.redis("writer").await);
+    for command in
+        ["SUBSCRIBE news.a other", "SSUBSCRIBE other", "PSUBSCRIBE *", "PSUBSCRIBE news?", "PUBLISH news.a m"]
+    {
+        assert!(reader.ask(command).await.starts_with("-NOPERM"), "{command}");
+    }
+    for command in ["SUBSCRIBE news.a", "PUBLISH other m", "SPUBLISH other m"] {
+        assert!(writer.ask(command).await.starts_with("-NOPERM"), "{command}");
+    }
+    assert_eq!(reader.ask("PSUBSCRIBE news.*").await, r#"["psubscribe", "news.*", 1]"#);
+    assert_eq!(writer.ask("PUBLISH news.a first").await, "1");
+    assert_eq!(reader.reply().await.unwrap().to_string(), r#"["pmessage", "news.*", "news.a", "first"]"#);
+
+    locked.change("reader", UserChange::Remove).await;
+    writer.ask("PUBLISH news.a second").await;
+    let replies = reader.ask_all(&["PING"]).await;
+    assert!(replies.iter().flatten().all(|reply| reply.to_string().starts_with('-')), "{replies:?}");
 }
 
 #[tokio::test]

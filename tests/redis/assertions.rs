@@ -1,6 +1,7 @@
 //! Requests with a deadline, for tests that state the expected replies.
 
 use crate::redis::{Redis, Reply};
+use crate::redis_model::leaves;
 use crate::wait::{SOON, within};
 
 impl Redis {
@@ -13,6 +14,23 @@ impl Redis {
     /// Pipelines commands that are separated by `; `, and returns the last reply without its quotes.
     pub async fn last_reply(&mut self, commands: &str) -> String {
         self.pipeline(&Vec::from_iter(commands.split("; "))).await.pop().unwrap().to_string().replace('"', "")
+    }
+
+    /// The strings in the reply to a command, sorted.
+    pub async fn sorted(&mut self, command: &str) -> Vec<String> {
+        let mut strings = leaves(&self.pipeline(&[command]).await[0]);
+        strings.sort();
+        strings
+    }
+
+    /// Reads a message, or the reply to a command that was sent earlier.
+    pub async fn next(&mut self) -> Reply {
+        within(SOON, "a reply or message", self.reply()).await.expect("the connection is open")
+    }
+
+    /// Asserts the result of [`Redis::next`], without its quotes.
+    pub async fn expect_next(&mut self, expected: &str) {
+        assert_eq!(self.next().await.to_string().replace('"', ""), expected);
     }
 
     /// Asserts the result of [`Redis::last_reply`]. An expected error matches as a prefix.

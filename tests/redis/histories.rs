@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::linearizability::{Outcome, Record, check};
 use crate::numbers::number;
 use crate::redis::{Redis, encode};
-use crate::redis_model::{Mix, Operation};
+use crate::redis_model::{Kind, Mix, Operation};
 use crate::servers::{Nodes, RedisServer};
 use crate::wait::{SOON, until, within};
 
@@ -39,16 +39,51 @@ const WORKLOADS: [Workload; 4] = [
     Workload { name: "hot", mix: Mix::All, rounds: 100, depth: 1, divisor: 25 },
 ];
 
+/// Each type as a root alone, with about 5 kB in pages, and with about 120 kB.
+fn collection_workloads() -> Vec<Workload> {
+    let sizes =
+        [("small", 2, 4, 1, 4), ("pipelined", 200, 2, 4, 10), ("hot", 200, 30, 1, 25), ("large", 5000, 4, 1, 25)];
+    let workloads = |kind| {
+        sizes.map(|(name, element_bytes, rounds, depth, divisor)| Workload {
+            name,
+            mix: Mix::Collection { kind, element_bytes },
+            rounds,
+            depth,
+            divisor,
+        })
+    };
+    Kind::ALL.into_iter().flat_map(workloads).collect()
+}
+
+impl Workload {
+    fn label(&self) -> String {
+        match self.mix {
+            Mix::Collection { kind, .. } => format!("{}-{}", self.name, kind.name()),
+            _ => self.name.into(),
+        }
+    }
+}
+
 #[tokio::test]
 async fn commands_are_linearizable() {
     let nodes = Nodes::start(3).await;
-    Run::new(&nodes.addresses, false).check(WORKLOADS).await;
+    Run::new(&nodes.addresses, WORKLOADS.into(), false).check().await;
+    Run::new(&nodes.addresses, collection_workloads(), false).check().await;
 }
 
 #[tokio::test]
 async fn commands_are_linearizable_during_graceful_restarts() {
+    check_during_restarts(WORKLOADS.into()).await;
+}
+
+#[tokio::test]
+async fn collections_are_linearizable_during_graceful_restarts() {
+    check_during_restarts(collection_workloads().into_iter().filter(|workload| workload.depth > 1).collect()).await;
+}
+
+async fn check_during_restarts(workloads: Vec<Workload>) {
     let mut nodes = Nodes::start(3).await;
-    let run = Run::new(&nodes.addresses[..2], true);
+    let run = Run::new(&nodes.addresses[..2], workloads, true);
     let restart = async {
         let mut restarts = 0;
         while restarts < 3 || run.unfinished.load(Ordering::Relaxed) > 0 {
@@ -62,19 +97,21 @@ async fn commands_are_linearizable_during_graceful_restarts() {
         run.prolonged.store(false, Ordering::Relaxed);
         println!("{restarts} graceful restarts");
     };
-    tokio::join!(run.check(WORKLOADS), restart);
+    tokio::join!(run.check(), restart);
 }
 
 #[tokio::test]
 async fn the_model_accepts_the_histories_of_redis() {
     let Some(redis) = RedisServer::start().await else { return };
     let workloads = WORKLOADS.map(|workload| Workload { mix: Mix::Redis7, ..workload });
-    Run::new(std::slice::from_ref(&redis.address), false).check(workloads).await;
+    let workloads = [workloads.into(), collection_workloads()].concat();
+    Run::new(std::slice::from_ref(&redis.address), workloads, false).check().await;
 }
 
 /// Workloads that run at the same time, each on [`PARALLEL_KEYS`] keys.
 struct Run {
     addresses: Vec<String>,
+    workloads: Vec<Workload>,
     /// While set, the workers continue beyond their number of histories.
     prolonged: AtomicBool,
     /// Workers that have not reached their number of histories.
@@ -91,9 +128,15 @@ struct Tally {
 }
 
 impl Run {
-    fn new(addresses: &[String], prolonged: bool) -> Arc<Run> {
-        let unfinished = (WORKLOADS.len() * PARALLEL_KEYS).into();
-        Arc::new(Run { addresses: addresses.to_vec(), prolonged: prolonged.into(), unfinished, histories: 0.into() })
+    fn new(addresses: &[String], workloads: Vec<Workload>, prolonged: bool) -> Arc<Run> {
+        let unfinished = (workloads.len() * PARALLEL_KEYS).into();
+        Arc::new(Run {
+            addresses: addresses.to_vec(),
+            workloads,
+            prolonged: prolonged.into(),
+            unfinished,
+            histories: 0.into(),
+        })
     }
 
     async fn wait_for_progress(&self) {
@@ -101,16 +144,18 @@ impl Run {
         until("more histories complete", async || (self.histories.load(Ordering::Relaxed) >= goal).then_some(())).await;
     }
 
-    async fn check(self: &Arc<Run>, workloads: [Workload; WORKLOADS.len()]) {
-        let workers = workloads
-            .map(|workload| JoinSet::from_iter((0..PARALLEL_KEYS).map(|worker| self.clone().work(workload, worker))));
+    async fn check(self: &Arc<Run>) {
+        let start = |workload: &Workload| {
+            JoinSet::from_iter((0..PARALLEL_KEYS).map(|worker| self.clone().work(*workload, worker)))
+        };
+        let workers = Vec::from_iter(self.workloads.iter().map(start));
         let mut examples = vec![];
-        for (workload, workers) in workloads.iter().zip(workers) {
+        for (workload, workers) in self.workloads.iter().zip(workers) {
             let tallies = workers.join_all().await;
             let sum = |count: fn(&Tally) -> usize| tallies.iter().map(count).sum::<usize>();
             println!(
                 "{}: {} histories, {} operations, {} violations, {} errors",
-                workload.name,
+                workload.label(),
                 sum(|tally| tally.histories),
                 sum(|tally| tally.operations),
                 sum(|tally| tally.violations.len()),
@@ -119,7 +164,9 @@ impl Run {
             examples.extend(tallies.iter().flat_map(|tally| &tally.violations).min_by_key(|text| text.len()).cloned());
             examples.extend(tallies.iter().filter_map(|tally| tally.errors.first()).cloned());
         }
-        assert!(examples.is_empty(), "KV_SEED={}\n{}", crate::seed(), examples.join("\n"));
+        // Long elements are padded with underscores.
+        let examples = examples.join("\n").replace("__", "");
+        assert!(examples.is_empty(), "KV_SEED={}\n{examples}", crate::seed());
     }
 
     /// Records and checks one history after another, each on a new key.
@@ -128,20 +175,21 @@ impl Run {
         let mut rng = SmallRng::seed_from_u64(crate::seed() << 16 | (workload.divisor * PARALLEL_KEYS + worker) as u64);
         let mut clients = vec![];
         for id in 0..CLIENTS {
-            let connection = Redis::connect(&self.addresses[(worker + id) % self.addresses.len()]).await;
+            let mut connection = Redis::connect(&self.addresses[(worker + id) % self.addresses.len()]).await;
+            connection.ask(&format!("HELLO {}", 2 + id % 2)).await;
             clients.push(Client { id, connection, rng: SmallRng::from_rng(&mut rng) });
         }
         let [a, b, c] = &mut clients[..] else { unreachable!() };
         let mut tally = Tally::default();
         while tally.histories < goal || self.prolonged.load(Ordering::Relaxed) {
-            let key = format!("{}:{worker}:{}", workload.name, tally.histories);
+            let key = format!("{}:{worker}:{}", workload.label(), tally.histories);
             let mut history = vec![];
-            if tally.histories % 2 == 1 {
-                history.extend(a.send(&key, vec![Operation::parse("SET 100")]).await);
+            if (tally.histories + worker) % 2 == 1 {
+                history.extend(a.send(&key, vec![Operation::fill(&mut rng, workload.mix)]).await);
             }
             let raced = tokio::join!(a.race(&key, workload), b.race(&key, workload), c.race(&key, workload));
             history.extend([raced.0, raced.1, raced.2].concat());
-            history.extend(b.send(&key, vec![Operation::parse("GET"), Operation::parse("TTL")]).await);
+            history.extend(b.send(&key, Operation::read_all(workload.mix)).await);
             tally.add(&key, &history);
             self.histories.fetch_add(1, Ordering::Relaxed);
             if tally.histories == goal {

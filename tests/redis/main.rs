@@ -2,6 +2,8 @@
 //!
 //! - [`histories`] checks concurrent commands for linearizability.
 //! - [`differential`] compares replies with those of `redis-server`.
+//! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
+//! - [`queues`] runs job queue libraries during restarts.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
 //!
 //! | variable | meaning |
@@ -10,6 +12,7 @@
 //! | `KV_RELEASED_BIN` | directory of the released `kv-server`; enables the mixed-cluster test |
 //! | `KV_HISTORIES` | short histories per linearizability workload |
 //! | `KV_COMMANDS` | commands per differential test |
+//! | `KV_JOBS` | jobs per queue test |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
 //!
@@ -18,8 +21,22 @@
 #[allow(dead_code, reason = "shared with other test targets")]
 #[path = "../support/http.rs"]
 mod http;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/inspection.rs"]
+mod inspection;
+#[path = "../support/libraries.rs"]
+mod libraries;
 #[path = "../support/linearizability.rs"]
 mod linearizability;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/load.rs"]
+mod load;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../nookeeper/lock.rs"]
+mod lock;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/moving.rs"]
+mod moving;
 #[path = "../support/numbers.rs"]
 mod numbers;
 #[allow(dead_code, reason = "shared with other test targets")]
@@ -39,11 +56,15 @@ mod story;
 mod wait;
 
 mod assertions;
+mod blocking;
 mod checker;
+mod collections;
 mod differential;
 mod histories;
 mod limits;
 mod ordering;
+mod pubsub;
+mod queues;
 mod replication;
 mod scripting;
 mod servers;

@@ -14,7 +14,7 @@ use crate::skip::skip_unless_required;
 use crate::wait::until_ok;
 
 /// The tests allow no errors, so a busy test machine must not look like a failed node.
-const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 20000\n";
+pub const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 20000\n";
 
 pub struct Nodes {
     pub cluster: Cluster,
@@ -109,6 +109,8 @@ impl RedisServer {
         command.args(["--bind", host, "--port", port, "--save", ""]).current_dir(&directory).stdout(Stdio::null());
         // KV's default `limits.value_bytes_max`.
         command.args(["--proto-max-bulk-len", "1048576"]);
+        // Redis checks the timeouts of blocking commands this many times a second.
+        command.args(["--hz", "500"]);
         let process = match command.spawn() {
             Ok(process) => process,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -151,7 +151,7 @@ impl SequentialSpec for State {
     fn is_valid_step(&mut self, action: &Action, reply: &Option<Reply>) -> bool {
         let (Some(operation), Some(reply)) = (&action.operation, reply) else { return false };
         let applied = self.applied.insert(action.client, action.sequence + 1).unwrap_or(0);
-        applied == action.sequence && self.model.apply(operation).matches(reply)
+        applied == action.sequence && self.model.accepts(operation, reply)
     }
 }
 

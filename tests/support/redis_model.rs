@@ -3,12 +3,18 @@
 //! The model shares no code with the server; `tests/redis` validates it against `redis-server`. It has no clock: every
 //! generated expiry is either in the past or weeks away.
 
+#[path = "redis_model/collections.rs"]
+mod collections;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
+use self::collections::Collection;
+pub use self::collections::Kind;
 use crate::redis::Reply;
 
 /// Relative TTLs are small multiples of this, so a `TTL` reply identifies the write whatever the clocks say.
@@ -21,6 +27,11 @@ const SWAP_SCRIPT: &str = "local old = redis.call('get', KEYS[1]) redis.call('se
 const ADD_TWO_SCRIPT: &str = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[1])";
 const UNLOCK_SCRIPT: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
+/// Runs the collection command in its arguments.
+const FORWARD_SCRIPT: &str = "return redis.call(unpack(ARGV))";
+
+/// Stands for the key in replies, and in commands that do not have it once, as their first argument.
+const KEY: &str = "$key";
 
 /// Command templates without their key. [`expand`] fills in the placeholders.
 const BASIC: &str = "GET, SET $value, DEL, EXPIRE $s, GETDEL, INCR, SETNX $value";
@@ -32,6 +43,8 @@ const REDIS_7: &str = "GET, MGET, EXISTS, TOUCH, TYPE, STRLEN, GETRANGE 1 3, SUB
     INCRBYFLOAT $digit, EXPIRE -1, EXPIRE $s NX, PEXPIRE $ms XX, EXPIREAT $at_s GT, PEXPIREAT $at_ms LT, PERSIST, \
     EVAL_RO $read, EVAL $swap $value, EVAL $add_two, EVAL $unlock $digit";
 const REDIS_8: &str = "SET $value IFEQ $digit, SET $digit IFNE $digit, DELEX, DELEX IFEQ $digit, DELEX IFNE $digit";
+/// The other commands that a history of a collection uses.
+const GENERIC: &str = "DEL, DEL, EXISTS, TYPE, TTL, EXPIRE $s, EXPIRE $s, PERSIST, GET, SET $value";
 
 /// The set of commands that [`Operation::random`] draws from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +55,10 @@ pub enum Mix {
     Redis7,
     /// Also `DELEX` and the `IFEQ` and `IFNE` conditions.
     All,
+    /// The commands of one type of collection, on 24 distinct elements of the given size. `SPOP` is among those of a
+    /// set, and the model cannot follow it if its outcome is unknown.
+    #[allow(dead_code, reason = "not used by every test target")]
+    Collection { kind: Kind, element_bytes: usize },
 }
 
 /// One atomic operation: a command, or a transaction if there are several. The commands omit their key.
@@ -57,7 +74,15 @@ impl Operation {
     pub fn random(rng: &mut impl Rng, mix: Mix) -> Operation {
         let length = if mix != Mix::Basic && rng.random_ratio(1, 8) { rng.random_range(2..=4) } else { 1 };
         let command = |_| {
+            if let Mix::Collection { kind, element_bytes } = mix
+                && !rng.random_ratio(1, 10)
+            {
+                let words = kind.random_command(rng, element_bytes);
+                let is_scripted = !words[0].starts_with('B') && rng.random_ratio(1, 8);
+                return if is_scripted { [vec!["EVAL".into(), FORWARD_SCRIPT.into()], words].concat() } else { words };
+            }
             let templates = match (mix, rng.random_range(0..16)) {
+                (Mix::Collection { .. }, _) => GENERIC,
                 (Mix::Basic, _) | (_, 0..4) => BASIC,
                 (Mix::All, 4) => REDIS_8,
                 _ => REDIS_7,
@@ -68,11 +93,36 @@ impl Operation {
         Operation((0..length).map(command).collect())
     }
 
+    /// An operation that gives an empty key a value for the commands of `mix`.
+    #[allow(dead_code, reason = "not used by every test target")]
+    pub fn fill(rng: &mut impl Rng, mix: Mix) -> Operation {
+        let Mix::Collection { kind, element_bytes } = mix else { return Operation::parse("SET 100") };
+        Operation(vec![kind.expand(kind.templates().next().unwrap(), rng, element_bytes)])
+    }
+
+    /// Reads of the whole value that the commands of `mix` leave, and of its expiry.
+    #[allow(dead_code, reason = "not used by every test target")]
+    pub fn read_all(mix: Mix) -> Vec<Operation> {
+        let read = match mix {
+            Mix::Collection { kind: Kind::Hash, .. } => "HGETALL",
+            Mix::Collection { kind: Kind::Set, .. } => "SMEMBERS",
+            Mix::Collection { kind: Kind::SortedSet, .. } => "ZRANGE 0 -1 WITHSCORES",
+            Mix::Collection { kind: Kind::List, .. } => "LRANGE 0 -1",
+            _ => "GET",
+        };
+        vec![Operation::parse(read), Operation::parse("TTL")]
+    }
+
     /// The lines to send with `Redis::ask_all`. The reply to the last line is the result of the operation.
     pub fn commands(&self, key: &str) -> Vec<String> {
+        let line = |words: &[String]| match words.iter().any(|word| word == KEY) {
+            true => words.join(" ").replace(KEY, key),
+            false => format!("{} {key} {}", words[0], words[1..].join(" ")),
+        };
         let lines = self.0.iter().map(|words| match words[0].as_str() {
+            "EVAL" if words[1] == FORWARD_SCRIPT => format!("EVAL \"{FORWARD_SCRIPT}\" 1 {key} {}", line(&words[2..])),
             name @ ("EVAL" | "EVAL_RO") => format!("{name} \"{}\" 1 {key} {}", words[1], words[2..].join(" ")),
-            name => format!("{name} {key} {}", words[1..].join(" ")),
+            _ => line(words),
         });
         let lines = lines.map(|line| line.trim_end().to_string());
         match self.0.len() {
@@ -112,6 +162,18 @@ pub enum Expected {
     Between(RangeInclusive<i64>),
     ErrorContaining(&'static str),
     Array(Vec<Expected>),
+    /// An array of these strings, ignoring the nesting that differs between RESP2 and RESP3.
+    Flat(Vec<String>),
+    /// An array of these strings, with groups of `width` in any order.
+    Unordered {
+        items: Vec<String>,
+        width: usize,
+    },
+    /// An array of `count` distinct strings.
+    Sample {
+        population: Vec<String>,
+        count: usize,
+    },
 }
 
 impl Expected {
@@ -123,8 +185,32 @@ impl Expected {
             (Expected::Array(all), Reply::Array(replies)) => {
                 all.len() == replies.len() && all.iter().zip(replies).all(|(expected, reply)| expected.matches(reply))
             }
+            (Expected::Flat(items), Reply::Array(_)) => {
+                let found = leaves(reply);
+                found.len() == items.len() && items.iter().zip(found).all(|(item, found)| item == KEY || *item == found)
+            }
+            (Expected::Unordered { items, width }, Reply::Array(_)) => {
+                let found = leaves(reply);
+                let [mut items, mut found] = [items, &found].map(|strings| Vec::from_iter(strings.chunks(*width)));
+                items.sort();
+                found.sort();
+                items == found
+            }
+            (Expected::Sample { population, count }, Reply::Array(replies)) => {
+                let found = BTreeSet::from_iter(leaves(reply));
+                [replies.len(), found.len()] == [*count; 2] && found.iter().all(|item| population.contains(item))
+            }
             _ => false,
         }
+    }
+}
+
+/// The strings in a reply, in order.
+pub fn leaves(reply: &Reply) -> Vec<String> {
+    match reply {
+        Reply::Array(replies) => replies.iter().flat_map(leaves).collect(),
+        Reply::Bulk(bytes) => vec![String::from_utf8_lossy(bytes).into()],
+        other => vec![other.to_string()],
     }
 }
 
@@ -153,20 +239,60 @@ impl Expiry {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Model {
     value: Option<Vec<u8>>,
+    /// Never empty, and never present together with `value`.
+    collection: Option<Collection>,
     expiry: Expiry,
 }
 
 impl Model {
     pub fn apply(&mut self, operation: &Operation) -> Expected {
-        let mut run = |words: &Vec<String>| self.run(&Vec::from_iter(words.iter().map(String::as_str)));
+        self.apply_observed(operation, None)
+    }
+
+    /// Applies the operation with the random choices that `reply` shows, and tells whether the reply is possible.
+    pub fn accepts(&mut self, operation: &Operation, reply: &Reply) -> bool {
+        self.apply_observed(operation, Some(reply)).matches(reply)
+    }
+
+    fn apply_observed(&mut self, operation: &Operation, reply: Option<&Reply>) -> Expected {
+        let mut run = |words: &Vec<String>, reply| self.run(&Vec::from_iter(words.iter().map(String::as_str)), reply);
+        let part = |index| if let Some(Reply::Array(parts)) = reply { parts.get(index) } else { None };
         match &operation.0[..] {
-            [command] => run(command),
-            commands => Expected::Array(commands.iter().map(run).collect()),
+            [command] => run(command, reply),
+            commands => Expected::Array(commands.iter().zip(0..).map(|(words, i)| run(words, part(i))).collect()),
         }
     }
 
-    fn run(&mut self, command: &[&str]) -> Expected {
-        let exists = self.value.is_some();
+    fn run(&mut self, command: &[&str], observed: Option<&Reply>) -> Expected {
+        let command = command.strip_prefix(&["EVAL", FORWARD_SCRIPT]).unwrap_or(command);
+        match (Kind::of(command[0]), self.collection.as_ref().map(|collection| collection.kind)) {
+            (Some(kind), held) if self.value.is_none() && held.is_none_or(|held| held == kind) => {
+                let mut collection = self.collection.take().unwrap_or(Collection { kind, entries: vec![] });
+                let expected = collection.run(command, observed);
+                self.collection = Some(collection).filter(|collection| !collection.entries.is_empty());
+                if self.collection.is_none() || command[0].ends_with("STORE") {
+                    self.expiry = Expiry::Never;
+                }
+                expected
+            }
+            (Some(_), _) => Expected::ErrorContaining("WRONGTYPE"),
+            (None, Some(held)) => match command {
+                ["TYPE"] => status(held.name()),
+                ["GET"] => Expected::ErrorContaining("WRONGTYPE"),
+                ["SET", _] => {
+                    self.collection = None;
+                    self.run_on_string(command)
+                }
+                ["DEL" | "EXISTS" | "TTL" | "EXPIRE" | "PERSIST", ..] => self.run_on_string(command),
+                _ => panic!("the model does not implement {command:?} on a collection"),
+            },
+            (None, None) => self.run_on_string(command),
+        }
+    }
+
+    /// Also runs the commands that ignore the key's type.
+    fn run_on_string(&mut self, command: &[&str]) -> Expected {
+        let exists = self.exists();
         let bytes = self.value.as_deref().unwrap_or_default();
         match *command {
             ["GET" | "GETEX"] | ["EVAL_RO", READ_SCRIPT] => bulk(self.value.clone()),
@@ -230,6 +356,10 @@ impl Model {
         }
     }
 
+    fn exists(&self) -> bool {
+        self.value.is_some() || self.collection.is_some()
+    }
+
     fn holds(&self, value: &str) -> bool {
         self.value.as_deref() == Some(value.as_bytes())
     }
@@ -270,7 +400,7 @@ impl Model {
     }
 
     fn delete_if(&mut self, condition: bool) -> Expected {
-        integer(condition && std::mem::take(self).value.is_some())
+        integer(condition && std::mem::take(self).exists())
     }
 
     fn add(&mut self, amount: i64) -> Expected {
@@ -282,7 +412,7 @@ impl Model {
 
     fn expire(&mut self, expiry: Expiry, condition: &[&str]) -> Expected {
         let applies = match condition {
-            _ if self.value.is_none() => false,
+            _ if !self.exists() => false,
             ["NX"] => self.expiry == Expiry::Never,
             ["XX"] => self.expiry != Expiry::Never,
             ["GT"] => expiry > self.expiry,
@@ -299,7 +429,7 @@ impl Model {
         let unit = if command.starts_with('P') { 1000 } else { 1 };
         let between = |low: i64, high: i64| Expected::Between(low * unit..=high * unit);
         match (self.expiry, command.ends_with("TTL")) {
-            (Expiry::Never, _) => integer(if self.value.is_some() { -1 } else { -2 }),
+            (Expiry::Never, _) => integer(if self.exists() { -1 } else { -2 }),
             (Expiry::AfterSeconds(ttl), true) => between(ttl - TTL_STEP_S / 3, ttl + TTL_STEP_S / 3),
             (Expiry::AfterSeconds(_), false) => between(1, DISTANT_TIME_S),
             (Expiry::AtSecond(time), true) => between(10 * TTL_STEP_S, time),

@@ -5,7 +5,7 @@ use std::{fmt, io};
 use kv::wire::net::{self, Stream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-/// A reply. Displays as `OK`, `-ERR …`, `5`, `"bytes"`, `nil` or `["a", "b"]`.
+/// A reply, with RESP3 types reduced to those of RESP2. Displays as `OK`, `-ERR …`, `5`, `"bytes"`, `nil` or `["a", "b"]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     Status(String),
@@ -87,7 +87,8 @@ impl Redis {
                 bytes.truncate(bytes.len() - 2);
                 Reply::Bulk(bytes)
             }
-            "*" | "%" => {
+            "," => Reply::Bulk(rest.into()),
+            "*" | "%" | "~" | ">" => {
                 let mut replies = vec![];
                 for _ in 0..number() * if mark == "%" { 2 } else { 1 } {
                     replies.push(Box::pin(self.reply()).await?);

@@ -52,11 +52,11 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 7] = [
+const RESP: [(Takes, &str); 12] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
-        INFO; TIME; PUBLISH a b; MULTI; EXEC; DISCARD; UNWATCH; KV.QUORUM"#,
+        INFO; TIME; MULTI; EXEC; DISCARD; UNWATCH; KV.QUORUM"#,
     ),
     (
         READ,
@@ -70,6 +70,29 @@ const RESP: [(Takes, &str); 7] = [
         DECR k; INCRBY k 1; DECRBY k 1; INCRBYFLOAT k 1; SETBIT k 0 1; EXPIRE k 99; PEXPIRE k 99; EXPIREAT k 99; PEXPIREAT k 99; PERSIST k;
         MSETNX k 1; RENAME k l; RENAMENX k l; EVAL "return 1" 1 k; EVALSHA SHA 1 k; KV.RESOLVE k 1; FLUSHDB; FLUSHALL"#,
     ),
+    (
+        READ,
+        "HGET h a; HMGET h a; HLEN h; HSTRLEN h a; HEXISTS h a; HKEYS h; HVALS h; HGETALL h; HRANDFIELD h; HSCAN h 0;
+        SCARD s; SISMEMBER s a; SMISMEMBER s a; SMEMBERS s; SRANDMEMBER s; SSCAN s 0; SINTER s t; SUNION s t; SDIFF s t;
+        SINTERCARD 2 s t; ZCARD z; ZSCORE z a; ZMSCORE z a; ZRANK z a; ZREVRANK z a; ZCOUNT z 0 1; ZLEXCOUNT z - +;
+        ZRANGE z 0 1; ZREVRANGE z 0 1; ZRANGEBYSCORE z 0 1; ZREVRANGEBYSCORE z 1 0; ZRANGEBYLEX z - +;
+        ZREVRANGEBYLEX z + -; ZRANDMEMBER z; ZSCAN z 0; ZUNION 2 z y; ZINTER 2 z y; ZDIFF 2 z y; ZINTERCARD 2 z y;
+        LLEN q; LINDEX q 0; LRANGE q 0 1; LPOS q a",
+    ),
+    (
+        BOTH,
+        "HSET h a 1; HMSET h a 1; HSETNX h a 1; HINCRBY h a 1; HINCRBYFLOAT h a 1; HDEL h a; SADD s a; SMOVE s t a;
+        SREM s a; SPOP s; SINTERSTORE u s t; SUNIONSTORE u s t; SDIFFSTORE u s t; ZADD z 1 a; ZINCRBY z 1 a; ZREM z a;
+        ZREMRANGEBYRANK z 0 1; ZREMRANGEBYSCORE z 0 1; ZREMRANGEBYLEX z - +; ZPOPMIN z; ZPOPMAX z; ZMPOP 2 z y MIN;
+        BZPOPMIN z y 0.001; BZPOPMAX z y 0.001; BZMPOP 0.001 2 z y MIN; ZRANGESTORE x z 0 1; ZUNIONSTORE x 2 z y;
+        ZINTERSTORE x 2 z y; ZDIFFSTORE x 2 z y; LPUSH q a; RPUSH q a; LPUSHX q a; RPUSHX q a; LSET q 0 a;
+        LINSERT q BEFORE a b; LTRIM q 0 9; LREM q 1 b; LPOP q; RPOP q; LMPOP 2 q r LEFT; LMOVE q r LEFT LEFT;
+        RPOPLPUSH q r; BLPOP q r 0.001; BRPOP q r 0.001; BLMPOP 0.001 2 q r LEFT; BLMOVE q r LEFT LEFT 0.001;
+        BRPOPLPUSH q r 0.001",
+    ),
+    (WRITE, "PUBLISH c m; SPUBLISH c m"),
+    (READ, "SUBSCRIBE c; PSUBSCRIBE c*; SSUBSCRIBE c"),
+    (LOGIN, "UNSUBSCRIBE; PUNSUBSCRIBE; SUNSUBSCRIBE; PUBSUB CHANNELS"),
     (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *"),
     (ADMIN, "SCRIPT FLUSH"),
     (Takes::Nothing, "AUTH a b; RESET; QUIT"),

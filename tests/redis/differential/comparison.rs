@@ -1,6 +1,8 @@
 //! Decides whether KV's reply agrees with that of Redis, and lists the differences that `docs/redis.md` allows.
 
+use super::Exchange;
 use super::connection::Value;
+use super::generator::Command;
 
 /// The longest time that may pass between a command on one server and the same command on the other.
 const TOLERANCE_S: i64 = 120;
@@ -20,6 +22,14 @@ pub enum Comparison {
         per_second: i64,
     },
     Unordered,
+    /// Fields with their values, in any order.
+    UnorderedPairs,
+    /// The cursor and the unordered entries of a scan that ends in one call.
+    Page {
+        width: usize,
+    },
+    /// Random elements. Only the types and lengths of the aggregates must be equal.
+    Random,
     /// The content is random, or describes the server.
     SameType,
     /// A size. Redis may include expired keys that it has not removed yet.
@@ -36,15 +46,31 @@ impl Comparison {
                 depends_on_clock && (a - b).abs() <= TOLERANCE_S * per_second
             }
             (Comparison::Estimate, Value::Line(':', _), Value::Line(':' | '$' | '_', _)) => true,
-            (Comparison::Unordered, Value::Aggregate(a, left), Value::Aggregate(b, right)) => {
-                a == b && left.len() == right.len() && left.iter().all(|item| right.contains(item))
+            (Comparison::Unordered, ..) => is_permutation(redis, kv, 1),
+            (Comparison::UnorderedPairs, ..) => is_permutation(redis, kv, 2),
+            (Comparison::Page { width }, Value::Aggregate('*', left), Value::Aggregate('*', right)) => {
+                matches!((&left[..], &right[..]), ([a, left], [b, right]) if a == b && is_permutation(left, right, width))
             }
+            (Comparison::Random, Value::Aggregate(a, left), Value::Aggregate(b, right)) => {
+                a == b && left.len() == right.len() && left.iter().zip(right).all(|(a, b)| self.agrees(a, b))
+            }
+            (Comparison::Random, Value::Blob('$', _), Value::Blob('$', _))
+            | (Comparison::Random, Value::Line(',', _), Value::Line(',', _)) => true,
             (Comparison::SameType, Value::Line(':', _), Value::Line(':', _)) => true,
             (Comparison::SameType, Value::Blob(a, _), Value::Blob(b, _))
             | (Comparison::SameType, Value::Aggregate(a, _), Value::Aggregate(b, _)) => a == b,
             _ => false,
         }
     }
+}
+
+/// Whether two aggregates of the same type have the same groups of `width` items.
+fn is_permutation(redis: &Value, kv: &Value, width: usize) -> bool {
+    let (Value::Aggregate(a, left), Value::Aggregate(b, right)) = (redis, kv) else { return false };
+    let [mut left, mut right] = [left, right].map(|items| Vec::from_iter(items.chunks(width)));
+    left.sort();
+    right.sort();
+    a == b && left == right
 }
 
 /// A documented difference.
@@ -54,13 +80,27 @@ pub enum Allowance {
     ErrorAdvice,
     /// An error names KV's configuration key for a limit.
     LimitName,
-    /// `INCRBYFLOAT` differs beyond 15 digits, because Redis uses `long double`.
+    /// `INCRBYFLOAT` and `HINCRBYFLOAT` differ beyond 15 digits, because Redis uses `long double`.
     FloatPrecision,
+    /// `SET` with an expiry in the past leaves a missing key missing, so it does not abort a transaction that watches it.
+    ExpiredWriteUnderWatch,
     /// During an upgrade, a released primary runs commands and scripts with its own validation and conversions.
     ReleasedPrimary,
 }
 
 impl Allowance {
+    pub fn of_transaction(command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> Option<Allowance> {
+        let only_redis_aborted = matches!((redis, kv), (Value::Line('*' | '_', _), Value::Aggregate('*', _)));
+        let watch = earlier.iter().rposition(|(_, command, reply)| command.label == "WATCH" && reply.error().is_none());
+        let sets_expired = |(_, command, reply): &Exchange| {
+            let text = format!(" {command} ").to_uppercase();
+            let has_run = reply.error().is_none() && reply.bytes() != b"QUEUED";
+            has_run && text.contains(" SET ") && (text.contains(" EXAT 1 ") || text.contains(" PXAT 1 "))
+        };
+        let is_known = command.label == "EXEC" && only_redis_aborted && earlier[watch?..].iter().any(sets_expired);
+        is_known.then_some(Allowance::ExpiredWriteUnderWatch)
+    }
+
     pub fn of_released_primary(command: &[Vec<u8>], redis: &Value, kv: &Value) -> Option<Allowance> {
         let rejections = ["syntax error", "invalid expire time", "value is not a", "msetnx cannot be called"];
         let is_script = command[0].to_ascii_uppercase().starts_with(b"EVAL");

@@ -19,6 +19,23 @@ impl Value {
     pub fn error(&self) -> Option<&str> {
         if let Value::Line('-', message) = self { Some(message) } else { None }
     }
+
+    /// The content of a value that is not an aggregate.
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Value::Line(_, text) => text.as_bytes(),
+            Value::Blob(_, bytes) => bytes,
+            Value::Aggregate(..) => &[],
+        }
+    }
+
+    /// The values inside all levels of aggregates, in order.
+    pub fn leaves(&self) -> Vec<&Value> {
+        match self {
+            Value::Aggregate(_, items) => items.iter().flat_map(Value::leaves).collect(),
+            leaf => vec![leaf],
+        }
+    }
 }
 
 impl fmt::Display for Value {
@@ -45,6 +62,15 @@ impl Connection {
 
     /// Sends all commands in one write, then reads their replies.
     pub fn pipeline(&mut self, commands: &[&[Vec<u8>]]) -> io::Result<Vec<Value>> {
+        self.send(commands)?;
+        commands.iter().map(|_| self.read()).collect()
+    }
+
+    pub fn ask(&mut self, command: &[Vec<u8>]) -> Value {
+        self.pipeline(&[command]).unwrap().remove(0)
+    }
+
+    pub fn send(&mut self, commands: &[&[Vec<u8>]]) -> io::Result<()> {
         let mut bytes = vec![];
         for words in commands {
             write!(bytes, "*{}\r\n", words.len())?;
@@ -54,29 +80,33 @@ impl Connection {
                 bytes.extend_from_slice(b"\r\n");
             }
         }
-        self.0.get_mut().write_all(&bytes)?;
-        commands.iter().map(|_| self.read()).collect()
+        self.0.get_mut().write_all(&bytes)
     }
 
-    /// Follows the cursor of a `SCAN` to its end. Returns the keys, or the first reply that is not a page.
+    /// Follows the cursor of a scan to its end. Returns the keys or elements, or the first reply that is not a page.
     pub fn scan(&mut self, command: &[Vec<u8>]) -> io::Result<Value> {
-        let (mut command, mut keys) = (command.to_vec(), vec![]);
+        let (cursor_position, width) = match &command[0].to_ascii_uppercase()[..] {
+            b"SCAN" => (1, 1),
+            b"SSCAN" => (2, 1),
+            _ => (2, 2),
+        };
+        let (mut command, mut entries) = (command.to_vec(), vec![]);
         loop {
             let reply = self.pipeline(&[&command])?.remove(0);
             let Value::Aggregate('*', parts) = &reply else { return Ok(reply) };
             let [Value::Blob('$', cursor), Value::Aggregate('*', page)] = &parts[..] else { return Ok(reply) };
-            keys.extend_from_slice(page);
+            entries.extend(page.chunks(width).map(<[Value]>::to_vec));
             if cursor == b"0" {
-                // Redis repeats keys while it resizes its table.
-                keys.sort();
-                keys.dedup();
-                return Ok(Value::Aggregate('*', keys));
+                // Redis repeats entries while it resizes its table.
+                entries.sort();
+                entries.dedup();
+                return Ok(Value::Aggregate('*', entries.concat()));
             }
-            command[1].clone_from(cursor);
+            command[cursor_position].clone_from(cursor);
         }
     }
 
-    fn read(&mut self) -> io::Result<Value> {
+    pub fn read(&mut self) -> io::Result<Value> {
         let mut line = vec![];
         self.0.read_until(b'\n', &mut line)?;
         let [marker, text @ .., b'\r', b'\n'] = &line[..] else {
@@ -90,7 +120,7 @@ impl Connection {
                 bytes.truncate(length);
                 Value::Blob(marker, bytes)
             }
-            ('*' | '~' | '%', Ok(length)) => {
+            ('*' | '~' | '%' | '>', Ok(length)) => {
                 let count = if marker == '%' { 2 * length } else { length };
                 Value::Aggregate(marker, (0..count).map(|_| self.read()).collect::<io::Result<_>>()?)
             }

@@ -8,8 +8,9 @@ use rand::{Rng, SeedableRng};
 use sha1::{Digest, Sha1};
 
 use super::CONNECTIONS;
+use super::collections::{self, FAMILIES, Family, MIXABLE};
 use super::comparison::Comparison;
-use super::grammar::{COMMANDS, Class, FORWARDING_SCRIPTS, RULES, SCRIPTS};
+use super::grammar::{COMMANDS, Class, Definition, FORWARDING_SCRIPTS, RULES, SCRIPTS};
 
 type Keys = [&'static str; 4];
 
@@ -18,9 +19,24 @@ const KEY_SETS: [Keys; 4] =
     [["k0", "k1", "k2", "k:ü"], ["k0", "k3", "k4", "k 1"], ["k1", "k5", "k6", "k*"], ["k2", "k7", "k8", "K1"]];
 const SCENARIOS_PER_EPISODE: usize = 30;
 
+/// The elements that fill the collections of an episode.
+#[derive(Clone, Copy)]
+struct Size {
+    elements: i64,
+    element_bytes: usize,
+}
+
+/// A root alone, about 6 kB in pages, and about 130 kB in a tree of three levels.
+const SIZES: [Size; 3] = [
+    Size { elements: 6, element_bytes: 5 },
+    Size { elements: 200, element_bytes: 40 },
+    Size { elements: 800, element_bytes: 220 },
+];
+
 #[derive(Clone)]
 pub struct Command {
     pub words: Vec<Vec<u8>>,
+    pub class: Class,
     pub comparison: Comparison,
     /// The name under which differences are grouped.
     pub label: String,
@@ -31,7 +47,7 @@ pub struct Command {
 impl Command {
     pub fn new(words: &[&str]) -> Command {
         let (label, words) = (words[0].into(), words.iter().map(|word| word.as_bytes().into()).collect());
-        Command { words, comparison: Comparison::Exact, label, queued: vec![] }
+        Command { words, class: Class::General, comparison: Comparison::Exact, label, queued: vec![] }
     }
 
     pub fn compared(self, comparison: Comparison) -> Command {
@@ -42,6 +58,7 @@ impl Command {
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let quote = |word: &Vec<u8>| match !word.is_empty() && word.iter().all(u8::is_ascii_graphic) {
+            true if word.len() > 30 => format!("{}..({} bytes)", word[..8].escape_ascii(), word.len()),
             true => word.escape_ascii().to_string(),
             false => format!("\"{}\"", word.escape_ascii()).replace("\\'", "'"),
         };
@@ -65,12 +82,20 @@ pub fn cleanup(keys: Keys) -> Vec<Pipeline> {
 }
 
 /// Reads the value and expiry of every key.
-fn dump(keys: Keys, connection: usize) -> Pipeline {
+fn dump(keys: Keys, connection: usize, has_collections: bool) -> Pipeline {
     let mut commands = vec![];
     for database in ["0", "1"] {
         commands.extend([Command::new(&["SELECT", database]), Command::new(&[&["MGET"], &keys[..]].concat())]);
         let expiry = |key| Command::new(&["PEXPIRETIME", key]).compared(Comparison::Time { per_second: 1000 });
         commands.extend(keys.map(expiry));
+        for key in keys.into_iter().filter(|_| has_collections) {
+            commands.extend([
+                Command::new(&["HGETALL", key]).compared(Comparison::UnorderedPairs),
+                Command::new(&["SMEMBERS", key]).compared(Comparison::Unordered),
+                Command::new(&["ZRANGE", key, "0", "-1", "WITHSCORES"]),
+                Command::new(&["LRANGE", key, "0", "-1"]),
+            ]);
+        }
     }
     Pipeline { connection, commands }
 }
@@ -82,20 +107,50 @@ pub struct Generator {
     /// The only key that commands may use, inside a script or a single-key transaction.
     pinned_key: Option<&'static str>,
     ttls_generated: u64,
+    /// The types of collection in the latest episode; none if it has only strings.
+    families: &'static [Family],
+    size: Size,
+    /// The index of the element that `$next` names.
+    next: i64,
+    collection_episodes: usize,
 }
 
 impl Generator {
     pub fn new(seed: u64) -> Generator {
-        Generator { rng: SmallRng::seed_from_u64(seed), keys: KEY_SETS[0], pinned_key: None, ttls_generated: 0 }
+        Generator {
+            rng: SmallRng::seed_from_u64(seed),
+            keys: KEY_SETS[0],
+            pinned_key: None,
+            ttls_generated: 0,
+            families: &[],
+            size: SIZES[0],
+            next: 0,
+            collection_episodes: 0,
+        }
+    }
+
+    /// An episode on collections. Consecutive calls go through each family and their mixture, in each size.
+    pub fn collection_episode(&mut self) -> Vec<Pipeline> {
+        let (theme, round) =
+            (self.collection_episodes % (FAMILIES.len() + 1), self.collection_episodes / (FAMILIES.len() + 1));
+        self.collection_episodes += 1;
+        self.families = FAMILIES.get(theme..=theme).unwrap_or(MIXABLE);
+        self.size = SIZES[round % SIZES.len()];
+        self.episode()
     }
 
     /// Pipelines to send one after another, starting from empty databases.
     pub fn episode(&mut self) -> Vec<Pipeline> {
+        let has_collections = !self.families.is_empty();
         self.keys = self.pick(&KEY_SETS);
         let mut episode = vec![];
         for connection in 0..CONNECTIONS {
             let hello = Command::new(&["HELLO", self.pick(&["2", "3"])]).compared(Comparison::SameType);
             episode.push(Pipeline { connection, commands: vec![hello] });
+        }
+        if has_collections {
+            let keys = self.keys;
+            episode.push(Pipeline { connection: 0, commands: keys[1..].iter().map(|key| self.fill(key)).collect() });
         }
         for _ in 0..SCENARIOS_PER_EPISODE {
             let connection = self.rng.random_range(0..CONNECTIONS);
@@ -103,13 +158,31 @@ impl Generator {
                 0 => vec![self.of_class(Class::Scan)],
                 1..4 => self.watched_transaction(connection, &mut episode),
                 4..8 => self.transaction(),
+                8..11 if has_collections => {
+                    let key = self.key();
+                    vec![Command::new(&["DEL", key]), self.fill(key)]
+                }
+                11..16 if has_collections => vec![self.on_collection(&[Class::Cursor, Class::Sample])],
                 8..24 => vec![self.command()],
                 _ => self.repeat(2, 16, Generator::pipeline_entry).concat(),
             };
             episode.push(Pipeline { connection, commands });
         }
-        episode.push(dump(self.keys, self.rng.random_range(0..CONNECTIONS)));
+        episode.push(dump(self.keys, self.rng.random_range(0..CONNECTIONS), has_collections));
         episode
+    }
+
+    /// Adds about three quarters of the episode's elements to a key.
+    fn fill(&mut self, key: &str) -> Command {
+        let (name, template) = self.families.choose(&mut self.rng).unwrap().fill;
+        let mut command = Command::new(&[name, key]);
+        for index in 0..self.size.elements {
+            if index == 0 || self.rng.random_ratio(3, 4) {
+                self.next = index;
+                self.expand(template, &mut command.words);
+            }
+        }
+        command
     }
 
     fn pipeline_entry(&mut self) -> Vec<Command> {
@@ -155,6 +228,9 @@ impl Generator {
     }
 
     fn command(&mut self) -> Command {
+        if !self.families.is_empty() && self.rng.random_ratio(4, 5) {
+            return if self.rng.random_ratio(1, 6) { self.scripted() } else { self.on_collection(&[Class::Key]) };
+        }
         match self.rng.random_range(0..100) {
             0 if self.pinned_key.is_none() => self.of_class(Class::Keyspace),
             1..20 if self.pinned_key.is_none() => self.of_class(Class::General),
@@ -167,7 +243,8 @@ impl Generator {
     fn scripted(&mut self) -> Command {
         let key = self.key();
         let outer = self.pinned_key.replace(key);
-        let inner = self.of_class(Class::Key);
+        let on_collection = !self.families.is_empty() && self.rng.random_ratio(9, 10);
+        let inner = if on_collection { self.on_collection(&[Class::Key]) } else { self.of_class(Class::Key) };
         self.pinned_key = outer;
         let name = self.pick(&["EVAL", "EVAL", "EVAL", "EVAL_RO"]);
         let mut command = Command::new(&[name, self.pick(FORWARDING_SCRIPTS), "1", key]).compared(inner.comparison);
@@ -181,14 +258,25 @@ impl Generator {
 
     fn named(&mut self, filter: impl Fn(&str, Class) -> bool) -> Command {
         let candidates = Vec::from_iter(COMMANDS.iter().filter(|(name, class, ..)| filter(name, *class)));
-        let &(name, _, comparison, template) = self.pick(&candidates);
-        let mut command = Command::new(&[name]).compared(comparison);
+        self.instantiate(&candidates)
+    }
+
+    /// A command of one of the episode's families, of the given classes if the family has any.
+    fn on_collection(&mut self, classes: &[Class]) -> Command {
+        let commands = self.families.choose(&mut self.rng).unwrap().commands;
+        let candidates = Vec::from_iter(commands.iter().filter(|command| classes.contains(&command.1)));
+        if candidates.is_empty() { self.on_collection(&[Class::Key]) } else { self.instantiate(&candidates) }
+    }
+
+    fn instantiate(&mut self, candidates: &[&Definition]) -> Command {
+        let &(name, class, comparison, template) = self.pick(candidates);
+        let mut command = Command { class, comparison, ..Command::new(&[name]) };
         self.expand(template, &mut command.words);
         // A key name serves as the invalid word, so that a command that accepts it stays within the known keys. No
         // mutation shifts arguments, which could turn a small number into a TTL.
         let (position, invalid) = (self.rng.random_range(0..command.words.len()), self.key().into());
         match self.rng.random_range(0..50) {
-            0 => command.words.truncate(position + 1),
+            0 if (name, class) != ("SPOP", Class::Key) => command.words.truncate(position + 1),
             // Redis 7.0 applies the `SETNAME` of a `HELLO` that then fails. In KV a failed `HELLO` has no effect.
             1 if name != "HELLO" => command.words.push(invalid),
             2 if position > 0 => command.words[position] = invalid,
@@ -200,7 +288,7 @@ impl Generator {
 
     fn expand(&mut self, template: &str, words: &mut Vec<Vec<u8>>) {
         for word in template.split('|').choose(&mut self.rng).unwrap().split_ascii_whitespace() {
-            match RULES.iter().find(|(name, _)| *name == word) {
+            match RULES.iter().chain(collections::RULES).find(|(name, _)| *name == word) {
                 Some((_, rule)) => self.expand(rule, words),
                 None => words.push(self.terminal(word)),
             }
@@ -215,6 +303,15 @@ impl Generator {
             "$binary" => self.repeat(1, 12, |generator| generator.pick(b"\0\r\n\xff\x80 a1")),
             "$ttl_seconds" => self.ttl_seconds().to_string().into(),
             "$ttl_ms" => (self.ttl_seconds() * 1000).to_string().into(),
+            "$next" => self.element(self.next).into(),
+            "$element" => self.random_element().into(),
+            "$closed_element" => format!("[{}", self.random_element()).into(),
+            "$open_element" => format!("({}", self.random_element()).into(),
+            // Longer than a page, or than the part of a name that orders it. They differ only at the end.
+            "$long" => format!("{}{}", "l".repeat(self.pick(&[511, 512, 3000])), self.pick(&["", "a", "b"])).into(),
+            "$index" => self.index().to_string().into(),
+            "$quarter" => (self.index() as f64 / 4.0).to_string().into(),
+            "$open_quarter" => format!("({}", self.index() as f64 / 4.0).into(),
             "$script" => self.pick(SCRIPTS).into(),
             "$digest" => {
                 Sha1::digest(self.pick(SCRIPTS)).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
@@ -222,6 +319,19 @@ impl Generator {
             _ if word.starts_with('$') => panic!("the grammar has no rule {word}"),
             _ => word.into(),
         }
+    }
+
+    fn element(&self, index: i64) -> String {
+        format!("e{index:04}{}", "_".repeat(self.size.element_bytes - 5))
+    }
+
+    fn random_element(&mut self) -> String {
+        let index = self.index().abs();
+        self.element(index)
+    }
+
+    fn index(&mut self) -> i64 {
+        self.rng.random_range(-self.size.elements..=self.size.elements)
     }
 
     /// The TTLs of an episode differ by at least 1,000 seconds, so `GT` and `LT` do not depend on timing.

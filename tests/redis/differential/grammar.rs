@@ -1,4 +1,5 @@
-//! The arguments to generate for each command. A new command needs a line in [`COMMANDS`] or in [`EXEMPT`].
+//! The arguments to generate for each command. A new command needs a line in [`COMMANDS`], in
+//! [`collections`](super::collections) or in [`EXEMPT`].
 //!
 //! A template lists alternatives separated by `|`. A word that starts with `$` names one of [`RULES`] or a terminal of
 //! the generator.
@@ -18,9 +19,16 @@ pub enum Class {
     Session,
     /// Alone, following the cursor to its end.
     Scan,
+    /// The same, over the elements of one key.
+    Cursor,
+    /// Alone, so that its random choice can be checked against the collection.
+    Sample,
 }
 
-pub const COMMANDS: &[(&str, Class, Comparison, &str)] = &[
+/// A command's name, class, comparison and template.
+pub type Definition = (&'static str, Class, Comparison, &'static str);
+
+pub const COMMANDS: &[Definition] = &[
     ("GET", Class::Key, Exact, "$key"),
     ("SET", Class::Key, Exact, "$key $value | $key $value $set | $key $value $set $set | $key $value $set $set $set"),
     ("SETNX", Class::Key, Exact, "$key $value"),
@@ -139,7 +147,7 @@ pub const RULES: &[(&str, &str)] = &[
     ("$copy", " | REPLACE | DB $database"),
     ("$lcs", "LEN | IDX | WITHMATCHLEN | MINMATCHLEN $integer"),
     ("$pattern", r"* | k* | k? | k[01] | k[^0] | k[2-0] | *1 | \k0 | k[ | $key | $empty"),
-    ("$scan", "MATCH $pattern | COUNT $small | TYPE string | TYPE hash"),
+    ("$scan", "MATCH $pattern | COUNT $small | TYPE string | TYPE hash | TYPE set | TYPE zset | TYPE LIST"),
     ("$flush", " | SYNC | ASYNC"),
     ("$script_arguments", "1 $key $value | 1 $key $value | 1 $key $small | $bad_key_count $key"),
     ("$bad_key_count", "-1 | 5 | x"),

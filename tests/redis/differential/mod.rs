@@ -3,10 +3,13 @@
 //! Traffic comes in episodes that start from empty databases. An episode ends at the first difference after which the
 //! two servers may hold different data, so one run reports every distinct difference without its consequences.
 
+mod collections;
 mod comparison;
 mod connection;
 mod generator;
 mod grammar;
+mod samples;
+mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -17,6 +20,7 @@ use std::time::Instant;
 use self::comparison::{Allowance, Comparison};
 use self::connection::{Connection, Value};
 use self::generator::{Command, Generator, Pipeline};
+use self::grammar::Class;
 use crate::numbers::number;
 use crate::redis::Reply;
 use crate::servers::{Nodes, RedisServer};
@@ -33,7 +37,8 @@ async fn every_command_is_generated_or_exempt() {
     let Reply::Array(names) = reply else { panic!("{reply}") };
     let mut served = BTreeSet::from_iter(names.iter().map(|name| name.to_string().trim_matches('"').to_uppercase()));
     served.insert("UNKNOWN".into());
-    let generated = grammar::COMMANDS.iter().map(|command| command.0).chain(grammar::TRANSACTIONAL);
+    let defined = collections::FAMILIES.iter().flat_map(|family| family.commands).chain(grammar::COMMANDS);
+    let generated = defined.map(|command| command.0).chain(grammar::TRANSACTIONAL).chain(subscriptions::COMMANDS);
     let listed = generated.chain(grammar::EXEMPT.iter().map(|exempt| exempt.0)).map(String::from).collect();
     let mismatched = Vec::from_iter(served.symmetric_difference(&listed));
     assert!(mismatched.is_empty(), "the command table and differential/grammar.rs disagree on {mismatched:?}");
@@ -43,7 +48,14 @@ async fn every_command_is_generated_or_exempt() {
 async fn random_commands_match_redis() {
     let Some(redis) = RedisServer::start().await else { return };
     let nodes = Nodes::start(3).await;
-    Runner::new(&redis, &nodes.addresses).run_random();
+    Runner::new(&redis, &nodes.addresses).run_random(Generator::episode);
+}
+
+#[tokio::test]
+async fn random_commands_on_collections_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start(3).await;
+    Runner::new(&redis, &nodes.addresses).run_random(Generator::collection_episode);
 }
 
 #[tokio::test]
@@ -59,7 +71,7 @@ async fn a_cluster_with_a_released_node_matches_redis() {
     nodes.cluster.running.insert(3, server.spawn().unwrap());
     nodes.run_all().await;
     // The released node is a primary of every key. It gets no clients, because its own replies differ from Redis.
-    Runner { has_released_node: true, ..Runner::new(&redis, &nodes.addresses[..2]) }.run_random();
+    Runner { has_released_node: true, ..Runner::new(&redis, &nodes.addresses[..2]) }.run_random(Generator::episode);
 }
 
 #[tokio::test]
@@ -103,13 +115,13 @@ impl Runner {
         }
     }
 
-    fn run_random(mut self) {
+    fn run_random(mut self, episode: fn(&mut Generator) -> Vec<Pipeline>) {
         let mut generator = Generator::new(crate::seed());
         let goal = number("KV_COMMANDS").unwrap_or(4000);
         let start = Instant::now();
         while self.compared < goal {
             let tenths = self.compared * 10 / goal;
-            self.run(&generator.episode());
+            self.run(&episode(&mut generator));
             if self.compared * 10 / goal > tenths {
                 println!("{} commands after {:.0?}", self.compared, start.elapsed());
             }
@@ -124,7 +136,11 @@ impl Runner {
         let mut transcript = vec![];
         for Pipeline { connection, commands } in episode {
             let (redis, kv) = &mut self.connections[*connection];
-            for ((command, redis), kv) in commands.iter().zip(exchange(redis, commands)).zip(exchange(kv, commands)) {
+            let replies = match &commands[..] {
+                [command] if command.class == Class::Sample => vec![samples::exchange(redis, kv, command)],
+                _ => exchange(redis, commands).into_iter().zip(exchange(kv, commands)).collect(),
+            };
+            for (command, (redis, kv)) in commands.iter().zip(replies) {
                 self.compared += 1;
                 if self.compare(command, &redis, &kv, &transcript).is_break() {
                     return;
@@ -147,7 +163,10 @@ impl Runner {
         }
         let both_failed = redis.error().is_some() && kv.error().is_some();
         let released = Allowance::of_released_primary(&command.words, redis, kv).filter(|_| self.has_released_node);
-        match Allowance::find(command.comparison, redis, kv).or(released) {
+        match Allowance::find(command.comparison, redis, kv)
+            .or(released)
+            .or(Allowance::of_transaction(command, redis, kv, earlier))
+        {
             Some(allowance) => *self.allowed.entry(allowance).or_default() += 1,
             None => self.record(command, redis, kv, if both_failed { &[] } else { earlier }),
         }
@@ -155,9 +174,10 @@ impl Runner {
     }
 
     fn record(&mut self, command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) {
-        let mut example = format!("{command}\n  redis: {:.400}\n  kv:    {:.400}", redis.to_string(), kv.to_string());
+        let mut example =
+            format!("{:.400}\n  redis: {:.400}\n  kv:    {:.400}", brief(command), brief(redis), brief(kv));
         for (connection, command, reply) in &earlier[earlier.len().saturating_sub(CONTEXT_COMMANDS)..] {
-            example += &format!("\n    earlier on {connection}: {command} -> {:.60}", reply.to_string());
+            example += &format!("\n    earlier on {connection}: {:.200} -> {:.60}", brief(command), brief(reply));
         }
         let signature = format!("{} {} {}", command.label, kind(redis), kind(kv));
         let (count, shortest) = self.differences.entry(signature).or_default();
@@ -185,10 +205,17 @@ type Exchange<'a> = (usize, &'a Command, Value);
 
 fn exchange(connection: &mut Connection, commands: &[Command]) -> Vec<Value> {
     let replies = match commands {
-        [command] if command.label == "SCAN" => connection.scan(&command.words).map(|keys| vec![keys]),
+        [command] if matches!(command.class, Class::Scan | Class::Cursor) => {
+            connection.scan(&command.words).map(|keys| vec![keys])
+        }
         _ => connection.pipeline(&Vec::from_iter(commands.iter().map(|command| &command.words[..]))),
     };
     replies.unwrap_or_else(|error| panic!("{error}: {:#?}", Vec::from_iter(commands.iter().map(Command::to_string))))
+}
+
+/// Omits the padding of long elements.
+fn brief(text: &impl ToString) -> String {
+    text.to_string().replace("__", "").replace("llll", "")
 }
 
 /// The type of a reply, or the first words of an error.

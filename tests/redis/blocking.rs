@@ -1,0 +1,177 @@
+//! Blocking pops, and moves between keys.
+
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+
+use crate::redis::{Redis, Reply, encode};
+use crate::redis_model::leaves;
+use crate::servers::Nodes;
+use crate::wait::until;
+
+/// Half of the interval at which a waiter checks its keys without having been woken.
+const PROMPTLY: Duration = Duration::from_millis(2500);
+
+impl Nodes {
+    /// Sends a command that blocks, and returns its connection once node `id` counts it as waiting.
+    pub async fn block(&self, id: u32, command: &str) -> Redis {
+        let (before, mut waiter) = (self.blocked_clients(id).await, self.connect(id).await);
+        waiter.send(&encode(command)).await;
+        self.wait_for_blocked_clients(id, before + 1).await;
+        waiter
+    }
+
+    async fn blocked_clients(&self, id: u32) -> u32 {
+        let info = leaves(&self.connect(id).await.pipeline(&["INFO clients"]).await[0]).concat();
+        info.lines().find_map(|line| line.strip_prefix("blocked_clients:")).expect(&info).parse().unwrap()
+    }
+
+    async fn wait_for_blocked_clients(&self, id: u32, count: u32) {
+        let what = format!("node {id} has {count} blocked clients");
+        until(&what, async || (self.blocked_clients(id).await == count).then_some(())).await;
+    }
+}
+
+async fn expect_promptly(waiter: &mut Redis, expected: &str) {
+    let start = Instant::now();
+    waiter.expect_next(expected).await;
+    assert!(start.elapsed() < PROMPTLY, "{expected} arrived after {:?}", start.elapsed());
+}
+
+#[tokio::test]
+async fn a_write_through_another_node_wakes_a_waiter() {
+    let nodes = Nodes::start(3).await;
+    let cases = [
+        ("BLPOP other # 0", "RPUSH # a b", "[#, a]"),
+        ("BRPOP # other 0", "RPUSH # a b", "[#, b]"),
+        ("BLMOVE # #:to LEFT RIGHT 0", "RPUSH # a b", "a"),
+        ("BRPOPLPUSH # #:to 0", "RPUSH # a b", "b"),
+        ("BLMPOP 0 2 other # LEFT COUNT 2", "RPUSH # a b c", "[#, [a, b]]"),
+        ("BZPOPMIN other # 0", "ZADD # 1 a 2 b", "[#, a, 1]"),
+        ("BZPOPMAX # 0", "ZADD # 1 a 2 b", "[#, b, 2]"),
+        ("BZMPOP 0 2 other # MIN", "ZINCRBY # 1 a", "[#, [[a, 1]]]"),
+        ("BLPOP # 0", "MULTI; RPUSH # a; DEL #; RPUSH # b; EXEC", "[#, b]"),
+        ("BLPOP # 0", "EVAL \"return redis.call('rpush', KEYS[1], 'a')\" 1 #", "[#, a]"),
+        ("BLPOP # 0", "RPUSH #:from a; RENAME #:from #", "[#, a]"),
+        ("BLPOP # 0", "RPUSH #:from a; COPY #:from #", "[#, a]"),
+        ("BLPOP # 0", "RPUSH #:from a; LMOVE #:from # LEFT LEFT", "[#, a]"),
+        ("BZPOPMIN # 0", "ZADD #:from 1 a; ZUNIONSTORE # 1 #:from", "[#, a, 1]"),
+    ];
+    for (index, (pop, push, expected)) in (0..).zip(cases) {
+        let [pop, push, expected] = [pop, push, expected].map(|text| text.replace('#', &format!("key{index}")));
+        let mut waiter = nodes.block(index % 3 + 1, &pop).await;
+        nodes.connect((index + 1) % 3 + 1).await.last_reply(&push).await;
+        expect_promptly(&mut waiter, &expected).await;
+    }
+
+    // One push serves as many waiters as it has elements, and the others keep waiting.
+    let mut waiters = JoinSet::new();
+    for id in [1, 1, 2, 3] {
+        let mut waiter = nodes.block(id, "BLPOP shared 0").await;
+        waiters.spawn(async move { leaves(&waiter.next().await).remove(1) });
+    }
+    let mut pusher = nodes.connect(2).await;
+    for elements in [&["a", "b", "c"][..], &["d"]] {
+        pusher.expect(&format!("RPUSH shared {}", elements.join(" ")), &elements.len().to_string()).await;
+        let (start, mut served) = (Instant::now(), vec![]);
+        for _ in elements {
+            served.push(waiters.join_next().await.unwrap().unwrap());
+        }
+        served.sort();
+        assert!(served == elements && start.elapsed() < PROMPTLY, "{served:?} after {:?}", start.elapsed());
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_that_timed_out_or_disconnected_consumes_nothing() {
+    let nodes = Nodes::start(3).await;
+    let (mut waiter, mut pusher) = (nodes.connect(1).await, nodes.connect(2).await);
+    for pop in ["BLPOP list 0.2", "BLMOVE list to LEFT LEFT 0.2", "BZMPOP 0.2 1 zset MIN"] {
+        let start = Instant::now();
+        waiter.expect(pop, "nil").await;
+        assert!((Duration::from_millis(200)..PROMPTLY).contains(&start.elapsed()), "{pop}: {:?}", start.elapsed());
+    }
+    waiter.expect("MULTI; BLPOP list 0; EXEC", "[nil]").await;
+    for pop in ["BLPOP list 0", "BLMOVE list to LEFT LEFT 0", "BZPOPMIN zset 0"] {
+        drop(nodes.block(1, pop).await);
+        nodes.wait_for_blocked_clients(1, 0).await;
+    }
+
+    // The commands behind a waiter run after it, and it would be served after any earlier waiter.
+    let mut last = nodes.block(1, "BLPOP list 0").await;
+    last.send(&encode("LRANGE list 0 -1")).await;
+    pusher.expect("ZADD zset 1 a; RPUSH list a b", "2").await;
+    last.expect_next("[list, a]").await;
+    last.expect_next("[b]").await;
+    pusher.expect("EXISTS list zset to", "2").await;
+}
+
+#[tokio::test]
+async fn waiters_outlast_their_primary() {
+    let mut nodes = Nodes::start(3).await;
+    let mut pusher = nodes.connect(2).await;
+    for round in ["stopped", "restarted", "killed"] {
+        // Enough keys that node 3 is the first primary of some.
+        let mut waiters = vec![];
+        for key in (0..10).map(|index| format!("{round}{index}")) {
+            waiters.push((nodes.block(1, &format!("BLPOP {key} 0")).await, key));
+        }
+        match round {
+            "stopped" => assert!(nodes.cluster.stop(3).await.success()),
+            "restarted" => nodes.run_all().await,
+            _ => nodes.cluster.kill(&[3]),
+        }
+        nodes.cluster.wait_until_linked().await;
+        for (mut waiter, key) in waiters {
+            pusher.expect(&format!("RPUSH {key} a"), "1").await;
+            expect_promptly(&mut waiter, &format!("[{key}, a]")).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn competing_consumers_move_each_element_once() {
+    const ELEMENTS: usize = 60;
+    let nodes = Nodes::start(3).await;
+    let mut redis = nodes.connect(1).await;
+    // Long enough that the sources have pages.
+    let elements = Vec::from_iter((0..ELEMENTS).map(|index| format!("{index:0100}")));
+    redis.expect(&format!("RPUSH list {0}; SADD set {0}", elements.join(" ")), &ELEMENTS.to_string()).await;
+    let moves =
+        ["LMOVE list # LEFT RIGHT", "RPOPLPUSH list #", "BLMOVE list # RIGHT LEFT 0.05", "BRPOPLPUSH list # 0.05"];
+    let mut consumers = JoinSet::new();
+    for (index, template) in (0..).zip(moves) {
+        let (mut redis, elements) = (nodes.connect(index % 3 + 1).await, elements.clone());
+        consumers.spawn(async move {
+            let (command, mut from_list, mut from_set) =
+                (template.replace('#', &format!("list{index}")), vec![], vec![]);
+            loop {
+                match redis.pipeline(&[&command]).await.remove(0) {
+                    Reply::Null => break,
+                    reply @ Reply::Bulk(_) => from_list.extend(leaves(&reply)),
+                    reply => panic!("{command}: {reply}"),
+                }
+            }
+            for element in elements {
+                match &*redis.last_reply(&format!("SMOVE set set{index} {element}")).await {
+                    "1" => from_set.push(element),
+                    reply => assert_eq!(reply, "0"),
+                }
+            }
+            from_list.sort();
+            assert_eq!(redis.sorted(&format!("LRANGE list{index} 0 -1")).await, from_list);
+            assert_eq!(redis.sorted(&format!("SMEMBERS set{index}")).await, from_set);
+            (from_list, from_set)
+        });
+    }
+    let (from_list, from_set): (Vec<_>, Vec<_>) = consumers.join_all().await.into_iter().unzip();
+    for mut moved in [from_list.concat(), from_set.concat()] {
+        moved.sort();
+        assert_eq!(moved, elements);
+    }
+    redis.expect("EXISTS list set", "0").await;
+
+    redis.expect("RPUSH list a b; SADD set a; SET string x; LMOVE list string LEFT LEFT", "-WRONGTYPE").await;
+    redis.expect("SMOVE set string a", "-WRONGTYPE").await;
+    redis.expect("MULTI; LRANGE list 0 -1; SMEMBERS set; EXEC", "[[a, b], [a]]").await;
+}

@@ -1,0 +1,79 @@
+//! Publishers and subscribers on different nodes. The differential test covers the replies on one node.
+
+use crate::redis::{Reply, encode};
+use crate::redis_model::leaves;
+use crate::servers::Nodes;
+use crate::wait::{SOON, until, within};
+
+#[tokio::test]
+async fn messages_reach_every_node_in_the_order_of_their_publisher() {
+    const MESSAGES: usize = 200;
+    let mut nodes = Nodes::start(3).await;
+    let [mut plain, mut pattern, mut sharded] =
+        [nodes.connect(1).await, nodes.connect(2).await, nodes.connect(3).await];
+    plain.expect("SUBSCRIBE news.0; SUBSCRIBE news.1", "[subscribe, news.1, 2]").await;
+    pattern.expect("HELLO 3; PSUBSCRIBE news.*", "[psubscribe, news.*, 1]").await;
+    sharded.expect("SSUBSCRIBE news.0; SSUBSCRIBE news.1", "[ssubscribe, news.1, 2]").await;
+
+    // Each publisher alternates between channels, which must not reorder its messages.
+    let publish = async |id: u32| {
+        let message = |index| ["PUBLISH", "SPUBLISH"].map(|name| format!("{name} news.{} {id}:{index}", index % 2));
+        let replies = nodes.connect(id).await.pipeline(&Vec::from_iter((0..MESSAGES).flat_map(message))).await;
+        assert!(replies.iter().all(|reply| matches!(reply, Reply::Integer(_))), "{replies:?}");
+    };
+    tokio::join!(publish(1), publish(2), publish(3));
+    for (subscriber, kind) in [(&mut plain, "message"), (&mut pattern, "pmessage, news.*"), (&mut sharded, "smessage")]
+    {
+        let mut next = [0; 3];
+        for _ in 0..3 * MESSAGES {
+            let message = leaves(&subscriber.next().await);
+            let id: usize = message.last().unwrap()[..1].parse().unwrap();
+            let index = next[id - 1];
+            assert_eq!(message.join(", "), format!("{kind}, news.{}, {id}:{index}", index % 2));
+            next[id - 1] += 1;
+        }
+    }
+    plain.expect("GET key", "-ERR Can't execute 'get'").await;
+    pattern.expect("SET key 1; GET key", "1").await;
+
+    let mut publisher = nodes.connect(3).await;
+    plain.expect("UNSUBSCRIBE news.1", "[unsubscribe, news.1, 1]").await;
+    publisher.last_reply("PUBLISH news.1 unsubscribed; MULTI; PUBLISH news.0 discarded; DISCARD").await;
+    publisher.last_reply("SELECT 1; MULTI; SET key 2; PUBLISH news.0 transaction; EXEC").await;
+    plain.expect_next("[message, news.0, transaction]").await;
+    let script = "EVAL \"redis.call('incr', KEYS[1]) redis.call('publish', 'news.0', KEYS[1])\" 1";
+    for key in ["a", "b", "c", "d"] {
+        publisher.expect(&format!("{script} {key}"), "nil").await;
+        plain.expect_next(&format!("[message, news.0, {key}]")).await;
+    }
+
+    assert!(nodes.cluster.stop(3).await.success());
+    nodes.run_all().await;
+    nodes.connect(3).await.last_reply("PUBLISH news.0 restarted").await;
+    plain.expect_next("[message, news.0, restarted]").await;
+}
+
+#[tokio::test]
+async fn a_slow_subscriber_is_disconnected_and_delays_nobody() {
+    const MESSAGES: usize = 400;
+    let nodes = Nodes::start_with(2, "[limits]\nobject_bytes_max = 1048576\nlink_queue_bytes_max = 1048576").await;
+    let [mut slow, mut fast, mut publisher] = [nodes.connect(1).await, nodes.connect(1).await, nodes.connect(2).await];
+    for subscriber in [&mut slow, &mut fast] {
+        subscriber.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
+    }
+    // 26 MB exceed the limit and the socket buffers.
+    let payload = "x".repeat(1 << 16);
+    let publish = encode(&format!("PUBLISH news \"{payload}\""));
+    for _ in 0..MESSAGES {
+        publisher.send(&publish).await;
+        assert!(matches!(publisher.next().await, Reply::Integer(_)));
+        assert!(leaves(&fast.next().await) == ["message", "news", &payload]);
+    }
+    until("the log names the limit", async || nodes.cluster.log(1).find("link_queue_bytes_max").map(drop)).await;
+    let mut received = 0;
+    while within(SOON, "the slow subscriber is disconnected", slow.reply()).await.is_some() {
+        received += 1;
+    }
+    assert!(received < MESSAGES);
+    fast.expect("PING", "[pong, ]").await;
+}
