@@ -62,7 +62,8 @@ struct Admitted {
 }
 
 enum Kind {
-    Client(NodeHandle),
+    /// With the protocol version.
+    Client(NodeHandle, u16),
     /// A client that wants to reach another node through this one.
     Relay(NodeHandle, NodeId),
     Peer {
@@ -79,7 +80,7 @@ impl Admitted {
     /// Applies the node that the client asked for, if any.
     fn bound_for(self, target: Option<NodeId>) -> Admitted {
         let kind = match (self.kind, target) {
-            (Kind::Client(node), Some(target)) if target != node.config.node.id => Kind::Relay(node, target),
+            (Kind::Client(node, _), Some(target)) if target != node.config.node.id => Kind::Relay(node, target),
             (kind, _) => kind,
         };
         Admitted { kind, ..self }
@@ -243,7 +244,7 @@ impl Handshake {
         let caller = node.log_in(anonymous, program, login)?;
         let permit =
             self.permits.admit().ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;
-        Ok((accepted(version, &node), Admitted { kind: Kind::Client(node), caller, permit: Some(permit) }))
+        Ok((accepted(version, &node), Admitted { kind: Kind::Client(node, version), caller, permit: Some(permit) }))
     }
 
     fn hand_off(self, admitted: Admitted, stream: Stream) -> io::Result<()> {
@@ -274,7 +275,9 @@ async fn serve(
 ) -> io::Result<()> {
     let Admitted { kind, caller, permit: _permit } = admitted;
     match kind {
-        Kind::Client(node) => native::serve(node, caller, arbiter, stream.attach()?, stop).await,
+        Kind::Client(node, version) => {
+            native::serve_version(node, caller, arbiter, version, stream.attach()?, stop).await
+        }
         Kind::Relay(node, target) => {
             drop(stop);
             relay::serve(node, target, stream.attach()?).await

@@ -9,8 +9,11 @@
 
 pub mod acceptor;
 mod bind;
+mod collections;
 pub mod frontend;
 pub mod http;
+#[doc(hidden)]
+pub mod json;
 pub mod native;
 mod pending;
 pub mod process;

@@ -16,7 +16,9 @@ use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 
+use super::collections::{AnyRead, Render, convert_listing};
 use crate::core::access::Need;
+use crate::core::collection::Contents;
 use crate::core::id::Epoch;
 use crate::core::request::{Answer, Failure, Operation, Request};
 use crate::node::NodeHandle;
@@ -25,7 +27,9 @@ use crate::node::coordinator::messages::{Answers, Call};
 use crate::node::env::{Moment, now};
 use crate::node::gateway::GatewayConnection;
 use crate::node::outbox::{Outbox, OutboxLimits, Weigh};
+use crate::wire::collection::ReadMode;
 use crate::wire::frame::{self, FrameReader};
+use crate::wire::handshake::VERSIONS;
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::Stream;
 use crate::wire::report::{BackupAnswer, Inspection};
@@ -33,12 +37,24 @@ use crate::wire::report::{BackupAnswer, Inspection};
 /// How long the node reads after `Goodbye` if the client does not close its side.
 const GOODBYE_GRACE: Duration = Duration::from_millis(500);
 
-/// Runs until the client disconnects or violates the protocol, or the node stops. Holds `stop` until the last response
-/// is written.
+/// Serves a client of the oldest protocol version.
 pub async fn serve(
     node: NodeHandle,
     caller: Caller,
     arbiter: usize,
+    stream: Stream,
+    stop: watch::Receiver<bool>,
+) -> io::Result<()> {
+    serve_version(node, caller, arbiter, VERSIONS.0, stream, stop).await
+}
+
+/// Runs until the client disconnects or violates the protocol, or the node stops. Holds `stop` until the last response
+/// is written.
+pub(super) async fn serve_version(
+    node: NodeHandle,
+    caller: Caller,
+    arbiter: usize,
+    version: u16,
     stream: Stream,
     stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
@@ -52,7 +68,7 @@ pub async fn serve(
     });
     let reads = Arc::new(ReadAnswers { session: answers.clone(), in_flight: AtomicU32::new(0) });
     let gateway = GatewayConnection::new(node.gateway.clone());
-    let session = Rc::new(Session { node, caller, arbiter, answers: answers.clone(), reads, idle, gateway });
+    let session = Rc::new(Session { node, caller, arbiter, version, answers: answers.clone(), reads, idle, gateway });
     let reader = FrameReader::new(read, limits.frames());
     let served = tokio::select! {
         biased;
@@ -118,6 +134,7 @@ struct Session {
     node: NodeHandle,
     caller: Caller,
     arbiter: usize,
+    version: u16,
     answers: Arc<SessionAnswers>,
     reads: Arc<ReadAnswers>,
     idle: Duration,
@@ -158,8 +175,13 @@ impl Session {
             let mut calls = vec![];
             for frame in frames.drain(..) {
                 for message in frame::decode::<Vec<ToNode>>(&frame)? {
-                    if matches!(&message, ToNode::Call { request, .. } if may_return_value(request)) {
+                    if let ToNode::Call { request, .. } = &message
+                        && may_return_value(request)
+                    {
                         self.make_room_for_read(&mut calls).await;
+                        if request.operation.is_program() {
+                            self.node.await_collections().await;
+                        }
                     }
                     self.dispatch(message, &mut calls);
                 }
@@ -196,6 +218,9 @@ impl Session {
     fn dispatch(self: &Rc<Self>, message: ToNode, calls: &mut Vec<Call>) {
         let millis = |ms: u32| Duration::from_millis(ms.into());
         match message {
+            ToNode::Call { id, request, .. } if let Some(mode) = ReadMode::of(&request.operation) => {
+                self.read_any(id, request, mode)
+            }
             ToNode::Call { id, request, .. } => {
                 self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
                 let answers: Arc<dyn Answers> = if may_return_value(&request) {
@@ -219,8 +244,9 @@ impl Session {
                 })
             }
             ToNode::List { id, timeout_ms, request } => {
-                self.answer_later(async move |Session { node, caller, .. }| {
-                    let result = node.list(caller, request, false, now() + millis(timeout_ms)).await;
+                self.answer_later(async move |Session { node, caller, version, .. }| {
+                    let page = node.list(caller, request, false, now() + millis(timeout_ms)).await;
+                    let result = page.and_then(|page| convert_listing(page, *version));
                     ToClient::Listed { id, epoch: node.ring.load().ring.epoch, result }
                 })
             }
@@ -234,6 +260,20 @@ impl Session {
                 let _ = self.answers.outbox.push(ToClient::Pong(ping));
             }
         }
+    }
+
+    fn read_any(self: &Rc<Self>, id: u64, Request { operation, options }: Request, mode: ReadMode) {
+        let render = (mode == ReadMode::WithElements).then_some(Contents::encode as Render);
+        // A collection counts as all the values of the maximum size that it could hold.
+        let limits = &self.node.config.node.limits.object;
+        let values = render.map_or(1, |_| limits.object_bytes_max / limits.value_bytes_max.max(1));
+        self.reads.in_flight.fetch_add(values, Ordering::Relaxed);
+        self.answer_later(async move |Session { node, caller, arbiter, reads, .. }| {
+            let read = AnyRead { node, caller, arbiter: *arbiter, key: operation.key().clone(), options };
+            let result = read.run(render).await;
+            reads.in_flight.fetch_sub(values, Ordering::Relaxed);
+            ToClient::Answer { id, epoch: node.ring.load().ring.epoch, result }
+        });
     }
 
     fn answer_later(self: &Rc<Self>, answer: impl AsyncFnOnce(&Session) -> ToClient + 'static) {

@@ -11,6 +11,7 @@ use super::retry::{Next, Outcome, next_step};
 use super::topology::{Topology, View};
 use crate::core::id::Partition;
 use crate::core::request::{Answer, Request};
+use crate::wire::collection::ReadMode;
 use crate::wire::list::{ListPage, ListRequest};
 use crate::wire::report::{Inspect, Inspection};
 
@@ -32,6 +33,7 @@ pub(crate) async fn perform(
     timeout: Option<Duration>,
 ) -> Result<(Answer, String), ClientError> {
     let timeout = timeout.unwrap_or(topology.settings().timeout).min(TIMEOUT_MAX);
+    let is_repeatable = request.operation.is_repeatable() || ReadMode::of(&request.operation).is_some();
     let mut attempts = Attempts::new(topology, timeout);
     loop {
         let view = topology.view();
@@ -40,7 +42,7 @@ pub(crate) async fn perform(
             continue;
         };
         let (link, outcome) = attempts.ask(&view, link, &request).await;
-        match next_step(!request.operation.is_repeatable(), link.address(), timeout, outcome) {
+        match next_step(!is_repeatable, link.address(), timeout, outcome) {
             Next::Finish(result) => return result.map(|answer| (answer, link.address().to_string())),
             Next::Unreached(reason) => attempts.unreached(link, reason),
             Next::Elsewhere(error) => attempts.elsewhere(link, error)?,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::servers::BadServers;
 use crate::core::access::is_denial;
+use crate::core::collection::is_wrong_type;
 use crate::core::id::NodeId;
 use crate::core::request::Failure;
 use crate::wire::tree::TreeFailure;
@@ -73,6 +74,11 @@ impl ClientError {
             ClientError::Connect { tried } => tried.iter().any(|(_, reason)| is_denial(reason)),
             _ => false,
         }
+    }
+
+    /// Whether the operation needs an ordinary value, but the key holds a Redis collection. Nothing was changed.
+    pub fn is_wrong_type(&self) -> bool {
+        matches!(self, ClientError::Failure(failure) if is_wrong_type(failure))
     }
 
     /// Whether connecting to some node failed because of TLS: the certificate file is unusable, one side rejected the

@@ -10,9 +10,10 @@ use std::task::{Context as Task, Poll, ready};
 use bytes::Bytes;
 use futures_core::Stream;
 
-use super::{Client, ClientError, Context, dispatch};
+use super::{AnyEntry, AnyValue, Client, ClientError, Context, dispatch};
+use crate::core::collection::{WRONG_TYPE, is_marker};
 use crate::core::listing::PAGE_KEYS_MAX;
-use crate::core::request::Value;
+use crate::core::request::{Failure, Value};
 use crate::wire::list::{ListRequest, Listed};
 
 /// A listed key with its values.
@@ -54,22 +55,36 @@ pub trait FromListed: Sized {
     const VALUES: bool;
 
     /// Converts a key from a node's response.
-    fn from_listed(listed: Listed) -> Self;
+    fn from_listed(listed: Listed) -> Result<Self, Failure>;
 }
 
 impl FromListed for Bytes {
     const VALUES: bool = false;
 
-    fn from_listed(listed: Listed) -> Bytes {
-        listed.name
+    fn from_listed(listed: Listed) -> Result<Bytes, Failure> {
+        Ok(listed.name)
     }
 }
 
 impl FromListed for Entry {
     const VALUES: bool = true;
 
-    fn from_listed(listed: Listed) -> Entry {
-        Entry { key: listed.name, values: listed.values, context: listed.context.map(Context::from_bytes) }
+    fn from_listed(listed: Listed) -> Result<Entry, Failure> {
+        if listed.values.iter().any(|value| is_marker(value.metadata.as_ref())) {
+            return Err(Failure::Invalid(format!(
+                "{WRONG_TYPE}: {} is a Redis collection; list this bucket with `keys` or `any_entries`",
+                listed.name.escape_ascii()
+            )));
+        }
+        Ok(Entry { key: listed.name, values: listed.values, context: listed.context.map(Context::from_bytes) })
+    }
+}
+
+impl FromListed for AnyEntry {
+    const VALUES: bool = true;
+
+    fn from_listed(listed: Listed) -> Result<AnyEntry, Failure> {
+        Ok(AnyEntry { key: listed.name, values: listed.values.into_iter().map(AnyValue::decode).collect() })
     }
 }
 
@@ -97,8 +112,14 @@ impl Client {
         Listing::new(self, bucket.as_ref())
     }
 
-    /// Like [`Client::keys`], but also returns each key's values and context.
+    /// Like [`Client::keys`], but also returns each key's values and context. A page that has a Redis collection
+    /// fails with [`ClientError::is_wrong_type`].
     pub fn entries(&self, bucket: impl AsRef<[u8]>) -> Listing<Entry> {
+        Listing::new(self, bucket.as_ref())
+    }
+
+    /// Like [`Client::entries`], for a bucket that may have Redis collections.
+    pub fn any_entries(&self, bucket: impl AsRef<[u8]>) -> Listing<AnyEntry> {
         Listing::new(self, bucket.as_ref())
     }
 }
@@ -139,10 +160,10 @@ impl<I: FromListed> Listing<I> {
             return Ok(None);
         }
         let page = dispatch::list(&self.client.topology, &self.request, self.partitions_done).await?;
+        let items = page.keys.into_iter().map(I::from_listed).collect::<Result<_, _>>()?;
         self.partitions_done = page.partitions_done;
         self.ended = page.next.is_none();
         self.request.cursor = page.next;
-        let items = page.keys.into_iter().map(I::from_listed).collect();
         Ok(Some(Page { items, partitions_done: page.partitions_done, partitions: page.partitions }))
     }
 }

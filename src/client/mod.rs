@@ -50,6 +50,12 @@
 //! [`Client::keys`] and [`Client::entries`] page through a bucket and return each live key once, even while nodes join
 //! and leave. The only state between pages is a cursor in the client.
 //!
+//! # Collections
+//!
+//! Redis clients can store a hash, set, sorted set or list under a key. Operations on values fail on such a key with
+//! [`ClientError::is_wrong_type`], while writes and deletes replace it. [`Get::any_type`], [`Client::any_entries`] and
+//! [`Client::put_collection`] read and write whole collections.
+//!
 //! # Limits
 //!
 //! The client does not cache values, does not resolve siblings and does not order concurrent requests.
@@ -60,6 +66,7 @@ mod batch;
 pub mod blocking;
 mod budget;
 mod builder;
+mod collection;
 mod conditional;
 mod context;
 mod dispatch;
@@ -80,6 +87,7 @@ use tokio::time::Instant;
 pub use answer::{Read, Written};
 pub use backup::{Backup, Copied};
 pub use builder::Builder;
+pub use collection::{AnyEntry, AnyRead, AnyValue, PutCollection};
 pub use conditional::Conditional;
 pub use context::{BadContext, Context};
 pub use error::ClientError;
@@ -87,6 +95,7 @@ pub use list::{Entry, Items, Listing, Page};
 pub use operation::{Add, Answering, Delete, Get, Put};
 
 pub use crate::core::bucket::{BlindWrite, QuorumSize};
+pub use crate::core::collection::Contents;
 pub use crate::core::request::{Failure, Value};
 
 use crate::core::id::NodeId;

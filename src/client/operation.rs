@@ -10,10 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::answer::FromAnswer;
-use super::{Client, ClientError, Context, Read, Written, dispatch};
+use super::{AnyRead, Client, ClientError, Context, Read, Written, dispatch};
 use crate::core::bucket::{BlindWrite, OnSiblings, QuorumSize};
 use crate::core::key::{DEFAULT_BUCKET, Key};
 use crate::core::request::{Change, Condition, Edit, Edited, Operation, Options, Request};
+use crate::wire::collection::ReadMode;
 
 /// The future that awaiting an operation produces.
 pub type Answering<'c, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + 'c>>;
@@ -213,6 +214,23 @@ impl<C> Get<C> {
     fn parts(self) -> (C, Request, Option<Duration>) {
         let operation = Operation::Get { key: self.common.key() };
         (self.client, Request { operation, options: self.common.options }, self.common.timeout)
+    }
+}
+
+impl Get<&Client> {
+    /// Reads the key even if it holds a Redis collection, with all of its elements.
+    ///
+    /// # Errors
+    /// Those of an ordinary read, except for [`ClientError::is_wrong_type`].
+    pub async fn any_type(self) -> Result<AnyRead, ClientError> {
+        let (client, request, timeout) = self.parts();
+        client.get_any(request, timeout, ReadMode::WithElements).await
+    }
+
+    /// Like [`Get::any_type`], but leaves out the elements of a collection. Use it to get the context for a write.
+    pub async fn without_elements(self) -> Result<AnyRead, ClientError> {
+        let (client, request, timeout) = self.parts();
+        client.get_any(request, timeout, ReadMode::WithoutElements).await
     }
 }
 

@@ -8,6 +8,8 @@
 
 pub mod access;
 pub mod change;
+#[cfg(feature = "client")]
+pub(crate) mod collection;
 pub mod dial;
 pub mod exchange;
 pub mod frame;

@@ -1,25 +1,25 @@
 //! An HTTP worker's access to the node.
 
 use std::cell::RefCell;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use actix_web::web;
 use bytes::Bytes;
-use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::error::HttpError;
+use crate::api::collections::{AnyRead, Render, ReplySender};
 use crate::api::frontend::{Frontend, SEE_LOG};
-use crate::core::id::Epoch;
+use crate::core::key::Key;
 use crate::core::request::{Answer, Failure, Operation, Options, Request};
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
 use crate::node::admission::{Admission, Permit, overloaded};
-use crate::node::coordinator::messages::{Answers, Call};
+use crate::node::coordinator::messages::Call;
 use crate::node::env::{Moment, now};
 use crate::wire::list::{ListPage, ListRequest};
 
@@ -32,18 +32,6 @@ pub struct Backend {
     worker: usize,
     /// Requests collected in the current turn of the event loop.
     batch: RefCell<Vec<Call>>,
-}
-
-/// Delivers the Coordinator's answer to the handler.
-struct ReplySender(Mutex<Option<oneshot::Sender<Result<Answer, Failure>>>>);
-
-impl Answers for ReplySender {
-    fn answer(&self, _: u64, _: Epoch, result: Result<Answer, Failure>) {
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // The client may have disconnected.
-            let _ = sender.send(result);
-        }
-    }
 }
 
 /// Sends the batch on drop, so that it also goes out if its first request is cancelled.
@@ -88,8 +76,7 @@ impl Backend {
 
     pub async fn execute(&self, caller: &Caller, operation: Operation, options: Options) -> Result<Answer, HttpError> {
         let is_write = operation.is_write();
-        let (sender, answered) = oneshot::channel();
-        let sender = Arc::new(ReplySender(Mutex::new(Some(sender))));
+        let (sender, answered) = ReplySender::channel();
         let call = self.with_node(|node| node.admit(caller, 0, Request { operation, options }, sender))??;
         let is_first = {
             let mut batch = self.batch.borrow_mut();
@@ -106,6 +93,19 @@ impl Backend {
             false => Failure::ShuttingDown,
         };
         Ok(answered.await.unwrap_or_else(|_| Err(dropped()))?)
+    }
+
+    /// Reads a key that may hold a collection, as [`AnyRead::run`] does.
+    pub async fn read_any(
+        &self,
+        caller: &Caller,
+        key: Key,
+        options: Options,
+        render: Option<Render>,
+    ) -> Result<Answer, HttpError> {
+        let node = &self.with_node(NodeHandle::clone)?;
+        let arbiter = self.worker % node.coordinators.len();
+        Ok(AnyRead { node, caller, arbiter, key, options }.run(render).await?)
     }
 
     /// Reads a request body of at most `limits.value_bytes_max`.

@@ -8,6 +8,7 @@ use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER, WWW_AUTHENTI
 use actix_web::{HttpResponse, ResponseError};
 
 use crate::core::access::Denied;
+use crate::core::collection::{WRONG_TYPE, is_wrong_type};
 use crate::core::request::{Failure, Kind};
 use crate::wire::tree::TreeFailure;
 
@@ -47,6 +48,10 @@ impl HttpError {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 
+    pub fn is_wrong_type(&self) -> bool {
+        self.status == StatusCode::CONFLICT && self.reason.starts_with(WRONG_TYPE)
+    }
+
     pub fn reason(&self) -> &str {
         &self.reason
     }
@@ -78,6 +83,7 @@ impl From<Failure> for HttpError {
         };
         match &failure {
             _ if failure.is_denied() => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
+            _ if is_wrong_type(&failure) => HttpError::new(StatusCode::CONFLICT, failure.to_string()),
             Failure::Invalid(_) | Failure::BadContext(_) => HttpError::bad_request(failure.to_string()),
             Failure::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
             Failure::TooMany { .. } | Failure::Siblings { .. } => {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::HttpError;
 use super::target::{Form, Target, bucket_path, escape, key_path, unescape};
+use crate::core::collection::is_marker;
 use crate::core::key::Key;
 use crate::core::msgpack;
 
@@ -16,6 +17,7 @@ use crate::core::msgpack;
 const FORMAT: u8 = 1;
 /// The content type of values written through other APIs.
 const UNKNOWN_TYPE: &[u8] = b"application/octet-stream";
+const COLLECTION_TYPE: &[u8] = b"application/json";
 const USER_PREFIX: &str = "x-riak-meta-";
 pub const INDEX_PREFIX: &str = "x-riak-index-";
 
@@ -74,11 +76,11 @@ impl Metadata {
         out.freeze()
     }
 
-    /// Missing or unrecognized metadata decodes as an untyped value.
+    /// Missing or unrecognized metadata decodes as an untyped value. A collection is shown as JSON.
     pub fn decode(stored: Option<&Bytes>) -> Metadata {
         let known = stored.and_then(|stored| stored.strip_prefix(&[FORMAT]));
         known.and_then(|encoded| msgpack::decode(encoded).ok()).unwrap_or_else(|| Metadata {
-            content_type: Bytes::from_static(UNKNOWN_TYPE),
+            content_type: Bytes::from_static(if is_marker(stored) { COLLECTION_TYPE } else { UNKNOWN_TYPE }),
             encoding: None,
             links: vec![],
             user: vec![],

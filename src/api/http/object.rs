@@ -15,8 +15,11 @@ use super::metadata::Metadata;
 use super::parameters::Parameters;
 use super::read_result::{ReadResult, ResponseFormat, VCLOCK, encode};
 use super::target::{Form, key_path};
+use crate::api::collections::Render;
+use crate::api::json::{Binary, CollectionJson};
 use crate::core::access::{Need, Right};
 use crate::core::bucket::{Bucket, OnSiblings, QuorumSize};
+use crate::core::collection::Contents;
 use crate::core::key::Key;
 use crate::core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
 use crate::core::version::Context;
@@ -67,7 +70,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     pub async fn get(self, key: Key) -> Result<HttpResponse, HttpError> {
-        let found = self.fetch(key, self.parameters.read(self.n)?).await?;
+        let found = self.fetch_any(key, Some(to_json)).await?;
         match Conditions::of(self.headers).evaluate(found.validators().as_ref(), true) {
             Verdict::Met => found.respond(StatusCode::OK, &self.format()),
             Verdict::NotModified => Ok(found.not_modified()),
@@ -111,7 +114,7 @@ impl<'r> ObjectRequest<'r> {
         let mut seen = None;
         // A client without read permission must not learn whether the key existed.
         if self.caller.could(Need::key(Right::Read, &key)) {
-            let found = self.fetch(key.clone(), self.parameters.read(self.n)?).await?;
+            let found = self.fetch_any(key.clone(), None).await?;
             if found.values.is_empty() {
                 return Err(found.not_found());
             }
@@ -183,7 +186,7 @@ impl<'r> ObjectRequest<'r> {
         context: Option<Bytes>,
         status: StatusCode,
     ) -> Result<HttpResponse, HttpError> {
-        let found = self.fetch(key, self.parameters.read(self.n)?).await?;
+        let found = self.fetch_any(key, Some(to_json)).await?;
         if found.values.is_empty() {
             // The key was deleted meanwhile, or the replicas that answered do not have the write yet.
             return Ok(written(&mut no_content(), context.as_ref()));
@@ -191,10 +194,21 @@ impl<'r> ObjectRequest<'r> {
         found.respond(status, &self.format())
     }
 
+    /// Fails on a collection.
     async fn fetch(&self, key: Key, options: Options) -> Result<ReadResult, HttpError> {
-        match self.backend.execute(self.caller, Operation::Get { key: key.clone() }, options).await? {
-            Answer::Read { values, context, .. } => Ok(ReadResult { key, values, context }),
-            Answer::Written { .. } | Answer::Edited(_) => Err(unexpected_answer()),
+        let answer = self.backend.execute(self.caller, Operation::Get { key: key.clone() }, options).await?;
+        read_result(key, answer)
+    }
+
+    /// Reads with the request's quorums. The value of a collection is the output of `render`, or else empty.
+    async fn fetch_any(&self, key: Key, render: Option<Render>) -> Result<ReadResult, HttpError> {
+        let options = self.parameters.read(self.n)?;
+        match self.fetch(key.clone(), options.clone()).await {
+            Err(error) if error.is_wrong_type() => {
+                let answer = Box::pin(self.backend.read_any(self.caller, key.clone(), options, render)).await?;
+                read_result(key, answer)
+            }
+            found => found,
         }
     }
 
@@ -233,6 +247,17 @@ pub fn context(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Bytes>, 
     let Some(value) = headers.get(name) else { return Ok(None) };
     let decoded = BASE64_STANDARD.decode(value.as_bytes().trim_ascii());
     decoded.map(|context| Some(context.into())).map_err(|error| HttpError::bad_request(format!("{name}: {error}")))
+}
+
+fn read_result(key: Key, answer: Answer) -> Result<ReadResult, HttpError> {
+    match answer {
+        Answer::Read { values, context, .. } => Ok(ReadResult { key, values, context }),
+        Answer::Written { .. } | Answer::Edited(_) => Err(unexpected_answer()),
+    }
+}
+
+fn to_json(contents: &Contents) -> Bytes {
+    serde_json::to_vec(&CollectionJson(contents, Binary::Base64)).expect("JSON serializes into memory").into()
 }
 
 fn written(response: &mut HttpResponseBuilder, context: Option<&Bytes>) -> HttpResponse {

@@ -20,6 +20,7 @@ use super::{LinkRequest, LinkResponse, Queued, Relay};
 use crate::client::error::TLS_FAILURE;
 use crate::core::id::{NodeId, StoreId};
 use crate::wire::access::Login;
+use crate::wire::collection;
 use crate::wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
 use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_USERS, Welcome};
 use crate::wire::message::{ToClient, ToNode};
@@ -312,6 +313,13 @@ async fn write(
             // An older node would close the connection and fail everything in flight.
             if version < VERSION_OF_USERS && matches!(call.ask, LinkRequest::Access(_)) {
                 call.refuse(NO_USERS);
+                continue;
+            }
+            // The client's only programs are those for collections.
+            if version < collection::VERSION
+                && matches!(&call.ask, LinkRequest::Call { request, .. } if request.operation.is_program())
+            {
+                call.refuse(collection::NOT_UPGRADED);
                 continue;
             }
             bytes += call.ask.weight();

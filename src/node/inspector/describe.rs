@@ -1,5 +1,6 @@
 //! Converts internal state into the types used in reports.
 
+use crate::core::collection::{is_marker, patch};
 use crate::core::id::{Partition, StoreId};
 use crate::core::ring::{Member, Motion, Route, Slice};
 use crate::core::version::{Context, Object, Payload};
@@ -80,6 +81,9 @@ fn held(object: &Object) -> HeldReport {
     let siblings = object.siblings.iter().map(|sibling| SiblingReport {
         dot: sibling.dot.to_string(),
         bytes: match &sibling.payload {
+            Payload::Value(root) if is_marker(sibling.metadata.as_ref()) => {
+                Some(patch::whole_bytes(&patch::root_of(root)) as u64)
+            }
             Payload::Value(bytes) if !sibling.is_stripped() => Some(bytes.len() as u64),
             _ => None,
         },

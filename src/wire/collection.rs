@@ -1,0 +1,79 @@
+//! Native requests for keys that may hold a [collection](crate::core::collection). They need protocol version 4.
+//!
+//! They are programs, so that they need no new message types. The node that receives a read serves it like a `Get`,
+//! with the read permission alone, and answers with `Answer::Read`. In that answer, and in listings, a collection has
+//! the metadata `collection::MARKER`. Its value is its encoded [`Contents`], or empty if the elements were left out.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::core::bucket::OnSiblings;
+use crate::core::collection::Contents;
+use crate::core::key::Key;
+use crate::core::msgpack;
+use crate::core::request::{Change, Condition, Edit, Failure, Operation};
+
+pub const VERSION: u16 = 4;
+pub const NOT_UPGRADED: &str = "hashes, sets, sorted sets and lists need every node to be upgraded";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadMode {
+    WithElements,
+    WithoutElements,
+}
+
+impl ReadMode {
+    pub fn of(operation: &Operation) -> Option<ReadMode> {
+        let Operation::Edit { edit: Edit { change: Change::Run { program }, .. }, .. } = operation else { return None };
+        [ReadMode::WithElements, ReadMode::WithoutElements].into_iter().find(|mode| program == mode.program())
+    }
+
+    pub fn operation(self, key: Key) -> Operation {
+        run(key, Bytes::from_static(self.program()))
+    }
+
+    /// A MessagePack string.
+    fn program(self) -> &'static [u8] {
+        match self {
+            ReadMode::WithElements => b"\xa4Read",
+            ReadMode::WithoutElements => b"\xa8Describe",
+        }
+    }
+}
+
+/// The subset of the Redis API's programs that clients send.
+#[derive(Serialize)]
+enum Program {
+    Commands(Vec<Vec<Bytes>>),
+}
+
+/// The replies that `kv.restore` can give.
+#[derive(Deserialize)]
+enum Reply {
+    Integer(i64),
+    Error(String),
+}
+
+/// Stores a whole collection atomically. Unless `replaces` is set, a key that has a value is left unchanged.
+pub fn write(key: Key, contents: &Contents, expires_ms: Option<u64>, replaces: bool) -> Operation {
+    // The command takes 0 for no expiry.
+    let expires_ms = expires_ms.map_or(0, |ms| ms.clamp(1, i64::MAX as u64)).to_string();
+    let mode = if replaces { "REPLACE" } else { "NX" };
+    let command = vec!["kv.restore".into(), contents.encode(), expires_ms.into(), mode.into()];
+    run(key, rmp_serde::to_vec(&Program::Commands(vec![command])).expect("writing to a vector cannot fail").into())
+}
+
+/// Whether a [`write()`] stored the collection, given the result of its program. `None` if the result is malformed.
+pub fn was_written(replies: &[u8]) -> Option<Result<bool, Failure>> {
+    Some(match msgpack::decode::<Vec<Reply>>(replies).ok()?.pop()? {
+        Reply::Integer(written) => Ok(written != 0),
+        // A node of an earlier release ran the program.
+        Reply::Error(error) if error.starts_with("ERR unknown command") => Err(Failure::Invalid(NOT_UPGRADED.into())),
+        Reply::Error(error) => Err(Failure::Invalid(error.strip_prefix("ERR ").unwrap_or(&error).into())),
+    })
+}
+
+fn run(key: Key, program: Bytes) -> Operation {
+    let (condition, change) = (Condition::Always, Change::Run { program });
+    Operation::Edit { key, edit: Edit { condition, change, fetch: false, on_siblings: OnSiblings::Newest } }
+}
