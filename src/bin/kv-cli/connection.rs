@@ -56,7 +56,11 @@ pub struct ClusterFile {
 impl ConnectOptions {
     /// `position` is the command's positional SERVERS argument, which overrides every other source.
     pub async fn connect(&self, position: Option<&str>) -> Result<Client, CliError> {
-        let mut client = self.builder(position)?;
+        self.connect_with(self.builder(position)?).await
+    }
+
+    /// Adds the credentials to a [`ConnectOptions::builder`] and connects.
+    pub async fn connect_with(&self, mut client: Builder) -> Result<Client, CliError> {
         if let Some(file) = self.tls() {
             client = client.tls(file);
         }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use kv::client::{Client, ClientError, Context, QuorumSize, Read, Written};
+use kv::client::{AnyRead, Client, ClientError, Context, QuorumSize, Written};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -148,7 +148,7 @@ impl Delete {
 }
 
 /// Reports a missing key. No tombstone is written, because it could only delete a concurrent write.
-fn report_not_found(read: &Read, start: Instant, output: &mut Output) -> Exit {
+fn report_not_found(read: &AnyRead, start: Instant, output: &mut Output) -> Exit {
     if output.is_json() {
         output.json(&json!({
             "deleted": false,

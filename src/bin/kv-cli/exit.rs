@@ -54,6 +54,9 @@ pub enum CliError {
     /// Invalid arguments that clap cannot detect.
     #[error("{0}")]
     Usage(String),
+    /// The source of an import failed.
+    #[error("{message}")]
+    Redis { message: String, exit: Exit },
     /// An ephemeral znode disappeared during `coord create --hold`.
     #[error("{0} no longer exists: it was deleted, or its connection or session ended")]
     NotHeld(String),
@@ -80,7 +83,7 @@ impl CliError {
         let error = match self {
             CliError::Client(error) | CliError::Advised { error, .. } => error,
             CliError::NotHeld(_) => return Exit::NotFound,
-            CliError::Interrupted(exit) => return *exit,
+            CliError::Interrupted(exit) | CliError::Redis { exit, .. } => return *exit,
             _ => return Exit::Usage,
         };
         match error {

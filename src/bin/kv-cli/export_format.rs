@@ -5,7 +5,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv::client::{Entry, Value};
+use kv::api::json::{Binary, CollectionJson};
+use kv::client::{AnyEntry, AnyValue, Contents};
 use serde::{Serialize, Serializer};
 
 #[derive(Serialize)]
@@ -18,7 +19,8 @@ pub struct ExportedKey {
 
 #[derive(Serialize)]
 pub struct ExportedValue {
-    pub value: Blob,
+    #[serde(flatten)]
+    pub data: ExportedData,
     /// Opaque metadata, such as HTTP headers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Blob>,
@@ -28,6 +30,13 @@ pub struct ExportedValue {
     /// Unix time in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+pub enum ExportedData {
+    String { value: Blob },
+    Collection(CollectionJson<Contents>),
 }
 
 /// Serializes as a JSON string if the bytes are UTF-8, and otherwise as `{"base64": "..."}` (RFC 4648, padded).
@@ -43,12 +52,20 @@ impl Serialize for Blob {
 }
 
 impl ExportedKey {
-    pub fn new(bucket: &[u8], entry: Entry) -> ExportedKey {
-        let value = |value: Value| ExportedValue {
-            value: Blob(value.bytes.into()),
-            metadata: value.metadata.map(|metadata| Blob(metadata.into())),
-            written_ms: Some(value.written_ms),
-            expires_ms: value.expires_ms,
+    /// `entry` must have the elements of its collection.
+    pub fn new(bucket: &[u8], entry: AnyEntry) -> ExportedKey {
+        let value = |value| match value {
+            AnyValue::String(value) => ExportedValue {
+                data: ExportedData::String { value: Blob(value.bytes.into()) },
+                metadata: value.metadata.map(|metadata| Blob(metadata.into())),
+                written_ms: Some(value.written_ms),
+                expires_ms: value.expires_ms,
+            },
+            AnyValue::Collection { contents, written_ms, expires_ms } => {
+                let json = CollectionJson(contents.expect("the source has read the elements"), Binary::Base64);
+                let data = ExportedData::Collection(json);
+                ExportedValue { data, metadata: None, written_ms: Some(written_ms), expires_ms }
+            }
         };
         ExportedKey {
             bucket: Blob(bucket.into()),
@@ -68,7 +85,7 @@ mod tests {
 
     fn exported(key: &[u8], values: &[&[u8]]) -> ExportedKey {
         let value = |bytes: &&[u8]| ExportedValue {
-            value: Blob(bytes.to_vec()),
+            data: ExportedData::String { value: Blob(bytes.to_vec()) },
             metadata: None,
             written_ms: Some(1),
             expires_ms: None,

@@ -1,9 +1,12 @@
 //! The source of an export: a running cluster or a backup.
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kv::client::{Client, Entry, Listing, Page, Value};
+use futures_util::future::try_join_all;
+use kv::client::{AnyEntry, AnyValue, Client, ClientError, Contents, Listing, Page, Value};
+use kv::core::collection::is_marker;
 use kv::core::key::Key;
 use kv::core::version::Object;
 use kv::wire::message::Object as Encoded;
@@ -13,9 +16,21 @@ use crate::backup::objects::{Chunk, Reader};
 use crate::exit::CliError;
 use crate::keys::Range;
 
+/// How many large collections are read, and held in memory, at a time.
+const COLLECTIONS_MAX: usize = 8;
+
 pub enum Source {
-    Cluster(Listing<Entry>),
+    Cluster(Box<ClusterSource>),
     Backup(Box<BackupSource>),
+}
+
+pub struct ClusterSource {
+    client: Client,
+    bucket: Vec<u8>,
+    listing: Listing<AnyEntry>,
+    /// The rest of the listing's last page, and its progress.
+    listed: VecDeque<AnyEntry>,
+    partitions: (u32, u32),
 }
 
 pub struct BackupSource {
@@ -31,7 +46,10 @@ pub struct BackupSource {
 
 impl Source {
     pub fn cluster(client: &Client, range: &Range) -> Source {
-        Source::Cluster(client.entries(&range.bucket).prefix(&range.prefix))
+        let (bucket, listing) =
+            (range.bucket.as_ref().to_vec(), client.any_entries(&range.bucket).prefix(&range.prefix));
+        let (client, listed) = (client.clone(), VecDeque::new());
+        Source::Cluster(Box::new(ClusterSource { client, bucket, listing, listed, partitions: (0, 0) }))
     }
 
     /// Lists the keys that were live in the backup and have not expired since.
@@ -44,9 +62,9 @@ impl Source {
         Ok(Source::Backup(Box::new(source)))
     }
 
-    pub async fn next_page(&mut self) -> Result<Option<Page<Entry>>, CliError> {
+    pub async fn next_page(&mut self) -> Result<Option<Page<AnyEntry>>, CliError> {
         match self {
-            Source::Cluster(listing) => Ok(listing.next_page().await?),
+            Source::Cluster(source) => Ok(source.next_page().await?),
             Source::Backup(source) => {
                 // Signals are delivered only while the runtime has control.
                 tokio::task::yield_now().await;
@@ -56,8 +74,34 @@ impl Source {
     }
 }
 
+impl ClusterSource {
+    async fn next_page(&mut self) -> Result<Option<Page<AnyEntry>>, ClientError> {
+        if self.listed.is_empty() {
+            let Some(page) = self.listing.next_page().await? else { return Ok(None) };
+            (self.listed, self.partitions) = (page.items.into(), (page.partitions_done, page.partitions));
+        }
+        let mut incomplete = self.listed.iter().enumerate().filter(|(_, entry)| lacks_elements(entry));
+        let end = incomplete.nth(COLLECTIONS_MAX).map_or(self.listed.len(), |(index, _)| index);
+        let mut items: Vec<_> = self.listed.drain(..end).collect();
+        try_join_all(items.iter_mut().filter(|entry| lacks_elements(entry)).map(|entry| self.complete(entry))).await?;
+        // A key may have been deleted since it was listed.
+        items.retain(|entry| !entry.values.is_empty());
+        let (partitions_done, partitions) = self.partitions;
+        Ok(Some(Page { items, partitions_done, partitions }))
+    }
+
+    async fn complete(&self, entry: &mut AnyEntry) -> Result<(), ClientError> {
+        entry.values = self.client.get(&entry.key).bucket(&self.bucket).any_type().await?.values;
+        Ok(())
+    }
+}
+
+fn lacks_elements(entry: &AnyEntry) -> bool {
+    entry.values.iter().any(AnyValue::lacks_elements)
+}
+
 impl BackupSource {
-    fn next_page(&mut self) -> Result<Option<Page<Entry>>, CliError> {
+    fn next_page(&mut self) -> Result<Option<Page<AnyEntry>>, CliError> {
         let objects = match self.objects.next().map_err(|error| CliError::file(&self.folder, error))? {
             None if self.objects.checksum() == self.checksum => return Ok(None),
             Some(Chunk::Intact(objects, _)) => objects,
@@ -68,17 +112,29 @@ impl BackupSource {
             }
         };
         let done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
-        let items = objects.into_iter().filter_map(|(key, object)| self.entry(key, &object)).collect();
+        let items =
+            objects.into_iter().filter_map(|(key, object)| self.entry(key, &object)).collect::<Result<_, _>>()?;
         Ok(Some(Page { items, partitions_done: done, partitions: self.partitions }))
     }
 
     /// Returns `None` if the key is outside the range, deleted or expired.
-    fn entry(&self, key: Key, object: &Encoded) -> Option<Entry> {
+    fn entry(&self, key: Key, object: &Encoded) -> Option<Result<AnyEntry, CliError>> {
         if key.bucket != self.bucket || !key.name.starts_with(&self.prefix) {
             return None;
         }
         let object = Object::decode(&object.0).ok()?;
-        let values = Value::all(&object, self.now_ms);
-        (!values.is_empty()).then_some(Entry { key: key.name, values, context: None })
+        let decode = |value: Value| {
+            if !is_marker(value.metadata.as_ref()) {
+                return Ok(AnyValue::String(value));
+            }
+            let contents = Contents::from_whole(&value.bytes);
+            let contents = contents.map_err(|error| CliError::file(&self.folder, format!("{key}: {error}")))?;
+            let Value { written_ms, expires_ms, .. } = value;
+            Ok(AnyValue::Collection { contents: Some(contents), written_ms, expires_ms })
+        };
+        match Value::all(&object, self.now_ms).into_iter().map(decode).collect::<Result<Vec<_>, _>>() {
+            Ok(values) if values.is_empty() => None,
+            values => Some(values.map(|values| AnyEntry { key: key.name, values })),
+        }
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use kv::client::{Context, Value};
+use kv::api::json::{Binary, CollectionJson};
+use kv::client::{AnyValue, Context};
 use serde_json::json;
 
 /// Returns a string if `bytes` is UTF-8, and otherwise `{"hex": "..."}`.
@@ -13,8 +14,12 @@ pub fn bytes(bytes: &[u8]) -> serde_json::Value {
     }
 }
 
-pub fn values(values: &[Value]) -> serde_json::Value {
-    values.iter().map(|value| bytes(&value.bytes)).collect()
+pub fn values(values: &[AnyValue]) -> serde_json::Value {
+    let value = |value: &AnyValue| match value {
+        AnyValue::String(value) => bytes(&value.bytes),
+        AnyValue::Collection { contents, .. } => json!(contents.as_ref().map(|it| CollectionJson(it, Binary::Hex))),
+    };
+    values.iter().map(value).collect()
 }
 
 pub fn context(context: Option<&Context>) -> serde_json::Value {

@@ -18,6 +18,7 @@ Lists the primaries and then the fallbacks, in preference-list order. During a r
 (a future primary, which receives writes and copies existing data), departing (a primary until that copy completes) or \
 draining (a former primary, which hands off and deletes its data).
 
+VALUES lists the stored size of each sibling, which for a Redis collection includes its indexes. \
 Replicas with the same VERSION have identical objects. HINT FOR lists the primaries for which the node stores the key \
 as a hint. The exit code is 1 if no node has the key.
 

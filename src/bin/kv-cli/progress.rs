@@ -22,6 +22,11 @@ impl Progress {
         Progress::new(ProgressBar::new(0), "{wide_bar} {pos}/{len} partitions, {msg}")
     }
 
+    /// `total` is an estimate.
+    pub fn of_keys(total: u64) -> Progress {
+        Progress::new(ProgressBar::new(total), "{wide_bar} {percent}%, {msg}, {eta} left")
+    }
+
     /// `total` is `None` for a stream of unknown length.
     pub fn of_bytes(total: Option<u64>) -> Progress {
         match total {
@@ -48,6 +53,16 @@ impl Progress {
     pub fn advance_by(&mut self, bytes: u64, keys: u64) {
         self.bar.inc(bytes);
         self.add(keys, bytes);
+    }
+
+    /// Advances a bar of keys by one.
+    pub fn count_key(&mut self) {
+        self.bar.inc(1);
+        self.add(1, 0);
+    }
+
+    pub fn count_bytes(&mut self, bytes: u64) {
+        self.bytes += bytes;
     }
 
     /// Prints a line to standard error without corrupting the bar.

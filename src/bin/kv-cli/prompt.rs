@@ -16,6 +16,7 @@ use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
 use crate::exit::Exit;
+use crate::import::has_credentials;
 use crate::output::{Output, note};
 use crate::{Cli, execute, interrupt};
 
@@ -44,8 +45,10 @@ pub fn run(cluster: &str) -> ExitCode {
             Ok(line) if matches!(line.trim(), "exit" | "quit") => break,
             Ok(line) if line.trim().is_empty() => {}
             Ok(line) => {
-                // History is best effort.
-                _ = editor.add_history_entry(&line);
+                if !shlex::split(&line).unwrap_or_default().iter().any(|word| has_credentials(word)) {
+                    // History is best effort.
+                    _ = editor.add_history_entry(&line);
+                }
                 run_line(cluster, &line);
             }
             Err(ReadlineError::Interrupted) => {}

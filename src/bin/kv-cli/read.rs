@@ -2,8 +2,10 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
 use clap::Args;
-use kv::client::{QuorumSize, Read as Found};
+use kv::api::json::{Binary, CollectionJson};
+use kv::client::{AnyRead as Found, AnyValue, QuorumSize};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -19,6 +21,8 @@ Prints the value and a newline. On a terminal, control characters and non-UTF-8 
 concurrent writes) are printed one per line, newest first, with a note on how to resolve them. --json prints values, \
 context, replicas (the nodes that responded) and time_ms; non-UTF-8 values become {\"hex\": \"...\"}. The exit code is \
 1 if the key is not found.
+
+A Redis hash, set, sorted set or list is printed as JSON: {\"type\":\"list\",\"value\":[\"a\",\"b\"]}.
 
 Examples:
   kv-cli read foo                   use the bucket's read quorum
@@ -71,9 +75,9 @@ impl Read {
             primaries: self.pr,
         };
         let cluster = connection.as_arguments(self.servers.as_deref());
-        let found = get.await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
+        let found = get.any_type().await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
         self.print(&found, start, output);
-        if found.is_conflict() {
+        if found.values.len() > 1 {
             self.suggest_resolution(&found, &cluster);
         }
         Ok(if found.values.is_empty() { Exit::NotFound } else { Exit::Done })
@@ -89,13 +93,13 @@ impl Read {
             }));
         }
         let mut as_it_is = true;
-        for (i, value) in found.siblings().enumerate() {
+        for (i, value) in found.values.iter().map(printed).enumerate() {
             if i > 0 {
                 output.bytes(b"\n");
             }
             match self.raw {
-                true => output.bytes(value),
-                false => as_it_is &= output.value(value),
+                true => output.bytes(&value),
+                false => as_it_is &= output.value(&value),
             }
         }
         if !as_it_is {
@@ -116,5 +120,15 @@ impl Read {
         let context = found.context.as_ref().map(|context| format!(" --context {context}")).unwrap_or_default();
         let (key, bucket) = (self.key.argument(), self.keyed.as_arguments());
         note(format_args!("  kv-cli write {key} VALUE{bucket}{context}{cluster}"));
+    }
+}
+
+fn printed(value: &AnyValue) -> Bytes {
+    match value {
+        AnyValue::String(value) => value.bytes.clone(),
+        AnyValue::Collection { contents, .. } => {
+            let json = contents.as_ref().map(|contents| CollectionJson(contents, Binary::Hex));
+            serde_json::to_vec(&json).expect("JSON serializes into memory").into()
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! The write carries the causal context of that read, so it replaces exactly the values that were read. A concurrent
 //! write survives as a sibling.
 
-use kv::client::{Client, ClientError, Failure, Read};
+use kv::client::{AnyRead, Client, ClientError, Failure};
 
 use crate::exit::CliError;
 use crate::name::Name;
@@ -11,10 +11,10 @@ use crate::options::KeyOptions;
 use crate::output::note;
 
 /// Reads the key with the bucket's R. Returns `None` if the read fails but a write without a context may succeed.
-pub async fn read_current(client: &Client, key: &Name, bucket: &Name) -> Result<Option<Read>, CliError> {
-    match client.get(key).bucket(bucket).await {
+pub async fn read_current(client: &Client, key: &Name, bucket: &Name) -> Result<Option<AnyRead>, CliError> {
+    match client.get(key).bucket(bucket).without_elements().await {
         Ok(read) => {
-            if read.is_conflict() {
+            if read.values.len() > 1 {
                 note(format_args!("note: replacing {} siblings", read.values.len()));
             }
             Ok(Some(read))

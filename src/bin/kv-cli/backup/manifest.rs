@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::count;
 
-/// The format that this version writes, and the newest that it reads.
-pub const FORMAT: u32 = 1;
+/// The format of a backup that has collections, and the newest that this version reads. Releases that would take a
+/// collection for an ordinary value refuse it.
+pub const FORMAT: u32 = 2;
+const FORMAT_WITHOUT_COLLECTIONS: u32 = 1;
 
 /// The contents of `manifest.json`, which is written last.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -77,7 +79,7 @@ impl Manifest {
             taken_ms: snapshot.taken_ms,
         };
         Manifest {
-            format: FORMAT,
+            format: FORMAT_WITHOUT_COLLECTIONS,
             version: env!("CARGO_PKG_VERSION").into(),
             cluster: cluster.into(),
             cluster_id: snapshots.first().map_or(ClusterId::default(), |snapshot| snapshot.cluster),

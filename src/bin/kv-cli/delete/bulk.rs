@@ -192,7 +192,7 @@ impl Deleter {
     /// any.
     async fn attempt(&self, key: &Name) -> Result<bool, ClientError> {
         let permit = self.reading.acquire().await;
-        let read = self.client.get(key).bucket(&self.command.keyed.bucket).await?;
+        let read = self.client.get(key).bucket(&self.command.keyed.bucket).without_elements().await?;
         drop(permit);
         if read.values.is_empty() {
             return Ok(false);

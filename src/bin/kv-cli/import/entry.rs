@@ -5,31 +5,41 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use kv::client::Contents;
 use kv::core::key::{DEFAULT_BUCKET, Key};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::collection;
 use super::splitter::Object;
 use crate::options;
 
 pub const NOT_UTF8: &str = "invalid UTF-8";
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Entry {
     /// The line on which the object starts.
     pub line: u64,
     pub key: Key,
-    /// Siblings, newest first.
+    /// Siblings, newest first. A collection has none.
     pub values: Vec<Value>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Value {
-    pub bytes: Bytes,
-    /// Opaque metadata, such as HTTP headers.
-    pub metadata: Option<Bytes>,
+    pub data: Data,
     /// Unix time in milliseconds.
     pub expires_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Data {
+    String {
+        bytes: Bytes,
+        /// Opaque metadata, such as HTTP headers.
+        metadata: Option<Bytes>,
+    },
+    Collection(Contents),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,6 +60,8 @@ struct JsonEntry<'a> {
     /// The hand-written form has one value, with its attributes at the top level.
     #[serde(borrow)]
     value: Option<&'a RawValue>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
     #[serde(borrow)]
     ttl: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -67,6 +79,8 @@ struct JsonEntry<'a> {
 struct JsonValue<'a> {
     #[serde(borrow)]
     value: &'a RawValue,
+    #[serde(rename = "type")]
+    kind: Option<String>,
     #[serde(borrow)]
     metadata: Option<&'a RawValue>,
     expires_ms: Option<u64>,
@@ -105,13 +119,17 @@ impl JsonEntry<'_> {
             (Some(_), Some(_)) => return Err("\"value\" and \"values\" cannot both be present".into()),
             (None, None) => return Err("missing \"value\"; use \"\" for an empty value".into()),
             (None, Some(values)) if values.is_empty() => return Err("\"values\" is empty".into()),
+            (None, Some(_)) if self.kind.is_some() => return Err("\"type\" belongs inside \"values\"".into()),
             (None, Some(values)) => values,
             (Some(value), None) => {
-                let JsonEntry { metadata, expires_ms, _written_ms, .. } = self;
-                vec![JsonValue { value, metadata, expires_ms, _written_ms }]
+                let JsonEntry { kind, metadata, expires_ms, _written_ms, .. } = self;
+                vec![JsonValue { value, kind, metadata, expires_ms, _written_ms }]
             }
         };
         let mut values: Vec<Value> = values.into_iter().map(JsonValue::read).collect::<Result<_, _>>()?;
+        if values.len() > 1 && values.iter().any(|value| matches!(value.data, Data::Collection(_))) {
+            return Err("a collection cannot be imported with siblings; keep one of the \"values\"".into());
+        }
         if let Some(ttl) = self.ttl {
             let ttl = options::duration(ttl.get().trim_matches('"')).map_err(|reason| format!("\"ttl\": {reason}"))?;
             values
@@ -126,7 +144,12 @@ impl JsonEntry<'_> {
 impl JsonValue<'_> {
     fn read(self) -> Result<Value, String> {
         let metadata = self.metadata.map(bytes).transpose()?.map(Bytes::from);
-        Ok(Value { bytes: bytes(self.value)?.into(), metadata, expires_ms: self.expires_ms })
+        let data = match self.kind.as_deref() {
+            None | Some("string") => Data::String { bytes: bytes(self.value)?.into(), metadata },
+            Some(_) if metadata.is_some() => return Err("only a string can have \"metadata\"".into()),
+            Some(kind) => Data::Collection(collection::parse(kind, self.value)?),
+        };
+        Ok(Value { data, expires_ms: self.expires_ms })
     }
 }
 
@@ -145,7 +168,7 @@ fn name(written: &RawValue) -> Result<Vec<u8>, String> {
 
 /// A string gives its contents, a `base64` or `hex` object gives the decoded bytes, and other JSON is kept as text
 /// without whitespace.
-fn bytes(written: &RawValue) -> Result<Vec<u8>, String> {
+pub fn bytes(written: &RawValue) -> Result<Vec<u8>, String> {
     let text = written.get();
     match (text.as_bytes()[0], binary(written)) {
         (b'"', _) => serde_json::from_str(text).map(String::into_bytes).map_err(|error| error.to_string()),
@@ -170,7 +193,7 @@ fn without_spaces(json: &str) -> Vec<u8> {
     json.bytes().filter(stays).collect()
 }
 
-fn shortened(text: &str) -> String {
+pub fn shortened(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
@@ -181,7 +204,7 @@ pub fn now_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use kv::client::Entry as Listed;
+    use kv::client::{AnyEntry, AnyValue};
 
     use super::*;
     use crate::export_format::ExportedKey;
@@ -192,7 +215,12 @@ mod tests {
 
     fn value(text: &str) -> Result<String, String> {
         let entry = read(&format!(r#"{{"key":"a","value":{text}}}"#)).map_err(|invalid| invalid.reason)?;
-        Ok(String::from_utf8(entry.values[0].bytes.to_vec()).unwrap())
+        Ok(String::from_utf8(string(&entry.values[0]).0.to_vec()).unwrap())
+    }
+
+    fn string(value: &Value) -> (&[u8], Option<&[u8]>, Option<u64>) {
+        let Data::String { bytes, metadata } = &value.data else { panic!("{value:?}") };
+        (bytes, metadata.as_deref(), value.expires_ms)
     }
 
     #[test]
@@ -205,12 +233,12 @@ mod tests {
                 written_ms: 5,
                 expires_ms,
             };
-            let listed =
-                Listed { key: Bytes::copy_from_slice(bytes), values: vec![value(None), value(Some(9))], context: None };
+            let values = [value(None), value(Some(9))].map(AnyValue::String).into();
+            let listed = AnyEntry { key: Bytes::copy_from_slice(bytes), values };
             let line = serde_json::to_string(&ExportedKey::new(b"carts", listed)).unwrap();
             let entry = read(&line).unwrap();
             assert_eq!(entry.key, Key::new("carts", bytes.to_vec()));
-            let found = entry.values.iter().map(|it| (&it.bytes[..], it.metadata.as_deref(), it.expires_ms));
+            let found = entry.values.iter().map(string);
             assert_eq!(found.collect::<Vec<_>>(), [(bytes, None, None), (bytes, Some(bytes), Some(9))]);
         }
     }

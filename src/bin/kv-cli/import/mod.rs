@@ -1,11 +1,13 @@
-//! `kv-cli import`: writes keys and values from a JSON file.
+//! `kv-cli import`: writes keys and values from a JSON file, or from a Redis server ([`redis`]).
 //!
 //! [`source`] decodes the file, [`splitter`] splits it into objects and [`entry`] parses them. [`scheduler`] runs the
 //! writes ([`writer`]) concurrently but keeps entries for the same key in order, so the last one wins. Entries are
 //! independent, so an interrupted import can resume at any line or start again.
 
+mod collection;
 mod entry;
 mod reader;
+mod redis;
 mod report;
 mod scheduler;
 mod source;
@@ -14,10 +16,13 @@ mod writer;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
+use kv::client::Client;
 
 use self::entry::{Entry, ParseError};
+use self::redis::server::{Server, TlsOptions, is_url};
 use self::report::Report;
 use self::scheduler::Scheduler;
 use self::source::Source;
@@ -31,16 +36,19 @@ use crate::text::quoted;
 
 /// The import stops after the cluster fails this many lines in a row.
 const REFUSED_MAX: u64 = 100;
+/// A node may not answer pings while it builds a large collection.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
 
 const AFTER_HELP: &str = "\
 FILE contains the output of `kv-cli export`, or JSON objects such as:
 
   {\"key\": \"ann\", \"value\": \"2 pears\"}
   {\"bucket\": \"carts\", \"key\": \"bob\", \"value\": {\"pears\": 2}, \"ttl\": \"10m\"}
+  {\"key\": \"jobs\", \"type\": \"list\", \"value\": [\"a\", \"b\"]}
 
 Objects can be one per line, span several lines or form an array. The file can be UTF-8 or UTF-16, and can be \
 gzip-compressed. A value that is not a string is stored as JSON text without whitespace. Use {\"base64\": \"...\"} or \
-{\"hex\": \"...\"} for binary data.
+{\"hex\": \"...\"} for binary data. The types are string, hash, set, zset and list.
 
 Imported values replace existing ones. Siblings and expiry times are preserved, and expired values are skipped. If a \
 key appears twice, the last entry wins. Each entry is a separate write with its bucket's W. An import is idempotent, \
@@ -51,19 +59,25 @@ highest of any line. Input that ends inside an object, an array or a gzip stream
 if no node is reachable, if the cluster fails 100 lines in a row, or on Ctrl-C or SIGTERM, and prints a command to \
 resume. The first Ctrl-C waits for writes in progress; a second one exits immediately.
 
+Instead of a file, a URL redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running Redis or Valkey server, with \
+types and TTLs. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases are \
+copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as streams, are listed on \
+standard error, and the exit code is 2. The copy is not a snapshot, so stop the server's writers first.
+
 Examples:
   kv-cli import default.jsonl
   kv-cli import carts.jsonl.gz
   jq -c 'to_entries[]' ages.json | kv-cli import -    {\"ann\": 31, \"bob\": 47}
   kv-cli import default.jsonl --skip-existing         do not overwrite existing keys
   kv-cli import default.jsonl --from-line 5001        resume after line 5000
-  kv-cli import default.jsonl --concurrency 16        limit the load on a busy cluster";
+  kv-cli import default.jsonl --concurrency 16        limit the load on a busy cluster
+  kv-cli import redis://old:6379                      copy all databases of a Redis server";
 
-/// Import keys and values from a JSON file
+/// Import keys and values from a JSON file or a Redis server
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Import {
-    /// JSON file, or - for standard input
+    /// JSON file, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_parser = crate::options::path())]
     file: PathBuf,
     /// Skip keys that already have a value
@@ -77,12 +91,35 @@ pub struct Import {
     #[arg(long, value_name = "LINES", default_value_t = MAX_IN_FLIGHT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
+    #[command(flatten)]
+    redis_tls: TlsOptions,
+}
+
+/// Whether a command-line argument is a Redis URL with a user or password.
+pub fn has_credentials(argument: &str) -> bool {
+    is_url(argument) && argument.contains('@')
+}
+
+async fn connect(connection: &ConnectOptions) -> Result<Client, CliError> {
+    connection.connect_with(connection.builder(None)?.dead_after(DEAD_AFTER)).await
 }
 
 impl Import {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let file = self.file.to_string_lossy();
+        if is_url(&file) {
+            if self.from_line > 1 {
+                return Err(CliError::Usage("--from-line applies only to a file".into()));
+            }
+            let server = Server::connect(&file, &self.redis_tls)?;
+            let scheduler = Scheduler::new(connect(&connection).await?, self.skip_existing, self.concurrency);
+            return redis::import(server, scheduler, output).await;
+        }
+        if self.redis_tls.is_set() {
+            return Err(CliError::Usage("--redis-ca and --redis-cert need a rediss:// URL".into()));
+        }
         let source = Source::open(&self.file)?;
-        let client = connection.connect(None).await?;
+        let client = connect(&connection).await?;
         let mut interrupt = Interrupt::listen()?;
         let (mut progress, mut report) = (Progress::of_bytes(source.bytes), Report::default());
         let mut pages = reader::entries(source.text, self.from_line).map_err(CliError::Runtime)?;

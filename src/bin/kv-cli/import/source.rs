@@ -32,7 +32,7 @@ const MAGIC_BYTES: [(&[u8], &str, &str); 6] = [
     (b"\xfd7zXZ\0", "compressed with xz", "xz -dc FILE | kv-cli import -"),
     (b"\x04\x22\x4d\x18", "compressed with lz4", "lz4 -dc FILE | kv-cli import -"),
     (b"PK\x03\x04", "a zip archive", "unzip -p FILE | kv-cli import -"),
-    (b"REDIS", "a Redis RDB dump", "rdb --command protocol FILE | redis-cli -p 6380 --pipe"),
+    (b"REDIS", "a Redis RDB dump", "load FILE into a Redis server, then kv-cli import redis://HOST"),
 ];
 const CSV_TO_JSON: &str = "python3 -c 'import csv, json, sys; [print(json.dumps(row)) for row in \
 csv.DictReader(sys.stdin)]' < FILE | kv-cli import -";

@@ -2,14 +2,14 @@
 //!
 //! The key is read first, and every value of the entry is written with the causal context of that read. Siblings
 //! therefore stay siblings, a retry replaces whatever the previous attempt wrote, and a repeated import leaves the same
-//! values.
+//! values. A collection replaces the key in one atomic step instead.
 
 use std::time::{Duration, Instant};
 
 use kv::client::{BlindWrite, Client, ClientError, Failure};
 use tokio::time::sleep;
 
-use super::entry::{Entry, Value, now_ms};
+use super::entry::{Data, Entry, Value, now_ms};
 
 const ATTEMPTS: u32 = 6;
 /// Delay before the first retry. It doubles with each attempt.
@@ -50,7 +50,15 @@ pub async fn write(client: &Client, entry: &Entry, mut skip_existing: bool) -> R
 
 async fn replace(client: &Client, entry: &Entry, skip_existing: &mut bool) -> Result<Outcome, ClientError> {
     let Entry { key, values, .. } = entry;
-    let held = client.get(&key.name).bucket(&key.bucket).await?;
+    if let [Value { data: Data::Collection(contents), expires_ms }] = &values[..] {
+        if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) {
+            return Ok(Outcome::Expired);
+        }
+        let put = client.put_collection(&key.name, contents).bucket(&key.bucket).expires_ms(*expires_ms);
+        let put = if *skip_existing { put.if_absent() } else { put };
+        return Ok(if put.await? { Outcome::Written(1) } else { Outcome::Skipped });
+    }
+    let held = client.get(&key.name).bucket(&key.bucket).without_elements().await?;
     if *skip_existing && !held.values.is_empty() {
         return Ok(Outcome::Skipped);
     }
@@ -60,7 +68,8 @@ async fn replace(client: &Client, entry: &Entry, skip_existing: &mut bool) -> Re
     let blind = if values.len() > 1 { BlindWrite::Sibling } else { BlindWrite::Supersede };
     let mut written = 0;
     // Write the oldest value first to preserve the order.
-    for Value { bytes, metadata, expires_ms } in values.iter().rev() {
+    for Value { data, expires_ms } in values.iter().rev() {
+        let Data::String { bytes, metadata } = data else { continue };
         let mut put = client.put(&key.name, bytes.clone()).bucket(&key.bucket);
         put = put.metadata(metadata.clone()).context(&held.context).blind(blind);
         if let Some(expires_ms) = expires_ms {

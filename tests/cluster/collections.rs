@@ -1,0 +1,325 @@
+//! Redis collections outside the Redis API: `kv-cli`, HTTP, the Rust client, backups, exports and released programs.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use bytes::Bytes;
+use kv::client::{AnyValue, Client, Contents};
+use kv::testing::free_addresses;
+use serde_json::json;
+
+use crate::command_line::Outcome;
+use crate::http_client::Http;
+use crate::process::{Cluster, Setup};
+use crate::redis::Redis;
+use crate::skip::{skip, skip_part};
+use crate::wait::{until, until_ok};
+
+/// The collections of these tests are built in unoptimized programs, on a busy machine.
+const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 30000\n";
+const EXPIRES_MS: u64 = 4_000_000_000_000;
+
+/// A cluster whose nodes have Redis and HTTP listeners.
+pub struct Nodes {
+    pub cluster: Cluster,
+    /// The Redis and HTTP addresses of each node.
+    listeners: Vec<(String, String)>,
+}
+
+impl Nodes {
+    pub async fn start(count: u32, tables: &str) -> Nodes {
+        let mut nodes = Nodes::prepare(count, tables);
+        nodes.run_all().await;
+        nodes
+    }
+
+    fn prepare(nodes: u32, tables: &str) -> Nodes {
+        let (own, coordination) = (format!("{TIMING}{tables}\n"), "session_timeout_ms = 10000\n".into());
+        let setup = Setup { nodes, own, sync: "never", coordination, partitions: 16, ..Setup::default() };
+        let cluster = Cluster::prepare(setup);
+        // The native ports are not bound yet, so they count as free.
+        let mut free = free_addresses(3 * nodes as usize).unwrap();
+        free.retain(|address| !cluster.addresses.values().any(|native| native == address));
+        let listen = |id| {
+            let (resp, http) = (free.pop().unwrap(), free.pop().unwrap());
+            let mut config = OpenOptions::new().append(true).open(cluster.config(id)).unwrap();
+            writeln!(config, "[resp]\nlisten = \"{resp}\"\n[http]\nlisten = \"{http}\"").unwrap();
+            (resp, http)
+        };
+        let listeners = (1..=nodes).map(listen).collect();
+        Nodes { cluster, listeners }
+    }
+
+    async fn run_all(&mut self) {
+        self.cluster.run_all().await;
+        for address in self.listeners.iter().flat_map(|(resp, http)| [resp, http]) {
+            until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
+        }
+    }
+
+    pub fn redis_address(&self, id: u32) -> &str {
+        &self.listeners[id as usize - 1].0
+    }
+
+    pub async fn redis(&self, id: u32) -> Redis {
+        Redis::connect(self.redis_address(id)).await
+    }
+
+    fn http(&self, id: u32) -> Http {
+        Http(self.listeners[id as usize - 1].1.clone())
+    }
+
+    /// The `kv-cli` in `KV_BIN` if that is set, otherwise this build's.
+    pub fn cli(&self, arguments: &[&str]) -> Command {
+        let other = std::env::var_os("KV_BIN").map(|folder| Path::new(&folder).join("kv-cli"));
+        self.command(&other.unwrap_or(env!("CARGO_BIN_EXE_kv-cli").into()), arguments)
+    }
+
+    fn command(&self, program: &Path, arguments: &[&str]) -> Command {
+        let mut command = Command::new(program);
+        command.args(arguments).args(["--timeout", "30s"]).current_dir(self.cluster.path("")).stdin(Stdio::null());
+        command.env("KV_SERVERS", self.cluster.server_list()).env_remove("REDISCLI_AUTH");
+        command
+    }
+
+    /// Asserts that `kv-cli` succeeds, and returns its standard output.
+    pub fn prints(&self, arguments: &[&str]) -> String {
+        let (code, stdout, stderr) = run(&mut self.cli(arguments));
+        assert_eq!(code, 0, "{arguments:?}: {stdout}{stderr}");
+        stdout
+    }
+}
+
+pub fn run(command: &mut Command) -> Outcome {
+    let Output { status, stdout, stderr } = command.output().unwrap();
+    (status.code().unwrap(), String::from_utf8_lossy(&stdout).into(), String::from_utf8_lossy(&stderr).into())
+}
+
+fn released(program: &str) -> Option<PathBuf> {
+    std::env::var_os("KV_RELEASED_BIN").map(|folder| Path::new(&folder).join(program))
+}
+
+fn elements(count: usize) -> impl Iterator<Item = Bytes> {
+    (0..count).map(|i| format!("{i:0100}").into())
+}
+
+/// Sorts the elements that have no order.
+fn sorted(mut contents: Contents) -> Contents {
+    match &mut contents {
+        Contents::Hash(fields) => fields.sort(),
+        Contents::Set(members) => members.sort(),
+        Contents::SortedSet(_) | Contents::List(_) => {}
+    }
+    contents
+}
+
+async fn read(client: &Client, key: &str) -> (Contents, Option<u64>) {
+    match client.get(key).any_type().await.unwrap().values.pop() {
+        Some(AnyValue::Collection { contents: Some(contents), expires_ms, .. }) => (sorted(contents), expires_ms),
+        other => panic!("{key}: {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn every_interface_shows_replaces_or_refuses_a_collection() {
+    // One node is not a replica of each key.
+    let nodes = Nodes::start(4, "").await;
+    let (client, mut redis, http) = (nodes.cluster.patient_client().await, nodes.redis(1).await, nodes.http(2));
+    let path = |key: &str| format!("/buckets/default/keys/{key}");
+    for (command, key, shown) in [
+        ("HSET h b 1 a 2", "h", r#"{"type":"hash","value":{"b":"1","a":"2"}}"#),
+        ("SADD s x", "s", r#"{"type":"set","value":["x"]}"#),
+        ("ZADD z inf a 0.1 b -inf c", "z", r#"{"type":"zset","value":[["c","-inf"],["b",0.1],["a","inf"]]}"#),
+        ("RPUSH l b a b", "l", r#"{"type":"list","value":["b","a","b"]}"#),
+    ] {
+        assert!(!redis.ask(command).await.starts_with('-'));
+        assert_eq!(nodes.prints(&["get", key]), format!("{shown}\n"));
+        let response = http.get(&path(key)).await;
+        assert_eq!((response.header("content-type"), response.text()), (Some("application/json"), shown));
+    }
+    let shown: serde_json::Value = serde_json::from_str(&nodes.prints(&["get", "s", "--json"])).unwrap();
+    assert_eq!(shown["values"], json!([{"type": "set", "value": ["x"]}]));
+
+    let large = Contents::List(elements(500).collect());
+    let store = async |key: &str| assert!(client.put_collection(key, &large).await.unwrap());
+    store("large").await;
+    assert!(!client.put_collection("large", &Contents::Set(vec!["x".into()])).if_absent().await.unwrap());
+    for id in 1..=4 {
+        assert_eq!(nodes.http(id).get(&path("large")).await.json()["value"][499], format!("{:0100}", 499));
+    }
+    let located: serde_json::Value = serde_json::from_str(&nodes.prints(&["locate", "large", "--json"])).unwrap();
+    let sizes = located["replicas"].as_array().unwrap().iter().map(|it| &it["holds"]["Ok"]["siblings"][0]["bytes"]);
+    let sizes: Vec<u64> = sizes.filter_map(|size| size.as_u64()).collect();
+    assert!(sizes.len() >= 2 && sizes.iter().all(|size| (50_000..70_000).contains(size)), "{located}");
+
+    for key in ["h", "large"] {
+        assert!(client.get(key).await.unwrap_err().is_wrong_type());
+        assert!(client.add(key, 1).await.unwrap_err().is_wrong_type());
+        assert!(client.update("default", key, |_| Some("x")).await.unwrap_err().is_wrong_type());
+        assert!(!client.put_if_absent(key, "x").await.unwrap());
+        let tag = http.get(&path(key)).await.header("etag").unwrap().to_string();
+        assert_eq!(http.ask("GET", &path(key), &[&format!("If-None-Match: {tag}")], "").await.status, 304);
+        for method in ["PUT", "DELETE"] {
+            let headers = ["Content-Type: text/plain", &format!("If-Match: {tag}")];
+            let response = http.ask(method, &path(key), &headers, "").await;
+            assert!(response.status == 409 && response.text().starts_with("WRONGTYPE"), "{response:?}");
+        }
+    }
+    let mut listing = client.entries("default");
+    let listed = async {
+        while listing.next_page().await?.is_some() {}
+        Ok::<_, kv::client::ClientError>(())
+    };
+    assert!(listed.await.unwrap_err().is_wrong_type());
+    match released("kv-cli") {
+        Some(cli) => {
+            for arguments in [&["get", "h"][..], &["get", "large"], &["export"]] {
+                let (code, stdout, stderr) = run(&mut nodes.command(&cli, arguments));
+                assert!(code == 2 && stdout.is_empty() && stderr.contains("WRONGTYPE"), "{stdout}{stderr}");
+            }
+        }
+        None => skip_part("KV_RELEASED_BIN is not set"),
+    }
+
+    assert!(client.put("large", "beside").sibling().await.unwrap_err().is_wrong_type());
+    nodes.prints(&["set", "large", "one"]);
+    assert_eq!(redis.ask("GET large").await, "\"one\"");
+
+    for key in ["put", "http", "cli", "prefix"] {
+        store(key).await;
+    }
+    assert_eq!(http.put(&path("put"), &[], "two").await.status, 204);
+    assert_eq!(redis.ask("GET put").await, "\"two\"");
+    assert_eq!(http.ask("DELETE", &path("http"), &[], "").await.status, 204);
+    assert!(nodes.prints(&["delete", "cli"]).starts_with("deleted, "));
+    assert_eq!(nodes.prints(&["delete", "--prefix", "pre", "--yes"]), "deleted 1 key\n");
+    assert_eq!(redis.ask("EXISTS http cli prefix").await, "0");
+}
+
+#[tokio::test]
+async fn backups_and_exports_preserve_collections() {
+    // The queues are as small as the configuration allows, and the large sorted set is stored in nearly twice as much.
+    const LIMITS: &str = "[limits]\nvalue_bytes_max = 65536\nobject_bytes_max = 262144\nlink_queue_bytes_max = 262144\n\
+        disk_queue_bytes_max = 262144\n";
+    let (source, target) = tokio::join!(Nodes::start(1, LIMITS), Nodes::start(3, LIMITS));
+    let (from, to) = (source.cluster.patient_client().await, target.cluster.patient_client().await);
+    let binary = || Bytes::from_static(b"\xff\x00\"");
+    let scores = [f64::NEG_INFINITY, -5e-324, 0.1 + 0.2, 2.225_073_858_507_201e-308 * 1e308, f64::MAX, f64::INFINITY];
+    let mut collections = vec![
+        ("hash".into(), Contents::Hash(vec![("base64".into(), "eA==".into()), ("f".into(), binary())])),
+        ("binary-hash".into(), Contents::Hash(vec![("".into(), "".into()), (binary(), "v".into())])),
+        ("set".into(), Contents::Set(vec!["".into(), binary()])),
+        ("zset".into(), Contents::SortedSet(elements(9).zip(scores).collect())),
+        ("list".into(), Contents::List(vec![binary(), "null".into(), binary()])),
+        ("large-hash".into(), Contents::Hash(elements(100).zip(elements(100)).collect())),
+        ("large-zset".into(), Contents::SortedSet(elements(2100).zip((0..).map(f64::from)).collect())),
+    ];
+    collections.extend((0..20).map(|i| (format!("large-set-{i}"), Contents::Set(elements(60 + i).collect()))));
+    let expiry = |key: &String| key.ends_with("set").then_some(EXPIRES_MS);
+    for (key, contents) in &collections {
+        assert!(from.put_collection(key, contents).expires_ms(expiry(key)).await.unwrap());
+    }
+    let too_large = from.put_collection("no", &Contents::Set(elements(3000).collect())).await.unwrap_err();
+    assert!(too_large.to_string().contains("object_bytes_max"), "{too_large}");
+    let check = async |how: &str| {
+        for (key, contents) in &collections {
+            assert!(read(&to, key).await == (sorted(contents.clone()), expiry(key)), "{key} differs after {how}");
+        }
+    };
+    let file = |name: &str| source.cluster.path(name).display().to_string();
+
+    source.prints(&["backup", "backup"]);
+    to.put("large-hash", "concurrent").sibling().w(3).await.unwrap();
+    target.prints(&["restore", &file("backup")]);
+    check("a restore").await;
+    let siblings = target.prints(&["get", "large-hash"]);
+    assert!(siblings.starts_with("concurrent\n{\"type\":\"hash\""), "{siblings}");
+    target.prints(&["export", "--prefix", "large-hash", "-o", "siblings.jsonl"]);
+    let (code, _, stderr) = run(&mut target.cli(&["import", "siblings.jsonl"]));
+    assert!(code == 2 && stderr.contains("keep one of"), "{stderr}");
+    let mut redis = target.redis(2).await;
+    assert_eq!(redis.ask("ZADD large-zset -1 first").await, "1");
+    target.prints(&["restore", &file("backup")]);
+    assert_eq!(redis.ask("ZCARD large-zset").await, "2101");
+
+    source.prints(&["export", "-o", "live.jsonl"]);
+    source.prints(&["export", "--backup", "backup", "-o", "backup.jsonl"]);
+    assert!(fs::read(file("live.jsonl")).unwrap() == fs::read(file("backup.jsonl")).unwrap());
+    assert!(target.prints(&["import", &file("live.jsonl"), "--skip-existing"]).contains(", 27 skipped;"));
+    target.prints(&["delete", "--prefix", "large-set", "--yes"]);
+    to.put("hash", "a string").await.unwrap();
+    assert!(target.prints(&["import", &file("live.jsonl")]).starts_with("imported 27 keys with 27 values;"));
+    check("an import").await;
+
+    let invalid = [
+        (r#""type":"stream","value":[1]"#, "unknown type"),
+        (r#""type":"list","value":[]"#, "at least one element"),
+        (r#""type":"set","value":"a""#, "must be an array"),
+        (r#""type":"hash","value":[["a"]]"#, "array of pairs"),
+        (r#""type":"zset","value":{"a":"nan"}"#, "a score must be"),
+    ];
+    let lines: Vec<_> = invalid.iter().map(|(rest, _)| format!(r#"{{"key":"list",{rest}}}"#)).collect();
+    fs::write(file("invalid.jsonl"), lines.join("\n")).unwrap();
+    let (code, _, stderr) = run(&mut target.cli(&["import", &file("invalid.jsonl")]));
+    assert!(code == 2 && invalid.iter().all(|(_, reason)| stderr.contains(reason)), "{stderr}");
+    assert_eq!(redis.ask("LLEN list").await, "3");
+
+    let Some(cli) = released("kv-cli") else { return skip_part("KV_RELEASED_BIN is not set") };
+    let (code, stdout, stderr) = run(&mut source.command(&cli, &["export", "--backup", "backup"]));
+    assert!(code == 2 && stdout.is_empty() && stderr.contains("format 2"), "{stdout}{stderr}");
+}
+
+#[tokio::test]
+async fn collections_wait_for_the_last_upgrade_and_then_exclude_the_released_server() {
+    let Some(server) = released("kv-server") else { return skip("KV_RELEASED_BIN is not set") };
+    let run_released = |nodes: &mut Nodes| {
+        let (log, mut command) = (File::create(nodes.cluster.log_path(3)).unwrap(), Command::new(&server));
+        command.env_clear().arg("--config").arg(nodes.cluster.config(3)).stdout(log.try_clone().unwrap()).stderr(log);
+        nodes.cluster.running.insert(3, command.spawn().unwrap());
+    };
+    let mut nodes = Nodes::prepare(3, "");
+    run_released(&mut nodes);
+    let (_, upgraded) = tokio::join!(nodes.run_all(), Nodes::start(1, ""));
+    let mut redis = nodes.redis(1).await;
+    // Each node is the first primary of some of these keys.
+    let mut lines = String::new();
+    for i in 0..12 {
+        for command in ["HSET key-N f v", "SADD key-N m", "ZADD key-N 1 m", "LPUSH key-N e"] {
+            let reply = redis.ask(&command.replace("-N", &i.to_string())).await;
+            assert!(reply.starts_with('-') && reply.contains("upgrade"), "{command}: {reply}");
+        }
+        assert_eq!(redis.ask(&format!("SET string{i} 1")).await, "OK");
+        assert_eq!(redis.ask(&format!("INCR string{i}")).await, "2");
+        lines += &format!("{{\"key\":\"key{i}\",\"type\":\"set\",\"value\":[1]}}\n{{\"key\":{i},\"value\":1}}\n");
+    }
+    fs::write(nodes.cluster.path("mixed.jsonl"), lines).unwrap();
+    let (code, stdout, stderr) = run(&mut nodes.cli(&["import", "mixed.jsonl"]));
+    assert!(code == 2 && stdout.starts_with("imported 12 keys with 12 values, 12 failed"), "{stdout}{stderr}");
+    assert!(stderr.lines().filter(|line| line.starts_with("line ")).all(|line| line.contains("upgrade")), "{stderr}");
+    assert_eq!(upgraded.redis(1).await.ask("SADD restored m").await, "1");
+    upgraded.prints(&["backup", "backup"]);
+    let (code, _, stderr) = run(&mut nodes.cli(&["restore", upgraded.cluster.path("backup").to_str().unwrap()]));
+    assert!(code != 0 && stderr.contains("upgrade"), "{stderr}");
+
+    nodes.cluster.stop(3).await;
+    assert!(redis.ask("SADD key0 m").await.contains("upgrade"), "a stopped member may return with its old release");
+    nodes.run_all().await;
+    for id in 1..=3 {
+        let mut redis = nodes.redis(id).await;
+        until("collections are allowed", async || (redis.ask(&format!("SADD set {id}")).await == "1").then_some(()))
+            .await;
+    }
+    nodes.prints(&["import", "mixed.jsonl"]);
+
+    nodes.cluster.stop(3).await;
+    run_released(&mut nodes);
+    let is_refused = |log: String| log.lines().any(|line| line.contains("upgrade this node"));
+    until("the released server is refused", async || is_refused(nodes.cluster.log(3)).then_some(())).await;
+    if let Ok(mut old) = Redis::dial(nodes.redis_address(3)).await {
+        let replies = old.ask_all(&["GET set"]).await;
+        assert!(replies.iter().flatten().all(|reply| reply.to_string().starts_with('-')), "{replies:?}");
+    }
+    until("the others serve", async || (redis.ask("SCARD set").await == "3").then_some(())).await;
+}

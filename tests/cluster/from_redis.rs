@@ -1,0 +1,218 @@
+//! `kv-cli import redis://...` from a real `redis-server`.
+//!
+//! `KV_IMPORT_KEYS` sets the number of generated keys, and `KV_BIN` the directory of the programs to test.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::{fs, io};
+
+use ::redis::{Connection, Pipeline, Value, cmd, pipe};
+use kv::testing::free_addresses;
+use serde_json::json;
+
+use crate::collections::{Nodes, run};
+use crate::skip::skip_unless_required;
+use crate::wait::until_ok;
+
+const PASSWORD: &str = "s3/cret";
+const DATABASES: [u32; 3] = [0, 1, 5];
+const BATCH: usize = 1000;
+
+/// A `redis-server` with a password, killed on drop.
+struct Source {
+    address: String,
+    process: Child,
+}
+
+impl Source {
+    async fn start(directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
+        let (host, port) = address.rsplit_once(':').unwrap();
+        let mut command = Command::new("redis-server");
+        command.args(["--bind", host, "--port", port, "--save", "", "--requirepass", PASSWORD]).args(arguments);
+        let source = match command.current_dir(directory).stdout(Stdio::null()).spawn() {
+            Ok(process) => Source { address, process },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                skip_unless_required("KV_REQUIRE_REDIS", "redis-server is not installed");
+                return None;
+            }
+            Err(error) => panic!("cannot start redis-server: {error}"),
+        };
+        until_ok("redis-server listens", async || tokio::net::TcpStream::connect(&source.address).await).await;
+        Some(source)
+    }
+
+    fn url(&self) -> String {
+        format!("redis://:s3%2Fcret@{}", self.address)
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn connect(url: &str, database: u32) -> Connection {
+    ::redis::Client::open(format!("{url}/{database}")).unwrap().get_connection().unwrap()
+}
+
+fn key(number: usize) -> Vec<u8> {
+    [if number.is_multiple_of(7) { &b"\xff\x00"[..] } else { b"key:" }, number.to_string().as_bytes()].concat()
+}
+
+/// Half of the keys are strings. The first collections of each type, and a few later ones, have several pages.
+fn generate(number: usize, commands: &mut Pipeline) {
+    let count = if number % 50_000 < 8 { 1300 } else { 1 + number % 9 };
+    let element = |i: usize| match number % 5 {
+        0 => i.to_string().into_bytes(),
+        _ => [b"\xfe\r\n", format!("{number}-{i}").as_bytes()].concat(),
+    };
+    let score = |i: usize| [f64::INFINITY, f64::NEG_INFINITY].get(i).copied().unwrap_or((number + i) as f64 / 7.0);
+    let (key, all) = (key(number), 0..count);
+    match number % 8 {
+        0 => commands.cmd("HSET").arg(&key).arg(Vec::from_iter(all.map(|i| (element(i), element(i + 1))))),
+        1 => commands.cmd("SADD").arg(&key).arg(Vec::from_iter(all.map(element))),
+        2 => commands.cmd("ZADD").arg(&key).arg(Vec::from_iter(all.map(|i| (score(i).to_string(), element(i))))),
+        3 => commands.cmd("RPUSH").arg(&key).arg(Vec::from_iter(all.map(|i| element(i / 2)))),
+        _ => commands.cmd("SET").arg(&key).arg(element(number).repeat(number % 11)),
+    };
+    if number % 13 < 4 {
+        commands.cmd("EXPIRE").arg(&key).arg(100_000 + number);
+    }
+}
+
+/// The value, in a canonical order, and the expiry time of each key.
+fn dump(connection: &mut Connection, numbers: &[usize]) -> Vec<(Vec<Vec<Vec<u8>>>, i64)> {
+    let mut commands = pipe();
+    for number in numbers {
+        let key = key(*number);
+        match number % 8 {
+            0 => commands.cmd("HGETALL").arg(&key),
+            1 => commands.cmd("SMEMBERS").arg(&key),
+            2 => commands.cmd("ZRANGE").arg(&key).arg(0).arg(-1).arg("WITHSCORES"),
+            3 => commands.cmd("LRANGE").arg(&key).arg(0).arg(-1),
+            _ => commands.cmd("GET").arg(&key),
+        };
+        commands.cmd("PEXPIRETIME").arg(&key);
+    }
+    let replies: Vec<Value> = commands.query(connection).unwrap();
+    let dump = |(number, replies): (&usize, &[Value])| {
+        let items: Vec<Vec<u8>> = match &replies[0] {
+            Value::BulkString(string) => vec![string.clone()],
+            other => ::redis::from_redis_value_ref(other).unwrap(),
+        };
+        let mut items: Vec<_> = items.chunks(if matches!(number % 8, 0 | 2) { 2 } else { 1 }).map(Vec::from).collect();
+        if number % 8 < 2 {
+            items.sort();
+        }
+        (items, ::redis::from_redis_value_ref(&replies[1]).unwrap())
+    };
+    numbers.iter().zip(replies.chunks(2)).map(dump).collect()
+}
+
+#[tokio::test]
+async fn mixed_keys_compare_equal_after_an_import() {
+    let keys = std::env::var("KV_IMPORT_KEYS").map_or(1000, |keys| keys.parse::<usize>().unwrap());
+    let nodes = Nodes::start(3, "").await;
+    let address = free_addresses(1).unwrap().remove(0);
+    let Some(source) = Source::start(&nodes.cluster.path(""), address, &[]).await else { return };
+    let numbers = |index: usize| Vec::from_iter((index..keys).step_by(DATABASES.len()));
+    for (index, database) in DATABASES.into_iter().enumerate() {
+        let mut redis = connect(&source.url(), database);
+        for batch in numbers(index).chunks(BATCH) {
+            let mut commands = pipe();
+            batch.iter().for_each(|number| generate(*number, &mut commands));
+            commands.exec(&mut redis).unwrap();
+        }
+    }
+    // The second import replaces the keys of the first, and must not append to lists.
+    for url in [format!("{}/5", source.url()), source.url()] {
+        let printed = nodes.prints(&["import", &url]);
+        let expected = if url.ends_with("/5") { numbers(2).len() } else { keys };
+        assert!(printed.replace(',', "").starts_with(&format!("imported {expected} keys;")), "{printed}");
+        print!("{printed}");
+    }
+    for (index, database) in DATABASES.into_iter().enumerate() {
+        let mut redis = connect(&source.url(), database);
+        let mut kv = connect(&format!("redis://{}", nodes.redis_address(index as u32 + 1)), database);
+        assert_eq!(cmd("DBSIZE").query::<usize>(&mut kv).unwrap(), numbers(index).len());
+        for batch in numbers(index).chunks(BATCH) {
+            for ((number, original), copy) in batch.iter().zip(dump(&mut redis, batch)).zip(dump(&mut kv, batch)) {
+                assert!(!original.0.is_empty() && original.0 == copy.0, "key {number}: {original:?} became {copy:?}");
+                // A TTL is relative, so the time in transit shifts it.
+                assert!(original.1.abs_diff(copy.1) < 30_000, "key {number}: {} became {}", original.1, copy.1);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
+    let nodes = Nodes::start(1, "[limits]\nvalue_bytes_max = 1000\nobject_bytes_max = 100000\n").await;
+    let [address, secure, unused] = free_addresses(3).unwrap().try_into().unwrap();
+    let (host, port) = secure.rsplit_once(':').unwrap();
+    let certified = rcgen::generate_simple_self_signed([host.to_string()]).unwrap();
+    fs::write(nodes.cluster.path("redis.crt"), certified.cert.pem()).unwrap();
+    fs::write(nodes.cluster.path("redis.key"), certified.signing_key.serialize_pem()).unwrap();
+    let tls = "--tls-cert-file redis.crt --tls-key-file redis.key --tls-ca-cert-file redis.crt --tls-port";
+    let tls: Vec<_> = tls.split(' ').chain([port]).collect();
+    let Some(source) = Source::start(&nodes.cluster.path(""), address, &tls).await else { return };
+    let mut commands = pipe();
+    commands.cmd("SET").arg(&["string", "copied"]).cmd("SADD").arg(&["set", "copied"]);
+    commands.cmd("SELECT").arg(3).cmd("SET").arg(&["other", "copied"]).cmd("XADD").arg(&["stream", "*", "f", "v"]);
+    commands.cmd("SET").arg(&["", "v"]).cmd("SET").arg("long").arg("x".repeat(1001));
+    commands.cmd("RPUSH").arg("wide").arg("x".repeat(1001)).cmd("RPUSH").arg("many").arg(vec!["x".repeat(100); 1100]);
+    let reader = ["SETUSER", "reader", "on", &format!(">{PASSWORD}"), "~*", "+@read", "+select"];
+    commands.cmd("ACL").arg(&reader).exec(&mut connect(&source.url(), 0)).unwrap();
+    let import = |arguments: &[&str], password: &str| {
+        let (code, stdout, stderr) = run(nodes.cli(&[&["import"], arguments].concat()).env("REDISCLI_AUTH", password));
+        let printed = format!("{stdout}{stderr}");
+        assert!(!printed.contains("s3") && !printed.contains("cret"), "{printed}");
+        (code, stdout, stderr)
+    };
+
+    let (code, stdout, stderr) = import(&[&source.url(), "--json"], "");
+    let report: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    assert_eq!(
+        (code, &report["keys"], &report["failed"], &report["complete"]),
+        (2, &json!(3), &json!(5), &json!(true))
+    );
+    for (key, reason) in [
+        ("stream", "type stream"),
+        ("''", "empty"),
+        ("long", "1000"),
+        ("wide", "value_bytes"),
+        ("many", "object_bytes"),
+    ] {
+        let start = format!("skipped {key} in database 3: ");
+        assert!(stderr.lines().any(|line| line.starts_with(&start) && line.contains(reason)), "{key}: {stderr}");
+    }
+    assert_eq!(nodes.prints(&["keys", "--bucket", "db3"]), "other\n");
+
+    let mut kv = nodes.redis(1).await;
+    assert_eq!((kv.ask("SADD set later").await, kv.ask("DEL string").await), ("1".into(), "1".into()));
+    let secure_url = format!("rediss://reader@{secure}/0");
+    let certificates = ["--redis-ca", "redis.crt", "--redis-cert", "redis.crt", "--redis-key", "redis.key"];
+    let (code, stdout, stderr) = import(&[&[&secure_url, "--skip-existing"], &certificates[..]].concat(), PASSWORD);
+    assert!(code == 0 && stdout.starts_with("imported 1 key, 1 already present;"), "{stdout}{stderr}");
+    assert_eq!((kv.ask("SCARD set").await, kv.ask("GET string").await), ("2".into(), "\"copied\"".into()));
+
+    let address = &source.address;
+    for (url, exit, reason) in [
+        (format!("redis://{address}"), 6, "NOAUTH"),
+        (format!("redis://{address}/3"), 6, "REDISCLI_AUTH"),
+        (format!("redis://:s3cret@{address}"), 6, "REDISCLI_AUTH"),
+        (format!("redis://reader:s3%2Fcret@{address}"), 6, "must name a database"),
+        (format!("redis://:s3cret@{unused}"), 5, "refused"),
+        (format!("rediss://:s3%2Fcret@{secure}"), 5, "--redis-ca"),
+        (format!("redis://:s3%2Fcret@{secure}"), 5, "rediss://"),
+        (format!("redis://:s3/cret@{address}"), 2, "%2F"),
+        (format!("redis:/:s3cret@{address}"), 2, "invalid Redis URL"),
+        (format!("{}/first", source.url()), 2, "invalid Redis URL"),
+        (format!("{}/99", source.url()), 2, "out of range"),
+    ] {
+        let (code, _, stderr) = import(&[&url], "");
+        assert!(code == exit && stderr.contains(reason), "{url}: {code}: {stderr}");
+    }
+}
