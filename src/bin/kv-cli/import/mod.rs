@@ -59,9 +59,9 @@ highest of any line. Input that ends inside an object, an array or a gzip stream
 if no node is reachable, if the cluster fails 100 lines in a row, or on Ctrl-C or SIGTERM, and prints a command to \
 resume. The first Ctrl-C waits for writes in progress; a second one exits immediately.
 
-Instead of a file, a URL redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running Redis or Valkey server, with \
-types and TTLs. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases are \
-copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as streams, are listed on \
+Instead of a file, a URL redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running Redis or Valkey server, \
+with types and TTLs. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases \
+are copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as streams, are listed on \
 standard error, and the exit code is 2. The copy is not a snapshot, so stop the server's writers first.
 
 Examples:
