@@ -65,8 +65,10 @@ impl PeerCalls {
     fn on_answer(&mut self, id: u64, from: StoreId, answer: Option<ToCoordinator>) {
         let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.peers.contains(&from)) else { return };
         pending.peers.retain(|peer| *peer != from);
-        // The caller may have stopped listening.
-        let _ = answer.map(|answer| pending.answers.send(answer));
+        if let Some(answer) = answer {
+            // The caller may have stopped listening.
+            let _ = pending.answers.send(answer);
+        }
         if pending.peers.is_empty() {
             pending.timeout.abort();
             self.pending.remove(&id);
