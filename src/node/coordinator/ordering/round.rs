@@ -122,10 +122,16 @@ impl Round {
         if !self.route.owners(self.needs.n).contains(&cluster.store()) {
             return Some(Failure::Moved { epoch: self.route.since });
         }
-        (!has_lease).then(|| {
-            let kind = self.jobs(table).next().map_or(Kind::Write, Job::kind);
-            Failure::RingMayBeStale { kind, node: cluster.config().id, applied: false }
+        (!has_lease).then(|| Failure::RingMayBeStale {
+            kind: self.kind(table),
+            node: cluster.config().id,
+            applied: false,
         })
+    }
+
+    /// Whether the round's errors speak of a read or of a write.
+    pub fn kind(&self, table: &Table) -> Kind {
+        self.jobs(table).next().map_or(Kind::Write, Job::kind)
     }
 
     /// Whether `store` is the first primary of a partition that is not being rebalanced.

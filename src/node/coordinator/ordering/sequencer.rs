@@ -8,7 +8,7 @@ use super::queue::Queues;
 use super::round::{Base, Confirmation, Round};
 use crate::core::key::Key;
 use crate::core::quorum::claim::{ClaimMachine, ClaimOutcome};
-use crate::core::request::{Answer, Failure, Interpret, KeyState, Kind};
+use crate::core::request::{Answer, Failure, Interpret, KeyState};
 use crate::core::version::{Timestamp, next_edit};
 use crate::mutant;
 use crate::node::coordinator::operations::Operations;
@@ -119,7 +119,7 @@ impl Sequencer {
             }
             ClaimOutcome::Contended(rival) => self.retry(ops, *round, rival),
             ClaimOutcome::Failed(shortfall) => {
-                let failure = ops.cluster.failure(header, Kind::Read, shortfall);
+                let failure = ops.cluster.failure(header, round.kind(&ops.table), shortfall);
                 self.decline(ops, *round, &failure);
             }
         }
