@@ -70,16 +70,6 @@ impl Contents {
         self.len() == 0
     }
 
-    /// Adds the elements to a collection of the same kind.
-    pub fn add_to(&self, collection: &mut Collection) -> PageResult<()> {
-        match self {
-            Contents::Hash(fields) => fields.iter().try_for_each(|(f, value)| collection.set_field(f, value).map(drop)),
-            Contents::Set(members) => members.iter().try_for_each(|member| collection.add_member(member).map(drop)),
-            Contents::SortedSet(members) => members.iter().try_for_each(|(m, score)| collection.set_score(m, *score)),
-            Contents::List(elements) => elements.iter().try_for_each(|element| collection.push(End::Back, element)),
-        }
-    }
-
     pub fn encode(&self) -> Bytes {
         rmp_serde::to_vec(self).expect("writing to a vector cannot fail").into()
     }

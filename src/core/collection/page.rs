@@ -142,6 +142,16 @@ impl Leaf {
         Ok(Leaf { entries, len })
     }
 
+    pub fn from_items<'a>(items: impl Iterator<Item = Item<'a>>) -> Leaf {
+        let (mut entries, mut len) = (vec![], 0);
+        for Item { key, value } in items {
+            put_string(&mut entries, key);
+            put_string(&mut entries, value);
+            len += 1;
+        }
+        Leaf { entries: entries.into(), len }
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }

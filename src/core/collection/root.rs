@@ -175,6 +175,11 @@ impl Collection {
         self.trees[index as usize].put(&loader(&self.source), place, Item { key, value })
     }
 
+    pub(super) fn replace_tree<'a>(&mut self, index: Index, items: impl Iterator<Item = Item<'a>>) {
+        self.trees[index as usize] = Tree::from_items(items);
+        self.is_modified |= self.trees[index as usize].len() > 0;
+    }
+
     pub(super) fn remove(&mut self, index: Index, range: Range<usize>) -> PageResult<()> {
         self.is_modified |= !range.is_empty();
         self.trees[index as usize].remove(&loader(&self.source), range)

@@ -163,6 +163,21 @@ fn a_patch_is_small_and_applies_only_where_its_other_pages_are() {
 }
 
 #[test]
+fn a_bulk_load_equals_single_writes() {
+    let members: Vec<_> = (0..3000).map(|i| (element(i % 700), f64::from(i % 11))).collect();
+    let (bulk, single) = (Store::default(), Arc::<Store>::default());
+    bulk.apply(&Collection::from_contents(&Contents::SortedSet(members.clone())).encode()).unwrap();
+    single.update(Kind::SortedSet, |set| {
+        members.iter().for_each(|(member, score)| set.set_score(member, *score).unwrap())
+    });
+    assert_eq!(Contents::from_whole(&bulk.whole()), Contents::from_whole(&single.whole()));
+    assert_eq!(
+        Arc::new(bulk).open(Kind::SortedSet).score(&element(7)),
+        single.open(Kind::SortedSet).score(&element(7))
+    );
+}
+
+#[test]
 fn an_outdated_root_is_never_read_as_current() {
     let store = Arc::<Store>::default();
     numbers(&store, 2000);
@@ -202,8 +217,7 @@ fn a_scan_returns_each_stable_member_once() {
 
 #[test]
 fn overdue_reservations_return_in_their_original_order() {
-    let mut list = Collection::new(Kind::List);
-    Contents::List(vec!["a".into(), "b".into(), "c".into()]).add_to(&mut list).unwrap();
+    let mut list = Collection::from_contents(&Contents::List(vec!["a".into(), "b".into(), "c".into()]));
     for id in 0..2 {
         let element = list.pop(End::Front, 1).unwrap().remove(0);
         list.reserve(Reservation { id, deadline_ms: 10, end: End::Front, element });

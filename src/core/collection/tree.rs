@@ -67,6 +67,13 @@ impl Tree {
         Ok(Tree { root: Arc::new(Node::decode(root)?) })
     }
 
+    /// Much faster than a `put` of each item. Keys must be distinct and in order, or all empty.
+    pub fn from_items<'a>(items: impl Iterator<Item = Item<'a>>) -> Tree {
+        let mut tree = Tree { root: Arc::new(Node::Leaf(Leaf::from_items(items))) };
+        tree.split_root();
+        tree
+    }
+
     /// Returns the root page, and calls `attach` with each changed page. New pages take slots after `last_slot`.
     pub fn encode(&self, last_slot: &mut u64, attach: &mut dyn FnMut(u64, &[u8])) -> Vec<u8> {
         self.root.encode(last_slot, attach)
@@ -116,15 +123,19 @@ impl Tree {
 
     /// A position in `place` must be within the tree.
     pub fn put(&mut self, load: Load, place: Place, item: Item) -> PageResult<()> {
+        Arc::make_mut(&mut self.root).put(load, place, item)?;
+        self.split_root();
+        Ok(())
+    }
+
+    fn split_root(&mut self) {
         let root = Arc::make_mut(&mut self.root);
-        root.put(load, place, item)?;
         while root.is_overfull() {
             let height = root.height() + 1;
             let mut children = vec![Child::new(Bytes::new(), std::mem::replace(root, Node::Leaf(Leaf::default())))];
             split_child(&mut children, 0);
             *root = Node::Branch { height, children };
         }
-        Ok(())
     }
 
     /// Removes a range of positions. Pages that lie wholly inside it are not loaded.

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::page::{Item, Reader, put_number};
 use super::root::{Collection, Index, Reservation};
 use super::tree::Place;
-use super::{Kind, PageResult};
+use super::{Contents, Kind, PageResult};
 
 const HASH_BYTES: usize = size_of::<u32>();
 const SCORE_BYTES: usize = size_of::<f64>();
@@ -57,6 +57,13 @@ impl<'a> Member<'a> {
 
 fn member_key(name: &[u8]) -> Vec<u8> {
     [&xxh3_64(name).to_be_bytes()[..HASH_BYTES], name].concat()
+}
+
+fn join_field(number: u64, value: &[u8]) -> Vec<u8> {
+    let mut stored = Vec::with_capacity(size_of::<u64>() + value.len());
+    put_number(&mut stored, number);
+    stored.extend_from_slice(value);
+    stored
 }
 
 fn split_field(value: &[u8]) -> (u64, &[u8]) {
@@ -144,9 +151,7 @@ impl Collection {
         let key = member_key(field);
         let number = self.search(Index::Elements, &key)?.1.map(|old| split_field(old).0);
         self.serial = self.serial.wrapping_add(number.is_none().into());
-        let mut stored = Vec::with_capacity(size_of::<u64>() + value.len());
-        put_number(&mut stored, number.unwrap_or(self.serial));
-        stored.extend_from_slice(value);
+        let stored = join_field(number.unwrap_or(self.serial), value);
         self.put(Index::Elements, Place::Sorted, &key, &stored).map(|()| number.is_none())
     }
 
@@ -261,6 +266,41 @@ impl Collection {
     pub fn outermost(&self, end: End, count: usize) -> Range<usize> {
         let (len, count) = (self.len(), count.min(self.len()));
         if end == End::Front { 0..count } else { len - count..len }
+    }
+}
+
+/// Bulk loading.
+impl Collection {
+    /// Of repeated fields or members, the last one counts.
+    pub fn from_contents(contents: &Contents) -> Collection {
+        let mut collection = Collection::new(contents.kind());
+        let mut items: Vec<(Vec<u8>, Vec<u8>)> = match contents {
+            Contents::List(elements) => {
+                collection.replace_tree(Index::Elements, elements.iter().map(|value| Item { key: &[], value }));
+                return collection;
+            }
+            Contents::Hash(fields) => {
+                collection.serial = fields.len() as u64;
+                (1..)
+                    .zip(fields)
+                    .map(|(number, (field, value))| (member_key(field), join_field(number, value)))
+                    .collect()
+            }
+            Contents::Set(members) => members.iter().map(|member| (member_key(member), vec![])).collect(),
+            Contents::SortedSet(members) => {
+                members.iter().map(|(member, score)| (member_key(member), encode_score(*score).into())).collect()
+            }
+        };
+        items.reverse();
+        items.sort_by(|left, right| left.0.cmp(&right.0));
+        items.dedup_by(|later, earlier| later.0 == earlier.0);
+        collection.replace_tree(Index::Elements, items.iter().map(|(key, value)| Item { key, value }));
+        if collection.kind() == Kind::SortedSet {
+            let mut keys: Vec<_> = items.iter().map(|(key, score)| [score, &key[HASH_BYTES..]].concat()).collect();
+            keys.sort_unstable();
+            collection.replace_tree(Index::Scores, keys.iter().map(|key| Item { key, value: &[] }));
+        }
+        collection
     }
 }
 

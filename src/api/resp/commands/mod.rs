@@ -14,5 +14,3 @@ pub mod siblings;
 mod task;
 
 pub use task::{Scope, Task};
-
-pub use crate::api::resp::semantics::glob;

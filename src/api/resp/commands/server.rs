@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::glob::{self, Pattern};
 use super::task::{Scope, Task};
 use crate::api::http::metrics::resident_bytes;
 use crate::api::resp::arguments::{Arguments, weight};
 use crate::api::resp::error::CommandResult;
 use crate::api::resp::protocol::Reply;
+use crate::api::resp::semantics::glob::{self, Pattern};
 use crate::api::resp::session::Session;
 use crate::api::resp::store::bucket_of;
 use crate::config::SyncPolicy;

@@ -63,8 +63,7 @@ impl Entry<'_> {
             Contents::SortedSet(members) => self.check_elements(members.iter().map(|(member, _)| member))?,
             Contents::Set(elements) | Contents::List(elements) => self.check_elements(elements)?,
         }
-        let mut collection = Collection::new(contents.kind());
-        contents.add_to(&mut collection)?;
+        let collection = Collection::from_contents(contents);
         self.charge(CHANGE_WORK_BYTES * contents.len());
         self.check_size(&collection)?;
         self.state = State::Absent;
