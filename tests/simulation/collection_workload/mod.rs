@@ -110,7 +110,7 @@ impl Workload {
         if self.settings.has_channel {
             roles.extend([Role::Publisher; PUBLISHERS].into_iter().chain([Role::Subscriber; SUBSCRIBERS]));
         }
-        // Faults cut only the first host's connections. A waiter on such a connection would look as if it was not woken.
+        // Faults cut only the first host's connections. A waiter there would look as if it was not woken.
         let host_of =
             |id: u32, role: &Role| if matches!(role, Role::Writer) { id % CLIENTS } else { 1 + id % (CLIENTS - 1) };
         let own = (0..).zip(roles).filter(|(id, role)| host_of(*id, role) == host);

@@ -1,8 +1,8 @@
-//! A subscriber receives only published messages, each at most once, and those of one connection in the order sent. In a
-//! healthy cluster it receives all of them.
+//! A subscriber receives only published messages, each at most once, and those of one connection in the order sent. In
+//! a healthy cluster it receives all of them.
 //!
-//! A missing message is reported only if the subscriber received another one much later, which shows that its connection
-//! was intact.
+//! A missing message is reported only if the subscriber received another one much later, which shows that its
+//! connection was intact.
 
 use std::collections::BTreeMap;
 

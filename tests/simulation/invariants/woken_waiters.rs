@@ -1,7 +1,7 @@
 //! In a healthy cluster, a blocking pop does not wait for longer than [`DELAY_MAX`] while its key has an element.
 //!
-//! An element is known to be there from the acknowledgement of its push until some pop returns it. Only waiters that got
-//! a reply count, because the connection of any other may have been broken all along.
+//! An element is known to be there from the acknowledgement of its push until some pop returns it. Only waiters that
+//! got a reply count, because the connection of any other may have been broken all along.
 
 use std::collections::BTreeMap;
 
