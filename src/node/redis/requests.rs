@@ -1,6 +1,7 @@
 //! Sends and serves the [`RedisRequest`]s between nodes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,11 +11,25 @@ use crate::core::id::{NodeId, StoreId};
 use crate::core::key::Key;
 use crate::core::request::{Failure, KeyState, Setting, Value};
 use crate::node::NodeHandle;
+use crate::node::env::now;
+use crate::node::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
+use crate::node::stores::arbiter_of;
 use crate::wire::message::{ToCoordinator, ToReplica};
 use crate::wire::redis::{RedisRequest, RedisResponse, TopicKind};
 
 /// The subscribers of a peer that takes longer are not counted. They may still receive the message.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Drops the replies of the local store.
+struct Discard(StoreId);
+
+impl ReplicaSink for Discard {
+    fn answer(&self, _: Vec<ToCoordinator>) {}
+
+    fn asker(&self) -> StoreId {
+        self.0
+    }
+}
 
 impl NodeHandle {
     pub(crate) fn collection_environment(&self) -> Environment {
@@ -48,6 +63,15 @@ impl NodeHandle {
             Some(RedisResponse::Evaluated(result)) => result,
             _ => Err(PageError::Missing.failure(self.config.node.id)),
         }
+    }
+
+    /// Has the local replica read all pages of a collection, so that it notices the damage and is repaired.
+    pub(crate) fn verify_collection(&self, key: &Key) {
+        let view = self.ring.load();
+        let (partition, epoch) = (view.ring.partition_of(key), view.ring.epoch);
+        let request = ToReplica::Objects { id: 0, epoch, partition, keys: vec![key.stored(partition)] };
+        let (questions, sink) = (vec![Envelope::new(partition, now(), request)], Arc::new(Discard(self.start.store)));
+        self.replicas[arbiter_of(partition, self.replicas.len())].do_send(ReplicaBatch { questions, sink });
     }
 
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
@@ -100,8 +124,13 @@ impl NodeHandle {
                 let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;
                 let setting =
                     Setting { limits: &self.config.node.limits.object, now_ms: self.env.wall_ms(), on_siblings };
-                let mut state = KeyState::new(key, values, None).with_environment(self.collection_environment());
-                return Some(RedisResponse::Evaluated((self.interpret)(&program, &mut state, &setting)));
+                let mut state =
+                    KeyState::new(key.clone(), values, None).with_environment(self.collection_environment());
+                let result = (self.interpret)(&program, &mut state, &setting);
+                if result.as_ref().err().and_then(PageError::of) == Some(PageError::Corrupt) {
+                    self.verify_collection(&key);
+                }
+                return Some(RedisResponse::Evaluated(result));
             }
             RedisRequest::Publish { kind, channel, payload } => {
                 return Some(RedisResponse::Receivers(redis.broker.deliver(kind, &channel, &payload)));

@@ -18,7 +18,7 @@ use crate::api::resp::store::program::{Mode, Program, decode_replies, is_unsuppo
 use crate::api::resp::store::{Backoff, Client, Snapshot, unexpected_answer};
 use crate::api::resp::table::Access;
 use crate::core::access::{Need, Right};
-use crate::core::collection::Collection;
+use crate::core::collection::{Collection, PageError};
 use crate::core::key::Key;
 use crate::core::request::{Change, Condition, Failure};
 use crate::node::admission::overloaded;
@@ -89,7 +89,12 @@ async fn read_collection(
         client.channel.cpu_turn().await;
     }
     match evaluate(steps.iter().copied(), &mut entry, mode, client.reply_bytes_max()) {
-        Err(_) if entry.page_error().is_some() => client.query(key, snapshot, &to_program(key, steps, mode)).await,
+        Err(_) if let Some(error) = entry.page_error() => {
+            if *error == PageError::Corrupt {
+                client.node().verify_collection(key);
+            }
+            client.query(key, snapshot, &to_program(key, steps, mode)).await
+        }
         result => result,
     }
 }
