@@ -18,7 +18,10 @@ use super::health::Health;
 use super::in_flight::InFlight;
 use super::{LinkRequest, LinkResponse, Queued, Relay};
 use crate::client::error::TLS_FAILURE;
+use crate::core::collection::value_of;
 use crate::core::id::{NodeId, StoreId};
+use crate::core::request::Operation;
+use crate::core::version::Object;
 use crate::wire::access::Login;
 use crate::wire::collection;
 use crate::wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
@@ -315,9 +318,8 @@ async fn write(
                 call.refuse(NO_USERS);
                 continue;
             }
-            // The client's only programs are those for collections.
             if version < collection::VERSION
-                && matches!(&call.ask, LinkRequest::Call { request, .. } if request.operation.is_program())
+                && matches!(&call.ask, LinkRequest::Call { request, .. } if has_collection(&request.operation))
             {
                 call.refuse(collection::NOT_UPGRADED);
                 continue;
@@ -362,6 +364,17 @@ impl AsyncRead for ActivityReader {
             self.flight.heard();
         }
         polled
+    }
+}
+
+/// Whether only an upgraded node may get the operation. An older one would replicate a restored collection as a string.
+fn has_collection(operation: &Operation) -> bool {
+    match operation {
+        Operation::Merge { object, .. } => {
+            Object::decode(object).is_ok_and(|object| object.siblings.iter().any(|sibling| value_of(sibling).is_some()))
+        }
+        // The client's only programs are those for collections.
+        _ => operation.is_program(),
     }
 }
 
