@@ -103,6 +103,7 @@ impl Dispatcher {
                 Some(Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Quit | Control::Reset)
             )
         {
+            authorize(&call, &mut self.session)?;
             return reply_to_subscriber(&call).map(|reply| Dispatch::Planned(Plan::Reply(reply)));
         }
         if let (Some(transaction), None | Some(Control::Unwatch)) = (&mut self.transaction, control) {
