@@ -46,7 +46,7 @@ impl ReapConfig {
         });
         table.number("interval_ms", &mut self.interval_ms, 1..=86_400_000, "a number of milliseconds");
         table.number("batch", &mut self.batch, 1..=Self::BATCH_MAX.into(), "a number of keys");
-        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=1_000_000, "a number of keys per second");
+        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=100_000_000, "a number of keys per second");
         table.number("context_entries_min", &mut self.context_entries_min, 1..=10_000, "a number of entries");
     }
 
