@@ -225,11 +225,13 @@ macro_rules! pages {
 pages! {
     readme_examples "README.md"
     backup_examples "docs/backup.md"
+    collections_examples "docs/collections.md"
     consistency_examples "docs/consistency.md"
     deletes_examples "docs/deletes.md"
     export_examples "docs/export.md"
     http_examples "docs/http.md"
     membership_examples "docs/membership.md"
+    pubsub_examples "docs/pubsub.md"
     redis_examples "docs/redis.md"
     repair_examples "docs/repair.md"
     scaling_examples "docs/scaling.md"
