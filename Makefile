@@ -53,9 +53,10 @@ lint:
 	cargo fmt --check
 	cargo clippy --locked --all-targets --all-features -- -D warnings
 
-# The default features must leave no dead code, and the client must build without the server.
+# The programs must build without dead code and without the features that test dependencies enable, and the client
+# without the server.
 verify: lint ## check formatting, lints and rustdoc, and run the tests; changes no file
-	cargo clippy --locked --lib --bins --test scripts -- -D warnings
+	cargo clippy --locked --lib --bins -- -D warnings
 	cargo clippy --locked --no-default-features --features client --lib -- -D warnings
 	tests/example.sh
 	tests/fuzz/run.sh check $(abspath $(TARGET))/fuzz

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
 use tokio::task::JoinSet;
 
 use crate::BenchError;
@@ -87,7 +87,7 @@ impl Collections {
             for &workload in &workloads {
                 let (before, end) = (cpu_time()?, Instant::now() + Duration::from_millis(self.turn_ms.into()));
                 let commands = move |client| {
-                    let mut rng = SmallRng::seed_from_u64(rand::random());
+                    let mut rng = SmallRng::from_os_rng();
                     let operations = std::iter::repeat_with(move || workload.commands(client, &mut rng));
                     operations.take_while(move |_| Instant::now() < end).flatten()
                 };
@@ -144,9 +144,10 @@ impl Collections {
 
 fn write_hash(hash: u64) -> impl Iterator<Item = Command> {
     (0..MEMORY_FIELDS).step_by(FILL_BATCH as usize).map(move |start| {
+        let mut rng = SmallRng::from_os_rng();
         let fields = (start..MEMORY_FIELDS.min(start + u64::from(FILL_BATCH))).flat_map(|field| {
             let mut value = vec![0; MEMORY_FIELD_BYTES - 8];
-            rand::fill(&mut value[..]);
+            rng.fill_bytes(&mut value);
             [format!("{field:08}").into(), value]
         });
         ["HSET".into(), format!("bench-{hash}").into()].into_iter().chain(fields).collect()

@@ -1,6 +1,7 @@
 //! The commands that `kv-bench collections` measures. None of them changes the size of its collection for long.
 
-use rand::Rng;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 
 /// The words of a command.
 pub type Command = Vec<Vec<u8>>;
@@ -58,8 +59,9 @@ impl Workload {
     /// For a write workload, the commands that create a client's key with `batch` elements each.
     pub fn fill(self, client: usize, batch: u32) -> impl Iterator<Item = Command> {
         (0..self.elements).step_by(batch as usize).map(move |start| {
+            let mut rng = SmallRng::seed_from_u64(start.into());
             let mut commands =
-                (start..self.elements.min(start + batch)).map(|index| self.command(client, index, rand::random()));
+                (start..self.elements.min(start + batch)).map(|index| self.command(client, index, rng.random()));
             let mut merged = commands.next().expect("a batch is not empty");
             merged.extend(commands.flat_map(|command| command.into_iter().skip(2)));
             merged
