@@ -210,6 +210,11 @@ async fn an_idle_node_frees_the_space_of_expired_and_deleted_values_after_a_rest
     for number in (1..KEYS).step_by(2) {
         client.delete(format!("key{number}")).await.unwrap();
     }
+    until_ok("the TTLs have passed", async || match names(&client, "").await {
+        names if names == ["permanent"] => Ok(()),
+        names => Err(names.join(" ")),
+    })
+    .await;
     // The current journal stays, and so may garbage of less than 8 MiB.
     until_ok("the space is free", async || match bytes_outside_journals(&cluster.data(1)) {
         ..10_000_000 => Ok(()),
