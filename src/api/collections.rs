@@ -56,7 +56,7 @@ impl AnyRead<'_> {
         for _ in 0..ATTEMPTS_MAX {
             let mut answer = match self.get(self.options.clone()).await {
                 Err(failure) if PageError::of(&failure).is_some() => {
-                    self.get(Options { strict: true, ..self.options.clone() }).await?
+                    self.get(Options { strict: true, sloppy: None, ..self.options.clone() }).await?
                 }
                 answer => answer?,
             };

@@ -132,6 +132,10 @@ async fn nodes_without_a_replica_serve_paged_collections() {
     verify(&nodes, 2, &held).await;
     nodes.run_all().await;
     assert!(nodes.cluster.stop(4).await.success());
+    let client = nodes.cluster.patient_client().await;
+    for key in KEYS {
+        assert_eq!(client.get(key).sloppy(true).any_type().await.unwrap().values.len(), 1, "{key}");
+    }
     verify(&nodes, 5, &held).await;
 }
 
