@@ -31,7 +31,7 @@ use tokio::net::TcpStream;
 
 use crate::http_client::{Http, Response};
 use crate::native::framed;
-use crate::redis::Redis;
+use crate::redis::{Redis, encode};
 use crate::wait::{SOON, until, within};
 
 const PARTITIONS: u32 = 4;
@@ -243,6 +243,32 @@ async fn what_is_refused_is_refused_whole_and_as_whose_it_was() {
     assert_eq!(locked.http("drop", "DELETE", "/buckets/default/keys/seen").await.status, 204);
     for key in ["new", "seen"] {
         assert_eq!(locked.admin.get(key).await.unwrap().value(), None);
+    }
+}
+
+#[tokio::test]
+async fn a_revocation_applies_to_a_blocked_client() {
+    let locked = Locked::start().await;
+    locked.add("producer", grants(&Right::ALL, None, None)).await;
+    locked.add("consumer", grants(&[Right::Write], None, None)).await;
+    let mut producer = locked.redis("producer").await;
+    for (pop, push, count) in [
+        ("BLPOP a 0", "RPUSH a x", "LLEN a"),
+        ("BLPOP other b 0", "RPUSH b x", "LLEN b"),
+        ("BLMOVE c other LEFT LEFT 0", "RPUSH c x", "LLEN c"),
+        ("BZPOPMIN other d 0", "ZADD d 1 x", "ZCARD d"),
+    ] {
+        locked.change("consumer", UserChange::Grant(grants(&[Right::Read], None, None))).await;
+        let mut consumer = locked.redis("consumer").await;
+        consumer.send(&encode(pop)).await;
+        let is_blocked = async || producer.ask("INFO clients").await.contains("blocked_clients:1").then_some(());
+        until("the consumer is blocked", is_blocked).await;
+
+        locked.change("consumer", UserChange::Revoke(grants(&[Right::Read], None, None))).await;
+        assert_eq!(producer.ask(push).await, "1");
+        let reply = within(SOON, "the reply", consumer.reply()).await.unwrap().to_string();
+        assert!(reply.starts_with("-NOPERM"), "{pop}: {reply}");
+        assert_eq!(producer.ask(count).await, "1", "{pop}");
     }
 }
 

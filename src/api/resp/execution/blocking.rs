@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, sleep_until};
 
-use super::plan::{Plan, plan};
+use super::plan::{Plan, authorize, plan};
 use super::runner::run;
 use super::scripts::StagedScripts;
 use crate::api::resp::error::{CommandError, CommandResult};
@@ -62,6 +62,8 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
 }
 
 async fn attempt(call: Call, session: &mut Session) -> CommandResult {
+    // A permission may have been revoked during the wait.
+    authorize(&call, session)?;
     match plan(call, session, &mut StagedScripts::default())? {
         Plan::Reply(reply) => Ok(reply),
         Plan::Task(task) => Ok(task.reply.await),
