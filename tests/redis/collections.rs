@@ -88,6 +88,61 @@ async fn a_full_collection_refuses_growth_and_allows_removal() {
 }
 
 #[tokio::test]
+async fn a_rename_succeeds_while_only_the_source_changes() {
+    let nodes = Nodes::start(3).await;
+    let (mut renamer, mut producer) = (nodes.connect(1).await, nodes.connect(2).await);
+    let types = [("HSET", " # v", "HLEN"), ("SADD", " #", "SCARD"), ("ZADD", " 1 #", "ZCARD"), ("RPUSH", " #", "LLEN")];
+    for ((add, template, count), len) in types.into_iter().flat_map(|commands| [(commands, 5), (commands, 600)]) {
+        let write = |indices: Range<usize>| {
+            format!("{add} from{}", String::from_iter(indices.map(|index| template.replace('#', &index.to_string()))))
+        };
+        producer.expect(&format!("DEL from to; {}; EXPIRE from 1000", write(0..len)), "1").await;
+        let change_source = async {
+            for index in len..len + 5 {
+                producer.last_reply(&write(index..index + 1)).await.parse::<usize>().unwrap();
+            }
+        };
+        tokio::join!(renamer.expect("RENAME from to", "OK"), change_source);
+        let mut stored = 0;
+        for key in ["from", "to"] {
+            stored += renamer.last_reply(&format!("{count} {key}")).await.parse::<usize>().unwrap();
+        }
+        assert_eq!(stored, len + 5, "{add}");
+    }
+}
+
+#[tokio::test]
+async fn a_rename_keeps_later_writes_to_both_keys() {
+    let nodes = Nodes::start(3).await;
+    let (mut renamer, mut producer) = (nodes.connect(1).await, nodes.connect(2).await);
+    let mut writer = nodes.connect(3).await;
+    for (round, command) in ["RENAME", "RENAMENX"].repeat(5).into_iter().enumerate() {
+        let (from, to, is_written) = (format!("from{round}"), format!("to{round}"), Cell::new(false));
+        let (push, pushed) = (format!("RPUSH {from} element"), Cell::new(1));
+        producer.expect(&push, "1").await;
+        let rename = async { renamer.last_reply(&format!("{command} {from} {to}")).await };
+        let change_source = async {
+            while !is_written.get() {
+                producer.last_reply(&push).await.parse::<usize>().unwrap();
+                pushed.set(pushed.get() + 1);
+            }
+        };
+        let change_destination = async {
+            while writer.last_reply(&format!("LPUSHX {to} marker")).await == "0" {}
+            is_written.set(true);
+        };
+        let (reply, ..) = tokio::join!(rename, change_source, change_destination);
+        assert!(reply == "1" || reply == "OK" || reply.starts_with("-UNKNOWN"), "{reply}");
+        writer.expect(&format!("LINDEX {to} 0"), "marker").await;
+        let mut stored = 0;
+        for key in [from, to] {
+            stored += writer.last_reply(&format!("LLEN {key}")).await.parse::<usize>().unwrap();
+        }
+        assert!(stored > pushed.get(), "{stored} elements are left of {} and the marker", pushed.get());
+    }
+}
+
+#[tokio::test]
 async fn a_replica_that_missed_writes_gets_all_pages() {
     let mut nodes = Nodes::start(3).await;
     let mut held = 0..0;

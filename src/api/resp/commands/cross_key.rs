@@ -67,7 +67,7 @@ async fn move_value(
 }
 
 /// A string that was written meanwhile stays, as if the write had followed the rename. A collection that has changed
-/// still has the copied elements, so it is copied again.
+/// still has the copied elements, so it is copied again, unless that would overwrite a change to the first copy.
 async fn remove_source(
     client: &Client,
     source: &Key,
@@ -75,14 +75,20 @@ async fn remove_source(
     value: Stored,
     mut context: Option<Bytes>,
 ) -> CommandResult<()> {
+    let Stored::Collection(mut copied) = value else {
+        return Ok(delete_if_unchanged(client, source, context).await.map(drop)?);
+    };
     let mut backoff = Backoff::default();
-    while !delete_if_unchanged(client, source, context).await? && matches!(value, Stored::Collection(_)) {
+    while !delete_if_unchanged(client, source, context).await? {
         if !backoff.wait().await {
             return Err(CommandError::other("other clients keep changing it"));
         }
-        let Some((newer @ Stored::Collection(_), newer_context)) = read_whole(client, source).await? else { break };
-        write_copy(client, destination, &newer, Existing::Replace).await?;
-        context = newer_context;
+        let Some((Stored::Collection(newer), newer_context)) = read_whole(client, source).await? else { break };
+        if client.write_part(destination, "kv.restore", newer.arguments_to_replace(&copied)).await? != Reply::Integer(1)
+        {
+            return Err(CommandError::other("other clients have changed both keys, so both remain"));
+        }
+        (copied, context) = (newer, newer_context);
     }
     Ok(())
 }

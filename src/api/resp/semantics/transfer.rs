@@ -2,6 +2,7 @@
 //! can send them in a program, so they check their input like any other command.
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::Entry;
 use super::lists::parse_end;
@@ -29,6 +30,17 @@ impl Dump {
         let expires_ms = u64::try_from(*expires_ms).ok().filter(|at| *at > 0);
         Some(Dump { contents: Contents::decode(contents).ok()?, expires_ms })
     }
+
+    /// The arguments of a [`restore`] that replaces `previous` and nothing else.
+    pub fn arguments_to_replace(&self, previous: &Dump) -> Vec<Bytes> {
+        let mut arguments = restore_arguments(self.contents.encode(), self.expires_ms, true);
+        arguments.push(previous.checksum());
+        arguments
+    }
+
+    fn checksum(&self) -> Bytes {
+        format!("{:x} {}", xxh3_128(&self.contents.encode()), self.expires_ms.unwrap_or(0)).into()
+    }
 }
 
 /// The arguments of [`restore`].
@@ -55,12 +67,15 @@ pub fn dump(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     })
 }
 
-/// `kv.restore contents expires-ms REPLACE|NX` replies whether it replaced the key. Empty contents delete it.
+/// `kv.restore contents expires-ms REPLACE [checksum]|NX` replies whether it replaced the key. Empty contents delete
+/// it. With a checksum, the key must hold exactly that collection.
 pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let contents = arguments.bytes()?;
     let expires_ms = u64::try_from(arguments.integer()?).map_err(|_| CommandError::ExpireTime(arguments.command()))?;
     let replaces = match (arguments.keyword().as_deref(), arguments.rest()) {
         (Some("REPLACE"), []) => true,
+        (Some("REPLACE"), [checksum]) if has_checksum(entry, checksum)? => true,
+        (Some("REPLACE"), [_]) => return Ok(Reply::Integer(0)),
         (Some("NX"), []) => false,
         _ => return Err(CommandError::Syntax),
     };
@@ -70,6 +85,17 @@ pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let contents = Contents::decode(contents).map_err(|_| CommandError::other("the contents are malformed"))?;
     entry.set_contents(&contents, Some(expires_ms).filter(|at| *at > 0))?;
     Ok(Reply::Integer(1))
+}
+
+fn has_checksum(entry: &mut Entry, checksum: &Bytes) -> CommandResult<bool> {
+    let contents = match entry.any_collection() {
+        Ok(None) | Err(CommandError::WrongType) => return Ok(false),
+        Ok(Some(stored)) => Contents::of(stored)?,
+        Err(error) => return Err(error),
+    };
+    entry.charge(DUMP_WORK_BYTES * contents.len());
+    let expires_ms = entry.record()?.and_then(|record| record.expires_ms);
+    Ok(Dump { contents, expires_ms }.checksum() == checksum)
 }
 
 /// `kv.rotate from to` is `LMOVE` within one list.

@@ -193,7 +193,7 @@ pub const LISTS: &[Command] = &[
 pub const INTERNAL: &[Command] = &[
     Command::new("kv.dump", -2, Read, "key [RESERVED]", Key(transfer::dump)).flags(&[Linear]),
     Command::new("kv.zdump", -4, Read, "key start stop [option ...]", Key(ranges::dump)).flags(&[Linear]),
-    Command::new("kv.restore", 5, Update, "key contents expires-ms REPLACE | NX", Key(transfer::restore)),
+    Command::new("kv.restore", -5, Update, "key contents expires-ms REPLACE [checksum] | NX", Key(transfer::restore)),
     Command::new("kv.rotate", 4, Update, "key LEFT | RIGHT LEFT | RIGHT", Key(transfer::rotate)),
     Command::new("kv.lreserve", 4, Update, "key id LEFT | RIGHT", Key(transfer::reserve_element)),
     Command::new("kv.sreserve", 4, Update, "key id member", Key(transfer::reserve_member)),
