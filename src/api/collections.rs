@@ -13,7 +13,7 @@ use crate::core::request::{Answer, Failure, Operation, Options, Request, Value};
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
 use crate::node::coordinator::messages::{Answers, OrderedCall};
-use crate::wire;
+use crate::wire::handshake::VERSION_OF_COLLECTIONS;
 use crate::wire::list::ListPage;
 
 /// Attempts before a read gives up on a key that keeps changing its type.
@@ -121,7 +121,7 @@ pub fn is_collection(value: &Value) -> bool {
 pub fn convert_listing(mut page: ListPage, version: u16) -> Result<ListPage, Failure> {
     for listed in &mut page.keys {
         let Some(value) = listed.values.iter_mut().find(|value| is_collection(value)) else { continue };
-        if version < wire::collection::VERSION {
+        if version < VERSION_OF_COLLECTIONS {
             return Err(Failure::Invalid(format!(
                 "{WRONG_TYPE}: {} is a Redis collection, which this client cannot list with values; upgrade the client",
                 listed.name.escape_ascii()

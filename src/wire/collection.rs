@@ -13,7 +13,6 @@ use crate::core::key::Key;
 use crate::core::msgpack;
 use crate::core::request::{Change, Condition, Edit, Failure, Operation};
 
-pub const VERSION: u16 = 4;
 pub const NOT_UPGRADED: &str = "hashes, sets, sorted sets and lists need every node to be upgraded";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -25,7 +25,7 @@ use crate::core::version::Object;
 use crate::wire::access::Login;
 use crate::wire::collection;
 use crate::wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
-use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_USERS, Welcome};
+use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::{Destination, Stream};
 use crate::wire::relay::{RelayAnswer, RelayHello};
@@ -318,7 +318,7 @@ async fn write(
                 call.refuse(NO_USERS);
                 continue;
             }
-            if version < collection::VERSION
+            if version < VERSION_OF_COLLECTIONS
                 && matches!(&call.ask, LinkRequest::Call { request, .. } if has_collection(&request.operation))
             {
                 call.refuse(collection::NOT_UPGRADED);

@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 
 pub use contents::Contents;
 pub use root::{Collection, Reservation};
-pub use typed::{End, Member, ScoredMember};
+pub use typed::{End, Member, ORDERED_LEN_MAX, ScoredMember};
 
 use super::id::NodeId;
 use super::key::Key;

@@ -24,7 +24,7 @@ use super::{Contents, Kind, PageResult};
 const HASH_BYTES: usize = size_of::<u32>();
 const SCORE_BYTES: usize = size_of::<f64>();
 /// Up to this size, a hash is listed in insertion order and a set of integers in numeric order, as in Redis.
-const ORDERED_LEN_MAX: usize = 512;
+pub const ORDERED_LEN_MAX: usize = 512;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
@@ -124,8 +124,8 @@ impl Collection {
         Ok(members)
     }
 
-    /// About `count` members from a cursor, and the next cursor. A scan starts and ends with 0, and returns every member
-    /// that exists throughout it exactly once.
+    /// About `count` members from a cursor, and the next cursor. A scan starts and ends with 0, and returns every
+    /// member that exists throughout it exactly once.
     pub fn scan_members(&self, cursor: u64, count: usize) -> PageResult<(Vec<Member<'_>>, u64)> {
         let Ok(cursor) = u32::try_from(cursor) else { return Ok((vec![], 0)) };
         let (start, _) = self.search(Index::Elements, &cursor.to_be_bytes())?;

@@ -17,7 +17,7 @@ use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::scores;
 use crate::api::resp::semantics::transfer::{Dump, restore_arguments};
 use crate::api::resp::store::unexpected_answer;
-use crate::core::collection::{Contents, Kind};
+use crate::core::collection::{Contents, Kind, ORDERED_LEN_MAX};
 
 /// The memory that the sources of one command may occupy.
 const SOURCE_BYTES_MAX: usize = 256 << 20;
@@ -26,8 +26,6 @@ const MEMBER_OVERHEAD_BYTES: usize = 64;
 const CONCURRENT_READS: usize = 4;
 /// About a millisecond of work.
 const MEMBERS_PER_TURN: usize = 8192;
-/// Redis lists a set of up to this many integers in numeric order.
-const ORDERED_LEN_MAX: usize = 512;
 
 /// The members of a set have the score 1.
 type Members = Vec<(Bytes, f64)>;
