@@ -136,8 +136,8 @@ impl Builder {
     /// Lets the seed node that answered first relay connections to members whose advertised addresses do not work from
     /// here, as behind a forwarded port. Default: false.
     ///
-    /// Without it, reads and writes fall back to the seed nodes, but reports and backups, which need a particular node,
-    /// fail.
+    /// Without it, reads and writes fall back to the seed nodes, but requests for a particular node fail. Reports
+    /// and backups make such requests.
     pub fn relay(mut self, relay: bool) -> Builder {
         self.0.relay = relay;
         self

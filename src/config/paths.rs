@@ -15,7 +15,7 @@ pub fn resolve(folder: &Path, written: &Path) -> PathBuf {
     }
 }
 
-/// Refuses a data directory that cannot be created, or that would be created under a name that nobody intended.
+/// Refuses a data directory that cannot be created, or a new one whose name looks like an unexpanded variable.
 pub(super) fn check_data_dir(path: &Path) -> Result<(), Complaint> {
     for ancestor in path.ancestors() {
         let found = format!("{:?}", ancestor.display().to_string());

@@ -30,8 +30,8 @@ pub enum CommandError {
     #[error("{WRONG_TYPE}")]
     WrongType,
     #[error(
-        "ERR hashes, sets, sorted sets and lists are unavailable until every node of the cluster has been upgraded to a \
-         release that supports them; nothing was written"
+        "ERR hashes, sets, sorted sets and lists are unavailable until every node of the cluster has been upgraded to \
+         a release that supports them; nothing was written"
     )]
     NeedsUpgrade,
     /// Fails the whole program, which then runs on another replica.

@@ -1,7 +1,7 @@
 //! The clients of this node that wait for an element of a list or sorted set.
 //!
-//! A key's primary keeps no record of them, so nothing has to move when the primary changes. It tells every node when an
-//! empty collection receives an element. Each node then wakes its oldest waiter, which pops like any other client. A
+//! A key's primary keeps no record of them, so nothing has to move when the primary changes. It tells every node when
+//! an empty collection receives an element. Each node then wakes its oldest waiter, which pops like any other client. A
 //! waiter that leaves without having found the keys empty wakes the next one.
 
 use std::collections::BTreeMap;

@@ -71,7 +71,7 @@ impl PageWriter {
         let old = old.as_ref().and_then(|record| collection::paged_value(&record.object));
         let mut plan = patch::plan(old, new, &|slot| self.store.page(&key, slot))?;
         if is_corrupt || plan.is_incomplete {
-            // Without the old tree, the pages that `new` shares with it cannot be told from those to remove.
+            // Without the old tree, shared pages are indistinguishable from unused ones, so `new` must be whole.
             patch::plan(None, new, &|_| Ok(None))?;
             let is_unused = |slot: &u64| plan.puts.binary_search_by_key(slot, |(used, _)| *used).is_err();
             plan.removals = self.store.slots(&key).into_iter().filter(is_unused).collect();

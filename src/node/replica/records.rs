@@ -32,7 +32,7 @@ pub(super) struct RecordStore {
     merkle: MerkleIndex,
     damage: DamageTracker,
     pages: PageWriter,
-    /// The size of replaced pages and reap queue entries, until the engine is told.
+    /// The size of replaced pages and reap queue entries, not yet reported to the engine.
     replaced_bytes: usize,
     pub expiry: ExpiryCursors,
     pub gaps: Gaps,

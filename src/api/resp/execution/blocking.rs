@@ -1,5 +1,5 @@
 //! Blocking pops. The connection repeats the non-blocking form of the command whenever one of its keys is
-//! [woken](crate::node::redis::waiters). Only these attempts remove elements, so a waiter that has left consumes nothing.
+//! [woken](crate::node::redis::waiters). Only these attempts remove elements, so a cancelled wait consumes nothing.
 
 use std::cell::Cell;
 use std::future::poll_fn;
