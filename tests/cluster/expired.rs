@@ -128,6 +128,9 @@ async fn counts_include_only_live_keys() {
     wait_for_metric(&http, "kv_expiring_values", 0.0).await;
     assert_eq!(redis.ask("DBSIZE").await, "0");
     assert!(!redis.ask("INFO keyspace").await.contains("db0"));
+
+    let watched = redis.ask_all(&["WATCH absent", "MULTI", "DEL absent", "INFO keyspace", "EXEC"]).await.unwrap();
+    assert!(watched[4].to_string().contains("db2:keys=5"), "{watched:?}");
 }
 
 #[tokio::test]

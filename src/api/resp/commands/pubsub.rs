@@ -37,7 +37,7 @@ fn check_message(client: &Client, channel: &[u8], payload: &[u8]) -> CommandResu
 pub fn publish(arguments: &mut Arguments, session: &Session, kind: TopicKind) -> CommandResult<Task> {
     let (client, channel, payload) = (session.client.clone(), arguments.bytes()?.clone(), arguments.bytes()?.clone());
     check_message(&client, &channel, &payload)?;
-    Ok(Task::new(Scope::Channels, async move {
+    Ok(Task::new(Scope::AfterKeys, async move {
         Ok(Reply::count(client.node().publish(client.channel.arbiter, kind, channel, payload).await as usize))
     }))
 }
@@ -60,7 +60,7 @@ pub fn channels(arguments: &mut Arguments, session: &Session, kind: TopicKind) -
     arguments.end().map_err(|_| CommandError::Arity(arguments.command()))?;
     check_topic(pattern, &client.limits().object)?;
     let pattern = Pattern::new(pattern);
-    Ok(Task::new(Scope::Channels, async move {
+    Ok(Task::new(Scope::AfterKeys, async move {
         let names = client.node().topics(client.channel.arbiter, kind, None).await.into_keys();
         let shown = names.filter(|name| client.caller.could(need(Right::Read, name)) && pattern.matches(name));
         Ok(Reply::Array(shown.map(Reply::Bulk).collect()))
@@ -71,7 +71,7 @@ pub fn channels(arguments: &mut Arguments, session: &Session, kind: TopicKind) -
 pub fn numsub(arguments: &mut Arguments, session: &Session, kind: TopicKind) -> CommandResult<Task> {
     let (client, names) = (session.client.clone(), arguments.rest().to_vec());
     names.iter().try_for_each(|name| client.caller.may(need(Right::Read, name)))?;
-    Ok(Task::new(Scope::Channels, async move {
+    Ok(Task::new(Scope::AfterKeys, async move {
         let distinct: BTreeSet<Bytes> = names.iter().cloned().collect();
         let counts = client.node().topics(client.channel.arbiter, kind, Some(Vec::from_iter(distinct))).await;
         let count = |name: &Bytes| Reply::count(counts.get(name).copied().unwrap_or(0) as usize);
@@ -81,7 +81,7 @@ pub fn numsub(arguments: &mut Arguments, session: &Session, kind: TopicKind) -> 
 
 pub fn numpat(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
-    Ok(Task::new(Scope::Channels, async move {
+    Ok(Task::new(Scope::AfterKeys, async move {
         Ok(Reply::count(client.node().topics(client.channel.arbiter, TopicKind::Pattern, None).await.len()))
     }))
 }

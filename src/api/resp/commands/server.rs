@@ -65,7 +65,7 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     }
     // A client that names the section expects it to include its earlier commands.
     let (scope, age_max) =
-        if is_named("Keyspace") { (Scope::AllKeys, Duration::ZERO) } else { (Scope::Keys(vec![]), keyspace::RECENT) };
+        if is_named("Keyspace") { (Scope::AfterKeys, Duration::ZERO) } else { (Scope::Keys(vec![]), keyspace::RECENT) };
     let client = is_shown("Keyspace")?.then(|| session.client.clone());
     Ok(Task::new(scope, async move {
         if let Some(client) = client {

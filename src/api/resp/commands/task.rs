@@ -11,8 +11,8 @@ use crate::core::key::Key;
 pub enum Scope {
     Keys(Vec<Key>),
     AllKeys,
-    /// No keys, but subscribers must see the earlier writes. In a transaction it runs after all commands on keys.
-    Channels,
+    /// No keys, but it must follow the earlier writes. In a transaction it runs last, so that it splits no key's steps.
+    AfterKeys,
 }
 
 impl Scope {

@@ -66,8 +66,8 @@ pub struct Schedule {
     /// Whether any stage touches a key. Keyless scripts do not.
     has_keyed_tasks: bool,
     open: BTreeMap<Key, Group>,
-    /// The tasks on channels and their commands, which run last.
-    publications: Vec<(usize, Task)>,
+    /// The tasks that run last, and their commands.
+    last: Vec<(usize, Task)>,
     replies: Vec<Joiner>,
     reply_bytes: usize,
     pacer: Pacer,
@@ -76,7 +76,7 @@ pub struct Schedule {
 impl Schedule {
     pub fn new(client: Arc<Client>) -> Schedule {
         let (stages, open, replies, pacer) = Default::default();
-        Schedule { client, stages, has_keyed_tasks: false, open, publications: vec![], replies, reply_bytes: 0, pacer }
+        Schedule { client, stages, has_keyed_tasks: false, open, last: vec![], replies, reply_bytes: 0, pacer }
     }
 
     pub async fn add(&mut self, plan: Plan, client: &Arc<Client>) -> CommandResult<()> {
@@ -97,8 +97,8 @@ impl Schedule {
                 let groups = match &task.scope {
                     Scope::Keys(keys) => keys.iter().filter_map(|key| self.open.remove_entry(key)).collect(),
                     Scope::AllKeys => std::mem::take(&mut self.open),
-                    Scope::Channels => {
-                        self.publications.push((command, task));
+                    Scope::AfterKeys => {
+                        self.last.push((command, task));
                         return Ok(());
                     }
                 };
@@ -142,7 +142,7 @@ impl Schedule {
         }
         let groups = std::mem::take(&mut self.open);
         self.run_groups(groups).await;
-        for (command, task) in std::mem::take(&mut self.publications) {
+        for (command, task) in std::mem::take(&mut self.last) {
             self.record((command, 0), task.reply.await).await;
         }
         Ok(Some(self.replies.into_iter().map(Joiner::finish).collect()))
