@@ -19,7 +19,6 @@ pub const VERSION_OF_USERS: u16 = 3;
 pub(crate) const VERSION_OF_ORDERING: u16 = 4;
 
 /// The first version whose nodes can store collections.
-#[cfg(feature = "server")]
 pub(crate) const VERSION_OF_COLLECTIONS: u16 = 4;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
