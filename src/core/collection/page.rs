@@ -34,6 +34,7 @@ impl<'a> Reader<'a> {
         self.0.split_off_first().copied().ok_or(PageError::Corrupt)
     }
 
+    #[inline]
     pub fn number(&mut self) -> PageResult<u64> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
@@ -47,6 +48,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A number that is small enough for sums not to overflow.
+    #[inline]
     pub fn size(&mut self) -> PageResult<usize> {
         u32::try_from(self.number()?).map(|size| size as usize).map_err(|_| PageError::Corrupt)
     }
@@ -55,6 +57,7 @@ impl<'a> Reader<'a> {
         self.0.split_off(..length).ok_or(PageError::Corrupt)
     }
 
+    #[inline]
     pub fn string(&mut self) -> PageResult<&'a [u8]> {
         let length = self.size()?;
         self.take(length)

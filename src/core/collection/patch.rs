@@ -78,12 +78,12 @@ pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<
             Ok(page)
         })?;
     }
-    shared.sort_unstable();
     plan.puts.sort_unstable_by_key(|(slot, _)| *slot);
     let mut found = 0;
     if let Some(old) = old {
         let walked = walk(old, |Reference { id, bytes, .. }, is_leaf| {
-            if shared.binary_search(id).is_ok() {
+            // No operation reorders pages, so both walks meet the shared ones in the same order.
+            if shared.get(found) == Some(id) {
                 found += 1;
                 return Ok(None);
             }
