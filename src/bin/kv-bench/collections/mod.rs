@@ -75,7 +75,12 @@ impl Collections {
         let workloads =
             Vec::from_iter(strings.into_iter().chain(Operation::ON_COLLECTIONS.into_iter().flat_map(sized)));
         for &workload in workloads.iter().filter(|workload| workload.operation.is_write()) {
-            self.drive(&nodes, move |client| workload.fill(client, FILL_BATCH)).await?;
+            // One client at a time: each of these commands rewrites hundreds of pages, and several at once delay the
+            // heartbeats of nodes that share a core.
+            for only in 0..self.clients.into() {
+                let fill = move |client| workload.fill(client, FILL_BATCH).take_while(move |_| client == only);
+                self.drive(&nodes, fill).await?;
+            }
         }
         let cpu_time = || {
             let time = nodes.processor_time();
