@@ -73,6 +73,18 @@ fn is_permutation(redis: &Value, kv: &Value, width: usize) -> bool {
     a == b && left == right
 }
 
+/// Writes every number of 10^17 or more in one notation.
+fn with_exponents(value: &Value) -> Value {
+    match value {
+        Value::Aggregate(marker, items) => Value::Aggregate(*marker, items.iter().map(with_exponents).collect()),
+        Value::Blob(marker, text) => match str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok()) {
+            Some(number) if number.abs() >= 1e17 => Value::Blob(*marker, format!("{number:e}").into()),
+            _ => value.clone(),
+        },
+        Value::Line(..) => value.clone(),
+    }
+}
+
 /// A documented difference.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Allowance {
@@ -86,6 +98,10 @@ pub enum Allowance {
     ExpiredWriteUnderWatch,
     /// During an upgrade, a released primary runs commands and scripts with its own validation and conversions.
     ReleasedPrimary,
+    /// One call of a scan returns other elements and another cursor than in Redis. Complete scans are compared.
+    PartialScan,
+    /// `ZSCAN` writes a score of 10^17 or more with an exponent. Whether Redis does depends on its internal encoding.
+    ScoreNotation,
 }
 
 impl Allowance {
@@ -99,6 +115,24 @@ impl Allowance {
         };
         let is_known = command.label == "EXEC" && only_redis_aborted && earlier[watch?..].iter().any(sets_expired);
         is_known.then_some(Allowance::ExpiredWriteUnderWatch)
+    }
+
+    pub fn of_scan(command: &Command, redis: &Value, kv: &Value) -> Option<Allowance> {
+        let has_cursor = |reply: &Value| match reply {
+            Value::Aggregate('*', parts) => matches!(&parts[..], [Value::Blob('$', _), Value::Aggregate('*', _)]),
+            _ => false,
+        };
+        let is_partial = |reply: &Value| matches!(reply, Value::Aggregate(_, parts) if parts[0].bytes() != b"0");
+        let replies = [redis, kv];
+        if matches!(command.comparison, Comparison::Page { .. })
+            && replies.into_iter().all(has_cursor)
+            && replies.into_iter().any(is_partial)
+        {
+            return Some(Allowance::PartialScan);
+        }
+        let is_zscan = command.words.iter().any(|word| word.eq_ignore_ascii_case(b"ZSCAN"));
+        (is_zscan && command.comparison.agrees(&with_exponents(redis), &with_exponents(kv)))
+            .then_some(Allowance::ScoreNotation)
     }
 
     pub fn of_released_primary(command: &[Vec<u8>], redis: &Value, kv: &Value) -> Option<Allowance> {

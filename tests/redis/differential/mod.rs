@@ -165,6 +165,7 @@ impl Runner {
         let released = Allowance::of_released_primary(&command.words, redis, kv).filter(|_| self.has_released_node);
         match Allowance::find(command.comparison, redis, kv)
             .or(released)
+            .or(Allowance::of_scan(command, redis, kv))
             .or(Allowance::of_transaction(command, redis, kv, earlier))
         {
             Some(allowance) => *self.allowed.entry(allowance).or_default() += 1,
