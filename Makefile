@@ -40,8 +40,8 @@ run2: server ## run only node 2
 run3: server ## run only node 3
 	@$(BIN)/kv-server --config config/node3.toml
 
-test: ## run the tests, and name those that were skipped
-	tests/run.sh
+test: ## run the quick tests, or with ALL=1 all tests, and name those that were skipped
+	tests/run.sh $(if $(ALL),all)
 
 test-clients: ## install the Python and Node.js client libraries that some tests need
 	tests/clients/install.sh $(TARGET)/tmp/clients
@@ -55,14 +55,14 @@ lint:
 
 # The programs must build without dead code and without the features that test dependencies enable, and the client
 # without the server.
-verify: lint ## check formatting, lints and rustdoc, and run the tests; changes no file
+verify: lint ## check formatting, lints and rustdoc, and run all tests; changes no file
 	cargo clippy --locked --lib --bins -- -D warnings
 	cargo clippy --locked --no-default-features --features client --lib -- -D warnings
 	tests/example.sh
 	tests/fuzz/run.sh check $(abspath $(TARGET))/fuzz
 	$(RUSTDOC) --all-features
 	$(RUSTDOC) --no-default-features --features client
-	$(MAKE) test
+	$(MAKE) test ALL=1
 
 fix: ## format the code and apply clippy's suggestions
 	cargo fmt
