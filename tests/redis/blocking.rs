@@ -175,3 +175,10 @@ async fn competing_consumers_move_each_element_once() {
     redis.expect("SMOVE set string a", "-WRONGTYPE").await;
     redis.expect("MULTI; LRANGE list 0 -1; SMEMBERS set; EXEC", "[[a, b], [a]]").await;
 }
+
+#[tokio::test]
+async fn an_invalid_blocking_command_does_not_abort_a_watched_transaction() {
+    let nodes = Nodes::start(1).await;
+    let reply = nodes.connect(1).await.last_reply("WATCH a; MULTI; RPUSH a 1; BLPOP a b never; EXEC").await;
+    assert!(reply.starts_with("[1") && reply.contains("timeout is not a float"), "{reply}");
+}

@@ -82,7 +82,11 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Handler::Stateless(function) => function(arguments, session.client.now_ms())?,
         Handler::Session(function) => function(arguments, session)?,
         Handler::Task(function) => return function(arguments, session).map(Plan::Task),
-        Handler::Multi(function) => return Ok(Plan::Task(many_keys::task(function, call, session))),
+        Handler::Multi(function) => {
+            // An invalid call uses no key, so it must not make `WATCH` refuse its transaction.
+            call.blocking()?;
+            return Ok(Plan::Task(many_keys::task(function, call, session)));
+        }
         Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha)) => {
             return Ok(plan_script(scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())?, session));
         }
