@@ -220,7 +220,7 @@ impl Replica {
         }
         let encoded = record.encode().0;
         for target in self.hints.targets_of(stored)? {
-            self.hints.put(turn, target, stored, encoded.len())?;
+            self.hints.put(turn, target, stored, &encoded)?;
         }
         self.records.write(turn, slot, CachedRecord::new(&record, encoded));
         self.parts.stats.count_expired_key();

@@ -10,7 +10,7 @@ use super::cache::{CachedRecord, KeyCache};
 use super::messages::HeldHint;
 use super::missed::Missed;
 use super::placement::Placement;
-use super::records::{RecordStore, object_of};
+use super::records::{RecordStore, object_of, page_bytes};
 use super::turn::{Check, Turn, malformed, unreadable};
 use crate::core::hint::{self, Backlogs, Budget, Entry, Full};
 use crate::core::id::{Partition, StoreId};
@@ -172,11 +172,11 @@ impl HintStore {
     }
 
     /// Creates the hint for a record, or updates its size.
-    pub fn put(&mut self, turn: &mut Turn, target: StoreId, stored: &Bytes, record_bytes: usize) -> Check {
+    pub fn put(&mut self, turn: &mut Turn, target: StoreId, stored: &Bytes, record: &Bytes) -> Check {
         let stored_hint = hint::stored(target, stored);
         let before = self.get(&stored_hint)?;
         let kept_ms = before.map_or_else(|| self.env.wall_ms(), |entry| entry.kept_ms);
-        let after = Entry { kept_ms, bytes: (stored.len() + record_bytes) as u64 };
+        let after = Entry { kept_ms, bytes: (stored.len() + record.len() + page_bytes(record)) as u64 };
         if before != Some(after) {
             self.write(turn, target, stored_hint, before, Some(after));
         }

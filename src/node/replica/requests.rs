@@ -347,7 +347,7 @@ impl Replica {
         hint: Option<StoreId>,
     ) -> Check {
         if let (Some(target), Some(record)) = (hint, &new.record) {
-            self.hints.put(turn, target, self.records.key(slot), record.len())?;
+            self.hints.put(turn, target, self.records.key(slot), record)?;
             self.reaping.on_hinted_write(partition);
         }
         self.records.write_with_pages(turn, slot, new, pages);

@@ -31,7 +31,7 @@ use crate::storage::{Batch, Engine, Space};
 use crate::wire::exchange::LeavesAnswer;
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
-const PARTITION: Partition = Partition(3);
+pub(super) const PARTITION: Partition = Partition(3);
 /// A store that is not a primary; stores 1 and 2 own all partitions.
 const STRANGER: u128 = 9;
 
@@ -62,7 +62,7 @@ fn ring() -> SharedRing {
 }
 
 /// Starts a replica on the disk's current contents.
-fn replica(store: u128, disk: &MemoryDisk) -> Addr<Replica> {
+pub(super) fn replica(store: u128, disk: &MemoryDisk) -> Addr<Replica> {
     let (env, stats, engine) = (Env::real(1), Arc::new(Stats::default()), Arc::new(disk.open()));
     let storage = StorageConfig::default();
     let (disk, gate) = Disk::start(&env, engine.clone(), &storage, Box::new(|| None), stats.clone());
@@ -139,13 +139,13 @@ async fn clocks(replica: &Addr<Replica>, leaves: &[u32], limit: u32) -> Vec<(Byt
     }
 }
 
-async fn objects(replica: &Addr<Replica>, keys: Vec<Bytes>) -> Objects {
+pub(super) async fn objects(replica: &Addr<Replica>, keys: Vec<Bytes>) -> Objects {
     let call = ToReplica::Objects { id: 1, epoch: Epoch::default(), partition: PARTITION, keys };
     let ToCoordinator::Page { result: Ok(page), .. } = ask(replica, call).await else { panic!("no page") };
     page
 }
 
-async fn store(replica: &Addr<Replica>, objects: impl IntoIterator<Item = (Key, Bytes)>) {
+pub(super) async fn store(replica: &Addr<Replica>, objects: impl IntoIterator<Item = (Key, Bytes)>) {
     let store = |(id, (key, object))| {
         let (epoch, deadline_ms, hint) = (Epoch::default(), 60_000, None);
         about(PARTITION, ToReplica::Store { id, epoch, deadline_ms, key, object, hint })
@@ -157,13 +157,13 @@ async fn store(replica: &Addr<Replica>, objects: impl IntoIterator<Item = (Key, 
 }
 
 /// The first keys of the partition.
-fn keys(count: usize) -> Vec<Key> {
+pub(super) fn keys(count: usize) -> Vec<Key> {
     let partition = |key: &Key| key.token().partition(16);
     (0..).map(|i: u32| Key::bare(i.to_string())).filter(|key| partition(key) == PARTITION).take(count).collect()
 }
 
 /// An object after the given number of writes, with a value of the given size.
-fn object(events: u64, bytes: usize) -> Object {
+pub(super) fn object(events: u64, bytes: usize) -> Object {
     let dot = |counter| Dot { actor: Actor { incarnation: 1, birth: 1 }, counter };
     let mut object = Object::default();
     (1..=events).for_each(|counter| object.context.add(dot(counter), 0));
@@ -176,7 +176,7 @@ fn with(keys: &[Key], events: u64) -> Vec<(Key, Bytes)> {
     keys.iter().map(|key| (key.clone(), object(events, 100).encode())).collect()
 }
 
-fn run(test: impl Future<Output = ()>) {
+pub(super) fn run(test: impl Future<Output = ()>) {
     System::new().block_on(test);
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
@@ -47,15 +48,15 @@ impl ReplicaSink for Unheard {
     }
 }
 
-struct Stage {
+pub(super) struct Stage {
     replica: Addr<Replica>,
-    disk: MemoryDisk,
-    hints: Arc<HintGauge>,
+    pub disk: MemoryDisk,
+    pub hints: Arc<HintGauge>,
 }
 
 impl Stage {
     /// Store 3 is a fallback for stores 1 and 2.
-    fn set() -> Stage {
+    pub fn set() -> Stage {
         let sync_us_max = Arc::new(AtomicU64::new(1000));
         let env =
             Env::simulated(1, Simulated { seed: 1, skew_ms: Arc::default(), sync_us_max, observer: Arc::new(Nobody) });
@@ -95,16 +96,24 @@ impl Stage {
         Stage { replica: env.start(0, move |_| Replica::new(parts, 0)), disk: memory, hints }
     }
 
-    /// Sends a request and returns the hint count once its write has finished.
-    async fn counted_after(&self, question: Envelope) -> u64 {
+    pub fn send(&self, question: Envelope) {
         self.replica.do_send(ReplicaBatch { questions: vec![question], sink: Arc::new(Unheard) });
+    }
+
+    /// Sends a request and returns the hint count once its write has finished.
+    pub async fn counted_after(&self, question: Envelope) -> u64 {
+        self.send(question);
         sleep(PATIENCE / 2).await;
         self.hints.backlogs().targets().map(|(_, backlog)| backlog.keys).sum()
     }
 }
 
 fn keep(key: &'static str) -> Envelope {
-    let (epoch, key, object, hint) = (Epoch::default(), Key::bare(key), Object::default().encode(), Some(TARGET));
+    keep_object(key, Object::default().encode())
+}
+
+pub(super) fn keep_object(key: &'static str, object: Bytes) -> Envelope {
+    let (epoch, key, hint) = (Epoch::default(), Key::bare(key), Some(TARGET));
     let question = ToReplica::Store { id: 1, epoch, deadline_ms: 1000, key, object, hint };
     Envelope::new(Partition(0), now(), question)
 }

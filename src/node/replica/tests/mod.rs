@@ -2,5 +2,6 @@
 
 mod exchange;
 mod hints;
+mod pages;
 mod parking;
 mod reaping;
