@@ -129,6 +129,27 @@ async fn waiters_outlast_their_primary() {
     }
 }
 
+/// The loss of node 4 makes the waiters check their keys while node 3 can no longer reply.
+#[tokio::test]
+async fn a_waiter_outlasts_a_primary_that_fails_during_a_check() {
+    let mut nodes = Nodes::start(4).await;
+    let mut waiters = vec![];
+    for key in (0..20).map(|index| format!("key{index}")) {
+        waiters.push((nodes.block(1, &format!("BLPOP {key} 0")).await, key));
+    }
+    nodes.cluster.pause(3);
+    nodes.cluster.kill(&[4]);
+    nodes.cluster.wait_until_linked().await;
+    nodes.cluster.kill(&[3]);
+    nodes.run_all().await;
+    nodes.cluster.wait_until_linked().await;
+    let mut pusher = nodes.connect(2).await;
+    for (mut waiter, key) in waiters {
+        pusher.expect(&format!("RPUSH {key} a"), "1").await;
+        waiter.expect_next(&format!("[{key}, a]")).await;
+    }
+}
+
 #[tokio::test]
 async fn competing_consumers_move_each_element_once() {
     const ELEMENTS: usize = 60;

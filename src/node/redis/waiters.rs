@@ -27,11 +27,14 @@ struct Queues {
 #[derive(Default)]
 struct Signal {
     is_raised: AtomicBool,
+    /// An element has probably arrived, so the wake-up is more than a precaution.
+    expects_element: AtomicBool,
     notify: Notify,
 }
 
-fn wake_oldest(queue: &BTreeMap<u64, Arc<Signal>>) {
+fn wake_oldest(queue: &BTreeMap<u64, Arc<Signal>>, expects_element: bool) {
     if let Some((_, signal)) = queue.first_key_value() {
+        signal.expects_element.fetch_or(expects_element, Ordering::SeqCst);
         signal.is_raised.store(true, Ordering::SeqCst);
         signal.notify.notify_one();
     }
@@ -51,12 +54,12 @@ impl Waiters {
     }
 
     pub fn wake(&self, key: Key, kind: Kind) {
-        self.lock().by_key.get(&(key, kind as u8)).into_iter().for_each(wake_oldest);
+        self.lock().by_key.get(&(key, kind as u8)).into_iter().for_each(|queue| wake_oldest(queue, true));
     }
 
     /// For when a wake-up may have been lost.
     pub fn wake_all(&self) {
-        self.lock().by_key.values().for_each(wake_oldest);
+        self.lock().by_key.values().for_each(|queue| wake_oldest(queue, false));
     }
 
     /// The waiters that have found their keys empty.
@@ -80,10 +83,11 @@ pub(crate) struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Uses up the wake-ups so far.
-    pub fn begin_attempt(&mut self) {
+    /// Uses up the wake-ups so far. Returns whether any of them announced an element.
+    pub fn begin_attempt(&mut self) -> bool {
         self.signal.is_raised.store(false, Ordering::SeqCst);
         self.found_nothing = false;
+        self.signal.expects_element.swap(false, Ordering::SeqCst)
     }
 
     /// The attempt found every key empty.
@@ -119,7 +123,7 @@ impl Drop for Waiter<'_> {
             if queue.is_empty() {
                 queues.by_key.remove(key);
             } else if passes_on {
-                wake_oldest(queue);
+                wake_oldest(queue, true);
             }
         }
     }

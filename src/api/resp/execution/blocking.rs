@@ -11,13 +11,15 @@ use tokio::time::{sleep, sleep_until};
 use super::plan::{Plan, authorize, plan};
 use super::runner::run;
 use super::scripts::StagedScripts;
+use super::step::{KeyCall, Step};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::session::Session;
 use crate::api::resp::store::program::Mode;
-use crate::api::resp::store::unexpected_answer;
+use crate::api::resp::store::{Client, unexpected_answer};
 use crate::api::resp::table::Call;
 use crate::core::collection::Kind;
+use crate::core::key::Key;
 use crate::node::env::now;
 
 /// Finds elements that arrive without a wake-up: from a restore, a repair or a move that was abandoned.
@@ -30,15 +32,22 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
     let Some((names, timeout)) = call.blocking()? else { return attempt(call, session).await };
     let (client, deadline) = (session.client.clone(), timeout.and_then(|timeout| now().checked_add(timeout)));
     let kind = if call.command.name.starts_with("bz") { Kind::SortedSet } else { Kind::List };
-    let mut waiter = client.node().redis.waiters.register(names.into_iter().map(|name| client.key(name)), kind);
+    let keys = Vec::from_iter(names.into_iter().map(|name| client.key(name)));
+    let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind), false);
     loop {
-        waiter.begin_attempt();
-        let failure = match attempt(call.clone(), session).await.unwrap_or_else(Reply::from) {
+        // The outcome of a pop is unknown if its primary crashes, so a mere precaution starts with a read.
+        let reply = if !waiter.begin_attempt() && was_empty && are_empty(&client, &keys, kind).await {
+            Reply::Null
+        } else {
+            attempt(call.clone(), session).await.unwrap_or_else(Reply::from)
+        };
+        let failure = match reply {
             Reply::Null | Reply::NullArray => None,
             Reply::Error(text) if text.starts_with("NOREPLICAS ") || text.starts_with("TRYAGAIN ") => Some(text),
             reply => return Ok(reply),
         };
-        if failure.is_none() {
+        was_empty = failure.is_none();
+        if was_empty {
             waiter.on_empty();
         }
         loop {
@@ -59,6 +68,19 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
             }
         }
     }
+}
+
+/// False after any error, which the pop then reports.
+async fn are_empty(client: &Client, keys: &[Key], kind: Kind) -> bool {
+    let command: &[u8] = if kind == Kind::List { b"llen" } else { b"zcard" };
+    let Ok(length) = KeyCall::named(command, vec![]).map(Step::Command) else { return false };
+    for key in keys {
+        let replies = run(client, key, std::iter::once(&length), Mode::Atomic).await;
+        if !matches!(replies.as_deref(), Ok([Reply::Integer(0)])) {
+            return false;
+        }
+    }
+    true
 }
 
 async fn attempt(call: Call, session: &mut Session) -> CommandResult {
