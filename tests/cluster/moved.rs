@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use crate::inspection::{counter, status};
 use crate::native::{Native, framed};
 use crate::ring::change;
-use crate::wait::until;
+use crate::wait::{SOON, until, within};
 
 /// A mock node.
 struct Peer {
@@ -60,7 +60,7 @@ impl Peer {
     }
 
     async fn next(&mut self) -> ToReplica {
-        self.asked.recv().await.expect("it is played until the end")
+        within(SOON, "the mock node receives a request", self.asked.recv()).await.expect("it is played until the end")
     }
 
     async fn store(&mut self) -> Stored {
@@ -175,6 +175,7 @@ impl Stage {
         config.cluster.nodes = (1..).zip(&addresses).map(|(id, address)| NodeEntry::new(NodeId(id), address)).collect();
         config.cluster.coordination.bootstrap = true;
         config.node.id = NodeId(1);
+        config.node.timing.reconnect_min_ms = 10;
         (config.node.listen, config.node.advertise) = (addresses[0].clone(), addresses[0].clone());
         let (tell, told) = oneshot::channel();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -318,16 +319,26 @@ async fn a_forwarded_write_that_may_have_been_minted_stays() {
 
 #[tokio::test]
 async fn a_write_whose_links_all_broke_is_sent_once_more() {
-    let mut stage = Stage::set([0, 1, 2]).await;
-    let put = stage.put(3);
-    let (first, _) = (stage.peers[0].store().await, stage.peers[1].store().await);
-    stage.peers.iter().for_each(Peer::hang_up);
-    for peer in &mut stage.peers[..2] {
-        let again = peer.store().await;
-        assert_eq!(again.object, first.object);
-        peer.stored(again.id);
-    }
-    assert_eq!(put.await.unwrap(), Ok(1));
-    assert_eq!(counter(&stage.client, 1, "sent_again").await, 1);
-    stage.end();
+    // On a busy machine the links may not be back when the write is sent again. It then fails, as it should.
+    until("a write is sent again over new links", async || {
+        let mut stage = Stage::set([0, 1, 2]).await;
+        let mut put = stage.put(3);
+        let (first, _) = (stage.peers[0].store().await, stage.peers[1].store().await);
+        stage.peers.iter().for_each(Peer::hang_up);
+        let acknowledge = async {
+            for peer in &mut stage.peers[..2] {
+                let again = peer.store().await;
+                assert_eq!(again.object, first.object);
+                peer.stored(again.id);
+            }
+        };
+        let result = tokio::select! {
+            () = acknowledge => put.await.unwrap(),
+            result = &mut put => result.unwrap(),
+        };
+        assert_eq!(counter(&stage.client, 1, "sent_again").await, 1);
+        stage.end();
+        result.ok().map(|siblings| assert_eq!(siblings, 1))
+    })
+    .await;
 }

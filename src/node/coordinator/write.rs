@@ -123,12 +123,18 @@ pub struct WriteOp {
     repeats_on_conflict: bool,
     /// When the write is, or was, sent again after its links broke.
     resend_at: Option<Moment>,
+    /// The write has lost its quorum, but is about to be sent again.
+    awaits_resend: bool,
     /// Set if the write is a round's proposal.
     ballot: Option<Ballot>,
     /// Replicas that have reported the proposal as superseded.
     superseded: u8,
     /// The fallbacks that were sent the object, and the primaries that they stand in for.
     hints: Vec<(StoreId, StoreId)>,
+}
+
+fn is_failure(action: &WriteAction) -> bool {
+    matches!(action, WriteAction::Answer(Err(_)))
 }
 
 impl WriteOp {
@@ -141,6 +147,7 @@ impl WriteOp {
             fails_on_conflict: false,
             repeats_on_conflict: false,
             resend_at: None,
+            awaits_resend: false,
             ballot: None,
             superseded: 0,
             hints: vec![],
@@ -210,7 +217,9 @@ impl WriteOp {
 
     pub fn on_stored(&mut self, by: StoreId, leased: bool, has_conflict: bool) -> Vec<WriteAction> {
         self.conflict_at = self.conflict_at.or(has_conflict.then_some(by));
-        self.machine.on_stored(by, leased)
+        let mut actions = self.machine.on_stored(by, leased);
+        self.withhold_failure(&mut actions);
+        actions
     }
 
     pub fn on_failed(&mut self, header: &Header, cluster: &ClusterView, by: StoreId, error: &ReplicaError) -> Recovery {
@@ -219,6 +228,7 @@ impl WriteOp {
             return if has_lost_claim { Recovery::RetryRound } else { Recovery::Fail(cluster.refusal(by, error)) };
         }
         let mut actions = self.machine.on_failed(by, &cluster.live());
+        self.withhold_failure(&mut actions);
         let is_link_failure = *error == ReplicaError::Unreachable;
         let resend_at = if is_link_failure { self.postpone_failure(&mut actions, header.deadline) } else { None };
         Recovery::Continue { actions, resend_at }
@@ -229,17 +239,23 @@ impl WriteOp {
     /// A node that was paused or cut off finds all its links broken, and has new ones a moment later. A write that it
     /// minted in between cannot simply be retried on another node, so it gets a second chance here.
     fn postpone_failure(&mut self, actions: &mut Vec<WriteAction>, deadline: Moment) -> Option<Moment> {
-        let is_failure = |action: &WriteAction| matches!(action, WriteAction::Answer(Err(_)));
         let now = now();
         let at = self.resend_at.unwrap_or(now + RESEND_PAUSE);
         if !actions.iter().any(is_failure) || at <= now || at >= deadline {
             return None;
         }
-        actions.retain(|action| !is_failure(action));
-        self.machine.take_back();
         // Returned even if it was already set: a ring change may have given the write a new ID, which has no alarm.
-        self.resend_at = Some(at);
+        (self.resend_at, self.awaits_resend) = (Some(at), true);
+        self.withhold_failure(actions);
         self.resend_at
+    }
+
+    /// Until the write is sent again, every reply makes the machine repeat its failure.
+    fn withhold_failure(&mut self, actions: &mut Vec<WriteAction>) {
+        if self.awaits_resend && actions.iter().any(is_failure) {
+            actions.retain(|action| !is_failure(action));
+            self.machine.take_back();
+        }
     }
 
     /// Once a majority reports a proposal as superseded, no claim has read it and none will, so its round can retry.
@@ -257,7 +273,7 @@ impl WriteOp {
 
     /// Sends a minted write to every store on `route` that should have it and has not confirmed it.
     pub fn replan(&mut self, route: Arc<Route>, live: Live) -> Vec<WriteAction> {
-        (self.superseded, self.hints) = (0, vec![]);
+        (self.superseded, self.hints, self.awaits_resend) = (0, vec![], false);
         self.machine.rebase(route, live)
     }
 
