@@ -27,7 +27,7 @@ struct Queues {
 #[derive(Default)]
 struct Signal {
     is_raised: AtomicBool,
-    /// An element has probably arrived, so the wake-up is more than a precaution.
+    /// Set if a push or a departing waiter caused the wake-up, and not a change of the links to other nodes.
     expects_element: AtomicBool,
     notify: Notify,
 }

@@ -1,4 +1,4 @@
-//! Blocking pops. The connection repeats the non-blocking form of the command whenever one of its keys is
+//! Blocking pops. The connection repeats the non-blocking form of the command when one of its keys is
 //! [woken](crate::node::redis::waiters). Only these attempts remove elements, so a cancelled wait consumes nothing.
 
 use std::cell::Cell;
@@ -35,7 +35,7 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
     let keys = Vec::from_iter(names.into_iter().map(|name| client.key(name)));
     let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind), false);
     loop {
-        // The outcome of a pop is unknown if its primary crashes, so a mere precaution starts with a read.
+        // A pop has an unknown outcome if its primary crashes. Unless a push was announced, read the keys first.
         let reply = if !waiter.begin_attempt() && was_empty && are_empty(&client, &keys, kind).await {
             Reply::Null
         } else {

@@ -83,7 +83,7 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Handler::Session(function) => function(arguments, session)?,
         Handler::Task(function) => return function(arguments, session).map(Plan::Task),
         Handler::Multi(function) => {
-            // An invalid call uses no key, so it must not make `WATCH` refuse its transaction.
+            // An invalid blocking command uses no key, so it must not make `WATCH` refuse its transaction.
             call.blocking()?;
             return Ok(Plan::Task(many_keys::task(function, call, session)));
         }
