@@ -11,6 +11,9 @@ use crate::history::{ClientId, History, Micros, What};
 
 /// The time after a fault in which silent links time out and reconnect, and nodes regain their leases.
 pub const RECOVERY: Micros = 3_000_000;
+/// A peer that missed a node's crash refuses it as a clone until the old link has been silent for three seconds. The
+/// node may then wait another two before it dials again.
+const RESTART_RECOVERY: Micros = 5_000_000;
 /// How long a healthy cluster may take to wake a waiter or to deliver a message.
 pub const DELAY_MAX: Micros = 1_000_000;
 
@@ -89,7 +92,11 @@ pub fn events(history: &History) -> impl Iterator<Item = (Place, &Event)> {
 /// The periods without a fault, each from [`RECOVERY`] after the previous one. Ring changes are not faults.
 pub fn healthy_periods(history: &History) -> Vec<Range<Micros>> {
     let (mut periods, mut since, mut has_failed) = (vec![], None, false);
+    let mut restarted = 0;
     for event in history.events() {
+        if matches!(event.what, What::Started { .. }) && (has_failed || since.is_some()) {
+            restarted = event.at + RESTART_RECOVERY;
+        }
         let is_healthy = match &event.what {
             What::Collections(Event::Healthy(is_healthy)) => *is_healthy,
             // A reboot or a change of the clock takes no time.
@@ -98,7 +105,7 @@ pub fn healthy_periods(history: &History) -> Vec<Range<Micros>> {
         };
         has_failed |= since.is_some();
         periods.extend(since.map(|since| since..event.at));
-        since = is_healthy.then_some(event.at + if has_failed { RECOVERY } else { 0 });
+        since = is_healthy.then_some(restarted.max(event.at + if has_failed { RECOVERY } else { 0 }));
     }
     periods.extend(since.map(|since| since..Micros::MAX));
     periods.retain(|period| !period.is_empty());
