@@ -151,7 +151,7 @@ pub fn kind(failure: &Failure) -> &'static str {
         Failure::TooMany { .. } => "too many siblings or context entries",
         Failure::Outdated { .. } => "outdated",
         Failure::Siblings { .. } => "siblings",
-        Failure::QuorumNotMet { .. } => "quorum not replies",
+        Failure::QuorumNotMet { .. } => "quorum not met",
         Failure::RingMayBeStale { .. } => "ring may be stale",
         Failure::Timeout { .. } => "timeout",
         Failure::OutcomeUnknown(_) => "outcome unknown",
