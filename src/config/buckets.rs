@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use toml::de::DeValue;
 
-use crate::core::bucket::{BlindWrite, Bucket, Conflict, OnSiblings, QuorumSize};
+use crate::core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
 use crate::core::key::DEFAULT_BUCKET;
 
 use super::complaint::Complaint;
@@ -39,6 +39,8 @@ fn read_bucket(bucket: &mut Bucket, table: &mut Table) {
     table.word("blind_write", &mut bucket.blind_write, blind);
     let on_siblings = &[("error", OnSiblings::Error), ("newest", OnSiblings::Newest)];
     table.word("resp_siblings", &mut bucket.resp_siblings, on_siblings);
+    let modes = &[("atomic", CollectionMode::Atomic), ("merge", CollectionMode::Merge)];
+    table.word("collections", &mut bucket.collections, modes);
 }
 
 fn read_size(table: &mut Table, key: &str, into: &mut QuorumSize) {

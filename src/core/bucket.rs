@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use super::msgpack::SelfDescribing;
 
 /// A quorum size as configured: a number, or a name whose value depends on N.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,9 +129,20 @@ pub enum OnSiblings {
     Newest,
 }
 
+/// How a bucket's new hashes, sets, sorted sets and counters treat concurrent writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CollectionMode {
+    /// Writes have one order, and need a majority of the key's primaries.
+    #[default]
+    Atomic,
+    /// The values are CRDTs: writes continue on a sloppy quorum, and concurrent ones are merged.
+    Merge,
+}
+
 /// Properties of a bucket: the defaults of its requests, and how it treats conflicts.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, remote = "Self")]
 pub struct Bucket {
     /// Replicas of each key. The default and maximum is the cluster's replication factor.
     pub n: Option<u8>,
@@ -151,6 +165,32 @@ pub struct Bucket {
     pub blind_write: BlindWrite,
     /// How Redis commands treat siblings.
     pub resp_siblings: OnSiblings,
+    pub collections: CollectionMode,
+}
+
+/// Released clients reject an array that is longer than their `Bucket`, but skip the unknown keys of a map. So a bucket
+/// is a map on the wire if it needs `collections`, and otherwise the array that every release has sent.
+impl Serialize for Bucket {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        macro_rules! encode {
+            ($($field:ident),*) => {{
+                if self.collections == CollectionMode::Atomic && !to.is_human_readable() {
+                    return ($(&self.$field),*).serialize(to);
+                }
+                let mut map = to.serialize_map(Some([$(stringify!($field)),*].len() + 1))?;
+                $(map.serialize_entry(stringify!($field), &self.$field)?;)*
+                map.serialize_entry("collections", &self.collections)?;
+                map.end()
+            }};
+        }
+        encode!(n, r, w, pr, pw, sloppy, notfound_ok, basic_quorum, conflict, blind_write, resp_siblings)
+    }
+}
+
+impl<'de> Deserialize<'de> for Bucket {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Bucket::deserialize(SelfDescribing(from))
+    }
 }
 
 impl Default for Bucket {
@@ -167,6 +207,7 @@ impl Default for Bucket {
             conflict: Conflict::default(),
             blind_write: BlindWrite::default(),
             resp_siblings: OnSiblings::default(),
+            collections: CollectionMode::default(),
         }
     }
 }
@@ -190,6 +231,26 @@ impl Buckets {
     pub fn get(&self, name: &[u8]) -> &Bucket {
         self.named.get(name).unwrap_or(&self.default)
     }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn any_merges(&self) -> bool {
+        self.named.values().any(|bucket| bucket.collections == CollectionMode::Merge)
+    }
+
+    /// Whether the bucket has `collections = merge`. For the bucket `types/TYPE/NAME`, `types/TYPE` can also set that.
+    pub fn merges(&self, name: &[u8]) -> bool {
+        let of_type = type_of(name).and_then(|of_type| self.named.get(of_type));
+        of_type.into_iter().chain([self.get(name)]).any(|bucket| bucket.collections == CollectionMode::Merge)
+    }
+}
+
+/// The start of the name of a bucket that has a Riak bucket type.
+pub(crate) const TYPES: &[u8] = b"types/";
+
+/// `types/TYPE` of the bucket `types/TYPE/NAME`.
+pub(crate) fn type_of(bucket: &[u8]) -> Option<&[u8]> {
+    let length = bucket.strip_prefix(TYPES)?.iter().position(|byte| *byte == b'/')?;
+    Some(&bucket[..TYPES.len() + length])
 }
 
 impl From<BTreeMap<String, Bucket>> for Buckets {

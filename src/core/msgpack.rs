@@ -48,22 +48,23 @@ where
     D: de::Deserializer<'de>,
     T: Deserialize<'de>,
 {
-    struct SelfDescribing<D>(D);
+    T::deserialize(SelfDescribing(from))
+}
 
-    impl<'de, D: de::Deserializer<'de>> de::Deserializer<'de> for SelfDescribing<D> {
-        type Error = D::Error;
+/// Decodes whatever the input holds, instead of the type that the caller expects.
+pub(crate) struct SelfDescribing<D>(pub D);
 
-        fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> std::result::Result<V::Value, D::Error> {
-            self.0.deserialize_any(visitor)
-        }
+impl<'de, D: de::Deserializer<'de>> de::Deserializer<'de> for SelfDescribing<D> {
+    type Error = D::Error;
 
-        serde::forward_to_deserialize_any! {
-            bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
-            newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
-        }
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> std::result::Result<V::Value, D::Error> {
+        self.0.deserialize_any(visitor)
     }
 
-    T::deserialize(SelfDescribing(from))
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
 }
 
 /// A scalar, or the header of an array or map.

@@ -181,6 +181,7 @@ async fn buckets_are_listed_set_and_shown() {
             ["conflict", "siblings", "default"],
             ["blind_write", "supersede", "default"],
             ["resp_siblings", "error", "default"],
+            ["collections", "atomic", "default"],
         ]
     );
     let list = cli(&cluster, &["bucket", "list"]).await;

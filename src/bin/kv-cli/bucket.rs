@@ -1,11 +1,14 @@
 //! `kv-cli bucket`: shows and changes bucket properties.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use kv::client::Client;
-use kv::coordination::registry::properties;
+use kv::coordination::registry::all_properties;
 use kv::core::bucket::Bucket as Properties;
 use kv::core::id::Epoch;
 use kv::core::key::DEFAULT_BUCKET;
+use kv::wire::report::{Inspect, Inspection};
 use kv::wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 use serde_json::json;
 
@@ -13,7 +16,10 @@ use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
 use crate::output::Output;
+use crate::status::ask_all;
 use crate::table::Table;
+
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Subcommand, Debug)]
 pub enum Bucket {
@@ -40,7 +46,8 @@ Examples:
   kv-cli bucket list --json";
 
 /// Properties to hide on a narrow terminal, least important first.
-const OPTIONAL: [&str; 7] = ["resp_siblings", "basic_quorum", "notfound_ok", "blind_write", "pw", "pr", "sloppy"];
+const OPTIONAL: [&str; 8] =
+    ["resp_siblings", "basic_quorum", "notfound_ok", "blind_write", "pw", "pr", "sloppy", "collections"];
 
 /// List the buckets that have their own properties
 #[derive(Args, Debug)]
@@ -61,7 +68,7 @@ impl List {
         output.line(format_args!("ring epoch {}, replication {}", report.epoch, report.replication));
         output.line("");
         let mut table = Table::new(["BUCKET"]);
-        for (name, _) in properties(&Properties::default()) {
+        for (name, _) in all_properties(&Properties::default()) {
             table.add_column(&name.to_uppercase().replace('_', " "), OPTIONAL.iter().position(|other| *other == name));
         }
         for (name, bucket) in &report.buckets {
@@ -115,6 +122,8 @@ Properties:
   conflict       siblings (keep concurrent values) or lww (last write wins, by timestamp)
   blind_write    what a write without a causal context does: supersede (overwrite) or sibling
   resp_siblings  what Redis commands do with siblings: error, or newest (use the newest value)
+  collections    how new hashes, sets, sorted sets and counters treat concurrent writes: atomic (writes need a
+                 majority) or merge (CRDTs, which stay writable in a partition)
 
 The update is atomic, and other properties keep their values. A bucket without its own properties starts with those of \
 the bucket `default`.
@@ -122,6 +131,7 @@ the bucket `default`.
 Examples:
   kv-cli bucket set carts r=one w=all
   kv-cli bucket set accounts pr=quorum pw=quorum sloppy=false
+  kv-cli bucket set carts collections=merge
   kv-cli bucket set cache n=1 conflict=lww";
 
 /// Set a bucket's properties
@@ -143,12 +153,25 @@ impl Set {
                 "properties can be set only on buckets with UTF-8 names; other buckets use the properties of default";
             return Err(CliError::Usage(reason.into()));
         };
+        let sets_mode = self.properties.iter().any(|(property, _)| property == "collections");
         let set = TreeRequest::SetBucket { bucket, properties: self.properties };
         let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(set).await? else {
             return Err(CliError::unexpected_response());
         };
+        if sets_mode {
+            _ = tokio::time::timeout(APPLIED_WITHIN, until_applied(&client, epoch)).await;
+        }
         print(&self.name, true, &bucket, replication, epoch, output);
         Ok(Exit::Done)
+    }
+}
+
+/// Waits for the nodes that answer. A key keeps the mode that it is created with, so the caller's next write must not
+/// reach a node before the change does.
+async fn until_applied(client: &Client, epoch: Epoch) {
+    let is_behind = |answer: &_| matches!(answer, Ok(Inspection::Ring(report)) if report.ring.epoch < epoch);
+    while ask_all(client, Inspect::Ring).await.is_ok_and(|answers| answers.iter().any(|(_, a)| is_behind(a))) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
@@ -176,7 +199,7 @@ struct Row {
 
 fn rows(bucket: &Properties, replication: u8) -> impl Iterator<Item = Row> {
     let n = bucket.n.unwrap_or(replication).to_string();
-    let both = properties(bucket).into_iter().zip(properties(&Properties::default()));
+    let both = all_properties(bucket).into_iter().zip(all_properties(&Properties::default()));
     both.map(move |((name, value), (_, built_in))| {
         let is_set = value != built_in;
         Row { name, value: if name == "n" { n.clone() } else { value }, is_set }

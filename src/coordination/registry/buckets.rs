@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::coordination::api::Session;
 use crate::coordination::tree::CreateMode;
-use crate::core::bucket::{BlindWrite, Bucket, Conflict, OnSiblings, QuorumSize};
+use crate::core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
 use crate::core::key::DEFAULT_BUCKET;
 use crate::core::limits::Limits;
 
@@ -31,6 +31,7 @@ pub struct BucketChanges {
     pub conflict: Option<Conflict>,
     pub blind_write: Option<BlindWrite>,
     pub resp_siblings: Option<OnSiblings>,
+    pub collections: Option<CollectionMode>,
 }
 
 impl BucketChanges {
@@ -78,8 +79,16 @@ impl BucketChanges {
                     _ => return Err(wrong("error or newest")),
                 });
             }
+            "collections" => {
+                self.collections = Some(match value {
+                    "atomic" => CollectionMode::Atomic,
+                    "merge" => CollectionMode::Merge,
+                    _ => return Err(wrong("atomic or merge")),
+                });
+            }
             _ => {
-                let names = properties(&Bucket::default()).map(|(name, _)| name).join(", ");
+                let names =
+                    Vec::from_iter(all_properties(&Bucket::default()).into_iter().map(|(name, _)| name)).join(", ");
                 return Err(Error::Invalid {
                     reason: format!("unknown bucket property '{property}': expected one of {names}"),
                 });
@@ -101,11 +110,21 @@ impl BucketChanges {
             conflict: self.conflict.unwrap_or(to.conflict),
             blind_write: self.blind_write.unwrap_or(to.blind_write),
             resp_siblings: self.resp_siblings.unwrap_or(to.resp_siblings),
+            collections: self.collections.unwrap_or(to.collections),
         }
     }
 }
 
 /// A bucket's properties as names and values, in the syntax that [`BucketChanges::add`] accepts.
+pub fn all_properties(bucket: &Bucket) -> Vec<(&'static str, String)> {
+    let collections = match bucket.collections {
+        CollectionMode::Atomic => "atomic",
+        CollectionMode::Merge => "merge",
+    };
+    properties(bucket).into_iter().chain([("collections", collections.into())]).collect()
+}
+
+/// Those of [`all_properties`] that the nodes of every release accept.
 pub fn properties(bucket: &Bucket) -> [(&'static str, String); 11] {
     let conflict = match bucket.conflict {
         Conflict::Siblings => "siblings",
@@ -136,7 +155,7 @@ pub fn properties(bucket: &Bucket) -> [(&'static str, String); 11] {
 
 /// The properties that differ, each as its name and the two values.
 pub(super) fn differences(one: &Bucket, other: &Bucket) -> Vec<(&'static str, String, String)> {
-    let both = properties(one).into_iter().zip(properties(other));
+    let both = all_properties(one).into_iter().zip(all_properties(other));
     both.filter(|(one, other)| one.1 != other.1).map(|((name, one), (_, other))| (name, one, other)).collect()
 }
 

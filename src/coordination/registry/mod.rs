@@ -64,7 +64,7 @@ pub mod users;
 mod view;
 
 pub use alarms::{dismiss, raise};
-pub use buckets::{BucketChanges, buckets, properties, set_bucket};
+pub use buckets::{BucketChanges, all_properties, buckets, properties, set_bucket};
 pub use differences::differences;
 pub use error::{Error, Verdict};
 pub use founding::{Founding, found, recovered};

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use kv::client::{Backup, Client};
-use kv::coordination::registry::{BUCKETS, BucketRecord, properties};
-use kv::core::bucket::{Bucket, Conflict, QuorumSize};
+use kv::coordination::registry::{BUCKETS, BucketRecord, all_properties, properties};
+use kv::core::bucket::{Bucket, CollectionMode, Conflict, QuorumSize};
 use kv::core::id::Epoch;
 use kv::core::key::DEFAULT_BUCKET;
 use kv::wire::tree::{TreeAnswer, TreeRequest};
@@ -108,7 +108,7 @@ impl CurrentBuckets {
                 plan.kept.extend((!is_current(&fitted)).then(|| name.clone()));
                 continue;
             }
-            let both = properties(wanted).into_iter().zip(properties(&fitted));
+            let both = all_properties(wanted).into_iter().zip(all_properties(&fitted));
             for ((property, wanted), (_, fitted)) in both.filter(|(wanted, fitted)| wanted != fitted) {
                 let reason = match property {
                     "conflict" => "it already has siblings",
@@ -167,9 +167,13 @@ impl Plan {
         self.adjustments.iter().for_each(|adjustment| note(format_args!("note: {adjustment}")));
         report.kept.buckets = self.kept;
         let mut latest = current.records.values().map(|record| record.epoch).max().unwrap_or(BOOTSTRAP);
+        let uses_merge = (self.changes.iter().map(|(_, bucket)| bucket))
+            .chain(current.records.values().map(|record| &record.properties))
+            .any(|bucket| bucket.collections == CollectionMode::Merge);
         for (name, bucket) in self.changes {
             interrupt.check().await?;
-            let properties = properties(&bucket).map(|(property, value)| (property.to_string(), value)).into();
+            let properties = if uses_merge { all_properties(&bucket) } else { properties(&bucket).into() };
+            let properties = properties.into_iter().map(|(property, value)| (property.to_string(), value)).collect();
             let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
             let TreeAnswer::BucketSet { epoch, .. } = client.tree(set).await? else {
                 return Err(CliError::unexpected_response());

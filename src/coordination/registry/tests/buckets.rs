@@ -57,11 +57,11 @@ fn changes_are_read_as_people_write_them() {
     );
     assert_eq!(told(&mut changes, "n", "0"), "invalid value '0' for n: expected a number from 1 to 255, or default");
     let unknown = "unknown bucket property 'q': expected one of n, r, w, pr, pw, sloppy, notfound_ok, \
-                   basic_quorum, conflict, blind_write, resp_siblings";
+                   basic_quorum, conflict, blind_write, resp_siblings, collections";
     assert_eq!(told(&mut changes, "q", "1"), unknown);
     assert_eq!(changes, BucketChanges::default());
     let all = crate::core::bucket::Bucket { n: Some(2), r: QuorumSize::One, ..Default::default() };
-    for (property, value) in properties(&all) {
+    for (property, value) in all_properties(&all) {
         changes.add(property, &value).unwrap();
     }
     assert_eq!(changes.apply(&Default::default()), all, "what is shown can be given");
