@@ -109,6 +109,12 @@ pub enum Mutant {
     DropMovedElement,
     /// A replica strips expired values by its own clock alone.
     StripByOwnClock,
+    /// A join drops the local elements that the other side lacks, even if it has never seen them.
+    RemoveUnseenAdds,
+    /// A join takes the other side's elements even if this side has removed them, so a late hint brings them back.
+    ReviveRemovedElements,
+    /// A mergeable write with an unknown outcome is applied again.
+    RepeatIncrements,
 }
 
 #[cfg(feature = "mutants")]
@@ -195,6 +201,10 @@ mod active {
 
         /// Mutants of collections, found by a simulation of Redis clients that use them.
         pub const COLLECTIONS: [Mutant; 3] = [Mutant::PatchWrongBase, Mutant::LoseWakeUp, Mutant::DropMovedElement];
+
+        /// Mutants of mergeable values, found by a simulation of Redis clients on both sides of partitions.
+        pub const MERGING: [Mutant; 3] =
+            [Mutant::RemoveUnseenAdds, Mutant::RepeatIncrements, Mutant::ReviveRemovedElements];
 
         /// Whether this mutant is active on the current thread. A simulation runs on one thread.
         pub fn is_active(self) -> bool {

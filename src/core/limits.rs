@@ -19,7 +19,7 @@ pub struct Limits {
     pub siblings_max: u32,
     /// All siblings of a key together; enforced like `siblings_max`.
     pub object_bytes_max: u32,
-    /// Entries in a key's version vector; enforced like `siblings_max`.
+    /// Entries in a key's version vector. Only a write whose causal context would add entries is refused.
     pub context_entries_max: u32,
 }
 

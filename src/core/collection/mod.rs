@@ -15,9 +15,11 @@
 //! One rule keeps this safe: **a replica stores a root only together with every page that it refers to** ([`patch`]).
 //! Attachments therefore need no merge rules, and the quorum protocols treat a root like any other value.
 //!
-//! Only Redis commands write collections, and a merge keeps only the newest command, so an object has at most one.
+//! Only Redis commands write *atomic* collections, and a merge keeps only the newest command, so an object has at most
+//! one. It may also have one [mergeable](merge) value, but only one of the two has pages.
 
 mod contents;
+pub mod merge;
 mod page;
 pub mod patch;
 mod root;
@@ -47,7 +49,7 @@ pub const MARKER: &[u8] = b"\xff\x00kv/collection";
 /// Redis's error for a command on a key of another type. It also starts the errors of the other APIs.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Kind {
     Hash = 1,
     Set = 2,
@@ -112,6 +114,8 @@ pub struct Environment {
     pub bytes_max: usize,
     /// For commands that choose random elements.
     pub seed: u64,
+    /// Set if the key is mergeable or may become so, and the commands may write.
+    pub writer: Option<merge::Writer>,
 }
 
 impl Environment {
@@ -142,8 +146,13 @@ pub fn check_metadata(metadata: Option<&Bytes>) -> Result<(), Failure> {
 
 /// The error for a string operation on the collection `value`.
 pub fn wrong_type(value: &[u8]) -> Failure {
-    let kind = root::kind_of(value).map_or("collection", Kind::name);
+    let kind = kind_of(value).map_or("collection", Kind::name);
     Failure::Invalid(format!("{WRONG_TYPE}: it is a Redis {kind}; use Redis commands, or delete or overwrite the key"))
+}
+
+/// `None` for a counter or an invalid value.
+pub fn kind_of(value: &[u8]) -> Option<Kind> {
+    if merge::is_mergeable(value) { merge::kind_of(value) } else { root::kind_of(value) }
 }
 
 pub fn is_wrong_type(failure: &Failure) -> bool {
@@ -160,12 +169,13 @@ pub fn value_of(sibling: &Sibling) -> Option<&Bytes> {
 
 /// An object's collection, if it has pages besides its root.
 pub fn paged_value(object: &Object) -> Option<&Bytes> {
-    object.siblings.iter().find_map(value_of).filter(|value| root::is_paged(value))
+    object.siblings.iter().filter_map(value_of).find(|value| root::is_paged(value))
 }
 
-/// Replaces the value of an object's collection with another encoding of the same version.
+/// Replaces the value of an object's paged collection with another encoding of the same version.
 pub fn replace_value(object: &mut Object, value: Bytes) {
-    if let Some(sibling) = object.siblings.iter_mut().find(|sibling| value_of(sibling).is_some()) {
+    let is_paged = |sibling: &&mut Sibling| value_of(sibling).is_some_and(|value| root::is_paged(value));
+    if let Some(sibling) = object.siblings.iter_mut().find(is_paged) {
         sibling.payload = Payload::Value(value);
     }
 }

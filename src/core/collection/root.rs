@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::merge::{self, Tracker, without_entries};
 use super::page::{Item, Reader, put_number, put_string};
 use super::tree::{Place, Tree};
 use super::typed::End;
@@ -13,7 +14,7 @@ use super::{Kind, PageError, PageResult, PageSource};
 use crate::core::key::Key;
 
 /// Set in the byte of the kind if any tree has pages besides its root.
-const PAGED: u8 = 0x80;
+pub(super) const PAGED: u8 = 0x80;
 
 /// An element that is being moved to another key. It is invisible, and returns unless the move is confirmed in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +47,8 @@ pub struct Collection {
     /// `None` if all pages are in memory.
     source: Option<Arc<(Arc<dyn PageSource>, Key)>>,
     pub(super) is_modified: bool,
+    /// `None` in atomic mode.
+    pub(super) tracker: Option<Tracker>,
 }
 
 /// The parts of an encoded collection.
@@ -73,6 +76,7 @@ fn tree_count(kind: Kind) -> usize {
 
 impl<'a> Parts<'a> {
     pub fn of(value: &'a [u8]) -> PageResult<Parts<'a>> {
+        let value = merge::body_of(value)?;
         let (kind, mut reader) = (kind_of(value).ok_or(PageError::Corrupt)?, Reader(&value[1..]));
         let (serial, reservations) = (reader.number()?, reader.string()?);
         let trees = (0..tree_count(kind)).map(|_| reader.string()).collect::<PageResult<_>>()?;
@@ -83,7 +87,20 @@ impl<'a> Parts<'a> {
 impl Collection {
     pub fn new(kind: Kind) -> Collection {
         let trees = vec![Tree::default(); tree_count(kind)];
-        Collection { kind, serial: 0, reservations: vec![], trees, source: None, is_modified: false }
+        Collection { kind, serial: 0, reservations: vec![], trees, source: None, is_modified: false, tracker: None }
+    }
+
+    /// From the sorted items of each tree. Unless `may_page` is set, the roots hold all of them.
+    pub(super) fn from_items<'a>(
+        kind: Kind,
+        elements: impl Iterator<Item = Item<'a>>,
+        scores: impl Iterator<Item = Item<'a>>,
+        may_page: bool,
+    ) -> Collection {
+        let mut trees = vec![Tree::from_items(elements, may_page), Tree::from_items(scores, may_page)];
+        trees.truncate(tree_count(kind));
+        let (serial, is_modified) = (if kind == Kind::Hash { trees[0].len() as u64 } else { 0 }, trees[0].len() > 0);
+        Collection { serial, trees, is_modified, ..Collection::new(kind) }
     }
 
     /// Ignores attached pages. `source` is called only if the collection has pages.
@@ -97,11 +114,17 @@ impl Collection {
         }
         let trees = trees.into_iter().map(|root| Tree::decode(value.slice_ref(root))).collect::<PageResult<_>>()?;
         let source = is_paged(value).then(source).flatten().map(Arc::new);
-        Ok(Collection { kind, serial, reservations, trees, source, is_modified: false })
+        let tracker = merge::is_mergeable(value).then(|| Tracker::decode(value)).transpose()?;
+        Ok(Collection { kind, serial, reservations, trees, source, is_modified: false, tracker })
     }
 
     /// The root, with the pages that have changed since the collection was decoded.
     pub fn encode(&self) -> Bytes {
+        self.encode_expiring(None)
+    }
+
+    /// A mergeable value records its own expiry.
+    pub fn encode_expiring(&self, expires_ms: Option<u64>) -> Bytes {
         let (mut serial, mut attachments, mut reservations) = (self.serial, vec![], vec![]);
         let mut attach = |slot, page: &[u8]| {
             put_number(&mut attachments, slot);
@@ -121,7 +144,10 @@ impl Collection {
         put_string(&mut out, &reservations);
         roots.iter().for_each(|root| put_string(&mut out, root));
         out.extend_from_slice(&attachments);
-        out.into()
+        match &self.tracker {
+            Some(tracker) => tracker.encode(self, &out, expires_ms),
+            None => out.into(),
+        }
     }
 
     pub fn kind(&self) -> Kind {
@@ -157,7 +183,31 @@ impl Collection {
     }
 
     pub(super) fn search(&self, index: Index, key: &[u8]) -> PageResult<(usize, Option<&[u8]>)> {
-        self.trees[index as usize].search(&loader(&self.source), key)
+        let (position, value) = self.trees[index as usize].search(&loader(&self.source), key)?;
+        Ok((position, if self.has_entries(index) { value.map(without_entries) } else { value }))
+    }
+
+    fn has_entries(&self, index: Index) -> bool {
+        self.tracker.is_some() && matches!(index, Index::Elements)
+    }
+
+    /// An element's value with its entries.
+    pub(super) fn search_stored(&self, key: &[u8]) -> PageResult<Option<&[u8]>> {
+        Ok(self.trees[0].search(&loader(&self.source), key)?.1)
+    }
+
+    /// Visits elements with their entries, until `visit` fails.
+    pub(super) fn for_each_stored(
+        &self,
+        range: Range<usize>,
+        mut visit: impl FnMut(Item) -> PageResult<()>,
+    ) -> PageResult<()> {
+        let mut result = Ok(());
+        self.trees[0].scan(&loader(&self.source), range, false, &mut |item| {
+            result = visit(item);
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        result
     }
 
     pub(super) fn scan<'a>(
@@ -167,7 +217,10 @@ impl Collection {
         is_reverse: bool,
         mut visit: impl FnMut(Item<'a>) -> ControlFlow<()>,
     ) -> PageResult<()> {
-        self.trees[index as usize].scan(&loader(&self.source), range, is_reverse, &mut visit)
+        let has_entries = self.has_entries(index);
+        self.trees[index as usize].scan(&loader(&self.source), range, is_reverse, &mut |item| {
+            visit(if has_entries { Item { value: without_entries(item.value), ..item } } else { item })
+        })
     }
 
     pub(super) fn put(&mut self, index: Index, place: Place, key: &[u8], value: &[u8]) -> PageResult<()> {
@@ -176,12 +229,15 @@ impl Collection {
     }
 
     pub(super) fn replace_tree<'a>(&mut self, index: Index, items: impl Iterator<Item = Item<'a>>) {
-        self.trees[index as usize] = Tree::from_items(items);
+        self.trees[index as usize] = Tree::from_items(items, true);
         self.is_modified |= self.trees[index as usize].len() > 0;
     }
 
     pub(super) fn remove(&mut self, index: Index, range: Range<usize>) -> PageResult<()> {
         self.is_modified |= !range.is_empty();
+        if self.has_entries(index) {
+            self.release(range.clone())?;
+        }
         self.trees[index as usize].remove(&loader(&self.source), range)
     }
 }

@@ -67,10 +67,13 @@ impl Tree {
         Ok(Tree { root: Arc::new(Node::decode(root)?) })
     }
 
-    /// Much faster than a `put` of each item. Keys must be distinct and in order, or all empty.
-    pub fn from_items<'a>(items: impl Iterator<Item = Item<'a>>) -> Tree {
+    /// Much faster than a `put` of each item. Keys must be distinct and in order, or all empty. Unless `may_page`
+    /// is set, the root is one leaf of any size, which the next `put` splits.
+    pub fn from_items<'a>(items: impl Iterator<Item = Item<'a>>, may_page: bool) -> Tree {
         let mut tree = Tree { root: Arc::new(Node::Leaf(Leaf::from_items(items))) };
-        tree.split_root();
+        if may_page {
+            tree.split_root();
+        }
         tree
     }
 

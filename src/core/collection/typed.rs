@@ -16,6 +16,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::merge::Update;
 use super::page::{Item, Reader, put_number};
 use super::root::{Collection, Index, Reservation};
 use super::tree::Place;
@@ -41,7 +42,7 @@ pub struct Member<'a>(Item<'a>);
 impl<'a> Member<'a> {
     /// The field or member.
     pub fn name(self) -> &'a [u8] {
-        self.0.key.get(HASH_BYTES..).unwrap_or_default()
+        name_of(self.0.key)
     }
 
     /// In a hash.
@@ -55,11 +56,27 @@ impl<'a> Member<'a> {
     }
 }
 
-fn member_key(name: &[u8]) -> Vec<u8> {
+pub(super) fn name_of(key: &[u8]) -> &[u8] {
+    key.get(HASH_BYTES..).unwrap_or_default()
+}
+
+/// The field's value or the member's encoded score within an item's value.
+pub(super) fn shown_value(kind: Kind, value: &[u8]) -> &[u8] {
+    if kind == Kind::Hash { split_field(value).1 } else { value }
+}
+
+/// The sorted keys of a sorted set's second tree, given the items of the first.
+pub(super) fn score_keys<'a>(items: impl Iterator<Item = Item<'a>>) -> Vec<Vec<u8>> {
+    let mut keys: Vec<_> = items.map(|item| [item.value, name_of(item.key)].concat()).collect();
+    keys.sort_unstable();
+    keys
+}
+
+pub(super) fn member_key(name: &[u8]) -> Vec<u8> {
     [&xxh3_64(name).to_be_bytes()[..HASH_BYTES], name].concat()
 }
 
-fn join_field(number: u64, value: &[u8]) -> Vec<u8> {
+pub(super) fn join_field(number: u64, value: &[u8]) -> Vec<u8> {
     let mut stored = Vec::with_capacity(size_of::<u64>() + value.len());
     put_number(&mut stored, number);
     stored.extend_from_slice(value);
@@ -72,12 +89,12 @@ fn split_field(value: &[u8]) -> (u64, &[u8]) {
 }
 
 /// Bytes that sort like the number. Both zeros are equal.
-fn encode_score(score: f64) -> [u8; SCORE_BYTES] {
+pub(super) fn encode_score(score: f64) -> [u8; SCORE_BYTES] {
     let bits = (score + 0.0).to_bits();
     (if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }).to_be_bytes()
 }
 
-fn decode_score(bytes: &[u8]) -> f64 {
+pub(super) fn decode_score(bytes: &[u8]) -> f64 {
     let bits = bytes.first_chunk().map_or(1 << 63, |bytes| u64::from_be_bytes(*bytes));
     f64::from_bits(if bits >> 63 == 1 { bits & !(1 << 63) } else { !bits })
 }
@@ -148,20 +165,31 @@ impl Collection {
 
     /// Returns whether the field is new.
     pub fn set_field(&mut self, field: &[u8], value: &[u8]) -> PageResult<bool> {
+        self.write_field(field, value, Update::Assign)
+    }
+
+    /// Records that adding `amount` has made the field `sum`.
+    pub fn increment_field(&mut self, field: &[u8], amount: i64, sum: i64) -> PageResult<()> {
+        self.write_field(field, sum.to_string().as_bytes(), Update::Increment(amount)).map(drop)
+    }
+
+    fn write_field(&mut self, field: &[u8], value: &[u8], update: Update) -> PageResult<bool> {
         let key = member_key(field);
         let number = self.search(Index::Elements, &key)?.1.map(|old| split_field(old).0);
         self.serial = self.serial.wrapping_add(number.is_none().into());
         let stored = join_field(number.unwrap_or(self.serial), value);
-        self.put(Index::Elements, Place::Sorted, &key, &stored).map(|()| number.is_none())
+        self.put_member(&key, &stored, update).map(|()| number.is_none())
     }
 
     /// Adds to a set. Returns whether the member is new.
     pub fn add_member(&mut self, member: &[u8]) -> PageResult<bool> {
         let key = member_key(member);
-        if self.search(Index::Elements, &key)?.1.is_some() {
-            return Ok(false);
+        let is_new = self.search(Index::Elements, &key)?.1.is_none();
+        // Adding a member again must still win over a concurrent removal.
+        if is_new || self.is_mergeable() {
+            self.put_member(&key, &[], Update::Assign)?;
         }
-        self.put(Index::Elements, Place::Sorted, &key, &[]).map(|()| true)
+        Ok(is_new)
     }
 }
 
@@ -173,12 +201,24 @@ impl Collection {
 
     /// `score` must not be NaN.
     pub fn set_score(&mut self, member: &[u8], score: f64) -> PageResult<()> {
-        match self.score(member)? {
+        self.write_score(member, score, Update::Assign)
+    }
+
+    /// Like [`Collection::set_score`], for a score that results from an increment.
+    pub fn increment_score(&mut self, member: &[u8], sum: f64) -> PageResult<()> {
+        self.write_score(member, sum, Update::IncrementScore)
+    }
+
+    fn write_score(&mut self, member: &[u8], score: f64, update: Update) -> PageResult<()> {
+        let old = self.score(member)?;
+        if old != Some(score) || self.is_mergeable() {
+            self.put_member(&member_key(member), &encode_score(score), update)?;
+        }
+        match old {
             Some(old) if old == score => return Ok(()),
             Some(old) => self.remove_score(old, member)?,
             None => {}
         }
-        self.put(Index::Elements, Place::Sorted, &member_key(member), &encode_score(score))?;
         self.put(Index::Scores, Place::Sorted, &score_key(score, member), &[])
     }
 
@@ -296,8 +336,7 @@ impl Collection {
         items.dedup_by(|later, earlier| later.0 == earlier.0);
         collection.replace_tree(Index::Elements, items.iter().map(|(key, value)| Item { key, value }));
         if collection.kind() == Kind::SortedSet {
-            let mut keys: Vec<_> = items.iter().map(|(key, score)| [score, &key[HASH_BYTES..]].concat()).collect();
-            keys.sort_unstable();
+            let keys = score_keys(items.iter().map(|(key, value)| Item { key, value }));
             collection.replace_tree(Index::Scores, keys.iter().map(|key| Item { key, value: &[] }));
         }
         collection

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::core::bucket::Conflict;
+use crate::core::collection::merge;
 use crate::core::version::{Object, Payload};
 
 /// One primary's keys of a bucket and partition, starting after the cursor.
@@ -61,10 +62,11 @@ pub fn live(entries: Vec<(Bytes, Object)>, now_ms: u64) -> impl Iterator<Item = 
 /// Strips an object's values and metadata. The result merges and expires like the full object.
 pub fn outline(mut object: Object) -> Object {
     for sibling in &mut object.siblings {
+        let heads = merge::value_of(sibling).and_then(merge::outline);
+        sibling.metadata.take_if(|_| heads.is_none());
         if let Payload::Value(bytes) = &mut sibling.payload {
-            *bytes = Bytes::new();
+            *bytes = heads.unwrap_or_default();
         }
-        sibling.metadata = None;
     }
     object
 }

@@ -8,11 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{Failure, Operation, Value};
 use crate::core::bucket::OnSiblings;
+use crate::core::collection::merge::{self, Counter};
 use crate::core::collection::{self, Collection, Environment, Kind, PageError};
 use crate::core::key::Key;
 use crate::core::limits::Limits;
 use crate::core::version::Context;
 use crate::mutant;
+
+/// How a program starts if all its commands only read or can be merged with concurrent ones.
+#[cfg(feature = "server")]
+const MERGEABLE_PROGRAM: &[u8] = b"\x81\xa9Mergeable";
 
 /// A conditional change of one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -128,6 +133,8 @@ struct CollectionState {
     environment: Option<Environment>,
     /// The value, if it is a collection that the batch has changed. It is encoded once, for the write.
     changed: Option<Collection>,
+    /// The entries behind the value, if it is a string that is or may become a counter.
+    counter: Option<Counter>,
     wakes_waiters: bool,
 }
 
@@ -150,6 +157,15 @@ impl KeyState {
         self.collections.environment.as_ref()
     }
 
+    pub fn counter(&self) -> Option<&Counter> {
+        self.collections.counter.as_ref()
+    }
+
+    /// `counter` must add up to the value.
+    pub fn set_counter(&mut self, counter: Option<Counter>) {
+        self.collections.counter = counter;
+    }
+
     /// The newest value, if it is a collection.
     pub fn collection(&self) -> Result<Option<Collection>, Failure> {
         let CollectionState { environment, changed, .. } = &self.collections;
@@ -157,7 +173,34 @@ impl KeyState {
             return Ok(changed.clone());
         };
         let source = || Some((environment.as_ref()?.pages.clone(), self.key.clone()));
-        Collection::decode(value, source).map(Some).map_err(|_| Failure::Invalid(PageError::Corrupt.to_string()))
+        let mut collection = Collection::decode(value, source).map_err(|error| match (error, environment) {
+            (PageError::Missing, Some(environment)) => environment.failure(PageError::Missing),
+            _ => Failure::Invalid(PageError::Corrupt.to_string()),
+        })?;
+        self.writer().into_iter().for_each(|writer| collection.set_stamp(writer.stamp));
+        Ok(Some(collection))
+    }
+
+    /// Whether the value is a mergeable collection or a counter.
+    pub fn is_mergeable(&self) -> bool {
+        match (&self.collections, &self.value) {
+            (CollectionState { changed: Some(collection), .. }, _) => collection.is_mergeable(),
+            (_, Some(value)) if self.is_collection() => merge::is_mergeable(value),
+            _ => self.counter().is_some_and(Counter::has_entries),
+        }
+    }
+
+    /// The value as a reader would get it, unless it is a collection.
+    pub fn string(&self) -> Option<&Bytes> {
+        self.value.as_ref().filter(|_| !self.is_collection())
+    }
+
+    pub fn is_absent(&self) -> bool {
+        self.value.is_none()
+    }
+
+    fn writer(&self) -> Option<merge::Writer> {
+        self.environment()?.writer
     }
 
     /// Replaces the value. `wakes_waiters` says that the collection was absent or empty at some point.
@@ -165,7 +208,7 @@ impl KeyState {
         // The first byte of an encoding is all that errors need.
         (self.value, self.metadata) = (Some(vec![collection.kind() as u8].into()), Some(collection::MARKER.into()));
         (self.expires_ms, self.siblings, self.is_changed) = (expires_ms, 1, true);
-        self.collections.changed = Some(collection);
+        (self.collections.changed, self.collections.counter) = (Some(collection), None);
         self.collections.wakes_waiters |= wakes_waiters;
     }
 
@@ -307,6 +350,16 @@ impl KeyState {
             (Change::Add { number }, _) => self.sum(*number)?,
             (_, value) => value.as_ref().map_or(0, |value| value.len() as i64),
         };
+        if matches!(edit.change, Change::Expire { .. }) && self.is_mergeable() {
+            // A mergeable value records its own expiry, so it has to be encoded again.
+            self.collections.changed = self.collection()?;
+        }
+        let counter = self.collections.counter.take();
+        self.collections.counter = match (&edit.change, self.writer()) {
+            (Change::Add { number }, Some(writer)) => Counter::incremented(counter, self.string(), *number, writer),
+            (Change::Expire { .. }, _) => counter.filter(|_| value.is_some()),
+            _ => None,
+        };
         self.expires_ms = match lifetime {
             Lifetime::Same => self.expires_ms,
             Lifetime::Unlimited => None,
@@ -323,16 +376,27 @@ impl KeyState {
 
     /// The write that stores this state. It replaces exactly the versions that were read.
     pub fn write(self, now_ms: u64) -> Operation {
-        let KeyState { key, context, value, metadata, expires_ms, collections, .. } = self;
+        self.into_write(now_ms).0
+    }
+
+    /// Also returns the counter that the write stores.
+    pub(crate) fn into_write(self, now_ms: u64) -> (Operation, Option<Counter>) {
+        let writer = self.writer();
+        let KeyState { key, context, mut value, mut metadata, expires_ms, collections, .. } = self;
+        let mut counter = collections.counter.filter(Counter::has_entries);
+        if let Some((counter, writer)) = counter.as_mut().zip(writer) {
+            (value, metadata) = (Some(counter.encode(writer.stamp, expires_ms)), Some(collection::MARKER.into()));
+        }
         // An unknown key gets an empty context. A write without one would replace values written since the read.
         let context = Some(context.unwrap_or_else(|| Context::default().encode(&key)));
-        match collections.changed.map(|collection| collection.encode()).or(value) {
+        let write = match collections.changed.map(|collection| collection.encode_expiring(expires_ms)).or(value) {
             Some(value) => {
                 let ttl_ms = expires_ms.map(|at| at.saturating_sub(now_ms));
                 Operation::Put { key, value, metadata, context, ttl_ms, blind: None }
             }
             None => Operation::Delete { key, context },
-        }
+        };
+        (write, counter)
     }
 
     fn meets(&self, condition: &Condition) -> Result<bool, Failure> {
@@ -381,6 +445,18 @@ impl Edit {
             Change::Append { bytes } | Change::Run { program: bytes } => bytes.len(),
             Change::Delete | Change::Add { .. } | Change::Expire { .. } => 0,
         }
+    }
+
+    /// Whether the edit promises no exclusivity, so that it needs no majority if its key is mergeable.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_mergeable(&self) -> bool {
+        let is_unconditional = self.condition == Condition::Always && !self.fetch;
+        is_unconditional
+            && match &self.change {
+                Change::Add { .. } | Change::Expire { .. } => true,
+                Change::Run { program } => program.starts_with(MERGEABLE_PROGRAM),
+                Change::Put { .. } | Change::Delete | Change::Append { .. } => false,
+            }
     }
 
     /// Whether the edit depends on the value, and not only on its presence.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{BlindWrite, QuorumSize};
+use super::collection::merge::{self, Counter};
 use super::id::NodeId;
 use super::key::Key;
 use super::version::{Object, Payload, Sibling};
@@ -154,7 +155,13 @@ impl Value {
 
     /// The live values of `object` at `now_ms`, newest first.
     pub fn all(object: &Object, now_ms: u64) -> Vec<Value> {
-        let value = |sibling| Some(Value { written_ms: object.written_ms(sibling), ..Value::of(sibling)? });
+        let value = |sibling| {
+            let value = Value { written_ms: object.written_ms(sibling), ..Value::of(sibling)? };
+            Some(match merge::value_of(sibling).and_then(|_| Counter::of(object, now_ms)) {
+                Some(counter) => Value { bytes: counter.value(), metadata: None, ..value },
+                None => value,
+            })
+        };
         object.values(now_ms).into_iter().filter_map(value).collect()
     }
 

@@ -3,16 +3,19 @@
 //! A stripped sibling is an empty value that expired at time zero. Its dot and timestamp are unchanged, so the object
 //! keeps its [clock](super::Clock) and merges as before, and each replica can strip on its own. No clock is slow enough
 //! to read it as a value, on any release. A tombstone would not do, because a merge drops one that is beside a value.
+//!
+//! A mergeable value keeps its bytes until it is reaped, because a concurrent write with a longer TTL may revive it.
 
 use bytes::Bytes;
 
 use super::{Object, Payload, Sibling};
+use crate::core::collection::merge;
 
 const STRIPPED_EXPIRY_MS: Option<u64> = Some(0);
 
 impl Sibling {
     pub(crate) fn is_stripped(&self) -> bool {
-        self.expires_ms == STRIPPED_EXPIRY_MS && self.value_bytes() == 0
+        self.expires_ms == STRIPPED_EXPIRY_MS && (self.value_bytes() == 0 || merge::value_of(self).is_some())
     }
 
     fn has_value(&self) -> bool {
@@ -40,7 +43,9 @@ impl Object {
         let mut latest = None;
         for sibling in self.siblings.iter_mut().filter(|sibling| sibling.is_strippable(until_ms)) {
             latest = latest.max(std::mem::replace(&mut sibling.expires_ms, STRIPPED_EXPIRY_MS));
-            (sibling.payload, sibling.metadata) = (Payload::Value(Bytes::new()), None);
+            if merge::value_of(sibling).is_none() {
+                (sibling.payload, sibling.metadata) = (Payload::Value(Bytes::new()), None);
+            }
         }
         latest
     }

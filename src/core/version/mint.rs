@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
+use super::fence::Ballot;
 use super::{Actor, Context, Dot, Merged, Object, Payload, Record, Sibling, Timestamp, clock};
 use crate::core::bucket::{BlindWrite, Conflict};
-use crate::core::collection;
+use crate::core::collection::{self, merge};
 use crate::core::limits::Limits;
 use crate::core::request::Failure;
 use crate::mutant;
@@ -71,6 +72,10 @@ pub enum Time {
     Now(Timestamp),
     /// Exactly this timestamp: the ballot with which an edit has [claimed](super::fence) the key.
     Claimed(Timestamp),
+    /// The write's mergeable value already names its dot and timestamp, and was computed from exactly the version in
+    /// its context. The ballot is that of its claim, if it has one.
+    #[doc(hidden)]
+    Stamped(merge::Stamp, Option<Ballot>),
 }
 
 impl Time {
@@ -102,6 +107,22 @@ pub struct Doubt {
 }
 
 impl Record {
+    /// The dot of this replica's next write. A new actor is reserved for the caller.
+    pub(crate) fn next_dot(&self, life: &mut Life) -> Dot {
+        let actor = life.actor(self.mark, &self.object.context);
+        Dot { actor, counter: self.object.context.vector.get(actor) + 1 }
+    }
+
+    /// Whether a write that was computed from the version `seen`, with a dot from [`Record::next_dot`], is still valid.
+    #[cfg(any(feature = "server", test))]
+    pub(crate) fn accepts(&self, dot: Dot, seen: &Context, life: &Life) -> bool {
+        let context = &self.object.context;
+        dot.actor.incarnation == life.incarnation
+            && (dot.counter == 1 || self.mark == Some(dot.actor))
+            && dot.counter == context.highest(dot.actor) + 1
+            && (&context.vector, &context.dots) == (&seen.vector, &seen.dots)
+    }
+
     /// Applies a write: removes the siblings that its context covers, and adds a sibling with a new dot.
     ///
     /// Fails only if the result exceeds a limit. A write that reduces the excess is allowed.
@@ -115,15 +136,18 @@ impl Record {
             (None, BlindWrite::Supersede) => object.context.clone(),
             (None, BlindWrite::Sibling) => Context::default(),
         };
-        object.siblings.retain(|s| !seen.covers(s.dot));
+        object.remove_seen(&seen);
         object.context.join(&seen);
+        // The replica's own new actor does not count, or restarts would eventually make a busy key unwritable.
+        let context_entries = object.context.entries();
         if write.payload != Payload::Tombstone {
             // An expired value counts as a tombstone, which a value displaces. Its dot stays in the context.
-            object.siblings.retain(|s| s.payload == Payload::Tombstone || !s.is_deleted(write.now_ms));
+            let is_kept = |s: &Sibling| s.payload == Payload::Tombstone || !s.is_deleted(write.now_ms);
+            object.siblings.retain(|s| is_kept(s) || merge::value_of(s).is_some());
         }
 
-        let actor = life.actor(self.mark, &object.context);
-        let dot = Dot { actor, counter: object.context.vector.get(actor) + 1 };
+        let dot = if let Time::Stamped(stamp, _) = write.time { stamp.dot() } else { self.next_dot(life) };
+        let object = &mut self.object;
         let time = match write.time {
             Time::Claimed(time) if time == object.context.newest_command() => {
                 // The claim is retained, so its ballot is older than this write. See `Object::written_ms`.
@@ -131,29 +155,35 @@ impl Record {
                 time
             }
             Time::Claimed(time) => time,
+            Time::Stamped(stamp, _) => stamp.time(),
             Time::Now(now) if is_plain => clock::next_plain(now, object.context.time),
             Time::Now(now) => clock::next(now, object.context.time),
         };
         object.context.add(dot, time);
         let Write { payload, metadata, expires_ms, .. } = write;
+        let is_value = payload != Payload::Tombstone;
         object.insert(Sibling { dot, time, payload, metadata, expires_ms });
         object.settle(write.conflict);
+        if object.siblings.len() > 1 {
+            merge::refresh_expiry(object);
+        }
         if mutant!(DropDot) {
             object.siblings.retain(|s| s.dot == dot);
         }
         // A collection cannot be resolved against a string, so it must not gain a sibling.
-        let concurrent = object.siblings.iter().filter(|s| s.dot != dot).find_map(collection::value_of);
-        if let Some(value) = concurrent.filter(|_| object.holds(dot)) {
+        let others = object.siblings.iter().filter(|s| s.dot != dot && !s.is_deleted(write.now_ms));
+        let concurrent = others.filter_map(collection::value_of).find(|value| collection::kind_of(value).is_some());
+        if let Some(value) = concurrent.filter(|_| is_value && object.holds(dot)) {
             return Err(collection::wrong_type(value));
         }
-        check(limits, before, Size::of(object))?;
+        check(limits, before, Size { context_entries, ..Size::of(object) })?;
 
         // With no concurrent sibling left, the writer's next write may supersede the key's whole history.
         if object.siblings.iter().all(|s| s.dot == dot) {
             seen.join(&object.context);
         }
         seen.add(dot, time);
-        self.mark = Some(actor);
+        self.mark = Some(dot.actor);
         Ok(Minted { record: self, dot, context: seen, doubt })
     }
 
@@ -216,7 +246,7 @@ fn check(limits: &Limits, before: Size, after: Size) -> Result<(), Failure> {
         let (bytes, limit) = (after.value_bytes as u64, limits.object_bytes_max as u64);
         return Err(Failure::TooLarge { what: "object".into(), bytes, limit });
     }
-    if exceeds(before.context_entries, after.context_entries, limits.context_entries_max) {
+    if exceeds(before.context_entries + 1, after.context_entries, limits.context_entries_max) {
         return too_many("context entries", after.context_entries, limits.context_entries_max);
     }
     Ok(())

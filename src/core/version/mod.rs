@@ -17,6 +17,8 @@
 //! *edits*, which are atomic read-modify-writes ([`fence`]). Together they are called *commands*. Of concurrent
 //! commands, the last one by [hybrid logical clock](Timestamp) wins. A write with a causal context and a concurrent
 //! command are kept as siblings.
+//!
+//! A [mergeable](crate::core::collection::merge) value is neither: concurrent ones are joined into one sibling.
 
 mod actor;
 mod clock;
@@ -34,6 +36,7 @@ mod record;
 mod vector;
 
 pub use actor::{Actor, Dot};
+pub(crate) use clock::wall_ms;
 pub use clock::{Timestamp, from_wall_us, is_edit, next_edit};
 pub use context::{BadContext, Context};
 pub use object::{Clock, Malformed, Merged, Object, Payload, Sibling};

@@ -10,6 +10,7 @@ use super::form::{Form, Out};
 use super::{Actor, Context, Dot, Timestamp, clock};
 use crate::core::blob;
 use crate::core::bucket::Conflict;
+use crate::core::collection::merge;
 use crate::core::hash::Pieces;
 use crate::core::msgpack;
 use crate::mutant;
@@ -104,20 +105,30 @@ impl Object {
         if self.has_all_of(other) {
             return Merged::Unchanged;
         }
-        self.siblings.retain(|s| other.keeps(s));
+        let joined = merge::join(self, other);
+        self.siblings.retain(|s| merge::value_of(s).is_none() && other.keeps(s));
+        joined.into_iter().for_each(|joined| self.insert(joined));
         for theirs in &other.siblings {
-            if !self.context.covers(theirs.dot) {
+            if !self.context.covers(theirs.dot) && merge::value_of(theirs).is_none() {
                 self.insert(theirs.clone());
             }
         }
         self.context.join(&other.context);
         self.settle(conflict);
+        merge::refresh_expiry(self);
         Merged::Changed
+    }
+
+    /// Removes the siblings, and the elements of a mergeable value, that a writer has seen.
+    pub(super) fn remove_seen(&mut self, seen: &Context) {
+        let rest = merge::without_seen(self, seen);
+        self.siblings.retain(|s| !seen.covers(s.dot) && merge::value_of(s).is_none());
+        rest.into_iter().for_each(|rest| self.insert(rest));
     }
 
     /// Whether another object's sibling survives a merge with this one.
     fn keeps(&self, sibling: &Sibling) -> bool {
-        self.holds(sibling.dot) || !self.context.covers(sibling.dot)
+        self.holds(sibling.dot) || !self.context.covers(sibling.dot) || merge::heads_survive(sibling, self)
     }
 
     /// Whether a merge with `other` changes nothing.
@@ -138,7 +149,8 @@ impl Object {
     }
 
     /// Drops all commands but the newest, tombstones that are concurrent with a value, and in an `lww` bucket all
-    /// siblings but the newest. Their dots stay in the context, so they cannot reappear.
+    /// siblings but the newest. Their dots stay in the context, so they cannot reappear. A mergeable value takes no
+    /// part in this.
     pub fn settle(&mut self, conflict: Conflict) {
         let newest = self.newest_command().map(|s| (s.time, s.dot));
         let seen = self.context.newest_command();
@@ -147,12 +159,14 @@ impl Object {
         if self.siblings.len() < 2 {
             return;
         }
+        let mergeable = self.siblings.extract_if(.., |s| merge::value_of(s).is_some()).last();
         if conflict == Conflict::Lww {
             let newest = self.siblings.iter().map(|s| (s.time, s.dot)).max();
             self.siblings.retain(|s| Some((s.time, s.dot)) == newest);
         } else if self.siblings.iter().any(|s| s.payload != Payload::Tombstone) {
             self.siblings.retain(|s| s.payload != Payload::Tombstone);
         }
+        mergeable.into_iter().for_each(|mergeable| self.insert(mergeable));
     }
 
     /// The legacy encoding of a Paxos claim: an empty object that carries only the ballot.
@@ -195,13 +209,18 @@ impl Object {
 
     /// The siblings that have an unexpired value, newest first.
     pub fn values(&self, now_ms: u64) -> Vec<&Sibling> {
-        let mut values: Vec<_> = self.siblings.iter().filter(|s| !s.is_deleted(now_ms)).collect();
+        let mut values: Vec<_> = self.readable(now_ms).collect();
         values.sort_by_key(|s| std::cmp::Reverse((s.time, s.dot)));
         values
     }
 
     pub fn values_count(&self, now_ms: u64) -> u32 {
-        self.siblings.iter().filter(|s| !s.is_deleted(now_ms)).count() as u32
+        self.readable(now_ms).count() as u32
+    }
+
+    fn readable(&self, now_ms: u64) -> impl Iterator<Item = &Sibling> {
+        let hidden = merge::hidden(self, now_ms);
+        self.siblings.iter().filter(move |s| !s.is_deleted(now_ms) && Some(s.dot) != hidden)
     }
 
     /// Whether every sibling is a tombstone or has a TTL, so that the key can eventually be reaped.
@@ -220,7 +239,8 @@ impl Object {
 
     /// The number of context entries and dots whose actors have no sibling.
     pub fn idle_entries(&self) -> usize {
-        let is_idle = |actor| !self.needs(actor);
+        let is_needed = self.needed_actors();
+        let is_idle = |actor| !is_needed(actor);
         let entries = self.context.vector.iter().filter(|(actor, _)| is_idle(*actor)).count();
         entries + self.context.dots.iter().filter(|dot| is_idle(dot.actor)).count()
     }
@@ -229,13 +249,17 @@ impl Object {
     /// [`crate::core::reap`].
     pub fn prune(&mut self) {
         let mut context = std::mem::take(&mut self.context);
-        context.retain(|actor| self.needs(actor));
+        context.retain(self.needed_actors());
         self.context = context;
     }
 
-    /// Whether a sibling depends on this actor's entry.
-    fn needs(&self, actor: Actor) -> bool {
-        self.siblings.iter().any(|s| s.dot.actor == actor || actor == COMMANDS && s.is_command())
+    /// Tells whether a sibling, or an element of one, depends on an actor's entry.
+    fn needed_actors(&self) -> impl Fn(Actor) -> bool {
+        let of_elements = merge::find(self).map_or(Ok(vec![]), |(_, value)| merge::live_actors(value));
+        move |actor| {
+            self.siblings.iter().any(|s| s.dot.actor == actor || actor == COMMANDS && s.is_command())
+                || of_elements.as_ref().map_or(true, |actors| actors.binary_search(&actor).is_ok())
+        }
     }
 
     pub fn value_bytes(&self) -> usize {

@@ -38,6 +38,13 @@ impl RedisState {
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {
         let (node, bytes_max) = (config.id, config.limits.message_bytes_max as usize / 4);
-        Environment { node, pages: self.pages.clone(), may_create: self.gate.is_enabled(), bytes_max, seed }
+        Environment {
+            node,
+            pages: self.pages.clone(),
+            may_create: self.gate.is_enabled(),
+            bytes_max,
+            seed,
+            writer: None,
+        }
     }
 }

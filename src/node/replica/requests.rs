@@ -193,6 +193,7 @@ impl Replica {
         let met = write.context.as_ref().is_some_and(|seen| record.object.has_more_than(seen));
         let stored_key = self.records.key(slot);
         match &mut write.time {
+            Time::Stamped(..) => return Err(ReplicaError::Late),
             Time::Claimed(ballot) => {
                 let may_mint =
                     |seen| self.acceptor.may_mint(stored_key, *ballot, self.parts.store, seen, &record.object);
