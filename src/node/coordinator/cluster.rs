@@ -104,6 +104,11 @@ impl ClusterView {
         whole_object(&*self.redis.as_ref()?.pages, key, object).ok()
     }
 
+    /// Whether the new keys of the key's bucket are mergeable. Not before every member supports that.
+    pub fn merges(&self, view: &RingView, key: &Key) -> bool {
+        view.buckets.merges(&key.bucket) && self.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled())
+    }
+
     pub fn reaches_all_members(&self, view: &RingView) -> bool {
         let members = view.ring.members().iter().filter(|member| member.node != NodeId(0));
         members.count() == self.parts.health.load().len() + 1

@@ -14,12 +14,13 @@
 //! | `Router` | starts a request on its `Path`, and restarts it after a refusal or a ring change |
 //! | `Operations` | executes the state machines' actions and delivers results |
 //! | `Table` | the operations in flight and their alarms |
-//! | `read`, `WriteOp`, `ForwardOp`, `WriteBackOp` | the state, messages and result of one operation |
+//! | `read`, `WriteOp`, `ForwardOp`, `WriteBackOp`, `CatchUpOp` | the state, messages and result of one operation |
 //! | `ClusterView` | the ring, the lease, and what is known about peers |
 //!
 //! A plain write passes through `Coordinator::admit`, `Router::launch`, `Operations::start_write`, and then
 //! `Operations::apply_write` once for each reply.
 
+mod catch_up;
 mod cluster;
 mod forward;
 mod handlers;
@@ -44,6 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use bytes::Bytes;
 
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
@@ -129,6 +131,7 @@ impl Coordinator {
         loop {
             match self.ops.next_continuation() {
                 Some((Continuation::Round(key), result)) => self.sequencer.on_round_result(&mut self.ops, &key, result),
+                Some((Continuation::RoundRead(key), read)) => self.sequencer.on_sloppy_read(&mut self.ops, &key, read),
                 Some((Continuation::DeleteRead(delete), result)) => self.router().on_delete_read(*delete, result),
                 Some((Continuation::DeleteWrite(reply_to), result)) => self.router().on_deleted(*reply_to, result),
                 Some((Continuation::Overtaken(write), result)) => self.router().repeat_write(write.0, write.1, result),
@@ -248,7 +251,8 @@ impl Coordinator {
                 let result = write_back.give_up();
                 self.ops.finish(id, result);
             }
-            (OperationKind::Pull, Alarm::Deadline) => _ = self.ops.table.remove(id),
+            (OperationKind::Pull | OperationKind::Resend { .. }, Alarm::Deadline) => _ = self.ops.table.remove(id),
+            (OperationKind::CatchUp(_), Alarm::Deadline) => self.sequencer.abandon_catch_up(&mut self.ops, id, None),
             (OperationKind::Backoff, Alarm::Deadline) => {
                 self.sequencer.schedule(header.key.clone());
                 self.ops.table.remove(id);
@@ -268,6 +272,7 @@ impl Coordinator {
                     self.ops.apply_write(id, actions.unwrap_or_default());
                 }
             }
+            OwnAnswer::Opened { id, object, dot } => self.sequencer.on_opened(&mut self.ops, id, object, dot),
             OwnAnswer::Refused { id, failure } => self.ops.finish(id, Err(failure)),
             OwnAnswer::Hints { .. } => {}
         }
@@ -293,10 +298,18 @@ impl Coordinator {
                 let recovery = write.on_superseded(header, &self.ops.cluster, from);
                 self.recover_write(id, recovery);
             }
-            ToCoordinator::Page { id, result } => self.ops.on_pulled(id, result.unwrap_or_default()),
+            ToCoordinator::Page { id, result } => {
+                self.on_pulled(id, result.unwrap_or_default().objects.pop().map(|(_, object)| object))
+            }
             ToCoordinator::Drained => self.on_drained(from),
             ToCoordinator::Failed { id, error } => self.on_failed(id, from, error),
             _ => log::debug!("ignoring an unexpected reply from store {from:?}"),
+        }
+    }
+
+    fn on_pulled(&mut self, id: u64, object: Option<Bytes>) {
+        if let Some((write, to)) = self.ops.on_pulled(id, object) {
+            self.on_failed(write, to, ReplicaError::Late);
         }
     }
 
@@ -356,7 +369,10 @@ impl Coordinator {
             }
             OperationKind::Claim(_) => self.update_claim(id, |claim| claim.on_failed(from)),
             OperationKind::WriteBack(_) => self.ops.on_written_back(id, from, Err(error)),
+            OperationKind::CatchUp(_) => self.sequencer.on_catch_up_failed(&mut self.ops, id, from, &error),
+            OperationKind::Resend { .. } if from == self.ops.cluster.store() => self.on_pulled(id, None),
             OperationKind::Forward(_)
+            | OperationKind::Resend { .. }
             | OperationKind::Waiting { .. }
             | OperationKind::Queued(_)
             | OperationKind::Pull

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::cluster::ClusterView;
 use super::forward::{ForwardOp, Placement};
 use super::lagging::LaggingReplicas;
@@ -21,7 +23,6 @@ use crate::core::quorum::size::write_sizes;
 use crate::core::quorum::write::{WriteAction, WriteMachine};
 use crate::core::request::{Failure, Kind};
 use crate::core::ring::Route;
-use crate::core::transfer::Objects;
 use crate::mutant;
 use crate::node::admission::Room;
 use crate::node::env::now;
@@ -182,8 +183,17 @@ impl Operations {
     /// Replica `by` has persisted the object of a write or a write-back.
     pub fn on_stored(&mut self, id: u64, by: StoreId, leased: bool, has_conflict: bool) {
         self.record_reply(id, by);
-        let Some((_, write)) = self.table.write(id) else { return self.on_written_back(id, by, Ok(())) };
+        let own = self.cluster.store();
+        if let Some(Operation { header, kind: OperationKind::CatchUp(catch_up) }) = self.table.get(id) {
+            return catch_up.open(id, header, own, &mut self.stores);
+        }
+        let Some((header, write)) = self.table.write(id) else { return self.on_written_back(id, by, Ok(())) };
         let actions = write.on_stored(by, leased, has_conflict);
+        // Until the local store has that replica's writes too, the replica can apply none of its patches.
+        if has_conflict && write.is_mergeable() && header.route.owners.contains(&own) {
+            let header = header.for_background();
+            self.pull(header, by);
+        }
         self.apply_write(id, actions);
     }
 
@@ -193,7 +203,17 @@ impl Operations {
         let Some(Operation { header, kind }) = self.table.get(id) else { return false };
         let message = match kind {
             _ if to == self.cluster.store() || !self.lagging.on_refused(&header.key, to, id) => None,
-            OperationKind::Write(write) => write.whole_message(id, header, to, &self.cluster),
+            OperationKind::Write(write) => match write.whole_message(id, header, to, &self.cluster) {
+                // A join has replaced the write's pages. Its result includes the write.
+                None if write.is_mergeable() && header.reply_to.is_some() => {
+                    let header = header.for_background();
+                    let read = self.table.next_id();
+                    self.stores.ask(self.cluster.store(), header.route.partition, header.pull_message(read));
+                    self.table.insert(read, Operation { header, kind: OperationKind::Resend { write: id, to } });
+                    return true;
+                }
+                message => message,
+            },
             OperationKind::WriteBack(write_back) => write_back.whole_message(id, header, &self.cluster),
             _ => None,
         };
@@ -209,19 +229,29 @@ impl Operations {
         let (id, own) = (self.table.next_id(), self.cluster.store());
         if self.lagging.on_refused(&header.key, own, id) && self.lagging.is_due(&header.key, own) {
             self.lagging.on_copied(&header.key, own, id);
-            let (partition, epoch) = (header.route.partition, header.route.since);
-            let keys = vec![header.key.stored(partition)];
-            self.stores.ask(source, partition, ToReplica::Objects { id, epoch, partition, keys });
+            self.stores.ask(source, header.route.partition, header.pull_message(id));
             self.table.insert(id, Operation { header, kind: OperationKind::Pull });
         }
     }
 
-    pub fn on_pulled(&mut self, id: u64, mut page: Objects) {
-        if let Some(Operation { header, .. }) = self.table.remove(id).as_deref()
-            && let Some((_, object)) = page.objects.pop()
-        {
-            self.stores.ask(self.cluster.store(), header.route.partition, header.store_message(id, object, None));
+    /// The reply to a request for a whole object. Returns the write and the replica that needed it, if it is useless.
+    pub fn on_pulled(&mut self, id: u64, object: Option<Bytes>) -> Option<(u64, StoreId)> {
+        let own = self.cluster.store();
+        if let Operation { header, kind: OperationKind::CatchUp(catch_up) } = self.table.get(id)? {
+            catch_up.on_pulled(id, header, own, object, &mut self.stores);
+            return None;
         }
+        let Operation { header, kind } = *self.table.remove(id)?;
+        let OperationKind::Resend { write: id, to } = kind else {
+            self.stores.ask(own, header.route.partition, header.store_message(id, object?, None));
+            return None;
+        };
+        let (header, write) = self.table.write(id)?;
+        let message = object.and_then(|object| write.newer_message(object, id, header, to, &self.cluster.peers));
+        let Some(message) = message else { return Some((id, to)) };
+        self.lagging.on_copied(&header.key, to, id);
+        self.stores.ask(to, header.route.partition, message);
+        None
     }
 
     /// Tells every node that a list or sorted set is no longer empty.

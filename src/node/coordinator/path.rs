@@ -1,11 +1,11 @@
 //! Decides whether a request runs directly or in its key's queue, and on which primary.
 
 use super::cluster::ClusterView;
-use super::request::{Job, Requirements};
+use super::request::{Job, MergeQuorums, Requirements};
 use crate::core::bucket::{BlindWrite, QuorumSize};
 use crate::core::id::StoreId;
 use crate::core::quorum::size::{read_sizes, write_sizes};
-use crate::core::request::{self, Failure, Options};
+use crate::core::request::{self, Failure, Kind, Options};
 use crate::core::ring::Route;
 use crate::mutant;
 use crate::node::view::RingView;
@@ -24,13 +24,13 @@ pub enum Path {
 }
 
 /// What a request needs of its round; `None` if it does not queue.
-fn requirements(view: &RingView, job: &Job) -> Result<Option<Requirements>, Failure> {
+fn requirements(cluster: &ClusterView, view: &RingView, job: &Job) -> Result<Option<Requirements>, Failure> {
     use request::Operation::{Delete, Edit, Get, Put};
     let (operation, options) = (&job.request.operation, &job.request.options);
     let (bucket, replication) = (view.buckets.get(&operation.key().bucket), view.ring.replication);
     let n = bucket.n.unwrap_or(replication).min(replication);
     let majority = QuorumSize::Quorum.of(n);
-    let needs = Requirements { n, r: majority, w: majority, is_strict: false };
+    let needs = Requirements { n, r: majority, w: majority, is_strict: false, merge: None };
     Ok(match operation {
         Get { .. } => {
             let sizes = read_sizes(options, bucket, replication)?;
@@ -42,11 +42,18 @@ fn requirements(view: &RingView, job: &Job) -> Result<Option<Requirements>, Fail
             let is_strict = sizes.primaries >= majority;
             (sizes.needed >= majority).then_some(Requirements { w: sizes.needed, is_strict, ..needs })
         }
-        Edit { .. } => {
+        Edit { edit, .. } => {
             let w = [options.w, options.pw].into_iter().flatten().map(|size| size.of(n)).fold(majority, u8::max);
             write_sizes(&Options { w: Some(QuorumSize::Count(w)), ..Options::default() }, bucket, replication)?;
             let is_strict = options.strict || options.pw.unwrap_or(bucket.pw).of(n) >= majority;
-            Some(Requirements { w, is_strict: job.is_ordered && is_strict, ..needs })
+            let mut merge = None;
+            if !is_strict && edit.is_mergeable() && cluster.merges(view, operation.key()) {
+                let options = Options { n: None, ..options.clone() };
+                let read = read_sizes(&options, bucket, replication)?;
+                let write = write_sizes(&options, bucket, replication)?;
+                merge = Some(MergeQuorums { read, write, claims: write.needed >= majority });
+            }
+            Some(Requirements { w, is_strict: job.is_ordered && is_strict, merge, ..needs })
         }
         _ => None,
     })
@@ -59,7 +66,7 @@ impl Path {
             return Ok(Path::Direct);
         }
         let unordered = if job.is_plain_write() { Path::Sloppy } else { Path::Direct };
-        let Some(needs) = requirements(view, job)? else { return Ok(unordered) };
+        let Some(needs) = requirements(cluster, view, job)? else { return Ok(unordered) };
         if let request::Operation::Put { value, metadata, .. } = &job.request.operation {
             cluster.config().limits.object.check_value(value, metadata.as_deref())?;
         }
@@ -78,20 +85,26 @@ impl Path {
             return Ok(unordered);
         }
         let has_declined = |store: StoreId| job.declined.iter().any(|(by, _)| *by == store);
-        let primary = live().find(|store| !has_declined(*store) && !cluster.peers.is_drained(*store));
+        // The nodes on one side of a partition agree on the fallback, so their requests still have one order.
+        let fallbacks =
+            needs.merge.filter(|merge| merge.write.sloppy).into_iter().flat_map(|_| route.fallbacks(needs.n));
+        let mut candidates = live().chain(fallbacks.filter(|store| is_live(*store)));
+        let primary = candidates.find(|store| !has_declined(*store) && !cluster.peers.is_drained(*store));
         if job.may_fall_back(needs) && (primary.is_none() || live_count < usize::from(needs.r)) {
             return Ok(Path::Sloppy);
         }
         primary.map(|primary| Path::Queue { primary, needs }).ok_or_else(|| {
             let own = job.declined.iter().find(|(by, _)| *by == cluster.store());
-            own.or(job.declined.last()).map_or_else(|| no_primary(view, primaries, needs, job), |(_, why)| why.clone())
+            own.or(job.declined.last())
+                .map_or_else(|| no_primary(view, primaries, needs, job.kind()), |(_, why)| why.clone())
         })
     }
 }
 
-fn no_primary(view: &RingView, primaries: &[StoreId], needs: Requirements, job: &Job) -> Failure {
+/// The error for a request that none of `primaries` can take.
+pub fn no_primary(view: &RingView, primaries: &[StoreId], needs: Requirements, kind: Kind) -> Failure {
     Failure::QuorumNotMet {
-        kind: job.kind(),
+        kind,
         needed: needs.r,
         got: 0,
         primaries_needed: needs.r,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome, ReplyTo};
-use crate::core::collection;
+use crate::core::collection::{self, merge};
 use crate::core::id::StoreId;
 use crate::core::quorum::age::Reading;
 use crate::core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
@@ -112,7 +112,9 @@ pub fn plan_write_back(header: &Header, machine: &ReadMachine) -> Option<WriteBa
     if !header.is_ordered || needed <= n / 2 || mutant!(SkipWriteBack) {
         return None;
     }
-    WriteBack::plan(&header.route, n, machine.merged()?, machine.objects())
+    // The reader of an incomplete value goes through the key's queue, which does the write-back.
+    let merged = machine.merged().filter(|merged| !merge::is_incomplete(merged))?;
+    WriteBack::plan(&header.route, n, merged, machine.objects())
 }
 
 /// Limits read repair with a token bucket that holds one second's worth of bytes.

@@ -9,6 +9,7 @@ use super::messages::Answers;
 use crate::core::id::{Epoch, NodeId, StoreId};
 use crate::core::key::Key;
 use crate::core::quorum::age::Reading;
+use crate::core::quorum::size::QuorumSizes;
 use crate::core::request::{Answer, Edited, Failure, Kind, Operation, Request};
 use crate::core::ring::Route;
 use crate::core::version::fence::Ballot;
@@ -57,7 +58,7 @@ impl Job {
     }
 
     pub fn is_claimed(&self) -> bool {
-        matches!(self.time, Some(Time::Claimed(_)))
+        matches!(self.time, Some(Time::Claimed(_) | Time::Stamped(..)))
     }
 
     /// Whether the request may use a sloppy quorum when it cannot be ordered.
@@ -88,6 +89,8 @@ pub enum ReplyTo {
 /// The Coordinator's next step after an operation that it started itself.
 pub enum Continuation {
     Round(Key),
+    /// The read of a round that has no claim.
+    RoundRead(Key),
     /// The read that precedes a sloppy `DEL`.
     DeleteRead(Box<PendingRequest>),
     DeleteWrite(Box<ReplyTo>),
@@ -129,6 +132,17 @@ impl Header {
         ToReplica::Store { id, epoch, deadline_ms, key, object, hint }
     }
 
+    /// Requests the whole object.
+    pub fn pull_message(&self, id: u64) -> ToReplica {
+        let (partition, epoch) = (self.route.partition, self.route.since);
+        ToReplica::Objects { id, epoch, partition, keys: vec![self.key.stored(partition)] }
+    }
+
+    /// For another operation on the key that nothing waits for.
+    pub fn for_background(&self) -> Header {
+        Header::new(self.key.clone(), self.route.clone(), now(), self.deadline)
+    }
+
     pub fn fetch_message(&self, id: u64, reading: Reading) -> ToReplica {
         let (key, epoch, deadline_ms) = (self.key.clone(), self.route.since, millis_left(self.deadline));
         ToReplica::Fetch { id, epoch, deadline_ms, key, reading }
@@ -145,6 +159,16 @@ pub struct Requirements {
     pub w: u8,
     /// Whether the request must be linearizable under every fault.
     pub is_strict: bool,
+    /// Set if the request needs no majority, provided that its key is mergeable.
+    pub merge: Option<MergeQuorums>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct MergeQuorums {
+    pub read: QuorumSizes,
+    pub write: QuorumSizes,
+    /// Whether to try for a claim first.
+    pub claims: bool,
 }
 
 /// A request in its key's queue, or in a round.

@@ -241,6 +241,7 @@ impl<'a> Router<'a> {
             OperationKind::Claim(_) | OperationKind::Backoff | OperationKind::Pull | OperationKind::WriteBack(_) => {
                 return false;
             }
+            OperationKind::CatchUp(_) | OperationKind::Resend { .. } => return false,
             OperationKind::Read(_) | OperationKind::Waiting { .. } | OperationKind::Queued(_) => false,
         };
         if published > routed {

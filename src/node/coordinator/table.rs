@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use super::catch_up::CatchUpOp;
 use super::forward::ForwardOp;
 use super::request::{Header, Job, Lingering, PendingRequest, Queued};
 use super::write::WriteOp;
@@ -45,6 +46,12 @@ pub enum OperationKind {
     Backoff,
     /// The copy of a whole collection to the local store.
     Pull,
+    CatchUp(CatchUpOp),
+    /// Reads the local store's whole mergeable value, for a replica that could not apply the patch of a write.
+    Resend {
+        write: u64,
+        to: StoreId,
+    },
 }
 
 impl OperationKind {
@@ -55,6 +62,7 @@ impl OperationKind {
             Self::Waiting { job, .. } | Self::Queued(Queued { job, .. }) => job.kind(),
             Self::Read(_) | Self::WriteBack(_) => Kind::Read,
             Self::Write(_) | Self::Claim(_) | Self::Backoff | Self::Pull => Kind::Write,
+            Self::CatchUp(_) | Self::Resend { .. } => Kind::Write,
         }
     }
 
@@ -65,6 +73,7 @@ impl OperationKind {
             Self::Forward(forward) => Some(forward.into_job()),
             Self::Waiting { job, .. } | Self::Queued(Queued { job, .. }) => Some(job),
             Self::Read(_) | Self::Claim(_) | Self::Backoff | Self::Pull | Self::WriteBack(_) => None,
+            Self::CatchUp(_) | Self::Resend { .. } => None,
         }
     }
 }
@@ -112,6 +121,12 @@ impl Table {
             OperationKind::Queued(queued) => Some(queued),
             _ => None,
         }
+    }
+
+    /// The partition's epoch on the node that chose this one for a queued request.
+    pub fn routed_at(&self, id: u64) -> Option<Epoch> {
+        let header = &self.operations.get(id.checked_sub(self.first)? as usize)?.as_ref()?.header;
+        Some(self.queued(id)?.job.forwarded.unwrap_or(header.route.since))
     }
 
     pub fn write(&mut self, id: u64) -> Option<(&mut Header, &mut WriteOp)> {

@@ -14,7 +14,7 @@ use super::overtaken::Overtaken;
 use super::peers::Peers;
 use super::request::{Header, Job, Outcome};
 use crate::core::bucket::{BlindWrite, Bucket};
-use crate::core::collection::{self, patch};
+use crate::core::collection::{self, merge, patch};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
 use crate::core::quorum::write::{Live, WriteAction, WriteMachine};
@@ -88,9 +88,13 @@ impl Content {
 }
 
 fn check_restored_collection(cluster: &ClusterView, object: &Object) -> Result<(), Failure> {
-    let mut collections = object.siblings.iter().filter_map(|s| Some((s.is_command(), collection::value_of(s)?)));
-    let Some((is_command, value)) = collections.next() else { return Ok(()) };
-    if !is_command || collections.next().is_some() || patch::plan(None, Some(value), &|_| Ok(None)).is_err() {
+    let collections = || object.siblings.iter().filter_map(|s| Some((s.is_command(), collection::value_of(s)?)));
+    if collections().next().is_none() {
+        return Ok(());
+    }
+    let mut atomic = collections().filter(|(_, value)| !merge::is_mergeable(value));
+    let is_valid = |(is_command, value)| is_command && patch::plan(None, Some(value), &|_| Ok(None)).is_ok();
+    if !atomic.next().is_none_or(is_valid) || atomic.next().is_some() || merge::validate(object).is_err() {
         return Err(Failure::Invalid("the object is malformed: its collection is incomplete".into()));
     }
     if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled()) {
@@ -127,6 +131,8 @@ pub struct WriteOp {
     awaits_resend: bool,
     /// Set if the write is a round's proposal.
     ballot: Option<Ballot>,
+    /// Whether the write is [stamped](Time::Stamped).
+    is_mergeable: bool,
     /// Replicas that have reported the proposal as superseded.
     superseded: u8,
     /// The fallbacks that were sent the object, and the primaries that they stand in for.
@@ -149,6 +155,7 @@ impl WriteOp {
             resend_at: None,
             awaits_resend: false,
             ballot: None,
+            is_mergeable: false,
             superseded: 0,
             hints: vec![],
         }
@@ -160,11 +167,16 @@ impl WriteOp {
         self.repeats_on_conflict =
             write.context.is_none() && write.blind == BlindWrite::Supersede && job.time.is_none();
         self.ballot = job.ballot;
+        self.is_mergeable = matches!(job.time, Some(Time::Stamped(..)));
         self.job = Some(job);
     }
 
     pub fn is_minted(&self) -> bool {
         self.machine.is_minted()
+    }
+
+    pub fn is_mergeable(&self) -> bool {
+        self.is_mergeable
     }
 
     pub fn is_done(&self) -> bool {
@@ -197,6 +209,20 @@ impl WriteOp {
     pub fn whole_message(&self, id: u64, header: &Header, to: StoreId, cluster: &ClusterView) -> Option<ToReplica> {
         let whole = cluster.whole(&header.key, &self.minted.as_ref()?.object)?;
         Some(self.message_with(whole, id, header, to, &cluster.peers))
+    }
+
+    /// The message with `newer`, a whole object, if that includes this write.
+    pub fn newer_message(
+        &self,
+        newer: Bytes,
+        id: u64,
+        header: &Header,
+        to: StoreId,
+        peers: &Peers,
+    ) -> Option<ToReplica> {
+        let context = |object| Object::decode(object).ok().map(|object| object.context);
+        let includes_write = context(&newer)?.dominates(&context(&self.minted.as_ref()?.object)?);
+        includes_write.then(|| self.message_with(newer, id, header, to, peers))
     }
 
     fn message_with(&self, object: Bytes, id: u64, header: &Header, to: StoreId, peers: &Peers) -> ToReplica {

@@ -2,7 +2,7 @@
 
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome};
-use crate::core::collection::PageError;
+use crate::core::collection::{PageError, is_marker, merge};
 use crate::core::id::StoreId;
 use crate::core::quorum::tally::Verdict;
 use crate::core::quorum::write_back::WriteBack;
@@ -23,7 +23,7 @@ pub struct WriteBackOp {
 
 impl WriteBackOp {
     pub fn new(machine: WriteBack, answer: Answer, failure: Option<Failure>) -> WriteBackOp {
-        WriteBackOp { machine, answer, may_send_whole: failure.is_some(), failure }
+        WriteBackOp { machine, may_send_whole: !matches!(answer, Answer::Read { .. }), answer, failure }
     }
 
     pub fn send(&mut self, id: u64, header: &Header, cluster: &ClusterView, stores: &mut Stores) {
@@ -49,9 +49,19 @@ impl WriteBackOp {
                 // Displayed as "overloaded: new ring epoch not yet reached".
                 self.failure = Some(overloaded("new ring epoch not yet"));
             }
+            Err(ReplicaError::MissingPages) if self.defer_to_queue() => {}
             Err(ReplicaError::MissingPages) => self.failure = Some(PageError::Missing.failure(cluster.config().id)),
             _ => {}
         }
+    }
+
+    /// Withholds the elements of a mergeable value, so that the reader goes through the key's queue. Unlike the strict
+    /// read that follows a failure, that needs no majority. Returns whether the read has such a value.
+    fn defer_to_queue(&mut self) -> bool {
+        let Answer::Read { values, .. } = &mut self.answer else { return self.failure.is_none() };
+        let mut collections = values.iter_mut().filter(|value| is_marker(value.metadata.as_ref()));
+        let outline = collections.find_map(|value| Some((merge::outline(&value.bytes)?, value)));
+        outline.map(|(outline, value)| value.bytes = outline).is_some()
     }
 
     /// `None` while outstanding replies can change the result.

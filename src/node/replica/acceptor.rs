@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::parts::ReplicaParts;
 use super::turn::Turn;
+use crate::core::collection::merge;
 use crate::core::id::StoreId;
 use crate::core::version::fence::{Ballot, ClaimRequest, Decision, Fence};
 use crate::core::version::{self, Context, Object, Timestamp, from_wall_us};
@@ -82,6 +83,11 @@ impl Acceptor {
         is_current && self.fence.accept(key, ballot, by, newest) == Decision::Accept
     }
 
+    /// Whether the local coordinator `by` may mint a mergeable write under `ballot`.
+    pub fn holds_claim(&mut self, key: &Bytes, ballot: Ballot, by: StoreId) -> bool {
+        self.fence.accept(key, ballot, by, 0) == Decision::Accept
+    }
+
     /// The ballot of a key's latest claim; zero if there is none.
     pub fn claimed(&self, key: &Bytes) -> Timestamp {
         self.fence.claimed(key)
@@ -98,10 +104,11 @@ impl Acceptor {
                 StoreVerdict { met: held.has_more_than(&theirs.context), counts }
             }
             Some(plain) => {
-                let newest = held.context.newest_command().max(self.fence.claimed(key));
+                let mergeable = merge::find(held).map_or(0, |(sibling, _)| sibling.time);
+                let newest = held.context.newest_command().max(self.fence.claimed(key)).max(mergeable);
                 StoreVerdict { met: newest > plain.time, counts: true }
             }
-            None => StoreVerdict { met: held.has_more_than(&theirs.context), counts: true },
+            None => StoreVerdict { met: held.has_more_than(&theirs.context) || diverges(held, theirs), counts: true },
         }
     }
 
@@ -118,6 +125,11 @@ impl Acceptor {
     pub fn on_flushed(&mut self, ticket: Ticket, is_durable: bool) {
         self.ceiling.on_flushed(ticket, is_durable);
     }
+}
+
+/// Whether `theirs` has a mergeable value that has to be joined with `held`.
+pub(super) fn diverges(held: &Object, theirs: &Object) -> bool {
+    merge::find(theirs).is_some() && merge::are_concurrent(held, theirs)
 }
 
 /// A durable upper bound on the ballots granted. Claims live in memory; after a restart this bound replaces them.

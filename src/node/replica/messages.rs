@@ -12,8 +12,8 @@ use bytes::Bytes;
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::request::Failure;
-use crate::core::version::Clock;
 use crate::core::version::mint::Write;
+use crate::core::version::{Clock, Dot};
 use crate::node::disk::Ticket;
 use crate::node::env::{Moment, now};
 use crate::node::stores::Origin;
@@ -66,6 +66,9 @@ pub enum OwnQuestion {
         hint: Option<StoreId>,
         expires: Moment,
     },
+    /// Reads the newest object, durable or not, to compute a write from. The reply is [`OwnAnswer::Opened`].
+    #[doc(hidden)]
+    Open { id: u64, key: Key },
     /// Reads up to `limit` hints for a target, in key order. The reply is [`OwnAnswer::Hints`].
     ScanHints { id: u64, target: StoreId, after: Option<Bytes>, limit: usize },
     /// The target has persisted version `clock`. If that is still the newest, removes the hint and, unless it is needed
@@ -107,6 +110,9 @@ pub enum OwnAnswer {
         /// this, because the merged object covers it.
         met: bool,
     },
+    /// The encoded object, and the dot that a write on top of exactly this version can have.
+    #[doc(hidden)]
+    Opened { id: u64, object: Option<Bytes>, dot: Dot },
     /// The write exceeds a limit and was not stored.
     Refused { id: u64, failure: Failure },
     Hints {
@@ -140,7 +146,10 @@ impl Envelope {
         match &self.question {
             Question::Any(question) => question.id(),
             Question::Own(
-                OwnQuestion::Mint { id, .. } | OwnQuestion::ScanHints { id, .. } | OwnQuestion::Drop { id, .. },
+                OwnQuestion::Mint { id, .. }
+                | OwnQuestion::Open { id, .. }
+                | OwnQuestion::ScanHints { id, .. }
+                | OwnQuestion::Drop { id, .. },
             ) => *id,
             Question::Own(_) => 0,
         }
@@ -150,7 +159,7 @@ impl Envelope {
     pub fn is_background(&self) -> bool {
         match &self.question {
             Question::Any(question) => Origin::of(question.id()).is_some_and(Origin::is_background),
-            Question::Own(question) => !matches!(question, OwnQuestion::Mint { .. }),
+            Question::Own(question) => !matches!(question, OwnQuestion::Mint { .. } | OwnQuestion::Open { .. }),
         }
     }
 }

@@ -13,11 +13,11 @@ use super::needs_sync::NeedsSync;
 use super::pages::{PageChanges, PageWriter, replica_error};
 use super::turn::{Turn, malformed, unreadable};
 use super::walk::{Budget, Walk};
-use crate::core::collection::{self, PageError, patch};
+use crate::core::collection::{self, PageError, merge, patch};
 use crate::core::id::Partition;
 use crate::core::key::Key;
 use crate::core::reap::queue;
-use crate::core::version::{Object, Record, Summary};
+use crate::core::version::{Context, Object, Record, Summary};
 use crate::node::disk::{Chain, Ticket};
 use crate::node::pages::{PageStore, whole_object};
 use crate::node::stats::{Counter, Gauge, Stats};
@@ -180,6 +180,42 @@ impl RecordStore {
         Ok(self.cache.newest(slot).summary())
     }
 
+    /// Attaches its pages to `ours`, the key's newest object, if a merge with `theirs` will join mergeable values.
+    pub fn prepare_join(
+        &mut self,
+        turn: &mut Turn,
+        slot: Slot,
+        key: &Key,
+        ours: &mut Object,
+        theirs: &Object,
+    ) -> Result<(), ReplicaError> {
+        // A patch cannot be joined, so the pages would be read for nothing.
+        let is_joinable = || merge::find(theirs).is_none_or(|(_, value)| merge::is_whole(value));
+        if has_mergeable_pages(ours) && merge::are_concurrent(ours, theirs) && is_joinable() {
+            *ours = self.with_pages(turn, slot, key)?;
+        }
+        Ok(())
+    }
+
+    /// Likewise for a write, which removes only those elements that its context `seen` covers.
+    pub fn prepare_partial_delete(
+        &mut self,
+        turn: &mut Turn,
+        slot: Slot,
+        key: &Key,
+        ours: &mut Object,
+        seen: &Context,
+    ) -> Result<(), ReplicaError> {
+        if has_mergeable_pages(ours) && !seen.dominates(&ours.context) {
+            *ours = self.with_pages(turn, slot, key)?;
+        }
+        Ok(())
+    }
+
+    fn with_pages(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Object, ReplicaError> {
+        Object::decode(&self.whole_newest(turn, slot, key)?.ok_or(ReplicaError::MissingPages)?).map_err(malformed)
+    }
+
     /// Detaches the pages that `object` carries, and plans to store them with it. `None` if no pages are involved.
     pub fn plan_pages(
         &self,
@@ -191,6 +227,9 @@ impl RecordStore {
         let (old, new) = (self.cache.newest(slot).record.as_ref(), collection::paged_value(object));
         if new.is_none() && !is_corrupt && !old.is_some_and(|record| Record::is_paged(record)) {
             return Ok(None);
+        }
+        if merge::is_incomplete(object) {
+            return Err(ReplicaError::MissingPages);
         }
         self.pages.check_chain()?;
         let changes = self.pages.plan(key.clone(), old, is_corrupt, new).map_err(replica_error)?;
@@ -315,6 +354,10 @@ impl RecordStore {
     pub fn take_repair_marks(&mut self) -> Batch {
         self.damage.take_marks()
     }
+}
+
+fn has_mergeable_pages(object: &Object) -> bool {
+    collection::paged_value(object).is_some_and(|value| merge::is_mergeable(value))
 }
 
 /// The gauge that counts an entry of the reap queue.

@@ -11,14 +11,14 @@ use super::needs_sync::Why;
 use super::pages::PageChanges;
 use super::records::{MergeBase, object_of};
 use super::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
-use super::{Replica, exchange, listing, live_listing, missed};
-use crate::core::collection;
+use super::{Replica, acceptor, exchange, listing, live_listing, missed};
+use crate::core::collection::{self, merge};
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::key::Key;
 use crate::core::reap::{ReapAnswer, ReapQuestion};
 use crate::core::version::fence::{Ballot, Decision};
 use crate::core::version::mint::{Doubt, Time, Write};
-use crate::core::version::{Clock, Merged, Object, Payload, Timestamp};
+use crate::core::version::{Clock, Merged, Object, Payload, Sibling, Timestamp};
 use crate::mutant;
 use crate::node::disk::Ticket;
 use crate::node::env::Moment;
@@ -141,6 +141,11 @@ impl Replica {
         match request {
             OwnQuestion::Mint { key, write, hint, .. } => return self.mint(turn, header, &key, *write, hint),
             OwnQuestion::Drop { key, clock, .. } => return self.drop_copy(turn, header, &key, clock),
+            OwnQuestion::Open { key, .. } => {
+                let slot = self.records.load(partition, &key)?;
+                let dot = self.records.decode_newest(slot)?.next_dot(&mut self.life);
+                turn.own.push(OwnAnswer::Opened { id, object: object_of(self.records.cache().newest(slot))?, dot });
+            }
             OwnQuestion::ScanHints { target, after, limit, .. } => {
                 let (hints, next) = self.hints.scan(turn, &mut self.records, &self.placement, target, after, limit)?;
                 turn.own.push(OwnAnswer::Hints { id, hints, next });
@@ -189,11 +194,10 @@ impl Replica {
         self.admission.check_disk_delay(turn, expires)?;
         self.hints.admit(turn, hint, partition, key)?;
         let slot = self.records.load(partition, key)?;
-        let record = self.records.decode_newest(slot)?;
+        let mut record = self.records.decode_newest(slot)?;
         let met = write.context.as_ref().is_some_and(|seen| record.object.has_more_than(seen));
         let stored_key = self.records.key(slot);
         match &mut write.time {
-            Time::Stamped(..) => return Err(ReplicaError::Late),
             Time::Claimed(ballot) => {
                 let may_mint =
                     |seen| self.acceptor.may_mint(stored_key, *ballot, self.parts.store, seen, &record.object);
@@ -201,8 +205,19 @@ impl Replica {
                     return Err(ReplicaError::Late);
                 }
             }
+            Time::Stamped(stamp, ballot) => {
+                let is_current =
+                    write.context.as_ref().is_some_and(|seen| record.accepts(stamp.dot(), seen, &self.life));
+                let is_claimed = |ballot| self.acceptor.holds_claim(stored_key, ballot, self.parts.store);
+                if !is_current || !ballot.is_none_or(is_claimed) {
+                    return Err(ReplicaError::Late);
+                }
+            }
             // The holder of a claim has not seen this write, so the write must be ordered after its edit.
             Time::Now(time) => *time = (*time).max(self.acceptor.claimed(stored_key)),
+        }
+        if let Some(seen) = write.context.as_ref().filter(|_| !matches!(write.time, Time::Stamped(..))) {
+            self.records.prepare_partial_delete(turn, slot, key, &mut record.object, seen)?;
         }
         let mut minted = match record.mint(write, &mut self.life, &self.parts.limits.object) {
             Ok(minted) => minted,
@@ -298,7 +313,9 @@ impl Replica {
             }
         }
         // Ballots order commands. Only a write with a causal context can be concurrent with a proposal.
-        let met = held.siblings.iter().any(|sibling| !sibling.is_command() && !theirs.context.covers(sibling.dot));
+        let is_causal = |sibling: &&Sibling| !sibling.is_command() && merge::value_of(sibling).is_none();
+        let met = held.siblings.iter().filter(is_causal).any(|sibling| !theirs.context.covers(sibling.dot))
+            || acceptor::diverges(held, &theirs);
         let ack = self.stored(header, met, true);
         Ok(Reply::after(self.merge(turn, partition, key, base, (theirs, encoded), None)?, ack))
     }
@@ -315,6 +332,7 @@ impl Replica {
         hint: Option<(StoreId, bool)>,
     ) -> Result<Option<Ticket>, ReplicaError> {
         let conflict = self.parts.ring.load().buckets.get(&key.bucket).conflict;
+        self.records.prepare_join(turn, slot, key, &mut record.object, &theirs)?;
         let (merged, doubt) = record.merge(theirs, conflict, &self.life);
         self.report_regression(key, doubt);
         if merged == Merged::Unchanged && !hint.is_some_and(|(_, is_new)| is_new) && !is_corrupt {

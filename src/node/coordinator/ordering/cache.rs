@@ -4,6 +4,8 @@ use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::base::LocalVersion;
+use crate::core::collection::merge::Counter;
 use crate::core::id::Epoch;
 use crate::core::key::Key;
 use crate::core::request::Value;
@@ -13,7 +15,7 @@ use crate::node::env::Moment;
 /// Per coordinator.
 const BYTES_MAX: usize = 32 << 20;
 /// Approximate size of an entry without its key, context and value.
-const ENTRY_BYTES: usize = 320;
+const ENTRY_BYTES: usize = 416;
 
 #[derive(Clone, Copy)]
 pub struct Claim {
@@ -28,11 +30,15 @@ pub struct Committed {
     pub context: Bytes,
     /// The claim that the version was written under and its value, if the next round may continue from them.
     pub retained: Option<(Claim, Option<Value>)>,
+    /// Set if the next round may write a mergeable value without asking the local replica.
+    pub(super) local: Option<LocalVersion>,
 }
 
 impl Committed {
     fn bytes(&self) -> usize {
-        self.context.len() + self.retained.as_ref().and_then(|(_, value)| value.as_ref()).map_or(0, Value::weight)
+        let value = self.retained.as_ref().and_then(|(_, value)| value.as_ref());
+        let counter = self.local.as_ref().and_then(|local| local.counter.as_ref());
+        self.context.len() + value.map_or(0, Value::weight) + counter.map_or(0, Counter::bytes)
     }
 }
 
@@ -84,7 +90,7 @@ mod tests {
     fn the_oldest_version_is_evicted_at_the_byte_limit() {
         let (mut cache, context) = (VersionCache::default(), Bytes::from(vec![0; BYTES_MAX / 3]));
         for name in ["a", "a", "b", "c"] {
-            cache.put(&Key::bare(name), Committed { context: context.clone(), retained: None });
+            cache.put(&Key::bare(name), Committed { context: context.clone(), retained: None, local: None });
         }
         let found = ["a", "b", "c", "c"].map(|name| cache.take(&Key::bare(name)).is_some());
         assert_eq!(found, [false, true, true, false]);

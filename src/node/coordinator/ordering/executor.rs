@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::round::{Base, Round};
+use super::base::Base;
+use super::round::Round;
 use crate::core::bucket::OnSiblings;
 use crate::core::limits::Limits;
 use crate::core::request::{Answer, Change, Condition, Edit, Failure, Interpret, KeyState, Lifetime, Operation};

@@ -16,10 +16,13 @@
 //! long as every proposal succeeds. A *strict* read must also rule out a failed proposal that survives on an
 //! unreachable primary, so it runs as part of a round.
 //!
-//! Without a majority of primaries, `SET` and `DEL` use the sloppy quorum and everything else is refused.
+//! Without a majority of primaries, `SET` and `DEL` use the sloppy quorum, and so do the commands that can be merged
+//! (`merging`). Everything else is refused.
 
+mod base;
 mod cache;
 pub(super) mod executor;
+mod merging;
 pub(super) mod queue;
 mod round;
 pub(super) mod sequencer;

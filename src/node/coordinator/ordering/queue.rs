@@ -97,6 +97,10 @@ impl Queues {
         self.by_key.get(key).map_or(0, |queue| queue.rival)
     }
 
+    pub(super) fn retries(&self, key: &Key) -> u32 {
+        self.by_key.get(key).map_or(0, |queue| queue.retries)
+    }
+
     /// Records that a round lost to ballot `rival`. Returns the number of consecutive retries before this one.
     pub(super) fn on_retry(&mut self, key: &Key, rival: Timestamp) -> Option<u32> {
         let queue = self.by_key.get_mut(key)?;

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};
 use crate::core::bucket::QuorumSize;
+use crate::core::collection::merge::{self, Stamp, Writer};
 use crate::core::collection::{self, PageError, patch};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
@@ -17,9 +19,10 @@ use crate::core::request::{Answer, Condition, Edited, Failure, KeyState, Kind, O
 use crate::core::ring::Route;
 use crate::core::version::fence::Ballot;
 use crate::core::version::mint::Time;
-use crate::core::version::{Object, Timestamp};
+use crate::core::version::{Context, Dot, Object, Timestamp};
 use crate::mutant;
 use crate::node::coordinator::cluster::ClusterView;
+use crate::node::coordinator::path::no_primary;
 use crate::node::coordinator::request::{Header, Job, Outcome, Requirements, changed};
 use crate::node::coordinator::table::Table;
 use crate::node::env::now;
@@ -50,31 +53,32 @@ pub(super) struct Round {
     wakes: Option<collection::Kind>,
     /// A replica that has the pages of the collection that the claim has read; the local one if it should.
     page_source: Option<StoreId>,
+    /// Kept while the local replica catches up.
+    grants: Option<Grants>,
+    /// Why a round of mergeable commands that wanted a claim has none.
+    claim_obstacle: Option<Failure>,
+    /// Whether the bucket's new keys are mergeable.
+    bucket_merges: bool,
 }
 
-/// The version that a batch is applied to.
-pub(super) struct Base {
-    pub values: Vec<Value>,
-    pub context: Option<Bytes>,
-    pub confirmation: Confirmation,
-    /// Whether a client that uses causal contexts wrote it. Such writes do not queue, so no claim is retained.
-    pub is_causal: bool,
-}
-
-/// What a round that changes nothing must do before it answers.
-pub(super) enum Confirmation {
-    None,
-    /// The base came from the cache and may be stale.
-    Claim,
-    WriteBack(WriteBack),
-    /// An unreachable primary may hold a failed proposal that outranks the base. A proposal of the base under this
-    /// round's ballot outranks both.
-    Rewrite,
+/// What the primaries reported to a granted claim.
+struct Grants {
+    objects: Vec<(StoreId, Option<Bytes>)>,
+    /// Whether no primary can hold a write that they do not include.
+    are_complete: bool,
 }
 
 impl Round {
-    pub fn new(view: &RingView, key: Key, needs: Requirements, batch: Vec<u64>, committed: Option<Committed>) -> Round {
+    pub fn new(
+        cluster: &ClusterView,
+        view: &RingView,
+        key: Key,
+        needs: Requirements,
+        batch: Vec<u64>,
+        committed: Option<Committed>,
+    ) -> Round {
         let route = view.route(view.ring.partition_of(&key)).clone();
+        let bucket_merges = cluster.merges(view, &key);
         Round {
             key,
             route,
@@ -87,6 +91,9 @@ impl Round {
             committed,
             wakes: None,
             page_source: None,
+            grants: None,
+            claim_obstacle: None,
+            bucket_merges,
         }
     }
 
@@ -117,10 +124,16 @@ impl Round {
         Header::new(self.key.clone(), self.route.clone(), started, started + timeout)
     }
 
-    /// Why this node cannot run the round.
-    pub fn obstacle(&self, cluster: &ClusterView, table: &Table, has_lease: bool) -> Option<Failure> {
-        if !self.route.owners(self.needs.n).contains(&cluster.store()) {
-            return Some(Failure::Moved { epoch: self.route.since });
+    /// Why this node cannot claim the key. `Failure::Moved` says that it must not run the round at all.
+    pub fn obstacle(&self, cluster: &ClusterView, view: &RingView, table: &Table, has_lease: bool) -> Option<Failure> {
+        let primaries = self.route.owners(self.needs.n);
+        if !primaries.contains(&cluster.store()) {
+            // A request that was routed by an older ring may have been meant for a primary.
+            let is_for_fallback = |id: &u64| table.routed_at(*id).is_none_or(|epoch| epoch >= self.route.since);
+            return Some(match self.needs.merge.is_some() && self.batch.iter().all(is_for_fallback) {
+                true => no_primary(view, primaries, self.needs, Kind::Write),
+                false => Failure::Moved { epoch: self.route.since },
+            });
         }
         (!has_lease).then(|| Failure::RingMayBeStale {
             kind: self.kind(table),
@@ -151,6 +164,32 @@ impl Round {
         self.jobs(table).all(is_alike).then_some(options)
     }
 
+    /// The options of a batch of mergeable commands.
+    pub fn merge_options(&self, table: &Table) -> Option<Options> {
+        self.needs.merge?;
+        Some(Options { n: None, alone: false, ..self.jobs(table).next()?.request.options.clone() })
+    }
+
+    pub fn give_up_claim(&mut self, stores: &mut Stores, obstacle: Option<Failure>) {
+        self.release(stores);
+        (self.claim, self.is_locked, self.committed, self.claim_obstacle) = (None, false, None, obstacle);
+    }
+
+    pub fn has_claim(&self) -> bool {
+        self.claim.is_some()
+    }
+
+    pub fn claim_obstacle(&self) -> Option<&Failure> {
+        self.claim_obstacle.as_ref()
+    }
+
+    /// The primary that this node stands in for, as its write will choose it.
+    pub fn hint(&self, cluster: &ClusterView) -> Option<StoreId> {
+        let (primaries, is_live) = (self.route.owners(self.needs.n), cluster.live());
+        let replaced = primaries.iter().find(|store| !is_live(**store)).or(primaries.last());
+        replaced.copied().filter(|_| !self.route.is_owner(cluster.store(), self.needs.n))
+    }
+
     /// If the batch has only `SET`s and needs no claim, returns the last of them, which replaces the others.
     pub fn plain_write(&mut self, cluster: &ClusterView, table: &Table) -> Option<Box<Job>> {
         let is_eligible = self.jobs(table).all(|job| matches!(job.request.operation, Operation::Put { .. }))
@@ -168,12 +207,14 @@ impl Round {
     pub fn continue_from_cache(&mut self, cluster: &ClusterView, view: &RingView, table: &Table) -> Option<Base> {
         let committed = self.committed.as_mut()?;
         let ((claim, value), context) = (committed.retained.take()?, Some(committed.context.clone()));
+        let local = committed.local.take();
         // A `SET` or `DEL` needs a current timestamp, and a `WATCH` may have read a newer version than the cached one.
         let is_eligible = |job: &Job| match &job.request.operation {
             Operation::Edit { edit, .. } => job.is_ordered && !matches!(edit.condition, Condition::Unchanged { .. }),
             operation => !operation.is_write(),
         };
         let can_continue = claim.epoch == self.route.since
+            && (local.is_some() || !self.bucket_merges)
             && claim.made.elapsed() < CLAIM_LIFETIME
             && cluster.peers.is_stable_since(claim.made)
             && self.jobs(table).all(is_eligible)
@@ -182,7 +223,8 @@ impl Round {
             && cluster.reaches_all_members(view);
         can_continue.then(|| {
             self.claim = Some(claim);
-            Base { values: value.into_iter().collect(), context, confirmation: Confirmation::Claim, is_causal: false }
+            let values = value.into_iter().collect();
+            Base { values, context, confirmation: Confirmation::Claim, is_causal: false, local }
         })
     }
 
@@ -216,32 +258,73 @@ impl Round {
         machine
     }
 
-    /// The version that a granted claim has read.
-    pub fn on_granted(&mut self, cluster: &ClusterView, view: &RingView, machine: &ClaimMachine) -> Base {
-        let context = machine.merged().map(|object| object.context.encode(&self.key));
-        self.committed.take_if(|version| Some(&version.context) != context.as_ref());
-        let Some(object) = machine.merged() else {
-            return Base { values: vec![], context, confirmation: Confirmation::None, is_causal: false };
-        };
-        if collection::paged_value(object).is_some() {
+    /// The version that a granted claim has read. If the round may write a mergeable value, returns instead the
+    /// versions that the local replica must catch up with.
+    pub fn on_granted(
+        &mut self,
+        cluster: &ClusterView,
+        view: &RingView,
+        machine: &ClaimMachine,
+    ) -> Result<Base, Vec<(StoreId, Context)>> {
+        let slice = &view.ring.slices()[usize::from(self.route.partition.0)];
+        let are_complete = machine.is_complete() && slice.motion.is_none() && slice.draining.is_empty();
+        if self.bucket_merges || machine.merged().and_then(merge::find).is_some() {
+            let objects = machine.objects().map(|(store, object)| (store, object.clone())).collect();
+            self.grants = Some(Grants { objects, are_complete });
+            let context = |object: &Option<Bytes>| Some(Object::decode(object.as_ref()?).ok()?.context);
+            return Err(machine.objects().filter_map(|(store, object)| Some((store, context(object)?))).collect());
+        }
+        if let Some(object) = machine.merged().filter(|object| collection::paged_value(object).is_some()) {
             let merged = Some(object.encode());
             let preference = |(store, held): &(StoreId, &Option<Bytes>)| {
                 (**held == merged, (*store == cluster.store()) == (**held == merged))
             };
             self.page_source = machine.objects().max_by_key(preference).map(|(store, _)| store);
         }
-        let slice = &view.ring.slices()[usize::from(self.route.partition.0)];
-        let has_seen_all = machine.is_complete() && slice.motion.is_none() && slice.draining.is_empty();
-        let is_causal = object.siblings.iter().any(|sibling| !sibling.is_command());
-        let confirmation = if self.committed.is_some() {
-            Confirmation::None
-        } else if self.needs.is_strict && !has_seen_all && !is_causal && !mutant!(SkipStrictRewrite) {
-            Confirmation::Rewrite
-        } else {
-            let plan = WriteBack::plan(&self.route, self.needs.n, object, machine.objects());
-            plan.map_or(Confirmation::None, Confirmation::WriteBack)
-        };
-        Base { values: Value::all(object, cluster.env().wall_ms()), context, confirmation, is_causal }
+        let base = Base::of(&self.key, machine.merged(), cluster.env().wall_ms());
+        Ok(self.confirm(base, machine.merged(), machine.objects(), are_complete))
+    }
+
+    /// The local replica's version, which includes all that the round has read.
+    pub fn on_opened(&mut self, cluster: &ClusterView, local: Option<(Object, Bytes)>, dot: Dot) -> Base {
+        let (object, encoded) = local.unzip();
+        let base = Base::local(&self.key, object.as_ref(), dot, cluster.env().wall_ms());
+        self.page_source = Some(cluster.store());
+        let Some(Grants { mut objects, are_complete }) = self.grants.take() else { return base };
+        if objects.iter().all(|(_, granted)| *granted != encoded) {
+            // The version is new, and may not even be durable here.
+            objects.push((cluster.store(), None));
+        }
+        // A rewrite would not outrank anything that merges.
+        let are_complete = are_complete || base.local.as_ref().is_some_and(|local| local.is_mergeable);
+        self.confirm(base, object.as_ref(), objects.iter().map(|(store, object)| (*store, object)), are_complete)
+    }
+
+    /// Decides how `base`, which is `object`, is confirmed, given the objects of the primaries that granted the claim.
+    fn confirm<'a>(
+        &mut self,
+        mut base: Base,
+        object: Option<&Object>,
+        granted: impl Iterator<Item = (StoreId, &'a Option<Bytes>)> + Clone,
+        are_complete: bool,
+    ) -> Base {
+        self.committed.take_if(|version| Some(&version.context) != base.context.as_ref());
+        let Some(object) = object.filter(|_| self.committed.is_none()) else { return base };
+        if self.needs.is_strict && !are_complete && !base.is_causal && !mutant!(SkipStrictRewrite) {
+            base.confirmation = Confirmation::Rewrite;
+        } else if let Some(plan) = WriteBack::plan(&self.route, self.needs.n, object, granted) {
+            base.confirmation = Confirmation::WriteBack(plan);
+        }
+        base
+    }
+
+    /// What the batch needs in order to change a mergeable value.
+    pub fn writer(&self, cluster: &ClusterView, base: &Base) -> Option<Writer> {
+        let LocalVersion { dot, time, .. } = *base.local.as_ref()?;
+        // If a proposal fails, its assignments must lose to those that a later claim makes.
+        let ballot = self.claim.filter(|_| self.needs.merge.is_none()).map(|claim| claim.ballot);
+        let now = ballot.unwrap_or_else(|| cluster.env().timestamp());
+        Some(Writer { stamp: Stamp::after(now.max(time), dot), creates: self.bucket_merges })
     }
 
     /// Executes the batch in order until `execute` returns `None`. Removes and returns the remaining requests.
@@ -268,43 +351,60 @@ impl Round {
     /// Trusts a cached base without confirming it. Only the injected bug `AnswerFromCache` does this.
     pub fn keep_unconfirmed(&mut self, value: Option<Value>, context: Option<Bytes>) {
         let retained = self.claim.map(|claim| (claim, value));
-        self.committed = context.map(|context| Committed { context, retained });
+        self.committed = context.map(|context| Committed { context, retained, local: None });
     }
 
-    /// The write that stores `state` under the round's claim. `None` if the round has no claim.
+    /// The write that stores `state`. `None` if it needs a claim that the round does not have.
     pub fn proposal(
         &mut self,
         table: &Table,
         own: StoreId,
         state: KeyState,
-        is_causal: bool,
+        base: Base,
         now_ms: u64,
     ) -> Option<Box<Job>> {
-        let (claim, expires_ms) = (self.claim?, state.expires_ms());
-        self.wakes = state.kind_to_wake();
-        let mut job = Job::new(Request { operation: state.write(now_ms), options: Options::default() });
-        (job.time, job.expires_ms) = (Some(Time::Claimed(claim.ballot)), expires_ms);
-        self.committed = None;
+        let (writer, expires_ms) = (state.environment().and_then(|environment| environment.writer), state.expires_ms());
+        let was_mergeable = base.local.as_ref().is_some_and(|local| local.is_mergeable);
+        let is_mergeable = state.is_mergeable();
+        let is_stamped = is_mergeable || state.is_absent() && (was_mergeable || self.needs.merge.is_some());
+        let stamp = writer.map(|writer| writer.stamp).filter(|_| is_stamped);
+        let ballot = self.claim.map(|claim| Ballot { time: claim.ballot, is_retained: !self.is_locked });
+        let time = match stamp {
+            Some(stamp) => Time::Stamped(stamp, ballot),
+            None => Time::Claimed(ballot?.time),
+        };
+        (self.wakes, self.committed) = (state.kind_to_wake(), None);
+        let (operation, counter) = state.into_write(now_ms);
+        let mut job = Job::new(Request { operation, options: Options::default() });
+        (job.time, job.expires_ms) = (Some(time), expires_ms);
         // `SET` and `DEL` must succeed on their own quorum even if a primary fails after the claim.
         if let Some(options) = self.sloppy_options(table) {
-            job.request.options = options.clone();
+            job.request.options = Options { alone: options.alone && stamp.is_none(), ..options.clone() };
             return Some(job);
         }
-        let w = Some(QuorumSize::Count(self.needs.w));
-        job.request.options = Options { w, pw: w, sloppy: Some(false), alone: true, ..Options::default() };
-        job.ballot = Some(Ballot { time: claim.ballot, is_retained: !self.is_locked });
-        self.is_proposed = true;
-        if !is_causal && self.jobs(table).any(|job| job.is_ordered) {
-            let value = match &job.request.operation {
-                Operation::Put { value, metadata, .. } => {
-                    let bytes =
-                        if collection::is_marker(metadata.as_ref()) { patch::root_of(value) } else { value.clone() };
-                    Some(Value { bytes, metadata: metadata.clone(), written_ms: now_ms, expires_ms })
+        job.request.options = self.merge_options(table).filter(|_| stamp.is_some()).unwrap_or_else(|| {
+            (job.ballot, self.is_proposed) = (ballot, true);
+            let w = Some(QuorumSize::Count(self.needs.w));
+            Options { w, pw: w, sloppy: Some(false), alone: stamp.is_none(), ..Options::default() }
+        });
+        if let Some(claim) = self.claim.filter(|_| !base.is_causal && self.jobs(table).any(|job| job.is_ordered)) {
+            let value = match (&job.request.operation, &counter) {
+                (_, Some(counter)) => Some((counter.clone().value(), None)),
+                (Operation::Put { value, metadata, .. }, _) if collection::is_marker(metadata.as_ref()) => {
+                    Some((patch::root_of(value), metadata.clone()))
                 }
+                (Operation::Put { value, metadata, .. }, _) => Some((value.clone(), metadata.clone())),
                 _ => None,
             };
+            let value = value.map(|(bytes, metadata)| Value { bytes, metadata, written_ms: now_ms, expires_ms });
+            // A write that is not stamped starts an actor of its own, unless the replica already has one for the key.
+            let written = writer.map(|writer| writer.stamp).filter(|written| is_stamped || written.dot().counter > 1);
+            let local = written.map(|written| {
+                let dot = Dot { counter: written.dot().counter + 1, ..written.dot() };
+                LocalVersion { dot, time: written.time(), is_mergeable, counter }
+            });
             let retained = self.is_first_primary(own).then_some((claim, value));
-            self.committed = Some(Committed { context: Default::default(), retained });
+            self.committed = Some(Committed { context: Default::default(), retained, local });
         }
         Some(job)
     }
@@ -316,7 +416,7 @@ impl Round {
 
     /// The round's write has succeeded with this causal context.
     pub fn on_written(&mut self, context: Bytes) {
-        if self.claim.is_none() {
+        if self.claim.is_none() && self.needs.merge.is_none() {
             return;
         }
         self.is_locked &= !self.is_proposed;

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use super::base::{Base, Confirmation};
 use super::cache::VersionCache;
 use super::executor::Executor;
 use super::queue::Queues;
-use super::round::{Base, Confirmation, Round};
+use super::round::Round;
+use crate::core::collection::Environment;
 use crate::core::key::Key;
 use crate::core::quorum::claim::{ClaimMachine, ClaimOutcome};
 use crate::core::request::{Answer, Failure, Interpret, KeyState};
@@ -23,7 +25,7 @@ const BACKOFF_STEP: Duration = Duration::from_millis(2);
 const BACKOFF_STEPS_MAX: u32 = 8;
 
 pub struct Sequencer {
-    queues: Queues,
+    pub(super) queues: Queues,
     cache: VersionCache,
     executor: Executor,
 }
@@ -61,21 +63,29 @@ impl Sequencer {
         let has_lease = ops.cluster.has_lease();
         let view = ops.cluster.ring().load_full();
         let cached = self.cache.take(&key);
-        let round = Round::new(&view, key, needs, batch, cached);
+        let mut round = Box::new(Round::new(&ops.cluster, &view, key, needs, batch, cached));
         if is_stopping {
-            return self.decline(ops, round, &Failure::ShuttingDown);
+            return self.decline(ops, *round, &Failure::ShuttingDown);
         }
-        if let Some(reason) = round.obstacle(&ops.cluster, &ops.table, has_lease) {
-            return self.decline(ops, round, &reason);
+        if let Some(reason) = round.obstacle(&ops.cluster, &view, &ops.table, has_lease) {
+            return self.without_claim(ops, round, reason);
         }
-        let mut round = Box::new(round);
-        if let Some(job) = round.plain_write(&ops.cluster, &ops.table) {
+        if needs.merge.is_some_and(|merge| !merge.claims) {
+            self.read_sloppy(ops, round, None);
+        } else if let Some(job) = round.plain_write(&ops.cluster, &ops.table) {
             self.write(ops, round, job);
         } else if let Some(base) = round.continue_from_cache(&ops.cluster, &view, &ops.table) {
             self.execute(ops, round, base);
         } else {
             self.claim(ops, round);
         }
+    }
+
+    fn without_claim(&mut self, ops: &mut Operations, round: Box<Round>, reason: Failure) {
+        if round.needs().merge.is_none() || matches!(reason, Failure::Moved { .. }) {
+            return self.decline(ops, *round, &reason);
+        }
+        self.read_sloppy(ops, round, Some(reason));
     }
 
     fn claim(&mut self, ops: &mut Operations, mut round: Box<Round>) {
@@ -114,13 +124,15 @@ impl Sequencer {
             }
             ClaimOutcome::Granted => {
                 ops.cluster.report_lease_use();
-                let base = round.on_granted(&ops.cluster, &view, machine);
-                self.execute(ops, round, base);
+                match round.on_granted(&ops.cluster, &view, machine) {
+                    Ok(base) => self.execute(ops, round, base),
+                    Err(sources) => self.catch_up(ops, round, sources),
+                }
             }
             ClaimOutcome::Contended(rival) => self.retry(ops, *round, rival),
             ClaimOutcome::Failed(shortfall) => {
                 let failure = ops.cluster.failure(header, round.kind(&ops.table), shortfall);
-                self.decline(ops, *round, &failure);
+                self.without_claim(ops, round, failure);
             }
         }
     }
@@ -133,16 +145,20 @@ impl Sequencer {
     }
 
     /// Applies the batch to `base`, then writes the result or confirms that the base is current.
-    fn execute(&mut self, ops: &mut Operations, mut round: Box<Round>, mut base: Base) {
+    pub(super) fn execute(&mut self, ops: &mut Operations, mut round: Box<Round>, mut base: Base) {
         if self.executor.is_exhausted() {
             return self.executor.defer(round, base);
         }
         let (limits, now_ms) = (&ops.cluster.config().limits.object, ops.cluster.env().wall_ms());
-        base.values.retain(|value| value.expires_ms.is_none_or(|at| at > now_ms));
+        base.drop_expired(now_ms);
+        if !round.has_claim() && base.has_atomic_collection() {
+            return self.require_majority(ops, *round);
+        }
         let mut state = KeyState::new(round.key().clone(), base.values.clone(), base.context.clone());
         if let Some(redis) = &ops.cluster.redis {
-            state =
-                state.with_environment(redis.environment(ops.cluster.config(), now_ms ^ (ops.table.next_id() << 32)));
+            let environment = redis.environment(ops.cluster.config(), now_ms ^ (ops.table.next_id() << 32));
+            state = state.with_environment(Environment { writer: round.writer(&ops.cluster, &base), ..environment });
+            state.set_counter(base.counter());
         }
         let postponed = round.execute(&ops.table, |job| self.executor.execute(job, &base, &mut state, limits, now_ms));
         if !postponed.is_empty() {
@@ -152,11 +168,12 @@ impl Sequencer {
             return self.on_missing_pages(ops, round, &base, &failure);
         }
         if state.is_changed() || matches!(base.confirmation, Confirmation::Rewrite) {
-            return match round.proposal(&ops.table, ops.cluster.store(), state, base.is_causal, now_ms) {
+            return match round.proposal(&ops.table, ops.cluster.store(), state, base, now_ms) {
                 Some(job) => self.write(ops, round, job),
-                None => self.retry(ops, *round, 0),
+                None => self.require_majority(ops, *round),
             };
         }
+        let needs_majority = round.needs().merge.is_none() || base.has_atomic_collection();
         match base.confirmation {
             Confirmation::Claim if mutant!(AnswerFromCache) => {
                 round.keep_unconfirmed(base.values.pop(), base.context);
@@ -169,7 +186,10 @@ impl Sequencer {
                 let reason = "too few primaries could store the value that was read".into();
                 let failure = Failure::Unavailable { node: ops.cluster.config().id, reason };
                 self.queues.suspend(round);
-                ops.start_write_back(header, WriteBackOp::new(machine, changed(false), Some(failure)));
+                ops.start_write_back(
+                    header,
+                    WriteBackOp::new(machine, changed(false), needs_majority.then_some(failure)),
+                );
             }
             Confirmation::None | Confirmation::Rewrite => self.answer(ops, *round),
         }
@@ -180,6 +200,10 @@ impl Sequencer {
     fn on_missing_pages(&mut self, ops: &mut Operations, round: Box<Round>, base: &Base, failure: &Failure) {
         if matches!(base.confirmation, Confirmation::Claim) {
             return self.claim(ops, round);
+        }
+        // A join may have replaced the local version since it was read.
+        if base.local.is_some() && self.queues.retries(round.key()) < BACKOFF_STEPS_MAX {
+            return self.retry(ops, *round, 0);
         }
         if let Some(source) = round.page_source() {
             ops.pull(round.header(&ops.cluster), source);
@@ -237,7 +261,8 @@ impl Sequencer {
                 }
                 // A request that changed nothing can run again, whatever became of the write.
                 for (id, is_change) in round.changes() {
-                    if !is_unknown || is_change && !mutant!(EditAgain) {
+                    let repeats = mutant!(EditAgain) || mutant!(RepeatIncrements) && round.needs().merge.is_some();
+                    if !is_unknown || is_change && !repeats {
                         ops.finish(id, Err(failure.clone()));
                     }
                 }
@@ -255,7 +280,7 @@ impl Sequencer {
     }
 
     /// Ends a round that had no effect and passes its requests on to the next primary.
-    fn decline(&mut self, ops: &mut Operations, round: Round, reason: &Failure) {
+    pub(super) fn decline(&mut self, ops: &mut Operations, round: Round, reason: &Failure) {
         ops.cluster.peers.disturb();
         let own = ops.cluster.store();
         round.batch().iter().for_each(|id| self.router(ops).decline(*id, own, reason.clone()));
@@ -268,7 +293,7 @@ impl Sequencer {
     }
 
     /// Ends a round whose requests had no effect, and runs them again with a ballot above `rival`.
-    fn retry(&mut self, ops: &mut Operations, round: Round, rival: Timestamp) {
+    pub(super) fn retry(&mut self, ops: &mut Operations, round: Round, rival: Timestamp) {
         round.release(&mut ops.stores);
         self.queues.put_back(round.key(), round.batch());
         let Some(retries) = self.queues.on_retry(round.key(), rival) else { return };
@@ -277,6 +302,9 @@ impl Sequencer {
             queued.is_written = false;
             // Writes of the other APIs do not queue and can defeat every claim. They must not starve a `SET`.
             let is_starving = retries > BACKOFF_STEPS_MAX && header.arrived.elapsed() > header.deadline - now();
+            if let Some(merge) = queued.needs.merge.as_mut().filter(|_| is_starving) {
+                merge.claims = false;
+            }
             if is_starving
                 && queued.job.may_fall_back(queued.needs)
                 && let Some(pending) = ops.table.withdraw(id)
