@@ -29,10 +29,10 @@ use crate::node::gateway::GatewayConnection;
 use crate::node::outbox::{Outbox, OutboxLimits, Weigh};
 use crate::wire::collection::ReadMode;
 use crate::wire::frame::{self, FrameReader};
-use crate::wire::handshake::VERSIONS;
+use crate::wire::handshake::{VERSION_OF_COLLECTIONS, VERSIONS};
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::Stream;
-use crate::wire::report::{BackupAnswer, Inspection};
+use crate::wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
 
 /// How long the node reads after `Goodbye` if the client does not close its side.
 const GOODBYE_GRACE: Duration = Duration::from_millis(500);
@@ -233,6 +233,13 @@ impl Session {
                     Ok(call) => calls.push(call),
                     Err(failure) => answers.answer(id, self.node.ring.load().ring.epoch, Err(failure)),
                 }
+            }
+            // A released client would merge the replicas' copies of a mergeable value as if they were strings.
+            ToNode::Inspect { id, what: Inspect::Backup(BackupRequest::Take) }
+                if self.version < VERSION_OF_COLLECTIONS && self.node.ring.load().buckets.any_merges() =>
+            {
+                let reason = "this client cannot back up buckets with collections=merge; upgrade kv-cli";
+                self.answer_later(async move |_| ToClient::Shown { id, result: Err(Failure::Invalid(reason.into())) })
             }
             ToNode::Inspect { id, what } => self.answer_later(async move |Session { node, caller, .. }| {
                 ToClient::Shown { id, result: node.show(caller, what).await.map(Box::new) }

@@ -30,7 +30,7 @@ pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Re
     let program = Program::decode(program)?;
     let is_legacy_script = matches!(program, Program::Script(_));
     let (key, mode, steps) = match program {
-        Program::Steps { key, mode, steps } => (key, mode, steps),
+        Program::Steps { key, mode, steps } | Program::Mergeable { key, mode, steps } => (key, mode, steps),
         Program::Commands(list) => (Bytes::new(), Mode::Atomic, list.into_iter().map(WireStep::Command).collect()),
         Program::Script(script) => {
             let call = ScriptCall { script, protocol: Protocol::Resp2, seed: setting.now_ms };

@@ -82,7 +82,13 @@ async fn read_collection(
     mode: Mode,
 ) -> Result<Vec<Reply>, Failure> {
     let state = client.local_state(key, &snapshot);
-    let mut entry = Entry::from_state(&key.name, &state, client.setting(snapshot.values.len()))?;
+    let mut entry = match Entry::from_state(&key.name, &state, client.setting(snapshot.values.len())) {
+        // The replicas have concurrent versions, which one of them must join.
+        Err(failure) if PageError::of(&failure).is_some() => {
+            return client.query(key, snapshot, to_program(key, steps, mode)).await;
+        }
+        entry => entry?,
+    };
     let bytes = entry.any_collection().ok().flatten().map_or(0, Collection::bytes);
     let work_bytes = LINEAR_WORK_FACTOR * bytes * steps.iter().filter(|step| step.is_linear()).count();
     if work_bytes > LIGHT_WORK_BYTES || steps.iter().any(|step| step.is_script()) {
@@ -93,7 +99,7 @@ async fn read_collection(
             if *error == PageError::Corrupt {
                 client.node().verify_collection(key);
             }
-            client.query(key, snapshot, &to_program(key, steps, mode)).await
+            client.query(key, snapshot, to_program(key, steps, mode)).await
         }
         result => result,
     }
@@ -150,6 +156,10 @@ pub async fn run_program(
 ) -> Result<Option<Vec<Reply>>, Failure> {
     if !steps.iter().all(|step| is_legacy(step)) {
         client.node().await_collections().await;
+    }
+    if client.merges(key) && *condition == Condition::Always && steps.iter().all(|step| step.is_mergeable()) {
+        let edited = client.edit(key, condition, &to_program(key, steps, mode).into_mergeable().to_change()?).await?;
+        return edited.before.map(|replies| decode_replies(&replies)).transpose();
     }
     let is_batch = mode == Mode::Prefix && steps.len() > 1;
     // The legacy formats lack `Mode::Prefix` and a script's protocol and seed. Otherwise they are as good, and older

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::one_key;
 use crate::api::resp::arguments::{Arguments, weight};
 use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::semantics::Entry;
+use crate::api::resp::semantics::{Entry, sorted_sets};
 use crate::api::resp::store::program::{ScriptCall, WireStep, malformed};
 use crate::api::resp::table::{self, Access, Call, Command, Flag, Handler, Join};
 use crate::core::request::Failure;
@@ -82,6 +82,17 @@ impl Step {
 
     pub fn is_read_only(&self) -> bool {
         self.access() == Access::Read
+    }
+
+    /// Whether the step only reads, or can be merged with concurrent writes.
+    pub fn is_mergeable(&self) -> bool {
+        match self {
+            Step::Command(KeyCall { command, arguments }) if command.has(Flag::MergesUnconditionally) => {
+                if command.name == "zadd" { !sorted_sets::is_conditional(arguments) } else { arguments.is_empty() }
+            }
+            Step::Command(call) if call.command.has(Flag::Merges) => true,
+            _ => self.is_read_only(),
+        }
     }
 
     pub fn is_script(&self) -> bool {

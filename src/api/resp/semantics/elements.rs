@@ -13,6 +13,8 @@ use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::core::collection::{Collection, Kind, Member, PageError};
+use crate::core::key::Key;
+use crate::core::version::Context;
 
 /// A scan returns a collection of up to this many elements at once, as Redis does.
 const SCAN_WHOLE_LEN_MAX: usize = 128;
@@ -58,6 +60,21 @@ pub fn remove(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Comma
         let len = collection.len();
         arguments.rest().iter().try_for_each(|name| collection.remove_member(name).map(drop))?;
         Ok(Reply::count(len - collection.len()))
+    })
+}
+
+/// `kv.remove hash|set context name...` removes only what the writer of the causal context had seen. It replies how
+/// many of the elements existed.
+pub fn remove_observed(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let kind = if arguments.keyword().as_deref() == Some("HASH") { Kind::Hash } else { Kind::Set };
+    let seen = Context::decode(arguments.bytes()?, &Key::bare("")).map_err(|_| CommandError::Syntax)?;
+    entry.update(kind, |collection| {
+        let mut existed = 0;
+        for name in arguments.rest() {
+            existed += usize::from(collection.member(name)?.is_some());
+            collection.remove_observed(name, &seen)?;
+        }
+        Ok(Reply::count(existed))
     })
 }
 

@@ -74,7 +74,7 @@ pub fn hincrby(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         let current = hash.field(field)?.map_or(Ok(0), parse_integer);
         let current = current.map_err(|_| CommandError::other("hash value is not an integer"))?;
         let sum = current.checked_add(increment).ok_or(CommandError::other("increment or decrement would overflow"))?;
-        hash.set_field(field, sum.to_string().as_bytes())?;
+        hash.increment_field(field, increment, sum)?;
         Ok(Reply::Integer(sum))
     })
 }

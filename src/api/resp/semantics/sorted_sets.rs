@@ -1,5 +1,7 @@
 //! Commands on single members of a sorted set, and pops.
 
+use bytes::Bytes;
+
 use super::elements::{bulk, pop_count};
 use super::entry::Entry;
 use super::scores;
@@ -60,6 +62,12 @@ impl AddOptions {
     }
 }
 
+/// Whether the arguments of `ZADD` make it depend on the current scores.
+pub fn is_conditional(arguments: &[Bytes]) -> bool {
+    let options = AddOptions::default().parse(&mut Arguments::new("zadd", arguments));
+    options.is_ok_and(|options| options.nx || options.xx || options.gt || options.lt)
+}
+
 pub fn zadd(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     add(arguments, entry, AddOptions::default())
 }
@@ -78,10 +86,9 @@ fn add(arguments: &mut Arguments, entry: &mut Entry, defaults: AddOptions) -> Co
         for (given, member) in pairs {
             let old = set.score(member)?;
             last = options.resolve(old, given)?;
-            if let Some(new) = last.filter(|new| old != Some(*new)) {
-                set.set_score(member, new)?;
-                count += usize::from(old.is_none() || options.ch);
-            }
+            let Some(new) = last else { continue };
+            if options.incr { set.increment_score(member, new) } else { set.set_score(member, new) }?;
+            count += usize::from(old.is_none() || options.ch && old != Some(new));
         }
         Ok(if options.incr { last.map_or(Reply::Null, scores::reply) } else { Reply::count(count) })
     })

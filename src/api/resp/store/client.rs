@@ -8,7 +8,7 @@ use super::channel::{Backoff, Channel, Route};
 use crate::config::NodeLimits;
 use crate::core::access::{Denied, Need, Right};
 use crate::core::bucket::{OnSiblings, QuorumSize};
-use crate::core::collection::{Collection, PageError, is_marker};
+use crate::core::collection::{Kind, PageError, is_marker, kind_of};
 use crate::core::id::NodeId;
 use crate::core::key::{DEFAULT_BUCKET, Key};
 use crate::core::listing::Cursor;
@@ -54,7 +54,7 @@ impl Snapshot {
     /// The reply of `TYPE`, if the key has a valid value.
     pub fn type_name(&self) -> Option<&'static str> {
         let value = &self.values.first()?.bytes;
-        if self.is_collection() { Some(Collection::decode(value, || None).ok()?.kind().name()) } else { Some("string") }
+        if self.is_collection() { kind_of(value).map(Kind::name) } else { Some("string") }
     }
 
     /// The value, for a command that cannot handle siblings.
@@ -112,6 +112,11 @@ impl Client {
 
     pub fn on_siblings(&self) -> OnSiblings {
         self.node().ring.load().buckets.get(&self.bucket).resp_siblings
+    }
+
+    /// Whether the key's bucket has `collections = merge`, and every member supports that.
+    pub fn merges(&self, key: &Key) -> bool {
+        self.node().ring.load().buckets.merges(&key.bucket) && self.node().redis.gate.is_enabled()
     }
 
     /// For commands that run on this node, on a key with this many values.

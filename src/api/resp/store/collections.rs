@@ -52,7 +52,7 @@ impl Client {
     }
 
     /// Runs a read-only program for which this node lacks the pages. It sees `snapshot` or a newer version.
-    pub async fn query(&self, key: &Key, snapshot: Snapshot, program: &Program) -> Result<Vec<Reply>, Failure> {
+    pub async fn query(&self, key: &Key, snapshot: Snapshot, program: Program) -> Result<Vec<Reply>, Failure> {
         let (node, Snapshot { values, replicas, .. }) = (self.node(), snapshot);
         // If this node has answered the read, a write has replaced the pages since, probably on all replicas.
         if !replicas.contains(&node.config.node.id) {
@@ -62,8 +62,9 @@ impl Client {
             }
         }
         // The key's queue treats every program as a write, but this one is safe to repeat.
+        let program = if self.merges(key) { program.into_mergeable() } else { program };
         for _ in 0..QUERY_ATTEMPTS {
-            match self.run_with(Right::Read, key, program).await {
+            match self.run_with(Right::Read, key, &program).await {
                 Err(failure) if failure.outcome_unknown() => {}
                 result => return result,
             }
@@ -75,14 +76,20 @@ impl Client {
     pub async fn dump(&self, key: &Key, mut snapshot: Snapshot) -> Result<Option<Dump>, Failure> {
         snapshot.values.retain(|value| is_marker(value.metadata.as_ref()));
         let state = self.local_state(key, &snapshot);
-        let Some(collection) = state.collection()? else { return Ok(None) };
-        if collection.is_paged() {
-            self.channel.cpu_turn().await;
+        match state.collection() {
+            Ok(None) => return Ok(None),
+            Ok(Some(collection)) => {
+                if collection.is_paged() {
+                    self.channel.cpu_turn().await;
+                }
+                if let Ok(contents) = Contents::with_reserved(&collection) {
+                    return Ok(Some(Dump { contents, expires_ms: state.expires_ms() }));
+                }
+            }
+            Err(failure) if PageError::of(&failure).is_some() => {}
+            Err(failure) => return Err(failure),
         }
-        if let Ok(contents) = Contents::with_reserved(&collection) {
-            return Ok(Some(Dump { contents, expires_ms: state.expires_ms() }));
-        }
-        let replies = self.query(key, snapshot, &one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;
+        let replies = self.query(key, snapshot, one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;
         Ok(replies.first().and_then(Dump::from_reply))
     }
 

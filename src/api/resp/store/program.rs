@@ -24,6 +24,8 @@ pub enum Program {
     Script(Script),
     /// Since frame version 4.
     Steps { key: Bytes, mode: Mode, steps: Vec<WireStep> },
+    /// Like `Steps`, if all of them only read or can be merged. The coordinator recognizes this variant by its name.
+    Mergeable { key: Bytes, mode: Mode, steps: Vec<WireStep> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -57,6 +59,13 @@ pub struct ScriptCall {
 }
 
 impl Program {
+    pub fn into_mergeable(self) -> Program {
+        match self {
+            Program::Steps { key, mode, steps } => Program::Mergeable { key, mode, steps },
+            other => other,
+        }
+    }
+
     pub fn to_change(&self) -> Result<Change, Failure> {
         Ok(Change::Run { program: self.encode()? })
     }

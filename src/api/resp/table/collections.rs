@@ -1,7 +1,7 @@
 //! The commands of hashes, sets, sorted sets and lists.
 
 use super::command::Access::{Read, Update};
-use super::command::Flag::{Blocks, Linear, Moves, ReturnsValue, Stores};
+use super::command::Flag::{Blocks, Linear, Merges, Moves, ReturnsValue, Stores};
 use super::command::Handler::{Key, Multi};
 use super::command::{Command, Flag, Handler};
 use crate::api::resp::commands::multi::algebra::Operation::{Difference, Intersection, Union};
@@ -35,12 +35,12 @@ const MOVE_NOTE: &str = "Never loses the element; after a failure it may be in b
 const POP_NOTE: &str = "Tries the keys one after another.";
 
 pub const HASHES: &[Command] = &[
-    Command::new("hset", -4, Update, "key field value [field value ...]", Key(hashes::hset)),
-    Command::new("hmset", -4, Update, "key field value [field value ...]", Key(hashes::hmset)),
+    Command::new("hset", -4, Update, "key field value [field value ...]", Key(hashes::hset)).flags(&[Merges]),
+    Command::new("hmset", -4, Update, "key field value [field value ...]", Key(hashes::hmset)).flags(&[Merges]),
     Command::new("hsetnx", 4, Update, "key field value", Key(hashes::hsetnx)),
-    Command::new("hincrby", 4, Update, "key field increment", Key(hashes::hincrby)),
+    Command::new("hincrby", 4, Update, "key field increment", Key(hashes::hincrby)).flags(&[Merges]),
     Command::new("hincrbyfloat", 4, Update, "key field increment", Key(hashes::hincrbyfloat)),
-    Command::new("hdel", -3, Update, "key field [field ...]", key!(elements::remove, Hash)),
+    Command::new("hdel", -3, Update, "key field [field ...]", key!(elements::remove, Hash)).flags(&[Merges]),
     Command::new("hget", 3, Read, "key field", Key(hashes::hget)),
     Command::new("hmget", -3, Read, "key field [field ...]", Key(hashes::hmget)),
     Command::new("hexists", 3, Read, "key field", key!(elements::contains, Hash)),
@@ -54,8 +54,8 @@ pub const HASHES: &[Command] = &[
 ];
 
 pub const SETS: &[Command] = &[
-    Command::new("sadd", -3, Update, "key member [member ...]", Key(sets::sadd)),
-    Command::new("srem", -3, Update, "key member [member ...]", key!(elements::remove, Set)),
+    Command::new("sadd", -3, Update, "key member [member ...]", Key(sets::sadd)).flags(&[Merges]),
+    Command::new("srem", -3, Update, "key member [member ...]", key!(elements::remove, Set)).flags(&[Merges]),
     Command::new("spop", -2, Update, "key [count]", Key(sets::spop)).flags(&[ReturnsValue]),
     Command::new("sismember", 3, Read, "key member", key!(elements::contains, Set)),
     Command::new("smismember", -3, Read, "key member [member ...]", Key(sets::smismember)),
@@ -84,12 +84,13 @@ pub const SORTED_SETS: &[Command] = &[
         "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
         Key(sorted_sets::zadd),
     )
+    .flags(&[Flag::MergesUnconditionally])
     .note("The score -0 is stored as 0."),
-    Command::new("zincrby", 4, Update, "key increment member", Key(sorted_sets::zincrby)),
-    Command::new("zrem", -3, Update, "key member [member ...]", key!(elements::remove, SortedSet)),
-    Command::new("zremrangebyrank", 4, Update, "key start stop", key!(ranges::remove, By::Rank)),
-    Command::new("zremrangebyscore", 4, Update, "key min max", key!(ranges::remove, By::Score)),
-    Command::new("zremrangebylex", 4, Update, "key min max", key!(ranges::remove, By::Lex)),
+    Command::new("zincrby", 4, Update, "key increment member", Key(sorted_sets::zincrby)).flags(&[Merges]),
+    Command::new("zrem", -3, Update, "key member [member ...]", key!(elements::remove, SortedSet)).flags(&[Merges]),
+    Command::new("zremrangebyrank", 4, Update, "key start stop", key!(ranges::remove, By::Rank)).flags(&[Merges]),
+    Command::new("zremrangebyscore", 4, Update, "key min max", key!(ranges::remove, By::Score)).flags(&[Merges]),
+    Command::new("zremrangebylex", 4, Update, "key min max", key!(ranges::remove, By::Lex)).flags(&[Merges]),
     Command::new("zpopmin", -2, Update, "key [count]", key!(sorted_sets::pop, Front)).flags(&[ReturnsValue]),
     Command::new("zpopmax", -2, Update, "key [count]", key!(sorted_sets::pop, Back)).flags(&[ReturnsValue]),
     Command::new("zscore", 3, Read, "key member", Key(sorted_sets::zscore)),
@@ -194,6 +195,8 @@ pub const INTERNAL: &[Command] = &[
     Command::new("kv.dump", -2, Read, "key [RESERVED]", Key(transfer::dump)).flags(&[Linear]),
     Command::new("kv.zdump", -4, Read, "key start stop [option ...]", Key(ranges::dump)).flags(&[Linear]),
     Command::new("kv.restore", -5, Update, "key contents expires-ms REPLACE [checksum] | NX", Key(transfer::restore)),
+    Command::new("kv.remove", -5, Update, "key HASH | SET context name [name ...]", Key(elements::remove_observed))
+        .flags(&[Merges]),
     Command::new("kv.rotate", 4, Update, "key LEFT | RIGHT LEFT | RIGHT", Key(transfer::rotate)),
     Command::new("kv.lreserve", 4, Update, "key id LEFT | RIGHT", Key(transfer::reserve_element)),
     Command::new("kv.sreserve", 4, Update, "key id member", Key(transfer::reserve_member)),

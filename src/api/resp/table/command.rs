@@ -53,6 +53,10 @@ pub enum Flag {
     Moves,
     /// Waits while its reply is null, except in a transaction or a script.
     Blocks,
+    /// An update that promises no exclusivity, so it needs no majority in a bucket with `collections = merge`.
+    Merges,
+    /// Likewise, unless the arguments after the key have a condition.
+    MergesUnconditionally,
 }
 
 /// The permissions and the quorum that a command needs.

@@ -53,6 +53,7 @@ const STRINGS: &[Command] = &[
     Command::new("getex", -2, Update, "key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]", Key(strings::getex))
         .flags(&[Flag::ReturnsValue, Flag::ReadsWithoutOptions]),
     Command::new("delex", -2, Update, "key [IFEQ value | IFNE value]", Key(keys::delete))
+        .flags(&[Flag::MergesUnconditionally])
         .note("Releases a lock without a script."),
     Command::new("append", 3, Update, "key value", Key(strings::append)),
     Command::new("strlen", 2, Read, "key", Key(strings::strlen)),
@@ -62,10 +63,10 @@ const STRINGS: &[Command] = &[
 ];
 
 const NUMBERS: &[Command] = &[
-    Command::new("incr", 2, Update, "key", Key(numbers::increment)),
-    Command::new("decr", 2, Update, "key", Key(numbers::decrement)),
-    Command::new("incrby", 3, Update, "key increment", Key(numbers::increment)),
-    Command::new("decrby", 3, Update, "key decrement", Key(numbers::decrement)),
+    Command::new("incr", 2, Update, "key", Key(numbers::increment)).flags(&[Flag::Merges]),
+    Command::new("decr", 2, Update, "key", Key(numbers::decrement)).flags(&[Flag::Merges]),
+    Command::new("incrby", 3, Update, "key increment", Key(numbers::increment)).flags(&[Flag::Merges]),
+    Command::new("decrby", 3, Update, "key decrement", Key(numbers::decrement)).flags(&[Flag::Merges]),
     Command::new("incrbyfloat", 3, Update, "key increment", Key(numbers::increment_float)),
 ];
 
@@ -81,11 +82,15 @@ const GENERIC: &[Command] = &[
     Command::new("pttl", 2, Read, "key", Key(|_, entry| ttl(entry, PX))),
     Command::new("expiretime", 2, Read, "key", Key(|_, entry| ttl(entry, EXAT))),
     Command::new("pexpiretime", 2, Read, "key", Key(|_, entry| ttl(entry, PXAT))),
-    Command::new("expire", -3, Update, "key seconds [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EX))),
-    Command::new("pexpire", -3, Update, "key ms [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PX))),
-    Command::new("expireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EXAT))),
-    Command::new("pexpireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PXAT))),
-    Command::new("persist", 2, Update, "key", Key(expiry::persist)),
+    Command::new("expire", -3, Update, "key seconds [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EX)))
+        .flags(&[Flag::Merges]),
+    Command::new("pexpire", -3, Update, "key ms [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PX)))
+        .flags(&[Flag::Merges]),
+    Command::new("expireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, EXAT)))
+        .flags(&[Flag::Merges]),
+    Command::new("pexpireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PXAT)))
+        .flags(&[Flag::Merges]),
+    Command::new("persist", 2, Update, "key", Key(expiry::persist)).flags(&[Flag::Merges]),
 ];
 
 const SEVERAL_KEYS: &[Command] = &[

@@ -67,6 +67,7 @@ fn synopsis(command: &Command) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::resp::table::command::Flag;
 
     fn rows(command: &Command) -> String {
         let class = match command.access {
@@ -74,6 +75,8 @@ mod tests {
             Access::Open | Access::Login | Access::Cluster(_) => "",
             Access::Read => "read",
             Access::Write => "write",
+            Access::Update if command.has(Flag::Merges) => "merge",
+            Access::Update if command.has(Flag::MergesUnconditionally) => "merge; update with a condition",
             Access::Update => "update",
         };
         format!("| `{}` | {class} | {} |\n", synopsis(command).replace('|', "\\|"), command.note)

@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 
 use super::{Entry, Record, State, Value};
 use crate::api::resp::error::{CommandError, CommandResult};
-use crate::core::collection::{Collection, Contents, Kind, PageError};
+use crate::core::collection::{Collection, Contents, Kind, PageError, PageResult};
 use crate::core::request::Failure;
 
 /// Adding or removing an element costs about as much as copying this many bytes.
@@ -63,7 +63,7 @@ impl Entry<'_> {
             Contents::SortedSet(members) => self.check_elements(members.iter().map(|(member, _)| member))?,
             Contents::Set(elements) | Contents::List(elements) => self.check_elements(elements)?,
         }
-        let collection = Collection::from_contents(contents);
+        let collection = self.adopt(Collection::from_contents(contents))?;
         self.charge(CHANGE_WORK_BYTES * contents.len());
         self.check_size(&collection)?;
         self.state = State::Absent;
@@ -128,13 +128,21 @@ impl Entry<'_> {
     }
 
     fn draft(&self, kind: Kind) -> CommandResult<Collection> {
-        let mut draft = self.any_collection()?.cloned().unwrap_or_else(|| Collection::new(kind));
+        let mut draft = self.any_collection()?.cloned().map_or_else(|| self.adopt(Collection::new(kind)), Ok)?;
         if draft.kind() != kind {
             return Err(CommandError::WrongType);
         }
         draft.take_modified();
         draft.put_back_overdue(self.now_ms())?;
         Ok(draft)
+    }
+
+    /// Gives a new collection the mode of its bucket.
+    fn adopt(&self, collection: Collection) -> PageResult<Collection> {
+        match self.environment.as_ref().and_then(|environment| environment.writer).filter(|writer| writer.creates) {
+            Some(writer) => collection.into_mergeable(writer.stamp),
+            None => Ok(collection),
+        }
     }
 
     fn check_may_create(&self) -> CommandResult<()> {

@@ -8,6 +8,7 @@ use crate::api::resp::arguments::parse_integer;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::core::bucket::OnSiblings;
+use crate::core::collection::merge::Counter;
 use crate::core::collection::{Collection, Environment, PageError};
 use crate::core::request::{self, Change, Condition, Edit, Failure, KeyState, Lifetime, Setting};
 
@@ -78,6 +79,8 @@ pub struct Entry<'a> {
     work_bytes: usize,
     /// Without one, no collection can be created.
     environment: Option<Environment>,
+    /// The entries behind the string, for as long as only increments change it.
+    counter: Option<Counter>,
     page_error: Option<PageError>,
     /// A list or sorted set has gone from empty to not empty.
     wakes_waiters: bool,
@@ -94,6 +97,7 @@ impl<'a> Entry<'a> {
             is_modified: false,
             work_bytes: 0,
             environment: None,
+            counter: None,
             page_error: None,
             wakes_waiters: false,
         }
@@ -121,7 +125,8 @@ impl<'a> Entry<'a> {
                 .value(OnSiblings::Newest)?
                 .map(|bytes| Record::string(bytes.clone(), state.metadata().cloned(), expires_ms)),
         };
-        Ok(Entry { environment: state.environment().cloned(), ..Entry::loaded(name, newest, siblings, setting) })
+        let (environment, counter) = (state.environment().cloned(), state.counter().cloned());
+        Ok(Entry { environment, counter, ..Entry::loaded(name, newest, siblings, setting) })
     }
 
     fn loaded(name: &'a [u8], newest: Option<Record>, count: u32, setting: Setting<'a>) -> Entry<'a> {
@@ -174,6 +179,7 @@ impl<'a> Entry<'a> {
     pub fn set(&mut self, bytes: Bytes, expires_ms: Option<u64>) -> CommandResult<()> {
         self.setting.limits.check_value(&bytes, None)?;
         self.state = State::Present(Record { value: Value::String(bytes), metadata: None, expires_ms });
+        self.counter = None;
         self.set_expiry(expires_ms);
         Ok(())
     }
@@ -202,7 +208,7 @@ impl<'a> Entry<'a> {
             let mut buffer = BytesMut::from(std::mem::take(bytes));
             buffer.resize(length, 0);
             update(&mut buffer);
-            (*bytes, self.is_modified) = (buffer.freeze(), true);
+            (*bytes, self.is_modified, self.counter) = (buffer.freeze(), true, None);
         }
         Ok(())
     }
@@ -230,7 +236,11 @@ impl<'a> Entry<'a> {
             Primitive::Add(increment) => {
                 let sum = self.string()?.map_or(Ok(0), |text| parse_integer(text))?.checked_add(increment);
                 let sum = sum.ok_or(CommandError::other("increment or decrement would overflow"))?;
+                let (before, writer) = (self.string()?.cloned(), self.environment.as_ref().and_then(|e| e.writer));
+                let counter = self.counter.take().filter(|_| before.is_some());
                 self.replace_string(&sum.to_string())?;
+                self.counter =
+                    writer.and_then(|writer| Counter::incremented(counter, before.as_ref(), increment, writer));
                 Ok(Reply::Integer(sum))
             }
         }
@@ -255,7 +265,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Writes the entry to the state that it came from, if it was modified.
-    pub fn commit(self, state: &mut KeyState) -> Result<(), Failure> {
+    pub fn commit(mut self, state: &mut KeyState) -> Result<(), Failure> {
         let Setting { limits, now_ms, on_siblings } = self.setting;
         match self.state {
             _ if !self.is_modified => {}
@@ -263,8 +273,10 @@ impl<'a> Entry<'a> {
                 state.set_collection(collection, expires_ms, self.wakes_waiters);
             }
             _ => {
+                let counter = self.counter.take().filter(|_| matches!(self.state, State::Present(_)));
                 let edit = Edit { condition: Condition::Always, change: self.into_change(), fetch: false, on_siblings };
                 state.apply(&edit, limits, now_ms)?;
+                state.set_counter(counter);
             }
         }
         Ok(())
