@@ -54,7 +54,8 @@
 //!
 //! Redis clients can store a hash, set, sorted set or list under a key. Operations on values fail on such a key with
 //! [`ClientError::is_wrong_type`], while writes and deletes replace it. [`Get::any_type`], [`Client::any_entries`] and
-//! [`Client::put_collection`] read and write whole collections.
+//! [`Client::put_collection`] read and write whole collections. [`Client::counter`], [`Client::set`] and
+//! [`Client::map`] change single elements.
 //!
 //! # Limits
 //!
@@ -69,6 +70,7 @@ mod builder;
 mod collection;
 mod conditional;
 mod context;
+mod data_types;
 mod dispatch;
 mod error;
 mod link;
@@ -90,6 +92,7 @@ pub use builder::Builder;
 pub use collection::{AnyEntry, AnyRead, AnyValue, PutCollection};
 pub use conditional::Conditional;
 pub use context::{BadContext, Context};
+pub use data_types::{Counter, Map, Set};
 pub use error::ClientError;
 pub use list::{Entry, Items, Listing, Page};
 pub use operation::{Add, Answering, Delete, Get, Put};

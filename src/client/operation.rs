@@ -357,7 +357,8 @@ impl Client {
     /// Atomically adds `number` to a key that holds a decimal integer, and returns the sum. A missing key counts as 0.
     ///
     /// Acknowledged additions are never lost and are applied one after another. The operation needs a majority of the
-    /// key's primaries, regardless of the bucket's quorums. If the outcome is unknown, read the key before retrying.
+    /// key's primaries, unless the bucket has `collections = merge`. If the outcome is unknown, read the key before
+    /// retrying. [`Client::counter`] also takes quorum options.
     ///
     /// ```no_run
     /// # async fn example(client: kv::client::Client) -> Result<(), kv::client::ClientError> {

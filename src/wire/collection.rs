@@ -44,9 +44,20 @@ impl ReadMode {
 #[derive(Serialize)]
 enum Program {
     Commands(Vec<Vec<Bytes>>),
+    Mergeable { key: Bytes, mode: Mode, steps: Vec<Step> },
 }
 
-/// The replies that `kv.restore` can give.
+#[derive(Serialize)]
+enum Mode {
+    Atomic,
+}
+
+#[derive(Serialize)]
+enum Step {
+    Command(Vec<Bytes>),
+}
+
+/// The replies that their commands can give.
 #[derive(Deserialize)]
 enum Reply {
     Integer(i64),
@@ -59,16 +70,40 @@ pub fn write(key: Key, contents: &Contents, expires_ms: Option<u64>, replaces: b
     let expires_ms = expires_ms.map_or(0, |ms| ms.clamp(1, i64::MAX as u64)).to_string();
     let mode = if replaces { "REPLACE" } else { "NX" };
     let command = vec!["kv.restore".into(), contents.encode(), expires_ms.into(), mode.into()];
-    run(key, rmp_serde::to_vec(&Program::Commands(vec![command])).expect("writing to a vector cannot fail").into())
+    run(key, Program::Commands(vec![command]).encode())
+}
+
+/// Runs Redis commands atomically, each without its key. All must be mergeable and reply a number.
+pub(crate) fn update(key: Key, commands: Vec<Vec<Bytes>>) -> Operation {
+    let steps = commands.into_iter().map(Step::Command).collect();
+    let program = Program::Mergeable { key: key.name.clone(), mode: Mode::Atomic, steps };
+    run(key, program.encode())
+}
+
+impl Program {
+    fn encode(&self) -> Bytes {
+        rmp_serde::to_vec(self).expect("writing to a vector cannot fail").into()
+    }
 }
 
 /// Whether a [`write()`] stored the collection, given the result of its program. `None` if the result is malformed.
 pub fn was_written(replies: &[u8]) -> Option<Result<bool, Failure>> {
-    Some(match msgpack::decode::<Vec<Reply>>(replies).ok()?.pop()? {
-        Reply::Integer(written) => Ok(written != 0),
+    last_number(replies).map(|written| Ok(written? != 0))
+}
+
+/// The first error among the replies of a program, or else the last reply. `None` if they are malformed.
+pub(crate) fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
+    let replies = msgpack::decode::<Vec<Reply>>(replies).ok()?;
+    let is_partial = replies.iter().any(|reply| matches!(reply, Reply::Integer(_)));
+    let error = replies.iter().find(|reply| matches!(reply, Reply::Error(_)));
+    Some(match error.or(replies.last())? {
+        Reply::Integer(number) => Ok(*number),
         // A node of an earlier release ran the program.
         Reply::Error(error) if error.starts_with("ERR unknown command") => Err(Failure::Invalid(NOT_UPGRADED.into())),
-        Reply::Error(error) => Err(Failure::Invalid(error.strip_prefix("ERR ").unwrap_or(&error).into())),
+        Reply::Error(error) => {
+            let rest = if is_partial { "; the request's other changes were applied" } else { "" };
+            Err(Failure::Invalid(format!("{}{rest}", error.strip_prefix("ERR ").unwrap_or(error))))
+        }
     })
 }
 

@@ -12,6 +12,7 @@ mod completions;
 mod confirm;
 mod connection;
 mod coord;
+mod data_types;
 mod delete;
 mod exit;
 mod export;
@@ -102,6 +103,16 @@ enum Command {
     Delete(delete::Delete),
     #[command(visible_alias = "ls")]
     Keys(keys::Keys),
+    /// Read and increment a counter
+    #[command(subcommand, after_help = data_types::AFTER_HELP)]
+    Counter(data_types::Counter),
+    /// Read and change a set
+    // `set` is an alias of `write`.
+    #[command(subcommand, name = "sets", after_help = data_types::AFTER_HELP)]
+    Set(data_types::Set),
+    /// Read and change a map (a Redis hash)
+    #[command(subcommand, after_help = data_types::AFTER_HELP)]
+    Map(data_types::Map),
     Export(export::Export),
     Import(import::Import),
     Backup(backup::Backup),
@@ -193,6 +204,9 @@ fn run(connection: ConnectOptions, command: Command, output: &mut Output) -> Res
             Command::Read(read) => read.run(connection, output).await,
             Command::Delete(delete) => delete.run(connection, output).await,
             Command::Keys(keys) => keys.run(connection, output).await,
+            Command::Counter(counter) => counter.run(connection, output).await,
+            Command::Set(set) => set.run(connection, output).await,
+            Command::Map(map) => map.run(connection, output).await,
             Command::Export(export) => export.run(connection).await,
             Command::Import(import) => import.run(connection, output).await,
             Command::Backup(backup) => backup.run(connection, output).await,

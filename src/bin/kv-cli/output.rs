@@ -52,12 +52,17 @@ impl Output {
 
     /// Appends a key and a newline. Non-UTF-8 keys without control characters are written to pipes as raw bytes.
     pub fn name(&mut self, name: &Name) {
+        self.name_then(name, b"\n");
+    }
+
+    pub fn name_then(&mut self, name: &Name, separator: &[u8]) {
         let bytes: &[u8] = name.as_ref();
         if self.terminal || name.as_text().is_some() || bytes.iter().any(u8::is_ascii_control) {
-            return self.line(name);
+            self.bytes(text::line(&name.to_string()).as_bytes());
+        } else {
+            self.bytes(bytes);
         }
-        self.bytes(bytes);
-        self.bytes(b"\n");
+        self.bytes(separator);
     }
 
     /// Appends one line, escaping any line breaks in it.
