@@ -73,5 +73,24 @@ assert mine.data == ["pears", "plums"]
 mine.store()
 carts.resolver = riak.resolver.default_resolver
 assert len(carts.get("mine").siblings) == 1 and carts.get("mine").data == ["pears", "plums"]
+
+if not credentials:
+    for datatype in ("counter", "set", "map"):
+        client.bucket_type(f"py-{datatype}s").set_properties({"datatype": datatype})
+    visits = client.bucket_type("py-counters").bucket("site").new("visits")
+    visits.increment(3)
+    assert visits.store().value == 3
+    tags = client.bucket_type("py-sets").bucket("site").get("tags")
+    tags.add("a")
+    tags.add("b")
+    tags.store()
+    tags.discard("a")
+    assert tags.store().value == {"b"}
+    ann = client.bucket_type("py-maps").bucket("people").new()
+    ann.registers["city"].assign("Oslo")
+    ann.counters["visits"].increment()
+    ann.flags["new"].enable()
+    assert ann.store().reload().value == {("city", "register"): "Oslo", ("visits", "counter"): 1, ("new", "flag"): True}
+    assert bucket.update_counter("clicks", 2, returnvalue=True) == 2 and bucket.get_counter("clicks") == 2
 client.close()
 print("ok")

@@ -230,7 +230,7 @@ async fn keys_may_have_slashes_wherever_they_are() {
         assert_eq!(native.value().unwrap(), name);
     }
     // An invalid path must not be reported as a missing key.
-    for path in ["/buckets/a/b/keys/k", "/buckets//keys/k", "/buckets/b/counters/k", "/types/t/buckets/b/keys/%2"] {
+    for path in ["/buckets/a/b/keys/k", "/buckets//keys/k", "/buckets/b/index/k", "/types/t/buckets/b/keys/%2"] {
         assert_eq!(http.get(path).await.status, 400, "{path}");
     }
 }

@@ -7,7 +7,7 @@
 //! | Concern | Modules |
 //! |---|---|
 //! | Parsing requests | `target` (path), `parameters` (query), `accept`, `conditions` and `metadata` (headers) |
-//! | Keys | `object`, `read_result` |
+//! | Keys | `object`, `read_result`, `datatypes` |
 //! | Buckets | `properties`, `listing`, `name_source` |
 //! | Monitoring and discovery | `metrics`, `health`, `stats`, `resources`, `openapi` |
 
@@ -16,6 +16,7 @@ mod auth;
 mod backend;
 mod conditions;
 mod cors;
+mod datatypes;
 mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;

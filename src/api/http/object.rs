@@ -32,14 +32,14 @@ const IF_NOT_MODIFIED: HeaderName = HeaderName::from_static("x-riak-if-not-modif
 const ATTEMPTS_MAX: usize = 20;
 
 pub struct ObjectRequest<'r> {
-    backend: &'r Backend,
-    caller: &'r Caller,
-    headers: &'r HeaderMap,
+    pub(super) backend: &'r Backend,
+    pub(super) caller: &'r Caller,
+    pub(super) headers: &'r HeaderMap,
     form: Form,
-    parameters: Parameters,
-    bucket: Bucket,
+    pub(super) parameters: Parameters,
+    pub(super) bucket: Bucket,
     /// The bucket's effective N.
-    n: u8,
+    pub(super) n: u8,
 }
 
 const PLAIN: &str = "text/plain";
@@ -88,9 +88,7 @@ impl<'r> ObjectRequest<'r> {
 
     /// Stores the value under a random key, which `Location` returns.
     pub async fn create(self, bucket: Bytes, body: web::Payload) -> Result<HttpResponse, HttpError> {
-        self.caller.may(Need::Bucket(Right::Write, &bucket))?;
-        let name: u128 = rand::rngs::OsRng.unwrap_err().random();
-        let key = Key::new(bucket, format!("{name:032x}"));
+        let key = random_key(self.caller, bucket)?;
         let location = key_path(self.form, &key);
         let context = self.store(&key, body).await?;
         let mut response = match self.parameters.returnbody {
@@ -201,7 +199,7 @@ impl<'r> ObjectRequest<'r> {
     }
 
     /// Reads with the request's quorums. The value of a collection is the output of `render`, or else empty.
-    async fn fetch_any(&self, key: Key, render: Option<Render>) -> Result<ReadResult, HttpError> {
+    pub(super) async fn fetch_any(&self, key: Key, render: Option<Render>) -> Result<ReadResult, HttpError> {
         let options = self.parameters.read(self.n)?;
         match self.fetch(key.clone(), options.clone()).await {
             Err(error) if error.is_wrong_type() => {
@@ -242,6 +240,13 @@ impl<'r> ObjectRequest<'r> {
     }
 }
 
+/// Needs the permission to write the whole bucket.
+pub fn random_key(caller: &Caller, bucket: Bytes) -> Result<Key, HttpError> {
+    caller.may(Need::Bucket(Right::Write, &bucket))?;
+    let name: u128 = rand::rngs::OsRng.unwrap_err().random();
+    Ok(Key::new(bucket, format!("{name:032x}")))
+}
+
 /// Decodes the base64 context in a header.
 pub fn context(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Bytes>, HttpError> {
     let Some(value) = headers.get(name) else { return Ok(None) };
@@ -275,6 +280,6 @@ fn modified(header: &HeaderName) -> HttpError {
     HttpError::new(StatusCode::CONFLICT, format!("modified: the key has changed since {header}; read it again"))
 }
 
-fn unexpected_answer() -> HttpError {
+pub fn unexpected_answer() -> HttpError {
     HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, "the coordinator returned an unexpected response")
 }

@@ -52,9 +52,21 @@ pub fn document() -> Value {
         paths.insert(path("/{bucket}/props"), with(&in_bucket, properties()));
         paths.insert(path("/{bucket}/keys"), with(&in_bucket, keys()));
         paths.insert(path("/{bucket}/keys/{key}"), with(&in_key, object()));
+        let create = update("Update a counter, set or map under a generated key", "application/json", &[201]);
+        paths.insert(path("/{bucket}/datatypes"), with(&in_bucket, json!({ "post": create })));
+        paths.insert(
+            path("/{bucket}/datatypes/{key}"),
+            with(&in_key, data_type("a counter, set or map", "application/json")),
+        );
+        paths.insert(
+            path("/{bucket}/counters/{key}"),
+            with(&in_key, data_type("a counter as plain text", "text/plain")),
+        );
     }
-    let of_type = operation("Get a bucket type's default properties", &[], &[200]);
-    paths.insert("/types/{type}/props".into(), with(&["type"], json!({ "get": of_type })));
+    let of_type = operation("Get a bucket type's properties", &[], &[200]);
+    let mut set_type = properties()["put"].take();
+    set_type["summary"] = "Set a bucket type's datatype".into();
+    paths.insert("/types/{type}/props".into(), with(&["type"], json!({ "get": of_type, "put": set_type })));
     // The legacy paths.
     paths.insert("/riak".into(), json!({ "get": operation("List the buckets", &["buckets", "timeout"], &[200]) }));
     let mut bucket = keys();
@@ -86,6 +98,21 @@ fn object() -> Value {
         "post": put,
         "delete": operation("Delete a key", &DELETE, &[204, 404, 409, 412]),
     })
+}
+
+fn data_type(what: &str, media_type: &str) -> Value {
+    let read = ["r", "pr", "sloppy_quorum", "timeout", "notfound_ok", "basic_quorum", "include_context"];
+    json!({
+        "get": operation(&format!("Read {what}"), &read, &[200, 404, 409]),
+        "post": update(&format!("Update {what}"), media_type, &[200, 204]),
+    })
+}
+
+fn update(summary: &str, media_type: &str, statuses: &[u16]) -> Value {
+    let parameters = ["r", "w", "pr", "pw", "dw", "sloppy_quorum", "timeout", "returnbody", "returnvalue"];
+    let mut post = operation(summary, &parameters, &[statuses, &[408, 409]].concat());
+    post["requestBody"] = json!({ "required": true, "content": { media_type: { "schema": {} } } });
+    post
 }
 
 fn keys() -> Value {
@@ -158,6 +185,8 @@ fn parameters() -> Map<String, Value> {
         ("notfound_ok", "Whether a replica's not-found answer counts towards r", flag()),
         ("basic_quorum", "With notfound_ok=false: whether a majority of not-found answers ends the read", flag()),
         ("returnbody", "Return the key's value or siblings after the write", flag()),
+        ("returnvalue", "Return the value of a plain-text counter after the update", flag()),
+        ("include_context", "Whether a set or map is returned with its causal context", flag()),
         ("vtag", "Tag of the sibling to return", text()),
         ("keys", "true returns one JSON object; stream returns one per page", listing()),
         ("buckets", "true returns one JSON object; stream returns one per page", listing()),
@@ -197,7 +226,7 @@ mod tests {
             let described = item.as_object().unwrap().keys().filter(|key| *key != "parameters");
             assert!(described.map(|method| method.to_uppercase()).all(|method| methods(&target).contains(&&*method)));
         }
-        assert_eq!(seen, 12);
+        assert_eq!(seen, 18);
     }
 
     #[test]

@@ -24,6 +24,10 @@ pub struct Parameters {
     notfound_ok: Option<bool>,
     basic_quorum: Option<bool>,
     pub returnbody: bool,
+    /// Like `returnbody`, for a counter.
+    pub returnvalue: bool,
+    /// Whether a set or map comes with its causal context. The default is true.
+    pub include_context: Option<bool>,
     /// Selects one sibling.
     pub vtag: Option<String>,
     /// `true` or `stream` requests a listing.
@@ -68,6 +72,8 @@ impl Parameters {
             "notfound_ok" => self.notfound_ok = flag(name, &value)?,
             "basic_quorum" => self.basic_quorum = flag(name, &value)?,
             "returnbody" => self.returnbody = value == "true",
+            "returnvalue" => self.returnvalue = value == "true",
+            "include_context" => self.include_context = flag(name, &value)?,
             "vtag" => self.vtag = Some(value),
             "keys" => self.keys = Some(value),
             "buckets" => self.buckets = Some(value),

@@ -4,7 +4,8 @@
 //! vector clock limits, are stored in the coordination service and returned unchanged, but have no effect.
 //!
 //! `allow_mult = false` sets `conflict = "lww"`. `allow_mult = true` sets `conflict = "siblings"` and also
-//! `blind_write = "sibling"`, because in Riak a write without a context creates a sibling.
+//! `blind_write = "sibling"`, because in Riak a write without a context creates a sibling. `datatype` sets
+//! `collections = "merge"`. It is the only property of a bucket type.
 
 use std::time::Duration;
 
@@ -13,11 +14,12 @@ use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
 use super::backend::Backend;
+use super::datatypes::is_data_type;
 use super::error::HttpError;
 use super::target::{escape, type_and_name};
 use crate::coordination::registry::properties;
 use crate::core::access::Need;
-use crate::core::bucket::{Bucket, Buckets, Conflict, QuorumSize};
+use crate::core::bucket::{Bucket, Buckets, Conflict, QuorumSize, TYPES, type_of};
 use crate::core::id::Epoch;
 use crate::core::key::DEFAULT_BUCKET;
 use crate::node::access::Caller;
@@ -29,6 +31,7 @@ const RIAK_ROOT: &str = "/riak";
 /// Either of these two can select last-write-wins, so both are also stored as given.
 const ALLOW_MULT: &str = "allow_mult";
 const LAST_WRITE_WINS: &str = "last_write_wins";
+const DATATYPE: &str = "datatype";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts of a contended update of the Riak-only properties.
 const ATTEMPTS: u32 = 5;
@@ -56,6 +59,39 @@ pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> Result<Va
     let riak_only = load_riak_only(&gateway, bucket).await.map_or_else(|_| Map::new(), |(riak_only, _)| riak_only);
     let implemented = implemented(bucket, &properties, n, &riak_only);
     Ok(Value::Object(ignored_defaults().into_iter().chain(riak_only).chain(implemented).collect()))
+}
+
+/// The properties of the bucket type whose own are stored under `name`.
+pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> Result<Value, HttpError> {
+    let mut properties = get(backend, caller, DEFAULT_BUCKET.as_bytes()).await?;
+    if let Some(data_type) = data_type(backend, &[name, b"/"].concat()).await? {
+        properties[DATATYPE] = data_type;
+    }
+    Ok(properties)
+}
+
+pub async fn change_type(backend: &Backend, caller: &Caller, name: &[u8], body: &[u8]) -> Result<(), HttpError> {
+    caller.may(Need::to_configure(name))?;
+    let given = serde_json::from_slice::<Value>(body).unwrap_or_default();
+    let is_valid = given["props"].as_object().is_some_and(|all| all.keys().all(|name| name == DATATYPE));
+    if !is_valid || [&b""[..], DEFAULT_BUCKET.as_bytes()].contains(&&name[TYPES.len()..]) {
+        return Err(HttpError::bad_request(
+            "only a named bucket type has a property of its own: {\"props\":{\"datatype\":\"counter|set|map\"}}; set \
+             the others on its buckets",
+        ));
+    }
+    change(backend, caller, name, Some(body)).await
+}
+
+/// The `datatype` of a bucket or of its type, if this node can read it.
+pub async fn data_type(backend: &Backend, bucket: &[u8]) -> Result<Option<Value>, HttpError> {
+    let gateway = gateway(backend)?;
+    for name in type_of(bucket).into_iter().chain([bucket]) {
+        if let Some(found) = load_riak_only(&gateway, name).await.ok().and_then(|(mut all, _)| all.remove(DATATYPE)) {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
 }
 
 /// Sets the properties in `body`, or resets all of them if there is none.
@@ -214,6 +250,11 @@ fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool)
             "r" | "pr" | "pw" => set(name, size()?.to_string()),
             "w" => w = Some(size()?),
             "notfound_ok" | "basic_quorum" => set(name, flag()?.to_string()),
+            DATATYPE if !value.as_str().is_some_and(is_data_type) => return Err(wrong("counter, set or map")),
+            DATATYPE => {
+                set("collections", "merge".into());
+                riak_only.insert(name.clone(), value.clone());
+            }
             ALLOW_MULT | LAST_WRITE_WINS => _ = riak_only.insert(name.clone(), flag()?.into()),
             _ => {
                 if name == "dw" || name == "node_confirms" {

@@ -9,9 +9,11 @@ use super::backend::Backend;
 use super::error::HttpError;
 
 /// Riak's name and the path prefix of each resource.
-const RESOURCES: [(&str, &str); 7] = [
+const RESOURCES: [(&str, &str); 9] = [
     ("riak_kv_wm_bucket_type", "/types"),
     ("riak_kv_wm_buckets", "/buckets"),
+    ("riak_kv_wm_counter", "/buckets"),
+    ("riak_kv_wm_crdt", "/types"),
     ("riak_kv_wm_keylist", "/buckets"),
     ("riak_kv_wm_object", "/buckets"),
     ("riak_kv_wm_ping", "/ping"),

@@ -17,7 +17,7 @@ use super::resources::resources;
 use super::stats::stats;
 use super::target::Target;
 use super::{auth, health, openapi, properties};
-use crate::core::key::DEFAULT_BUCKET;
+use crate::core::key::Key;
 use crate::node::access::Caller;
 use crate::node::env::now;
 
@@ -46,8 +46,10 @@ async fn openapi(backend: web::Data<Backend>, request: HttpRequest) -> Result<Ht
 
 pub fn methods(target: &Target) -> &'static [&'static str] {
     match target {
-        Target::Buckets(_) | Target::Type => &["GET", "HEAD"],
-        Target::Keys(_) => &["GET", "HEAD", "POST"],
+        Target::Buckets(_) => &["GET", "HEAD"],
+        Target::Type(_) => &["GET", "HEAD", "PUT"],
+        Target::DataTypes(_) => &["POST"],
+        Target::Keys(_) | Target::DataType(_) | Target::Counter(_) => &["GET", "HEAD", "POST"],
         Target::Properties(_) => &["GET", "HEAD", "PUT", "DELETE"],
         Target::Bucket(_) => &["GET", "HEAD", "PUT", "POST"],
         Target::Object(_) => &["GET", "HEAD", "PUT", "POST", "DELETE"],
@@ -75,6 +77,13 @@ async fn serve_target(
         (Target::Object(key), &Method::PUT | &Method::POST) => object(&key.bucket)?.put(key, body).await,
         (Target::Object(key), &Method::DELETE) => object(&key.bucket)?.delete(key).await,
         (Target::Object(key), _) => object(&key.bucket)?.get(key).await,
+        (Target::DataType(Key { bucket, name }), &Method::POST) => {
+            object(&bucket)?.update_data_type(bucket, Some(name), body).await
+        }
+        (Target::DataType(key), _) => object(&key.bucket)?.get_data_type(key).await,
+        (Target::DataTypes(bucket), _) => object(&bucket)?.update_data_type(bucket, None, body).await,
+        (Target::Counter(key), &Method::POST) => object(&key.bucket)?.update_counter(key, body).await,
+        (Target::Counter(key), _) => object(&key.bucket)?.get_counter(key).await,
         (Target::Keys(bucket) | Target::Bucket(bucket), &Method::POST) => object(&bucket)?.create(bucket, body).await,
         (Target::Properties(bucket) | Target::Bucket(bucket), &Method::PUT) => {
             check_json(headers)?;
@@ -88,8 +97,14 @@ async fn serve_target(
         (Target::Properties(bucket), _) => {
             Ok(HttpResponse::Ok().json(json!({ "props": properties::get(&backend, &caller, &bucket).await? })))
         }
-        (Target::Type, _) => Ok(HttpResponse::Ok()
-            .json(json!({ "props": properties::get(&backend, &caller, DEFAULT_BUCKET.as_bytes()).await? }))),
+        (Target::Type(name), &Method::PUT) => {
+            check_json(headers)?;
+            properties::change_type(&backend, &caller, &name, &backend.read_body(headers, body).await?).await?;
+            Ok(no_content().finish())
+        }
+        (Target::Type(name), _) => {
+            Ok(HttpResponse::Ok().json(json!({ "props": properties::get_type(&backend, &caller, &name).await? })))
+        }
         (Target::Keys(bucket), _) => match Style::of(parameters.keys.as_deref()) {
             Some(style) => {
                 listing::send(style, Map::new(), "keys", Keys::new(backend.clone(), caller, bucket, until)).await

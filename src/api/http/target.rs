@@ -8,12 +8,11 @@
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
+use crate::core::bucket::TYPES;
 use crate::core::key::{DEFAULT_BUCKET, Key};
 
 /// The bucket type of a path that names none.
 const DEFAULT_TYPE: &[u8] = DEFAULT_BUCKET.as_bytes();
-/// The prefix of a typed bucket's name.
-const TYPES: &[u8] = b"types/";
 /// Everything except the unreserved characters of RFC 3986. Stored names depend on this set.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
@@ -31,8 +30,8 @@ pub enum Form {
 pub enum Target {
     /// The buckets of a type.
     Buckets(Bytes),
-    /// The default properties of a bucket type.
-    Type,
+    /// The properties of a bucket type. Those that it does not share with `default` are stored under this bucket name.
+    Type(Bytes),
     /// The keys of a bucket.
     Keys(Bytes),
     /// The properties of a bucket.
@@ -40,6 +39,11 @@ pub enum Target {
     /// Keys and properties together, in [`Form::Old`].
     Bucket(Bytes),
     Object(Key),
+    /// The counters, sets and maps of a bucket.
+    DataTypes(Bytes),
+    DataType(Key),
+    /// A counter in the form of Riak 1.4.
+    Counter(Key),
 }
 
 impl Target {
@@ -50,7 +54,9 @@ impl Target {
             ["riak"] | ["riak", ""] => (Form::Old, Target::Buckets(Bytes::from_static(DEFAULT_TYPE))),
             ["riak", name] | ["riak", name, ""] => (Form::Old, Target::Bucket(bucket(name)?)),
             ["riak", name, key] => (Form::Old, Target::Object(Key::new(bucket(name)?, unescape(key)?))),
-            ["types", _, "props" | "props/"] => (Form::New, Target::Type),
+            ["types", kind, "props" | "props/"] => {
+                (Form::New, Target::Type([TYPES, escape(&unescape(kind)?).as_bytes()].concat().into()))
+            }
             ["types", kind, rest] if !kind.is_empty() => (Form::New, Target::of_type(&unescape(kind)?, rest)?),
             _ => (Form::New, Target::of_type(DEFAULT_TYPE, path)?),
         })
@@ -61,6 +67,11 @@ impl Target {
             ["buckets"] | ["buckets", ""] => Target::Buckets(Bytes::copy_from_slice(kind)),
             ["buckets", name, "keys"] | ["buckets", name, "keys", ""] => Target::Keys(named(kind, name)?),
             ["buckets", name, "keys", key] => Target::Object(Key::new(named(kind, name)?, unescape(key)?)),
+            ["buckets", name, "datatypes"] | ["buckets", name, "datatypes", ""] => {
+                Target::DataTypes(named(kind, name)?)
+            }
+            ["buckets", name, "datatypes", key] => Target::DataType(Key::new(named(kind, name)?, unescape(key)?)),
+            ["buckets", name, "counters", key] => Target::Counter(Key::new(named(kind, name)?, unescape(key)?)),
             ["buckets", name, "props"] | ["buckets", name, "props", ""] => Target::Properties(named(kind, name)?),
             _ => return None,
         })
@@ -140,7 +151,7 @@ mod tests {
         for (path, target) in [
             ("/buckets", Target::Buckets(DEFAULT_TYPE.into())),
             ("/types/t/buckets", Target::Buckets(b"t"[..].into())),
-            ("/types/t/props", Target::Type),
+            ("/types/t/props", Target::Type("types/t".into())),
             ("/buckets/b/keys", Target::Keys(bucket())),
             ("/buckets/b/keys/", Target::Keys(bucket())),
             ("/buckets/b/props", Target::Properties(bucket())),
@@ -149,7 +160,7 @@ mod tests {
             ("/buckets/b/keys/a%2Fb+c%20d%00%ff", Target::Object(Key::new("b", &b"a/b c d\0\xff"[..]))),
             ("/types/default/buckets/b/keys/k", Target::Object(Key::new("b", "k"))),
             ("/types/t/buckets/b/keys/k", Target::Object(Key::new("types/t/b", "k"))),
-            ("/types/t/props/", Target::Type),
+            ("/types/t/props/", Target::Type("types/t".into())),
             ("/buckets/b/keys/dir/", Target::Object(Key::new("b", "dir/"))),
             ("/buckets/b/keys/http://x//.././", Target::Object(Key::new("b", "http://x//.././"))),
             ("/buckets/b/keys//", Target::Object(Key::new("b", "/"))),

@@ -107,16 +107,21 @@ const HTTP: [(Takes, &str); 8] = [
         READ,
         "GET /buckets/{bucket}/keys/{key}; HEAD /buckets/{bucket}/keys/{key}; GET /riak/{bucket}/{key}; HEAD /riak/{bucket}/{key};
         GET /buckets/{bucket}/keys?keys=true; GET /buckets/{bucket}/keys?keys=stream; GET /riak/{bucket}?keys=true;
-        GET /buckets?buckets=true; GET /riak?buckets=stream",
+        GET /buckets?buckets=true; GET /riak?buckets=stream;
+        GET /buckets/{bucket}/datatypes/{key}; GET /buckets/{bucket}/counters/{key}",
     ),
     (
         WRITE,
         "PUT /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys/{key}; DELETE /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys;
         PUT /riak/{bucket}/{key}; POST /riak/{bucket}/{key}; DELETE /riak/{bucket}/{key}; POST /riak/{bucket}",
     ),
-    (BOTH, "PUT /buckets/{bucket}/keys/{key}?returnbody=true"),
+    (
+        BOTH,
+        "PUT /buckets/{bucket}/keys/{key}?returnbody=true; POST /buckets/{bucket}/datatypes;
+        POST /buckets/{bucket}/datatypes/{key}; POST /buckets/{bucket}/counters/{key}",
+    ),
     (WATCH, "GET /stats; GET /metrics"),
-    (ADMIN, "PUT /buckets/{bucket}/props; DELETE /buckets/{bucket}/props; PUT /riak/{bucket}"),
+    (ADMIN, "PUT /buckets/{bucket}/props; DELETE /buckets/{bucket}/props; PUT /riak/{bucket}; PUT /types/{type}/props"),
 ];
 
 /// Requests that would change the cluster are built to fail for a reason other than authorization.

@@ -1,0 +1,136 @@
+//! Riak's data types: counters, sets, and maps of registers, counters and flags.
+//!
+//! They are the counters, sets and hashes of the other APIs. An update is a program of Redis commands (`operation`).
+
+mod operation;
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::LOCATION;
+use actix_web::{HttpResponse, web};
+use bytes::Bytes;
+use serde_json::json;
+
+use self::operation::{DataType, commands, to_json_members};
+use super::error::HttpError;
+use super::object::{ObjectRequest, no_content, random_key};
+use super::read_result::encode;
+use super::target::{Form, bucket_path, escape};
+use super::{object, properties};
+use crate::api::collections::is_collection;
+use crate::core::access::{Need, Right};
+use crate::core::collection::WRONG_TYPE;
+use crate::core::key::Key;
+use crate::core::request::{Answer, Failure, Options};
+use crate::wire::collection::{last_number, update};
+
+pub use operation::is_data_type;
+
+const JSON: &str = "application/json";
+
+impl ObjectRequest<'_> {
+    pub async fn get_data_type(&self, key: Key) -> Result<HttpResponse, HttpError> {
+        let Some(body) = self.render(&key).await? else {
+            let name = properties::data_type(self.backend, &key.bucket).await?;
+            return Ok(HttpResponse::NotFound().json(json!({ "type": name, "error": "notfound" })));
+        };
+        Ok(HttpResponse::Ok().content_type(JSON).body(body))
+    }
+
+    /// Without a key name, creates a random one.
+    pub async fn update_data_type(
+        &self,
+        bucket: Bytes,
+        name: Option<Bytes>,
+        body: web::Payload,
+    ) -> Result<HttpResponse, HttpError> {
+        let is_new = name.is_none();
+        let key = match name {
+            Some(name) => Key::new(bucket, name),
+            None => random_key(self.caller, bucket)?,
+        };
+        self.authorize_update(&key)?;
+        let (data_type, commands) = commands(&key, &self.backend.read_body(self.headers, body).await?)?;
+        self.run(&key, data_type, commands).await?;
+        let body = if self.parameters.returnbody { self.render(&key).await? } else { None };
+        let body = body.or_else(|| self.parameters.returnbody.then(|| data_type.empty_json()));
+        let mut response = match (is_new, &body) {
+            (true, _) => HttpResponse::Created(),
+            (false, Some(_)) => HttpResponse::Ok(),
+            (false, None) => no_content(),
+        };
+        if is_new {
+            let location = format!("{}/datatypes/{}", bucket_path(Form::New, &key.bucket), escape(&key.name));
+            response.insert_header((LOCATION, location));
+        }
+        Ok(if let Some(body) = body { response.content_type(JSON).body(body) } else { response.finish() })
+    }
+
+    /// Riak 1.4's counters, whose bodies are plain numbers.
+    pub async fn get_counter(&self, key: Key) -> Result<HttpResponse, HttpError> {
+        let found = self.fetch_any(key, None).await?;
+        match &found.values[..] {
+            [] => Err(HttpError::not_found()),
+            [value] => Ok(plain(parse_counter(&value.bytes).ok_or_else(|| wrong_type("it is not a counter"))?)),
+            siblings => Err(Failure::Siblings { count: siblings.len() as u32 }.into()),
+        }
+    }
+
+    pub async fn update_counter(&self, key: Key, body: web::Payload) -> Result<HttpResponse, HttpError> {
+        self.authorize_update(&key)?;
+        let amount = parse_counter(self.backend.read_body(self.headers, body).await?.trim_ascii());
+        let amount = amount.ok_or_else(|| HttpError::bad_request("the body must be a 64-bit integer"))?;
+        let sum = self.run(&key, DataType::Counter, vec![vec!["incrby".into(), amount.to_string().into()]]).await?;
+        Ok(if self.parameters.returnvalue { plain(sum) } else { no_content().finish() })
+    }
+
+    /// A denied request must not make the node read its body.
+    fn authorize_update(&self, key: &Key) -> Result<(), HttpError> {
+        Ok([Right::Write, Right::Read].into_iter().try_for_each(|right| self.caller.may(Need::key(right, key)))?)
+    }
+
+    async fn run(&self, key: &Key, data_type: DataType, commands: Vec<Vec<Bytes>>) -> Result<i64, HttpError> {
+        let Options { r, pr, .. } = self.parameters.read(self.n)?;
+        let options = Options { r, pr, ..self.parameters.write(&self.bucket, self.n)? };
+        if data_type != DataType::Counter {
+            self.backend.with_node(Clone::clone)?.await_collections().await;
+        }
+        let Answer::Edited(edited) = self.backend.execute(self.caller, update(key.clone(), commands), options).await?
+        else {
+            return Err(object::unexpected_answer());
+        };
+        Ok(last_number(&edited.before.unwrap_or_default()).ok_or_else(object::unexpected_answer)??)
+    }
+
+    /// The JSON of a key's value, if it has one.
+    async fn render(&self, key: &Key) -> Result<Option<Bytes>, HttpError> {
+        let found = self.fetch_any(key.clone(), Some(to_json_members)).await?;
+        let value = match &found.values[..] {
+            [] => return Ok(None),
+            [value] => value,
+            siblings => return Err(Failure::Siblings { count: siblings.len() as u32 }.into()),
+        };
+        let unsupported = || wrong_type("it is not a counter, set or map; read it under /keys/");
+        if !is_collection(value) {
+            let counter = parse_counter(&value.bytes).ok_or_else(unsupported)?;
+            return Ok(Some(json!({ "type": "counter", "value": counter }).to_string().into()));
+        }
+        if value.bytes.is_empty() {
+            return Err(unsupported());
+        }
+        let context = found.context.filter(|_| self.parameters.include_context != Some(false));
+        let context = context.map(|context| format!(",\"context\":\"{}\"", encode(&context))).unwrap_or_default();
+        Ok(Some([b"{", &value.bytes[..], context.as_bytes(), b"}"].concat().into()))
+    }
+}
+
+fn parse_counter(text: &[u8]) -> Option<i64> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+fn plain(number: i64) -> HttpResponse {
+    HttpResponse::Ok().content_type("text/plain").body(number.to_string())
+}
+
+fn wrong_type(reason: &str) -> HttpError {
+    HttpError::new(StatusCode::CONFLICT, format!("{WRONG_TYPE}: {reason}"))
+}

@@ -1,0 +1,222 @@
+//! Translates between Riak's JSON for data types and Redis commands and values.
+//!
+//! Riak names a map's field with its type, as in `visits_counter`. A register is the hash field without that suffix, so
+//! that both APIs use the same name. Counters and flags keep theirs. A flag is enabled while its field exists.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use serde_json::{Map, Value, json};
+
+use super::parse_counter;
+use crate::api::http::error::HttpError;
+use crate::core::collection::Contents;
+use crate::core::key::Key;
+use crate::core::request::Failure;
+use crate::core::version::Context;
+
+const REGISTER: &str = "_register";
+const COUNTER: &str = "_counter";
+const FLAG: &str = "_flag";
+
+type Command = Vec<Bytes>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DataType {
+    Counter,
+    Set,
+    Map,
+}
+
+/// Whether KV supports this value of the property `datatype`.
+pub fn is_data_type(name: &str) -> bool {
+    ["counter", "set", "map"].contains(&name)
+}
+
+impl DataType {
+    pub fn empty_json(self) -> Bytes {
+        match self {
+            DataType::Counter => r#"{"type":"counter","value":0}"#,
+            DataType::Set => r#"{"type":"set","value":[]}"#,
+            DataType::Map => r#"{"type":"map","value":{}}"#,
+        }
+        .into()
+    }
+}
+
+/// The commands of an update. Its form shows the data type.
+pub fn commands(key: &Key, body: &[u8]) -> Result<(DataType, Vec<Command>), HttpError> {
+    let operation: Value = serde_json::from_slice(body).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
+    let Value::Object(mut members) = operation else {
+        return Ok((DataType::Counter, vec![vec!["incrby".into(), amount(&operation)?]]));
+    };
+    let context = members.remove("context").map(|context| observed(key, &context)).transpose()?;
+    let removal = |kind: &'static str, plain: &'static str, names: Vec<Bytes>| match &context {
+        _ if names.is_empty() => None,
+        Some(context) => Some([vec!["kv.remove".into(), kind.into(), context.clone()], names].concat()),
+        None => Some([vec![plain.into()], names].concat()),
+    };
+    // A set's "remove" takes one string.
+    let removes_fields = members.get("remove").is_some_and(Value::is_array);
+    let (data_type, commands) = if members.contains_key("increment") || members.contains_key("decrement") {
+        (DataType::Counter, vec![vec!["incrby".into(), amount(&std::mem::take(&mut members).into())?]])
+    } else if members.contains_key("update") || removes_fields {
+        let removed = strings(members.remove("remove"))?;
+        let mut removed = removed.iter().map(|name| hash_field(name)).collect::<Result<Vec<_>, _>>()?;
+        let updates = map_updates(members.remove("update").unwrap_or_else(|| json!({})), &mut removed)?;
+        (DataType::Map, removal("HASH", "hdel", removed).into_iter().chain(updates).collect())
+    } else {
+        let mut names = |one, all| -> Result<Vec<Bytes>, HttpError> {
+            let names = [strings(members.remove(one))?, strings(members.remove(all))?].concat();
+            Ok(names.into_iter().map(Bytes::from).collect())
+        };
+        let (removed, added) = (names("remove", "remove_all")?, names("add", "add_all")?);
+        let addition = (!added.is_empty()).then(|| [vec!["sadd".into()], added].concat());
+        (DataType::Set, removal("SET", "srem", removed).into_iter().chain(addition).collect::<Vec<_>>())
+    };
+    match members.keys().next() {
+        Some(other) => Err(invalid(format!("\"{other}\" is unknown, or belongs to another data type"))),
+        None if commands.is_empty() => Err(invalid("it changes nothing")),
+        None => Ok((data_type, commands)),
+    }
+}
+
+/// Adds the flags that are disabled to `removed`.
+fn map_updates(updates: Value, removed: &mut Vec<Bytes>) -> Result<Vec<Command>, HttpError> {
+    let Value::Object(updates) = updates else { return Err(invalid("\"update\" must be an object")) };
+    let mut commands = vec![];
+    for (name, update) in updates {
+        let (field, text) = (hash_field(&name)?, update.get("assign").unwrap_or(&update).as_str());
+        match text {
+            _ if name.ends_with(COUNTER) => commands.push(vec!["hincrby".into(), field, amount(&update)?]),
+            Some(text) if name.ends_with(REGISTER) => commands.push(vec!["hset".into(), field, text.to_owned().into()]),
+            Some("enable") => commands.push(vec!["hset".into(), field, "1".into()]),
+            Some("disable") => removed.push(field),
+            _ if name.ends_with(FLAG) => return Err(invalid(format!("{name} takes \"enable\" or \"disable\""))),
+            _ => return Err(invalid(format!("{name} takes a string"))),
+        }
+    }
+    Ok(commands)
+}
+
+fn hash_field(name: &str) -> Result<Bytes, HttpError> {
+    let field = match name.strip_suffix(REGISTER) {
+        Some(register) if !keeps_suffix(register) => register,
+        Some(_) => name,
+        None if keeps_suffix(name) => name,
+        None if name.ends_with("_set") || name.ends_with("_map") => {
+            return Err(invalid(format!("{name}: sets and maps within a map are not supported; use a separate key")));
+        }
+        None => return Err(invalid(format!("the field {name} must end in {REGISTER}, {COUNTER} or {FLAG}"))),
+    };
+    Ok(field.to_owned().into())
+}
+
+fn keeps_suffix(name: &str) -> bool {
+    name.ends_with(COUNTER) || name.ends_with(FLAG)
+}
+
+/// A counter's operation, as the decimal number to add.
+fn amount(operation: &Value) -> Result<Bytes, HttpError> {
+    let amount = match operation {
+        Value::String(word) if word == "increment" => Some(1),
+        Value::String(word) if word == "decrement" => Some(-1),
+        Value::Object(members) if members.len() == 1 => {
+            let number = |name| members.get(name).and_then(Value::as_i64);
+            number("increment").or_else(|| number("decrement")?.checked_neg())
+        }
+        number => number.as_i64(),
+    };
+    let amount =
+        amount.ok_or_else(|| invalid(r#"a counter takes a 64-bit integer, {"increment": N} or {"decrement": N}"#));
+    Ok(amount?.to_string().into())
+}
+
+/// One string, or an array of them.
+fn strings(value: Option<Value>) -> Result<Vec<String>, HttpError> {
+    match value {
+        None => Ok(vec![]),
+        Some(Value::String(one)) => Ok(vec![one]),
+        Some(all) => serde_json::from_value(all).map_err(|_| invalid("members and field names must be strings")),
+    }
+}
+
+/// The client's causal context, encoded as `kv.remove` expects it.
+fn observed(key: &Key, context: &Value) -> Result<Bytes, HttpError> {
+    let bytes = context.as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
+    let context = Context::decode(&bytes.ok_or_else(|| invalid("\"context\" must be base64"))?, key);
+    Ok(context.map_err(|bad| Failure::BadContext(bad.to_string()))?.encode(&Key::bare("")))
+}
+
+fn invalid(reason: impl std::fmt::Display) -> HttpError {
+    HttpError::bad_request(format!("invalid data type operation: {reason}; nothing was written"))
+}
+
+/// The members `type` and `value` of a JSON object, without its braces. Empty for a type that Riak does not have.
+pub fn to_json_members(contents: &Contents) -> Bytes {
+    let (name, value) = match contents {
+        Contents::Set(members) => {
+            let mut members: Vec<_> = members.iter().map(|member| String::from_utf8_lossy(member)).collect();
+            members.sort_unstable();
+            ("set", json!(members))
+        }
+        Contents::Hash(fields) => ("map", fields.iter().map(|(f, v)| map_field(f, v)).collect::<Map<_, _>>().into()),
+        Contents::SortedSet(_) | Contents::List(_) => return Bytes::new(),
+    };
+    format!("\"type\":\"{name}\",\"value\":{value}").into()
+}
+
+fn map_field(field: &[u8], value: &[u8]) -> (String, Value) {
+    let (name, text) = (String::from_utf8_lossy(field).into_owned(), || String::from_utf8_lossy(value).into());
+    match parse_counter(value) {
+        Some(number) if name.ends_with(COUNTER) => (name, number.into()),
+        _ if name.ends_with(FLAG) => (name, true.into()),
+        _ if name.strip_suffix(REGISTER).is_some_and(keeps_suffix) => (name, text()),
+        _ => (name + REGISTER, text()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn translated(body: &str) -> String {
+        let Ok((_, commands)) = commands(&Key::bare("k"), body.as_bytes()) else {
+            return commands(&Key::bare("k"), body.as_bytes()).unwrap_err().reason().into();
+        };
+        let line = |words: &Command| String::from_utf8(words.join(&b' ')).unwrap();
+        commands.iter().map(line).collect::<Vec<_>>().join("; ")
+    }
+
+    #[test]
+    fn operations_become_commands() {
+        for (body, commands) in [
+            ("-3", "incrby -3"),
+            (r#""increment""#, "incrby 1"),
+            (r#"{"decrement": 2}"#, "incrby -2"),
+            (r#"{"add": "a", "add_all": ["b"], "remove": "c_flag"}"#, "srem c_flag; sadd a b"),
+            (r#"{"remove": ["a_register"]}"#, "hdel a"),
+            (r#"{"update": {"a_counter_register": {"assign": "x"}}}"#, "hset a_counter_register x"),
+            (r#"{"update": {"a_flag": "disable", "b_counter": 2}}"#, "hdel a_flag; hincrby b_counter 2"),
+        ] {
+            assert_eq!(translated(body), commands);
+        }
+    }
+
+    #[test]
+    fn unsupported_operations_are_refused_whole() {
+        for (body, reason) in [
+            (r#"{"update": {"a_counter": 1, "tags_set": {"add": "x"}}}"#, "not supported"),
+            (r#"{"update": {"a": "x"}}"#, "must end in"),
+            (r#"{"update": {"a_flag": true}}"#, "\"enable\" or"),
+            (r#"{"increment": 1, "add": "x"}"#, "a counter takes"),
+            (r#"{"add": "x", "update": {"a_counter": 1}}"#, "another data type"),
+            (r#"{"add": "x", "context": "AAAA"}"#, "bad context"),
+            (r#"{"add_all": [1]}"#, "must be strings"),
+            ("{}", "changes nothing"),
+            ("1.5", "a counter takes"),
+        ] {
+            assert!(translated(body).contains(reason), "{body}: {}", translated(body));
+        }
+    }
+}
