@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv::config::{Config, NodeEntry};
 use kv::coordination::registry::{STORES, StoreRecord};
-use kv::core::bucket::{Bucket, Conflict};
+use kv::core::bucket::{Bucket, CollectionMode, Conflict};
 use kv::core::id::{NodeId, StoreId};
 use kv::node::bootstrap::Ending;
 use kv::wire::tls::Tls;
@@ -21,6 +21,8 @@ use crate::sessions::Sessions;
 
 /// The last-write-wins bucket.
 pub const LWW: &str = "lww";
+/// The bucket with `collections = merge`: Redis database 1.
+pub const MERGE: &str = "db1";
 
 pub const NAME: &str = "simulation";
 /// The native protocol's port.
@@ -56,6 +58,8 @@ pub struct Shape {
     pub repair_ms: Option<u64>,
     /// Whether nodes serve the Redis protocol.
     pub resp: bool,
+    /// Whether the bucket [`MERGE`] exists.
+    pub merges: bool,
     /// The nodes' certificate file, if TLS and authentication are required.
     pub tls: Option<PathBuf>,
 }
@@ -72,6 +76,8 @@ impl Shape {
         config.cluster.nodes = (1..=self.nodes + self.guests).map(entry).collect();
         let lww = Bucket { conflict: Conflict::Lww, ..Bucket::default() };
         config.cluster.buckets.insert(LWW.into(), lww);
+        let merge = Bucket { collections: CollectionMode::Merge, ..Bucket::default() };
+        config.cluster.buckets.extend(self.merges.then(|| (MERGE.into(), merge)));
         // Short timeouts, so that sessions expire and leaders are elected within a run.
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;

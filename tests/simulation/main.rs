@@ -22,6 +22,7 @@ mod linearizability;
 #[path = "../nookeeper/lock.rs"]
 mod lock;
 mod machine;
+mod merge_workload;
 mod mutants;
 mod nemesis;
 #[path = "../support/numbers.rs"]

@@ -23,7 +23,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
-const RECORDED: [(Mutant, &[u64]); 47] = [
+const RECORDED: [(Mutant, &[u64]); 50] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -70,6 +70,9 @@ const RECORDED: [(Mutant, &[u64]); 47] = [
     (Mutant::PatchWrongBase, &[0, 1]),
     (Mutant::LoseWakeUp, &[0]),
     (Mutant::DropMovedElement, &[1, 3]),
+    (Mutant::RemoveUnseenAdds, &[0, 1]),
+    (Mutant::RepeatIncrements, &[0, 8]),
+    (Mutant::ReviveRemovedElements, &[0, 1]),
     // Few seeds catch this mutant. The known one is listed twice so that only `make sim` runs it.
     (Mutant::ConfirmUsersUnsaved, &[1, 1]),
 ];
@@ -84,6 +87,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if Mutant::COLLECTIONS.contains(&mutant) {
         return Plan::collections_for(mutant, seed);
+    }
+    if Mutant::MERGING.contains(&mutant) {
+        return Plan::merging_for(mutant, seed);
     }
     if Mutant::ACCESS.contains(&mutant) {
         return locked_plan(mutant, seed);
@@ -456,6 +462,7 @@ fn every_mutant_is_found() {
         .chain(Mutant::STRICT_ORDERING)
         .chain(Mutant::EXPIRY)
         .chain(Mutant::COLLECTIONS)
+        .chain(Mutant::MERGING)
         .chain(others)
         .filter(is_wanted)
     {

@@ -11,7 +11,7 @@ use kv::node::env::Observer;
 
 use crate::expiring;
 use crate::history::collections::{Command, Event};
-use crate::history::{Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
+use crate::history::{Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::EPOCH;
 
@@ -144,6 +144,7 @@ impl Recorder {
         let keys = state.history.events().iter().filter_map(|event| match &event.what {
             What::RedisInvoked { key, .. } => Some(key.clone()),
             What::Collections(Event::Invoked { command: Command::Publish(_), .. }) => None,
+            What::Merging(merging::Event::Invoked { key, .. }) => Some(key.clone()),
             What::Collections(Event::Invoked { key, .. }) => Some(key.clone()),
             _ => None,
         });

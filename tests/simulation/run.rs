@@ -21,6 +21,7 @@ use crate::history::{ClientId, Fault, History};
 use crate::invariants::{self, Violation};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
+use crate::merge_workload;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis, Temper};
 use crate::operator::{Deed, Desk, Operator, OperatorHabits};
 use crate::recorder::Recorder;
@@ -74,6 +75,8 @@ pub struct Plan {
     pub redis: Option<redis_workload::Settings>,
     /// Replaces the usual clients with the workload of collections and channels.
     pub collections: Option<collection_workload::Settings>,
+    /// Replaces the usual clients with the workload of mergeable values.
+    pub merging: Option<merge_workload::Settings>,
 }
 
 impl Plan {
@@ -137,11 +140,12 @@ impl Plan {
             is_locked: false,
             redis: None,
             collections: None,
+            merging: None,
         }
     }
 
     fn has_redis_workload(&self) -> bool {
-        self.redis.is_some() || self.collections.is_some()
+        self.redis.is_some() || self.collections.is_some() || self.merging.is_some()
     }
 
     /// The base plan with many keys, many deletes, a short grace period, and faults that outlast it.
@@ -301,6 +305,7 @@ struct Stage {
     desk: Rc<Desk>,
     redis: Option<Rc<Workload>>,
     collections: Option<Rc<collection_workload::Workload>>,
+    merging: Option<Rc<merge_workload::Workload>>,
 }
 
 impl Stage {
@@ -328,6 +333,7 @@ pub fn run(plan: Plan) -> Report {
         grace_ms: plan.grace_ms,
         repair_ms: plan.repair_ms,
         tls: papers.as_deref().map(Papers::for_nodes),
+        merges: plan.merging.is_some(),
         resp: plan.is_locked
             || plan.has_redis_workload()
             || plan.habits.characters.iter().any(|character| character.is_of_redis()),
@@ -357,6 +363,7 @@ pub fn run(plan: Plan) -> Report {
         desk: Rc::default(),
         redis: Workload::new(&plan, recorder.clone()),
         collections: collection_workload::Workload::new(&plan, recorder.clone()),
+        merging: merge_workload::Workload::new(&plan, recorder.clone()),
     });
     let mut clients = vec![];
     for id in 0..CLIENTS {
@@ -370,6 +377,8 @@ pub fn run(plan: Plan) -> Report {
                 redis.run_host(id).await;
             } else if let Some(collections) = stage.collections.clone() {
                 collections.run_host(id).await;
+            } else if let Some(merging) = stage.merging.clone() {
+                merging.run_host(id).await;
             } else {
                 let client = connect(servers, seed ^ id as u64).await;
                 Worker::new(ClientId(id), client, recorder, seed, habits, part).run().await;
@@ -539,6 +548,10 @@ fn judging(
         if let Some(collections) = stage.collections.as_ref().filter(|_| verdict.is_ok()) {
             let live = all(&stage.desk.dead.borrow());
             verdict = collections.read_all(&live).await;
+        }
+        if let Some(merging) = stage.merging.as_ref().filter(|_| verdict.is_ok()) {
+            let live = all(&stage.desk.dead.borrow());
+            verdict = merging.read_all(&live).await;
         }
         *stage.verdict.borrow_mut() = Some(verdict);
         Ok(())

@@ -68,6 +68,18 @@ fn seeds_pass_with_collections() {
     pass(Plan::collections, "seeds_pass_with_collections");
 }
 
+/// Mergeable values follow their model under every fault, ring changes and reaping.
+#[test]
+fn seeds_pass_with_merging() {
+    pass(Plan::merging, "seeds_pass_with_merging");
+}
+
+/// One node is enough to read and write mergeable values.
+#[test]
+fn seeds_pass_with_merging_in_partitions() {
+    pass(Plan::merging_in_partitions, "seeds_pass_with_merging_in_partitions");
+}
+
 /// The last write without a context wins, whichever nodes coordinated the writes.
 #[test]
 fn seeds_pass_while_clients_write_plainly() {

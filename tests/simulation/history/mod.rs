@@ -8,6 +8,7 @@
 //! the context covers. `invariants::causality` derives that.
 
 pub mod collections;
+pub mod merging;
 mod print;
 
 use std::collections::BTreeSet;
@@ -184,6 +185,8 @@ pub enum What {
         outcome: linearizability::Outcome,
     },
     Collections(collections::Event),
+    /// An operation in a bucket with `collections = merge`.
+    Merging(merging::Event),
     /// A store minted a dot for a write. `dot` may use any format that preserves equality.
     Minted {
         store: StoreId,

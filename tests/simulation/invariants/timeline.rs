@@ -135,6 +135,7 @@ impl<'h> Timeline<'h> {
                 | What::Operated(_)
                 | What::Struck(_)
                 | What::Collections(_)
+                | What::Merging(_)
                 | What::Reaped { .. }
                 | What::ExpiringWritten { .. }
                 | What::ExpiringRead { .. }
