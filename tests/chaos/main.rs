@@ -10,7 +10,8 @@
 //! strict read is stale, primaries hold identical data, and other nodes hold none. Invariants that need internal state,
 //! such as dots, are checked only in the simulation.
 //!
-//! A second test fails one node at a time and measures how long [`callers`] take to succeed on another node.
+//! A second test fails one node at a time and measures how long [`callers`] take to succeed on another node. A
+//! third splits the cluster while both sides write mergeable values ([`merging`]), for at most a minute.
 //!
 //! `KV_CHAOS_MINUTES` sets the duration (default: 20 seconds). `KV_CHAOS_SEED` sets the seed (default: fixed for the
 //! default duration, random otherwise). The seed determines the faults, but their effects on real processes vary.
@@ -25,6 +26,7 @@ mod invariants;
 #[allow(dead_code, reason = "shared with other test targets")]
 #[path = "../support/linearizability.rs"]
 mod linearizability;
+mod merging;
 mod nemesis;
 mod network;
 mod peace;
@@ -71,4 +73,9 @@ async fn promises_hold() {
 async fn callers_find_another_node() {
     let (seed, length) = plan();
     callers::run(seed, length).await;
+}
+
+#[tokio::test]
+async fn both_sides_of_a_split_keep_writing() {
+    merging::run(plan().1.min(Duration::from_secs(60))).await;
 }

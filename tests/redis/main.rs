@@ -3,6 +3,7 @@
 //! - [`histories`] checks concurrent commands for linearizability.
 //! - [`differential`] compares replies with those of `redis-server`.
 //! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
+//! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
 //!
@@ -62,6 +63,7 @@ mod collections;
 mod differential;
 mod histories;
 mod limits;
+mod merging;
 mod ordering;
 mod pubsub;
 mod queues;

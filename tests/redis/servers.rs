@@ -4,14 +4,16 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::process::{Child, Command, Stdio};
 
+use kv::core::id::NodeId;
 use kv::testing::free_addresses;
+use kv::wire::report::{Inspect, Inspection};
 use tempfile::TempDir;
 
 use crate::http::Http;
 use crate::process::{Cluster, Setup};
 use crate::redis::Redis;
 use crate::skip::skip_unless_required;
-use crate::wait::until_ok;
+use crate::wait::{until, until_ok};
 
 /// The tests allow no errors, so a busy test machine must not look like a failed node.
 pub const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 20000\n";
@@ -64,6 +66,24 @@ impl Nodes {
         self.cluster.run_all().await;
         for address in self.addresses.iter().chain(&self.http_addresses) {
             until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
+        }
+    }
+
+    pub async fn enable_merging(&self, bucket: &str) {
+        self.set_bucket(bucket, "collections", "merge").await;
+    }
+
+    /// Returns once every node has the new property.
+    pub async fn set_bucket(&self, bucket: &str, property: &str, value: &str) {
+        let client = self.cluster.patient_client().await;
+        let epoch = async |id| match client.inspect(NodeId(id), Inspect::Ring).await {
+            Ok(Inspection::Ring(report)) => Some(report.ring.epoch),
+            _ => None,
+        };
+        let before = epoch(1).await;
+        client.set_bucket(bucket, [(property, value)]).await.unwrap();
+        for id in self.cluster.ids() {
+            until("the node has the new ring", async || (epoch(id).await > before).then_some(())).await;
         }
     }
 

@@ -57,6 +57,12 @@ impl Network {
         Network { carrier, faults: BTreeMap::new() }
     }
 
+    /// A network that affects only the native protocol, so that other clients reach every node.
+    pub async fn of_relays(nodes: u32) -> Network {
+        let carrier = Box::new(Relays::before(nodes).await.expect("this machine has free ports"));
+        Network { carrier, faults: BTreeMap::new() }
+    }
+
     /// Starts a fault. `number` must be unique among the active faults.
     pub fn begin(&mut self, number: usize, fault: Fault) -> io::Result<()> {
         self.faults.insert(number, fault);

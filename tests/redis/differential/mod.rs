@@ -59,6 +59,16 @@ async fn random_commands_on_collections_match_redis() {
 }
 
 #[tokio::test]
+async fn random_commands_on_mergeable_values_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start(3).await;
+    nodes.enable_merging("default").await;
+    for episode in [Generator::collection_episode, Generator::episode] {
+        Runner::new(&redis, &nodes.addresses).run_random(episode);
+    }
+}
+
+#[tokio::test]
 async fn a_cluster_with_a_released_node_matches_redis() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else {
         return skip("KV_RELEASED_BIN is not set");

@@ -1,0 +1,150 @@
+//! Splits five nodes 2 | 3 while Redis clients on both sides write the same mergeable keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::time::Duration;
+
+use kv::client::Client;
+use kv::core::bucket::CollectionMode;
+use kv::core::id::NodeId;
+use kv::testing::{free_addresses, wait_until_ready};
+use kv::wire::report::{Inspect, Inspection, RingReport};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::network::Network;
+use crate::process::{Cluster, Setup};
+use crate::redis::{Redis, Reply};
+use crate::redis_model::leaves;
+use crate::run::READY_WITHIN;
+use crate::schedule::Fault;
+
+const NODES: u32 = 5;
+/// Enough for every way in which the split can divide a key's primaries.
+const KEYS: u32 = 12;
+/// The members that each set has before the split, which make it paged.
+const OLD_MEMBERS: u32 = 300;
+const DETECTED_WITHIN: Duration = Duration::from_secs(2);
+const CONVERGED_WITHIN: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The contents of all keys, as the replies to the commands that read them.
+type Contents = BTreeMap<String, BTreeSet<String>>;
+
+/// What one client has done to the keys with one number.
+#[derive(Default)]
+struct Changes {
+    increments: u32,
+    added: Vec<String>,
+    removed: Vec<String>,
+}
+
+pub async fn run(length: Duration) {
+    let mut network = Network::of_relays(NODES).await;
+    let coordination = "session_timeout_ms = 10000\nauto_remove_after = \"never\"\n".into();
+    let sites = network.carrier.sites().clone();
+    let mut cluster = Cluster::prepare(Setup { nodes: NODES, sites: sites.clone(), coordination, ..Setup::default() });
+    let mut addresses = free_addresses(2 * NODES as usize).unwrap();
+    addresses.retain(|free| sites.values().all(|site| site.listen != *free));
+    addresses.truncate(NODES as usize);
+    for (id, address) in (1..).zip(&addresses) {
+        let mut config = OpenOptions::new().append(true).open(cluster.config(id)).unwrap();
+        writeln!(config, "[resp]\nlisten = \"{address}\"").unwrap();
+        cluster.run(id);
+    }
+    let servers = cluster.addresses.iter().map(|(id, address)| (NodeId(*id), address.clone())).collect();
+    wait_until_ready(&servers, READY_WITHIN).await.unwrap();
+    let client = Client::connect(cluster.addresses.values()).await.unwrap();
+    client.set_bucket("default", [("collections", "merge")]).await.unwrap();
+    for node in servers.keys() {
+        let merges = |report: &RingReport| report.buckets.iter().any(|(_, b)| b.collections == CollectionMode::Merge);
+        while !matches!(client.inspect(*node, Inspect::Ring).await.unwrap(), Inspection::Ring(ring) if merges(&ring)) {
+            sleep(PAUSE).await;
+        }
+    }
+    let old = Vec::from_iter((0..OLD_MEMBERS).map(|member| format!("old{member}")));
+    let mut redis = Redis::connect(&addresses[0]).await;
+    for key in 0..KEYS {
+        assert_eq!(redis.ask(&format!("SADD set{key} {}", old.join(" "))).await, OLD_MEMBERS.to_string());
+        assert_eq!(redis.ask(&format!("SET counter{key} 1000")).await, "OK");
+    }
+
+    network.begin(0, Fault::Split(vec![1, 4])).unwrap();
+    let healed = Instant::now() + length;
+    sleep(DETECTED_WITHIN).await;
+    // The clients go on for a moment after the split has ended.
+    let stop = healed + Duration::from_secs(2);
+    let writers = (1..).zip(addresses.clone()).map(|(node, address)| write(node, address, stop));
+    let writers: JoinSet<_> = writers.collect();
+    tokio::time::sleep_until(healed).await;
+    network.end(0).unwrap();
+    let changes = writers.join_all().await;
+
+    let expected = expected(&old, &changes);
+    for address in &addresses {
+        while let Some(difference) = difference(address, &expected).await {
+            assert!(healed.elapsed() < CONVERGED_WITHIN, "{address} has not converged: {difference}");
+            sleep(PAUSE).await;
+        }
+    }
+    let rounds: u32 = changes.iter().flat_map(|(_, changes)| changes).map(|changes| changes.increments).sum();
+    println!("merging: {} commands without an error; exact {:.1?} after healing", 4 * rounds, healed.elapsed());
+}
+
+/// Fails on any error.
+async fn write(node: u32, address: String, stop: Instant) -> (u32, Vec<Changes>) {
+    let mut redis = Redis::connect(&address).await;
+    let mut all = Vec::from_iter((0..KEYS).map(|_| Changes::default()));
+    for key in (0..KEYS).cycle().take_while(|_| Instant::now() < stop) {
+        let changes = &mut all[key as usize];
+        changes.increments += 1;
+        let round = changes.increments;
+        let new = format!("new{node}-{round}");
+        // A side without a primary cannot see the old members, so its attempts to remove them reply 0.
+        let victim =
+            if round % 2 == 0 { format!("new{node}-{}", round - 1) } else { format!("old{}", round * 5 + node) };
+        let commands = [
+            format!("HSET hash{key} node{node} {node}:{round}"),
+            format!("SADD set{key} {new}"),
+            format!("SREM set{key} {victim}"),
+            format!("INCRBY counter{key} {node}"),
+        ];
+        let mut replies = vec![];
+        for command in commands {
+            let reply = redis.ask_all(&[&command]).await.expect("the node is running").remove(0);
+            let Reply::Integer(number) = reply else { panic!("node {node}: {command}: {reply}") };
+            replies.push(number);
+        }
+        changes.added.push(new);
+        changes.removed.extend((replies[2] == 1).then_some(victim));
+        sleep(PAUSE).await;
+    }
+    (node, all)
+}
+
+fn expected(old: &[String], changes: &[(u32, Vec<Changes>)]) -> Contents {
+    let mut contents = Contents::new();
+    for key in 0..KEYS as usize {
+        let (mut members, mut fields, mut sum) = (BTreeSet::from_iter(old.iter().cloned()), BTreeSet::new(), 1000);
+        for (node, Changes { increments, added, removed }) in changes.iter().map(|(node, all)| (node, &all[key])) {
+            members.extend(added.iter().cloned());
+            members.retain(|member| !removed.contains(member));
+            fields.extend((*increments > 0).then(|| format!("{node}:{increments}")));
+            sum += node * increments;
+        }
+        contents.insert(format!("SMEMBERS set{key}"), members);
+        contents.insert(format!("HVALS hash{key}"), fields);
+        contents.insert(format!("GET counter{key}"), [sum.to_string()].into());
+    }
+    contents
+}
+
+async fn difference(address: &str, expected: &Contents) -> Option<String> {
+    let replies = Redis::connect(address).await.ask_all(&Vec::from_iter(expected.keys())).await;
+    expected.iter().zip(replies.expect("the node is running")).find_map(|((command, expected), reply)| {
+        let found = BTreeSet::from_iter(leaves(&reply));
+        let differing = Vec::from_iter(found.symmetric_difference(expected));
+        (!differing.is_empty()).then(|| format!("{command} differs in {differing:?}"))
+    })
+}
