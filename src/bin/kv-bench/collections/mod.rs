@@ -1,4 +1,5 @@
-//! `kv-bench collections`: CPU time of Redis commands on small and large collections, and memory beyond the cache.
+//! `kv-bench collections`: CPU time of Redis commands on small and large collections, in atomic and in merge mode, and
+//! memory beyond the cache.
 //!
 //! All workloads use the same connections and alternate, so that background noise affects them equally. Each connection
 //! has one command in flight on keys of its own, so commands never share a request to the replicas. The result is the
@@ -7,6 +8,7 @@
 mod outcome;
 mod workload;
 
+use std::iter::once;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -20,7 +22,7 @@ use crate::driver::{Interface, RespConnection};
 use crate::machine;
 use crate::nodes::{Nodes, Sync};
 use outcome::{MemorySample, Outcome};
-use workload::{Command, Operation, Workload};
+use workload::{Command, MERGE_DATABASE, Operation, Workload};
 
 const SMALL_ELEMENTS: u32 = 10;
 /// Elements per command while collections are filled.
@@ -70,15 +72,23 @@ impl Collections {
     /// The CPU time per operation of each workload, for each round.
     async fn measure_cpu(&self, mut nodes: Nodes) -> Result<Vec<Vec<(Workload, f64)>>, BenchError> {
         nodes.wait_until_ready().await?;
-        let sized = |operation| [SMALL_ELEMENTS, self.elements].map(|elements| Workload { operation, elements });
-        let strings = [Operation::Set, Operation::Get].map(|operation| Workload { operation, elements: 1 });
+        let client = nodes.client().connect().await?;
+        client.set_bucket(&format!("db{MERGE_DATABASE}"), [("collections", "merge")]).await?;
+        let sized = |operation| {
+            let modes = move |elements| [false, true].map(|merges| Workload { operation, elements, merges });
+            [SMALL_ELEMENTS, self.elements].into_iter().flat_map(modes)
+        };
+        let strings =
+            [Operation::Set, Operation::Get].map(|operation| Workload { operation, elements: 1, merges: false });
         let workloads =
             Vec::from_iter(strings.into_iter().chain(Operation::ON_COLLECTIONS.into_iter().flat_map(sized)));
         for &workload in workloads.iter().filter(|workload| workload.operation.is_write()) {
             // One client at a time: each of these commands rewrites hundreds of pages, and several at once delay the
             // heartbeats of nodes that share a core.
             for only in 0..self.clients.into() {
-                let fill = move |client| workload.fill(client, FILL_BATCH).take_while(move |_| client == only);
+                let fill = move |client| {
+                    once(workload.select()).chain(workload.fill(client, FILL_BATCH)).take_while(move |_| client == only)
+                };
                 self.drive(&nodes, fill).await?;
             }
         }
@@ -94,9 +104,9 @@ impl Collections {
                 let commands = move |client| {
                     let mut rng = SmallRng::from_os_rng();
                     let operations = std::iter::repeat_with(move || workload.commands(client, &mut rng));
-                    operations.take_while(move |_| Instant::now() < end).flatten()
+                    once(workload.select()).chain(operations.take_while(move |_| Instant::now() < end).flatten())
                 };
-                let commands = self.drive(&nodes, commands).await?;
+                let commands = self.drive(&nodes, commands).await? - u64::from(self.clients);
                 round.push((workload, (cpu_time()? - before).as_secs_f64() * 1e6 / commands.max(1) as f64));
             }
             rounds.push(round);

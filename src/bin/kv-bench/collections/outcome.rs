@@ -28,6 +28,9 @@ struct Row {
     large_us: f64,
     small_to_baseline: f64,
     large_to_small: f64,
+    /// Merge mode relative to atomic mode. Lists are atomic in both.
+    small_merge_to_atomic: f64,
+    large_merge_to_atomic: f64,
 }
 
 /// The resident memory of the node that has the most.
@@ -56,9 +59,17 @@ impl Outcome {
         memory: Vec<MemorySample>,
         has_own_core: bool,
     ) -> Outcome {
-        let times = |operation, elements| {
-            let wanted = Workload { operation, elements };
+        let times_in = |merges, operation, elements| {
+            let wanted = Workload { operation, elements, merges };
             rounds.iter().filter_map(move |round| round.iter().find(|cost| cost.0 == wanted)).map(|cost| cost.1)
+        };
+        let times = |operation, elements| times_in(false, operation, elements);
+        let merge_to_atomic = |operation, elements| {
+            median(
+                times_in(true, operation, elements)
+                    .zip(times(operation, elements))
+                    .map(|(merge, atomic)| merge / atomic),
+            )
         };
         let row = |operation: Operation| {
             let baseline = times(operation.baseline(), 1);
@@ -71,6 +82,8 @@ impl Outcome {
                 large_us: median(large.clone()),
                 small_to_baseline: median(small.clone().zip(baseline).map(|(small, baseline)| small / baseline)),
                 large_to_small: median(large.zip(small).map(|(large, small)| large / small)),
+                small_merge_to_atomic: merge_to_atomic(operation, SMALL_ELEMENTS),
+                large_merge_to_atomic: merge_to_atomic(operation, large_elements),
             }
         };
         let rows = Operation::ON_COLLECTIONS.map(row).into();
@@ -86,17 +99,20 @@ impl Outcome {
             "CPU time of all nodes per command; small is {} elements and large is {}\n",
             self.small_elements, self.large_elements
         );
-        text += "           baseline      µs  small µs  large µs  small/baseline  large/small\n";
+        text += "           baseline      µs  small µs  large µs  small/baseline  large/small";
+        text += "  merge/atomic: small  large\n";
         for row in &self.rows {
             text += &format!(
-                "{:<10} {:>8} {:>7.1} {:>9.1} {:>9.1} {:>15.2} {:>12.2}\n",
+                "{:<10} {:>8} {:>7.1} {:>9.1} {:>9.1} {:>15.2} {:>12.2} {:>20.2} {:>6.2}\n",
                 row.operation,
                 row.baseline,
                 row.baseline_us,
                 row.small_us,
                 row.large_us,
                 row.small_to_baseline,
-                row.large_to_small
+                row.large_to_small,
+                row.small_merge_to_atomic,
+                row.large_merge_to_atomic
             );
         }
         if !self.has_own_core {

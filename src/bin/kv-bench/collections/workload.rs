@@ -6,6 +6,9 @@ use rand::{Rng, SeedableRng};
 /// The words of a command.
 pub type Command = Vec<Vec<u8>>;
 
+/// Its bucket has `collections = merge`.
+pub const MERGE_DATABASE: &str = "1";
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
     Set,
@@ -53,9 +56,16 @@ impl Operation {
 pub struct Workload {
     pub operation: Operation,
     pub elements: u32,
+    /// Whether the key is in [`MERGE_DATABASE`].
+    pub merges: bool,
 }
 
 impl Workload {
+    /// The command that starts each connection.
+    pub fn select(self) -> Command {
+        vec!["SELECT".into(), if self.merges { MERGE_DATABASE } else { "0" }.into()]
+    }
+
     /// For a write workload, the commands that create a client's key with `batch` elements each.
     pub fn fill(self, client: usize, batch: u32) -> impl Iterator<Item = Command> {
         (0..self.elements).step_by(batch as usize).map(move |start| {
