@@ -231,6 +231,7 @@ pages! {
     export_examples "docs/export.md"
     http_examples "docs/http.md"
     membership_examples "docs/membership.md"
+    merging_examples "docs/merging.md"
     pubsub_examples "docs/pubsub.md"
     redis_examples "docs/redis.md"
     repair_examples "docs/repair.md"

@@ -156,7 +156,7 @@ named! {
         Tombstones => "tombstones",
         /// Keys whose values all have a TTL and are still stored, expired or not.
         ExpiringValues => "expiring_values",
-        /// Entries in the largest causal context found by the last full scan; limited by `limits.context_entries_max`.
+        /// Entries in the largest causal context found by the last full scan.
         ContextEntriesMost => "context_entries_most",
         /// Merkle trees that are fully built.
         MerkleTrees => "merkle_trees",
