@@ -75,7 +75,7 @@ sim: ## check the invariants on SEEDS simulation seeds, then search for a seed t
 
 chaos: build ## inject faults into five real nodes for MINUTES and check the guarantees; SEED=N repeats a run
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \
-		$(TEST_RELEASE) --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node
+		$(TEST_RELEASE) --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node both_sides
 
 redis-check: server ## check 10,000 histories for linearizability and compare 1,000,000 replies with redis-server
 	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 $(if $(SEED),KV_SEED=$(SEED)) \
@@ -104,7 +104,7 @@ bench-join: build ## measure request latency and transfer speed while a node joi
 bench-overload: build ## measure throughput, latency, memory and recovery at twice the sustainable load (1 minute)
 	@$(BIN)/kv-bench overload --dir $(TARGET)
 
-bench-peers: build ## run the same workload on Redis and etcd, if they are installed (2 minutes)
+bench-peers: build ## run the same workload on Redis and etcd, if they are installed (4 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)
 
 bench-plan: build ## measure replica placement for 1,000 nodes

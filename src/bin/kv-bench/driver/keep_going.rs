@@ -8,10 +8,10 @@ use std::time::Instant;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use kv::core::key::Key;
-use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::line::{Line, Reply};
+use super::mix::Mix;
 use crate::measure::Recorder;
 
 /// Generates a connection's requests.
@@ -23,7 +23,7 @@ pub enum Source {
     Random {
         /// Seeded with the connection's number, so that runs are repeatable.
         random: SmallRng,
-        read_percent: u8,
+        mix: Mix,
         until: Instant,
     },
 }
@@ -37,9 +37,7 @@ impl Source {
                 cursor.set(index + 1);
                 (index < keys).then_some((index, false))
             }
-            Source::Random { random, read_percent, until } => {
-                (now < *until).then(|| (random.random_range(0..keys), random.random_range(0..100) < *read_percent))
-            }
+            Source::Random { random, mix, until } => (now < *until).then(|| mix.choose(keys, random)),
         }
     }
 }

@@ -11,6 +11,7 @@ mod connection;
 mod fake_node;
 mod keep_going;
 mod line;
+mod mix;
 mod resp;
 mod text;
 
@@ -35,6 +36,7 @@ use keep_going::{Loop, Source};
 
 pub use connection::Credentials;
 pub use line::{Interface, Line, kind};
+pub use mix::{Commands, Mix};
 pub use resp::RespConnection;
 
 /// Requests in flight per connection during the initial load.
@@ -100,7 +102,9 @@ impl Driver {
         let none = Load { clients, in_flight: LOAD_IN_FLIGHT, warmup: Duration::ZERO, measured: Duration::ZERO };
         let cursors: Vec<_> = self.nodes.iter().map(|_| Rc::new(Cell::new(0))).collect();
         let source = |node: usize, _| Source::Each(cursors[node].clone());
-        let errors = self.run_loops(&none, Recorder::new(&none), Some(progress.clone()), source).await?.into_errors();
+        let writes = Mix::uniform(0, Commands::Strings);
+        let errors =
+            self.run_loops(&none, writes, Recorder::new(&none), Some(progress.clone()), source).await?.into_errors();
         progress.finish_and_clear();
         match errors.iter().next() {
             None => Ok(()),
@@ -110,18 +114,23 @@ impl Driver {
 
     /// Runs a closed loop over random keys, with `read_percent` reads and the rest writes.
     pub async fn run(&self, load: &Load, read_percent: u8) -> Result<Measured, BenchError> {
+        self.run_mix(load, Mix::uniform(read_percent, Commands::Strings)).await
+    }
+
+    pub async fn run_mix(&self, load: &Load, mix: Mix) -> Result<Measured, BenchError> {
         let recorder = Recorder::new(load);
         let until = recorder.closes_at();
         let source = |_, connection: usize| {
             let random = SmallRng::seed_from_u64(connection as u64);
-            Source::Random { random, read_percent, until }
+            Source::Random { random, mix, until }
         };
-        Ok(self.run_loops(load, recorder, None, source).await?.measured())
+        Ok(self.run_loops(load, mix, recorder, None, source).await?.measured())
     }
 
     async fn run_loops(
         &self,
         load: &Load,
+        mix: Mix,
         recorder: Recorder,
         progress: Option<ProgressBar>,
         source: impl Fn(usize, usize) -> Source,
@@ -130,13 +139,20 @@ impl Driver {
         let recorder = Rc::new(RefCell::new(recorder));
         let tasks = LocalSet::new();
         let mut loops = Vec::new();
+        let shared_keys = mix.is_skewed.then(|| (0..self.data.keys).map(name).collect::<Rc<[Key]>>());
         for i in 0..load.clients {
             let node = i % self.nodes.len();
             let Node { address, keys } = &self.nodes[node];
-            let line = Line::open(self.interface, address, &self.credentials, self.data.options.clone()).await?;
+            let mut line = Line::open(self.interface, address, &self.credentials, self.data.options.clone()).await?;
+            if let Line::Text(text) = &mut line {
+                text.commands = mix.commands;
+                if (self.interface, mix.commands) == (Interface::Resp, Commands::StringsFromOneReplica) {
+                    text.prepare("KV.QUORUM R 1").await.map_err(BenchError::io("set the read quorum"))?;
+                }
+            }
             loops.push(Loop {
                 source: source(node, i),
-                keys: keys.clone(),
+                keys: shared_keys.as_ref().unwrap_or(keys).clone(),
                 value: value.clone(),
                 recorder: recorder.clone(),
                 progress: progress.clone(),

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::connection::{Credentials, RESPONSE_TIMEOUT};
 use super::line::Reply;
+use super::mix::Commands;
 use crate::BenchError;
 
 const READ_CHUNK: usize = 64 << 10;
@@ -42,11 +43,17 @@ pub const HTTP: Dialect = Dialect { ask: ask_http, has_auth: false, answer: answ
 /// `/v3/kv/put` and `/v3/kv/range`.
 pub const ETCD: Dialect = Dialect { ask: ask_etcd, ..HTTP };
 
+/// The size to which a hash or sorted set grows.
+const ELEMENTS: u64 = 10;
+
 /// Request ID of a confirmation command.
 const CONFIRMATION: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub struct TextLine {
+    pub commands: Commands,
+    /// The requests sent so far.
+    requests: u64,
     dialect: Dialect,
     stream: Stream,
     headers: String,
@@ -67,6 +74,8 @@ impl TextLine {
             timeout(RESPONSE_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = connected.map_err(BenchError::io(format!("connect to {address}")))?;
         let mut line = TextLine {
+            commands: Commands::Strings,
+            requests: 0,
             dialect,
             stream,
             headers: String::new(),
@@ -87,7 +96,12 @@ impl TextLine {
             self.headers = format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{user}:{}", secret.0)));
             return Ok(());
         }
-        self.output.put_slice(format!("AUTH {user} {}\r\n", secret.0).as_bytes());
+        self.prepare(&format!("AUTH {user} {}", secret.0)).await
+    }
+
+    /// Runs a RESP command before the measurement.
+    pub async fn prepare(&mut self, command: &str) -> io::Result<()> {
+        self.output.put_slice(format!("{command}\r\n").as_bytes());
         self.asked.push_back((0, false));
         self.send().await?;
         let mut parsed = vec![];
@@ -98,7 +112,18 @@ impl TextLine {
     pub fn ask(&mut self, id: u64, key: &Key, value: Option<&Bytes>) {
         self.asked.push_back((id, value.is_some()));
         self.has_written |= value.is_some();
-        (self.dialect.ask)(&mut self.output, &key.name, value.map(|value| &value[..]), &self.headers);
+        self.requests += 1;
+        let (out, value) = (&mut self.output, value.map(|value| &value[..]));
+        let name = |prefix: &[u8]| [prefix, &key.name].concat();
+        let element = [b'a' + (self.requests % ELEMENTS) as u8];
+        match (self.commands, value) {
+            (Commands::Incr, Some(_)) => put_command(out, &[&b"INCR"[..], &name(b"counter-")]),
+            (Commands::Hset, Some(value)) => put_command(out, &[b"HSET", &name(b"hash-")[..], &element, value]),
+            (Commands::Zadd, Some(_)) => {
+                put_command(out, &[b"ZADD", &name(b"zset-")[..], self.requests.to_string().as_bytes(), &element]);
+            }
+            _ => (self.dialect.ask)(out, &key.name, value, &self.headers),
+        }
     }
 
     pub async fn send(&mut self) -> io::Result<()> {

@@ -14,7 +14,7 @@ use clap::Args;
 use kv::core::request::Options;
 
 use crate::BenchError;
-use crate::driver::{Data, Driver, Interface};
+use crate::driver::{Commands, Data, Driver, Interface, Mix};
 use crate::measure::Load;
 use crate::nodes::{Nodes, Sync};
 use outcome::{Outcome, Turn};
@@ -22,6 +22,18 @@ use servers::Servers;
 
 const CLIENTS: usize = 50;
 const KEYS: usize = 10_000;
+
+/// Each workload's name, its requests, and how many of them a connection has in flight.
+const WORKLOADS: [(&str, Mix, usize); 8] = [
+    ("writes", Mix::uniform(0, Commands::Strings), 1),
+    ("writes", Mix::uniform(0, Commands::Strings), 16),
+    ("reads", Mix::uniform(100, Commands::Strings), 1),
+    ("reads r=1", Mix::uniform(100, Commands::StringsFromOneReplica), 1),
+    ("skewed mix", Mix { is_skewed: true, ..Mix::uniform(50, Commands::Strings) }, 1),
+    ("INCR", Mix::uniform(0, Commands::Incr), 1),
+    ("HSET", Mix::uniform(0, Commands::Hset), 1),
+    ("ZADD", Mix::uniform(0, Commands::Zadd), 1),
+];
 
 #[derive(Args)]
 pub struct Peers {
@@ -62,18 +74,20 @@ impl Peers {
         let mut outcome = Outcome::default();
         for sync in [Sync::Never, Sync::Always] {
             let peers = self.start(sync, &mut outcome).await?;
-            for (read_percent, in_flight) in [(0, 1), (0, 16), (100, 1)] {
+            for (operation, mix, in_flight) in WORKLOADS {
                 let measured = Duration::from_millis(self.turn_ms.into());
                 let load = Load { clients: CLIENTS, in_flight, warmup: Duration::ZERO, measured };
                 let mut rounds = vec![];
                 for _ in 0..self.rounds {
                     let mut round = vec![];
                     for (name, peer, driver) in &peers {
-                        round.push(turn(name, peer, driver, &load, read_percent).await?);
+                        if *name != "etcd" || mix.commands == Commands::Strings {
+                            round.push(turn(name, peer, driver, &load, mix).await?);
+                        }
                     }
                     rounds.push(round);
                 }
-                outcome.add(sync, read_percent, &load, &rounds);
+                outcome.add(sync, operation, &load, &rounds);
             }
         }
         outcome.print(self.json);
@@ -108,19 +122,13 @@ impl Peers {
     }
 }
 
-async fn turn(
-    name: &'static str,
-    peer: &Peer,
-    driver: &Driver,
-    load: &Load,
-    read_percent: u8,
-) -> Result<Turn, BenchError> {
+async fn turn(name: &'static str, peer: &Peer, driver: &Driver, load: &Load, mix: Mix) -> Result<Turn, BenchError> {
     let processor = || {
         let time = peer.processor_time();
         time.ok_or_else(|| BenchError::Cluster("cannot read the servers' CPU time from /proc".into()))
     };
     let before = processor()?;
-    let measured = driver.run(load, read_percent).await?;
+    let measured = driver.run_mix(load, mix).await?;
     let taken = processor()? - before;
     if let Some((kind, count)) = measured.errors.iter().next() {
         return Err(BenchError::Cluster(format!("{count} requests to {name} failed: {kind}")));

@@ -42,7 +42,7 @@ impl Outcome {
     }
 
     /// Adds a workload. Every round must list the same systems in the same order.
-    pub fn add(&mut self, sync: Sync, read_percent: u8, load: &Load, rounds: &[Vec<Turn>]) {
+    pub fn add(&mut self, sync: Sync, operation: &'static str, load: &Load, rounds: &[Vec<Turn>]) {
         let Some(first) = rounds.first() else { return };
         let redis = first.iter().position(|turn| turn.name == "Redis");
         for (place, turn) in first.iter().enumerate() {
@@ -52,7 +52,7 @@ impl Outcome {
             };
             self.rows.push(Row {
                 sync,
-                operation: if read_percent == 0 { "writes" } else { "reads" },
+                operation,
                 clients: load.clients,
                 in_flight: load.in_flight,
                 median: Turn {
@@ -73,13 +73,13 @@ impl Outcome {
 
     fn text(&self) -> String {
         let mut text = format!(
-            "{:<7} {:<7} {:>6}  {:<6} {:>8} {:>8} {:>8} {:>9}  {:>11} {:>11}\n",
+            "{:<7} {:<10} {:>6}  {:<6} {:>8} {:>8} {:>8} {:>9}  {:>11} {:>11}\n",
             "sync", "", "", "", "ops/s", "p50 µs", "p99 µs", "CPU µs/op", "ops ÷ Redis", "CPU ÷ Redis"
         );
         for row in &self.rows {
             let Turn { name, ops_per_s, p50_us, p99_us, processor_us } = row.median;
             let load = format!("{}×{}", row.clients, row.in_flight);
-            text += &format!("{:<7} {:<7} {load:>6}  {name:<6}", row.sync.to_string(), row.operation);
+            text += &format!("{:<7} {:<10} {load:>6}  {name:<6}", row.sync.to_string(), row.operation);
             text += &format!(" {ops_per_s:>8.0} {p50_us:>8.0} {p99_us:>8.0} {processor_us:>9.1}");
             if let Some([ops, processor]) = row.to_redis {
                 text += &format!("  {ops:>11.2} {processor:>11.2}");
@@ -104,7 +104,7 @@ mod tests {
         let round = |kv, redis| vec![turn("KV", kv), turn("Redis", redis)];
         let load = Load { clients: 50, in_flight: 1, warmup: Duration::ZERO, measured: Duration::ZERO };
         let mut outcome = Outcome::default();
-        outcome.add(Sync::Never, 0, &load, &[round(5.0, 10.0), round(8.0, 10.0), round(10.0, 40.0)]);
+        outcome.add(Sync::Never, "writes", &load, &[round(5.0, 10.0), round(8.0, 10.0), round(10.0, 40.0)]);
         let text = outcome.text();
         let line: Vec<&str> = text.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!(line, ["never", "writes", "50×1", "KV", "8", "1", "2", "12.5", "0.50", "2.00"], "{text}");
