@@ -22,6 +22,11 @@ async fn alone(nodes: &Nodes, id: u32) -> Redis {
 
 /// Kills all nodes and starts this one.
 async fn only(nodes: &mut Nodes, id: u32) -> Redis {
+    until("the node has saved the bucket's mode", async || {
+        let ring = std::fs::read(nodes.cluster.data(id).join("ring")).ok()?;
+        String::from_utf8_lossy(&ring).contains("\"merge\"").then_some(())
+    })
+    .await;
     let running = Vec::from_iter(nodes.cluster.running.keys().copied());
     nodes.cluster.kill(&running);
     nodes.cluster.run(id);
