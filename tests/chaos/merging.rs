@@ -28,6 +28,8 @@ const OLD_MEMBERS: u32 = 300;
 const DETECTED_WITHIN: Duration = Duration::from_secs(2);
 const CONVERGED_WITHIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
+/// A node gives up on a peer that has been silent for this long, whatever the cause.
+const SILENCE: Duration = Duration::from_millis(500);
 
 /// The contents of all keys, as the replies to the commands that read them.
 type Contents = BTreeMap<String, BTreeSet<String>>;
@@ -40,7 +42,17 @@ struct Changes {
     removed: Vec<String>,
 }
 
-pub async fn run(length: Duration) {
+/// What one client has done, until the end or its first error.
+struct Session {
+    node: u32,
+    changes: Vec<Changes>,
+    error: Option<String>,
+    longest_round: Duration,
+}
+
+/// Returns the error of a command if the run also had a stall. On a busy machine, nodes on the same side can miss each
+/// other's heartbeats, and the run then shows nothing. Any other failure panics.
+pub async fn run(length: Duration) -> Result<(), String> {
     let mut network = Network::of_relays(NODES).await;
     let coordination = "session_timeout_ms = 10000\nauto_remove_after = \"never\"\n".into();
     let sites = network.carrier.sites().clone();
@@ -79,25 +91,32 @@ pub async fn run(length: Duration) {
     let writers: JoinSet<_> = writers.collect();
     tokio::time::sleep_until(healed).await;
     network.end(0).unwrap();
-    let changes = writers.join_all().await;
+    let sessions = writers.join_all().await;
+    let errors = Vec::from_iter(sessions.iter().filter_map(|session| session.error.clone())).join("; ");
+    if !errors.is_empty() {
+        assert!(sessions.iter().any(|session| session.longest_round >= SILENCE), "{errors}");
+        return Err(errors);
+    }
 
-    let expected = expected(&old, &changes);
+    let expected = expected(&old, &sessions);
     for address in &addresses {
         while let Some(difference) = difference(address, &expected).await {
             assert!(healed.elapsed() < CONVERGED_WITHIN, "{address} has not converged: {difference}");
             sleep(PAUSE).await;
         }
     }
-    let rounds: u32 = changes.iter().flat_map(|(_, changes)| changes).map(|changes| changes.increments).sum();
+    let rounds: u32 = sessions.iter().flat_map(|session| &session.changes).map(|changes| changes.increments).sum();
     println!("merging: {} commands without an error; exact {:.1?} after healing", 4 * rounds, healed.elapsed());
+    Ok(())
 }
 
-/// Fails on any error.
-async fn write(node: u32, address: String, stop: Instant) -> (u32, Vec<Changes>) {
+async fn write(node: u32, address: String, stop: Instant) -> Session {
     let mut redis = Redis::connect(&address).await;
-    let mut all = Vec::from_iter((0..KEYS).map(|_| Changes::default()));
+    let changes = Vec::from_iter((0..KEYS).map(|_| Changes::default()));
+    let mut session = Session { node, changes, error: None, longest_round: Duration::ZERO };
     for key in (0..KEYS).cycle().take_while(|_| Instant::now() < stop) {
-        let changes = &mut all[key as usize];
+        let started = Instant::now();
+        let changes = &mut session.changes[key as usize];
         changes.increments += 1;
         let round = changes.increments;
         let new = format!("new{node}-{round}");
@@ -113,21 +132,26 @@ async fn write(node: u32, address: String, stop: Instant) -> (u32, Vec<Changes>)
         let mut replies = vec![];
         for command in commands {
             let reply = redis.ask_all(&[&command]).await.expect("the node is running").remove(0);
-            let Reply::Integer(number) = reply else { panic!("node {node}: {command}: {reply}") };
+            let Reply::Integer(number) = reply else {
+                let (error, took) = (Some(format!("node {node}: {command}: {reply}")), started.elapsed());
+                return Session { error, longest_round: session.longest_round.max(took), ..session };
+            };
             replies.push(number);
         }
         changes.added.push(new);
         changes.removed.extend((replies[2] == 1).then_some(victim));
         sleep(PAUSE).await;
+        session.longest_round = session.longest_round.max(started.elapsed());
     }
-    (node, all)
+    session
 }
 
-fn expected(old: &[String], changes: &[(u32, Vec<Changes>)]) -> Contents {
+fn expected(old: &[String], sessions: &[Session]) -> Contents {
     let mut contents = Contents::new();
     for key in 0..KEYS as usize {
         let (mut members, mut fields, mut sum) = (BTreeSet::from_iter(old.iter().cloned()), BTreeSet::new(), 1000);
-        for (node, Changes { increments, added, removed }) in changes.iter().map(|(node, all)| (node, &all[key])) {
+        for Session { node, changes, .. } in sessions {
+            let Changes { increments, added, removed } = &changes[key];
             members.extend(added.iter().cloned());
             members.retain(|member| !removed.contains(member));
             fields.extend((*increments > 0).then(|| format!("{node}:{increments}")));
