@@ -8,6 +8,8 @@
 //! coordination service after the loss of a majority.
 
 pub mod acceptor;
+#[doc(hidden)]
+pub mod advice;
 mod bind;
 mod collections;
 pub mod frontend;

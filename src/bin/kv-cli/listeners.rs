@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kv::api::advice::format::expiry;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::wire::access::{DoorsReport, StragglerReport};
@@ -11,10 +12,6 @@ use tokio::task::JoinSet;
 use crate::connection::ConnectOptions;
 use crate::output::Output;
 use crate::table::{Table, list, uptime};
-
-const DAY_S: i64 = 86_400;
-/// A certificate is reported this many days before it expires.
-const SOON_DAYS: i64 = 60;
 
 /// Listener reports by node. `None` if the node did not send one; nodes of the first release never do.
 pub struct Listeners(pub BTreeMap<NodeId, Option<DoorsReport>>);
@@ -77,25 +74,5 @@ impl Listeners {
 
     fn reports(&self) -> impl Iterator<Item = (NodeId, &DoorsReport)> {
         self.0.iter().filter_map(|(node, doors)| Some((*node, doors.as_ref()?)))
-    }
-}
-
-fn expiry(left_s: i64) -> Option<String> {
-    match left_s.div_euclid(DAY_S) {
-        ..0 => Some("has expired".into()),
-        0 | 1 => Some(format!("expires in {}", uptime(left_s as u64))),
-        days @ 2..SOON_DAYS => Some(format!("expires in {days} days")),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn expiry_is_reported_sixty_days_ahead() {
-        let shown = [60 * DAY_S + 1, 60 * DAY_S - 1, 7200, -1].map(|left_s| expiry(left_s).unwrap_or_default());
-        assert_eq!(shown, ["", "expires in 59 days", "expires in 2h 0m", "has expired"]);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+pub use kv::api::advice::format::{micros, millis, uptime};
 use kv::core::id::StoreId;
 
 use crate::text;
@@ -100,29 +101,6 @@ pub fn bytes(bytes: u64) -> String {
         format!("{bytes} B")
     } else {
         format!("{:.1} {}", bytes as f64 / (1u64 << (10 * power)) as f64, units[power])
-    }
-}
-
-pub fn micros(us: u64) -> String {
-    match us {
-        0..1_000 => format!("{us} µs"),
-        1_000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
-        _ => format!("{:.1} s", us as f64 / 1e6),
-    }
-}
-
-pub fn millis(ms: u64) -> String {
-    if ms < 60_000 { micros(ms * 1_000) } else { uptime(ms / 1_000) }
-}
-
-/// Formats seconds in the two largest units that apply, such as `1h 2m`.
-pub fn uptime(seconds: u64) -> String {
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds}s"),
-        (0, 0, _) => format!("{minutes}m {}s", seconds % 60),
-        (0, _, _) => format!("{hours}h {minutes}m"),
-        _ => format!("{days}d {hours}h"),
     }
 }
 

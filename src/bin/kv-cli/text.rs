@@ -4,7 +4,9 @@
 //! module, which prints control characters as `\n` or `\u{1b}` so that they cannot manipulate the terminal.
 
 use std::borrow::Cow;
-use std::fmt::{Display, Write};
+use std::fmt::Write;
+
+pub use kv::api::advice::format::count;
 
 /// Whether `character` is a control character, a Unicode line separator or a bidirectional override.
 pub fn is_control(character: char) -> bool {
@@ -50,12 +52,6 @@ pub fn quoted(argument: impl AsRef<[u8]>) -> String {
         Ok(text) if !text.contains(is_control) => format!("'{}'", text.replace('\'', r"'\''")),
         _ => format!("$'{}'", argument.escape_ascii()),
     }
-}
-
-/// Formats a number with a regular noun, such as `1 key` or `2 keys`.
-pub fn count(number: impl Display, noun: &str) -> String {
-    let number = number.to_string();
-    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
 }
 
 fn is_control_except_whitespace(character: char) -> bool {

@@ -5,7 +5,6 @@
 
 mod auto_remove;
 mod commit;
-mod findings;
 mod forget;
 mod names;
 mod plan;

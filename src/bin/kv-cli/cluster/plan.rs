@@ -1,6 +1,7 @@
 //! `kv-cli cluster plan`: previews the staged changes.
 
 use clap::Args;
+use kv::api::advice::remedies;
 use kv::wire::change::{NodePlanReport, PlanReport};
 use serde_json::{Value, json};
 
@@ -9,7 +10,6 @@ use crate::exit::{CliError, Exit};
 use crate::output::Output;
 use crate::rebalance::client::RebalanceClient;
 use crate::rebalance::preview::{Preview, preview};
-use crate::rebalance::remedies;
 use crate::rebalance::summary;
 use crate::table::{Table, bytes};
 use crate::text::count;

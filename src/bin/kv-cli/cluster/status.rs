@@ -1,11 +1,11 @@
 //! `kv-cli cluster status`: one node's view of membership, coordination and replication.
 
 use clap::Args;
+use kv::api::advice::{advise, has_leader, primaries_per_partition};
 use kv::core::id::NodeId;
 use kv::wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
 
-use super::findings::{advise, has_leader, primaries_per_partition};
 use crate::connection::ConnectOptions;
 use crate::coord::session;
 use crate::exit::{CliError, Exit};

@@ -1,10 +1,10 @@
 //! Sends rebalance requests and attaches advice to their errors.
 
+use kv::api::advice::remedies;
 use kv::client::{Client, ClientError};
 use kv::wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use kv::wire::tree::TreeFailure;
 
-use super::remedies;
 use crate::connection::ConnectOptions;
 use crate::exit::CliError;
 

@@ -4,5 +4,4 @@ pub mod client;
 mod estimate;
 pub mod placement;
 pub mod preview;
-pub mod remedies;
 pub mod summary;

@@ -1,14 +1,14 @@
-//! Explains each finding of `kv-cli cluster status` and suggests a command to run.
+//! Explains each finding of a cluster report and suggests a command to run, for `kv-cli` and the web console.
 
 mod down;
+pub mod format;
+pub mod remedies;
 
-use kv::coordination::registry::ALARMS;
-use kv::core::id::StoreId;
-use kv::core::ring::change::Standing;
-use kv::wire::report::{ClusterReport, Finding, StoreFate};
-
-use crate::table::millis;
-use crate::text::count;
+use self::format::{count, millis};
+use crate::coordination::registry::ALARMS;
+use crate::core::id::StoreId;
+use crate::core::ring::change::Standing;
+use crate::wire::report::{ClusterReport, Finding, StoreFate};
 
 pub struct Advice {
     pub summary: String,

@@ -2,15 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kv::core::id::NodeId;
-use kv::core::ring::change::{Hold, Refusal};
-use kv::wire::change::DownReport;
-use kv::wire::report::ClusterReport;
-
-use super::{Advice, primaries_per_partition};
-use crate::rebalance::remedies;
-use crate::table::millis;
-use crate::text::count;
+use super::format::{count, millis};
+use super::{Advice, primaries_per_partition, remedies};
+use crate::core::id::NodeId;
+use crate::core::ring::change::{Hold, Refusal};
+use crate::wire::change::DownReport;
+use crate::wire::report::ClusterReport;
 
 /// `down` is `None` if the coordination service was not queried or has not detected the failure yet.
 pub fn advise(
@@ -77,7 +74,7 @@ fn removal(down: &DownReport, obstacle: Option<Refusal>, cluster: &str) -> (Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kv::core::id::StoreId;
+    use crate::core::id::StoreId;
 
     const NODE: NodeId = NodeId(3);
 
