@@ -33,6 +33,7 @@ use crate::wire::heartbeat;
 use crate::wire::message::{ToCoordinator, ToReplica};
 use crate::wire::net::Stream;
 use crate::wire::redis::{RedisRequest, RedisResponse};
+use crate::wire::sample::LATENCY_BOUNDS_US;
 
 #[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
@@ -138,6 +139,7 @@ impl Inbound {
                             ordered.extend(call.map(|call| OrderedCall { call, expires_ms }));
                         }
                         ToReplica::Redis { id, request } => self.serve_redis(id, request),
+                        ToReplica::Sample { id } => self.serve_sample(id),
                         ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
                         question => {
                             let partition = self.partition_of(&question);
@@ -180,6 +182,15 @@ impl Inbound {
         });
     }
 
+    fn serve_sample(&self, id: u64) {
+        let (node, outbox) = (self.node.clone(), self.outbox.clone());
+        actix_rt::spawn(async move {
+            if let Some(sample) = node.own_sample().await {
+                let _ = outbox.push(ToCoordinator::Sample { id, sample: Box::new(sample) });
+            }
+        });
+    }
+
     fn partition_of(&self, question: &ToReplica) -> Partition {
         match question {
             ToReplica::Store { key, .. }
@@ -205,6 +216,7 @@ impl Inbound {
             | ToReplica::DrainedAck
             | ToReplica::Script { .. }
             | ToReplica::Redis { .. }
+            | ToReplica::Sample { .. }
             | ToReplica::Ping(_) => Partition(0),
         }
     }
@@ -274,6 +286,7 @@ impl Weigh for ToCoordinator {
                 ToCoordinator::BucketsCounted { buckets: Some(buckets), .. } => {
                     buckets.keys().map(|bucket| OVERHEAD + bucket.len()).sum()
                 }
+                ToCoordinator::Sample { sample, .. } => size_of_val(&**sample) + 2 * size_of_val(&LATENCY_BOUNDS_US),
                 ToCoordinator::Script { source: Some(source), .. } => source.len(),
                 ToCoordinator::Forwarded { result: Ok(Answer::Read { values, .. }), .. } => {
                     values.iter().map(Value::weight).sum()

@@ -14,6 +14,7 @@ use super::exchange::{LeavesAnswer, SumsAnswer};
 use super::list::{KeyCount, ListPage, ListRequest, Scan, Scanned};
 use super::redis::{RedisRequest, RedisResponse};
 use super::report::{Inspect, Inspection};
+use super::sample::Sample;
 use super::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::key::Key;
@@ -237,6 +238,9 @@ pub enum ToReplica {
     /// Answered by [`ToCoordinator::Redis`], if at all. Since version 4.
     #[doc(hidden)]
     Redis { id: u64, request: RedisRequest },
+    /// Requests the node's status and traffic for a web console. Answered by [`ToCoordinator::Sample`]. Since version 4.
+    #[doc(hidden)]
+    Sample { id: u64 },
 }
 
 /// An operation on a peer's cache of Lua scripts.
@@ -254,6 +258,7 @@ impl ToReplica {
         match self {
             ToReplica::Script { .. }
             | ToReplica::Redis { .. }
+            | ToReplica::Sample { .. }
             | ToReplica::CountBuckets { .. }
             | ToReplica::ScanValues { .. }
             | ToReplica::ScanNames { .. }
@@ -307,6 +312,7 @@ impl ToReplica {
             | ToReplica::ScanNames { id, .. }
             | ToReplica::Script { id, .. }
             | ToReplica::Redis { id, .. }
+            | ToReplica::Sample { id }
             | ToReplica::Scan { id, .. } => *id,
             ToReplica::Ping(_) | ToReplica::Release { .. } | ToReplica::DrainedAck => 0,
         }
@@ -333,6 +339,7 @@ impl ToCoordinator {
             | ToCoordinator::BucketsCounted { id, .. }
             | ToCoordinator::Script { id, .. }
             | ToCoordinator::Redis { id, .. }
+            | ToCoordinator::Sample { id, .. }
             | ToCoordinator::Scanned { id, .. } => *id,
             ToCoordinator::Pong(_) | ToCoordinator::Drained => 0,
         }
@@ -403,6 +410,9 @@ pub enum ToCoordinator {
     /// The answer to [`ToReplica::Redis`].
     #[doc(hidden)]
     Redis { id: u64, response: RedisResponse },
+    /// The answer to [`ToReplica::Sample`].
+    #[doc(hidden)]
+    Sample { id: u64, sample: Box<Sample> },
 }
 
 /// An encoded [`crate::core::version::Object`].

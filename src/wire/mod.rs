@@ -27,6 +27,8 @@ pub mod redis;
 pub(crate) mod relay;
 pub mod report;
 pub(crate) mod resolver;
+#[doc(hidden)]
+pub mod sample;
 pub mod servers;
 pub mod stranger;
 pub mod tls;

@@ -2,6 +2,7 @@
 //!
 //! The matches here are exhaustive, so a new kind of request does not compile until it is assigned a permission.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use super::Caller;
 use crate::core::access::{Denied, Need, Right};
 use crate::core::bucket::Bucket;
-use crate::core::id::Partition;
+use crate::core::id::{NodeId, Partition};
 use crate::core::listing::Cursor;
 use crate::core::request::{Failure, Operation, Request};
 use crate::node::NodeHandle;
@@ -24,6 +25,7 @@ use crate::node::stats::Counter;
 use crate::wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
 use crate::wire::list::{ListPage, ListRequest};
 use crate::wire::report::{BackupRequest, Inspect, Inspection};
+use crate::wire::sample::Sample;
 use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 const ADMIN: Need = Need::All(Right::Admin);
@@ -71,7 +73,10 @@ impl NodeHandle {
     }
 
     fn admit_authorized(&self, id: u64, request: Request, answers: Arc<dyn Answers>) -> Result<Call, Failure> {
-        let permit = self.admission.admit_call(&request).inspect_err(|_| self.stats.count(Counter::Overloaded))?;
+        let permit = self.admission.admit_call(&request).inspect_err(|_| {
+            self.stats.count(Counter::Overloaded);
+            self.stats.traffic.count_error();
+        })?;
         let arrived = now();
         let timeout_ms = request.options.timeout_ms.map_or(self.config.node.timing.request_timeout_ms, u64::from);
         let deadline = arrived + Duration::from_millis(timeout_ms);
@@ -161,6 +166,17 @@ impl NodeHandle {
             hide_others(caller, &mut report.buckets);
         }
         Ok(shown)
+    }
+
+    /// The status and traffic of every node that answers.
+    pub(crate) async fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, Denied> {
+        caller.may(WATCH)?;
+        Ok(self.collect_samples().await)
+    }
+
+    /// The nodes that this one cannot reach; `None` if the caller may not see that.
+    pub(crate) async fn unreachable_nodes(&self, caller: &Caller) -> Option<BTreeSet<NodeId>> {
+        if caller.could(Need::Progress) { Some(self.peers_without_link().await) } else { None }
     }
 
     /// The node's status without a permission check, for readiness probes.

@@ -279,6 +279,7 @@ impl Weigh for ToReplica {
                 | ToReplica::CountBuckets { .. }
                 | ToReplica::Missed { .. }
                 | ToReplica::Script { .. }
+                | ToReplica::Sample { .. }
                 | ToReplica::Ping(_)
                 | ToReplica::DrainedAck => 0,
             }

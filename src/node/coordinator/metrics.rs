@@ -51,8 +51,15 @@ impl RequestMetrics {
         took
     }
 
-    /// Measures and counts a call as it is answered, and logs it if it was slow.
-    pub fn on_answered(&mut self, cluster: &ClusterView, header: &Header, kind: Kind, call: u64, result: &Outcome) {
+    /// Measures and counts a call as it is answered, and logs it if it was slow. Returns its latency.
+    pub fn on_answered(
+        &mut self,
+        cluster: &ClusterView,
+        header: &Header,
+        kind: Kind,
+        call: u64,
+        result: &Outcome,
+    ) -> Duration {
         let (took, queued) = (header.arrived.elapsed(), header.sent.saturating_duration_since(header.arrived));
         let (latency, name) = if kind == Kind::Read { (Latency::Read, "read") } else { (Latency::Write, "write") };
         cluster.stats().measure(latency, took);
@@ -69,6 +76,7 @@ impl RequestMetrics {
             log::warn!(target: LOG_TARGET, "request {call}: {line}{failed}{others}");
         }
         RequestMetrics::count(cluster.stats(), kind, result);
+        took
     }
 }
 

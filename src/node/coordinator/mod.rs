@@ -178,7 +178,8 @@ impl Coordinator {
     /// Starts a call, or refuses it if it is invalid or the node is stopping or overloaded.
     fn admit(&mut self, call: Call, is_ordered: bool, expires_ms: Option<u64>) {
         let Call { id, request, caller, permit, arrived, deadline, forwarded } = call;
-        let (reply_to, mut job) = (ReplyTo::Caller { id, answers: caller, permit }, Job::new(request));
+        let reply_to = ReplyTo::Caller { id, answers: caller, permit, is_forwarded: forwarded.is_some() };
+        let mut job = Job::new(request);
         (job.forwarded, job.is_ordered, job.expires_ms) = (forwarded, is_ordered, expires_ms);
         let (kind, key) = (job.kind(), job.request.operation.key());
         while let Some(oldest) = self.ops.excess_lingering() {

@@ -337,8 +337,11 @@ impl Operations {
 
     /// Answers a request that is not in the table.
     pub fn reply(&mut self, reply_to: ReplyTo, kind: Kind, result: Outcome) {
-        if let ReplyTo::Caller { .. } = reply_to {
+        if let ReplyTo::Caller { is_forwarded, .. } = reply_to {
             RequestMetrics::count(self.cluster.stats(), kind, &result);
+            if !is_forwarded {
+                self.cluster.stats().traffic.record(kind, None, &result);
+            }
         }
         self.deliver(reply_to, result);
     }
@@ -353,8 +356,11 @@ impl Operations {
         let Some(Operation { header, kind }) = self.table.get(id) else { return };
         let Some(reply_to) = header.reply_to.take() else { return };
         let is_write = matches!(kind, OperationKind::Write(_));
-        if let ReplyTo::Caller { id: call, .. } = reply_to {
-            self.metrics.on_answered(&self.cluster, header, kind.request_kind(), call, &result);
+        if let ReplyTo::Caller { id: call, is_forwarded, .. } = reply_to {
+            let took = self.metrics.on_answered(&self.cluster, header, kind.request_kind(), call, &result);
+            if !is_forwarded {
+                self.cluster.stats().traffic.record(kind.request_kind(), Some(took), &result);
+            }
         }
         let reservation = self.deliver(reply_to, result);
         // An internal write has no permit, but it too keeps its object while it waits for a slow replica.
@@ -366,7 +372,7 @@ impl Operations {
     /// Returns the memory reservation of the caller's permit, for an operation that continues in the background.
     fn deliver(&mut self, reply_to: ReplyTo, result: Outcome) -> Option<Room> {
         match reply_to {
-            ReplyTo::Caller { id, answers, permit } => {
+            ReplyTo::Caller { id, answers, permit, .. } => {
                 answers.answer(id, self.cluster.ring().load().ring.epoch, result);
                 Some(permit.answered())
             }

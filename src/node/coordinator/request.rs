@@ -82,6 +82,7 @@ pub enum ReplyTo {
         id: u64,
         answers: Arc<dyn Answers>,
         permit: Permit,
+        is_forwarded: bool,
     },
     Internal(Continuation),
 }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod describe;
+mod sampling;
 mod tombstones;
 
 use std::collections::BTreeMap;
@@ -95,6 +96,8 @@ pub struct Inspector {
     anti_entropy: Option<Addr<AntiEntropy>>,
     stores: Stores,
     asked: BTreeMap<u64, (StoreId, Examination)>,
+    /// When the store's bytes were last measured for a sample, and the result.
+    disk_usage: Option<(Moment, u64)>,
 }
 
 impl Inspector {
@@ -104,7 +107,7 @@ impl Inspector {
         let (asked, parts) = (BTreeMap::new(), Arc::new(parts));
         let (pools, coordinators) = (vec![], vec![]);
         let (mover, handoff, reaper, anti_entropy) = (None, None, None, None);
-        Inspector { parts, pools, coordinators, mover, handoff, reaper, anti_entropy, stores, asked }
+        Inspector { parts, pools, coordinators, mover, handoff, reaper, anti_entropy, stores, asked, disk_usage: None }
     }
 
     /// Requests a store's copy of a key.
@@ -174,7 +177,7 @@ impl Inspector {
 
     fn status(&self) -> ResponseFuture<Inspection> {
         let (parts, peers) = (self.parts.clone(), self.peers());
-        Box::pin(async move { Inspection::Status(parts.status(peers.await)) })
+        Box::pin(async move { Inspection::Status(parts.status(peers.await, parts.engine.disk_bytes())) })
     }
 
     fn service(&self) -> Inspection {
@@ -252,7 +255,7 @@ impl Inspector {
 }
 
 impl InspectorParts {
-    fn status(&self, peers: Vec<PeerReport>) -> StatusReport {
+    fn status(&self, peers: Vec<PeerReport>, disk_bytes: u64) -> StatusReport {
         let view = self.ring.load();
         let storage = &self.config.node.storage;
         let backlogs = self.hints.backlogs();
@@ -269,7 +272,7 @@ impl InspectorParts {
             sync: storage.sync.to_string(),
             leased: self.lease.is_held(self.env.boot_time()),
             read_only: self.gate.closed(),
-            disk_bytes: self.engine.disk_bytes(),
+            disk_bytes,
             disk_free_bytes: storage::disk::free_bytes(&self.config.node.data_dir).ok(),
             hints,
             peers,

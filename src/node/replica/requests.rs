@@ -125,6 +125,7 @@ impl Replica {
             | ToReplica::DrainedAck
             | ToReplica::Script { .. }
             | ToReplica::Redis { .. }
+            | ToReplica::Sample { .. }
             | ToReplica::Ping(_) => return Err(ReplicaError::Malformed("not a replica request".into())),
         };
         Ok(Reply::Now(answer))

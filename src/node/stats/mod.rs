@@ -1,6 +1,7 @@
 //! The node's counters, gauges and histograms.
 
 mod names;
+mod traffic;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
+use self::traffic::Traffic;
 use crate::core::request::{Answer, Failure, Kind};
 use crate::wire::report::LatencyReport;
 
@@ -52,6 +54,7 @@ pub struct Stats {
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
     expired_keys: AtomicU64,
+    pub(crate) traffic: Traffic,
 }
 
 impl Default for Stats {
@@ -64,6 +67,7 @@ impl Default for Stats {
             sizes: Size::ALL.iter().map(|_| histogram(SIZE_MAX)).collect(),
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
             expired_keys: AtomicU64::new(0),
+            traffic: Traffic::default(),
         }
     }
 }
