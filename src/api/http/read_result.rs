@@ -7,7 +7,9 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue, HttpDate, LAST_MODIFIED};
+use actix_web::http::header::{
+    CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue, HttpDate, LAST_MODIFIED,
+};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -65,7 +67,7 @@ impl ReadResult {
     pub fn not_modified(&self) -> HttpResponse {
         let mut response = HttpResponse::NotModified();
         if let Some(present) = self.validators() {
-            self.insert_validators(&mut response, &present.etag, present.modified_ms);
+            self.insert_common_headers(&mut response, &present.etag, present.modified_ms);
         }
         response.finish()
     }
@@ -79,25 +81,27 @@ impl ReadResult {
             (None, _) => return Ok(self.choices(format)),
         };
         let mut response = HttpResponse::build(status);
-        self.insert_validators(&mut response, &vtag(chosen), chosen.written_ms);
+        self.insert_common_headers(&mut response, &vtag(chosen), chosen.written_ms);
         for header in Metadata::decode(chosen.metadata.as_ref()).headers(format.form, &self.key.bucket) {
             response.append_header(header);
         }
         Ok(response.body(chosen.bytes.clone()))
     }
 
-    fn insert_validators(&self, response: &mut HttpResponseBuilder, etag: &str, modified_ms: u64) {
+    fn insert_common_headers(&self, response: &mut HttpResponseBuilder, etag: &str, modified_ms: u64) {
         if let Some(context) = &self.context {
             response.insert_header((VCLOCK, encode(context)));
         }
         response.insert_header((ETAG, format!("\"{etag}\"")));
         response.insert_header((LAST_MODIFIED, date(modified_ms)));
+        // The writer chose the content type. A browser must not run the value with the reader's credentials.
+        response.insert_header((CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox")));
     }
 
     fn choices(&self, format: &ResponseFormat) -> HttpResponse {
         let mut response = HttpResponse::build(StatusCode::MULTIPLE_CHOICES);
         if let Some(present) = self.validators() {
-            self.insert_validators(&mut response, &present.etag, present.modified_ms);
+            self.insert_common_headers(&mut response, &present.etag, present.modified_ms);
         }
         if !prefers_multipart(format.headers) {
             let tags: String = self.values.iter().map(|value| vtag(value) + "\n").collect();
@@ -134,7 +138,7 @@ pub fn encode(context: &[u8]) -> String {
 }
 
 /// Identifies a sibling. It is stable and the same on all nodes.
-fn vtag(value: &Value) -> String {
+pub fn vtag(value: &Value) -> String {
     let mut hash = Xxh3::new();
     hash.update(&value.written_ms.to_be_bytes());
     let metadata = value.metadata.as_deref().unwrap_or_default();
@@ -217,6 +221,7 @@ mod tests {
 
         let one = siblings.respond(StatusCode::OK, &ResponseFormat { vtag: Some(&tags[1]), ..format }).unwrap();
         assert_eq!((header(&one, ETAG), one.status()), (&*format!("\"{}\"", tags[1]), StatusCode::OK));
+        assert_eq!(header(&one, CONTENT_SECURITY_POLICY), "sandbox");
         assert_eq!(text(one), "old");
 
         let headers = accepting("multipart/mixed");
