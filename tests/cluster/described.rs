@@ -33,7 +33,10 @@ async fn every_answer_is_as_described() {
     let asked = command("python3", &libraries)
         .args(["-m", "schemathesis.cli", "--config-file", &format!("{SCRIPTS}/schemathesis.toml")])
         .args(["run", &format!("http://{http}/openapi.json"), "--no-color", "--generation-deterministic"])
-        .args(["--checks", "not_a_server_error,status_code_conformance,content_type_conformance"])
+        .args([
+            "--checks",
+            "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance",
+        ])
         .args(["--phases", "fuzzing,stateful", "--max-examples", &cases.div_ceil(OPERATIONS).to_string()])
         .args(["--request-timeout", PATIENCE_S, "--report", "har", "--report-har-path"])
         .arg(&report)

@@ -26,7 +26,7 @@ impl Origins {
 }
 
 /// Whether the request is same-origin.
-fn is_same_origin(origin: &str, headers: &HeaderMap) -> bool {
+pub fn is_same_origin(origin: &str, headers: &HeaderMap) -> bool {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     origin.split_once("://").is_some_and(|(_, authority)| host == Some(authority))
 }

@@ -88,6 +88,11 @@ impl Metadata {
         })
     }
 
+    /// Takes the content type of `other`. `None` if that changes nothing.
+    pub fn with_type_of(self, other: Metadata) -> Option<Metadata> {
+        (self.content_type != other.content_type).then_some(Metadata { content_type: other.content_type, ..self })
+    }
+
     /// The response headers for a value in `bucket`.
     pub fn headers(&self, form: Form, bucket: &[u8]) -> Vec<(HeaderName, HeaderValue)> {
         let up = format!("<{}>; rel=\"up\"", bucket_path(form, bucket));

@@ -10,11 +10,13 @@
 //! | Keys | `object`, `read_result`, `datatypes` |
 //! | Buckets | `properties`, `listing`, `name_source` |
 //! | Monitoring and discovery | `metrics`, `health`, `stats`, `resources`, `openapi` |
+//! | Web console | `console` |
 
 mod accept;
 mod auth;
 mod backend;
 mod conditions;
+mod console;
 mod cors;
 mod datatypes;
 mod error;

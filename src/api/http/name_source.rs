@@ -59,7 +59,8 @@ impl NameSource for Keys {
 pub struct BucketNames {
     backend: web::Data<Backend>,
     caller: Caller,
-    kind: Bytes,
+    /// `None` lists the buckets of all types, by the names that the other APIs use.
+    kind: Option<Bytes>,
     request: ListRequest,
     until: Option<Moment>,
     seen: BTreeSet<Bytes>,
@@ -67,7 +68,7 @@ pub struct BucketNames {
 }
 
 impl BucketNames {
-    pub fn new(backend: web::Data<Backend>, caller: Caller, kind: Bytes, until: Option<Moment>) -> BucketNames {
+    pub fn new(backend: web::Data<Backend>, caller: Caller, kind: Option<Bytes>, until: Option<Moment>) -> BucketNames {
         BucketNames {
             backend,
             caller,
@@ -100,8 +101,9 @@ impl NameSource for BucketNames {
         for key in page.keys {
             let bucket = bucket_prefix(&key.name).slice(2..);
             let (kind, name) = type_and_name(&bucket);
-            if kind == self.kind && !self.seen.contains(&bucket) && self.caller.could(Need::Listing(&bucket, &[])) {
-                found.push(bucket.slice_ref(name));
+            let is_listed = self.kind.as_ref().is_none_or(|listed| kind == *listed);
+            if is_listed && !self.seen.contains(&bucket) && self.caller.could(Need::Listing(&bucket, &[])) {
+                found.push(if self.kind.is_some() { bucket.slice_ref(name) } else { bucket.clone() });
                 self.seen.insert(bucket);
             }
         }

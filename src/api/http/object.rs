@@ -261,7 +261,7 @@ fn read_result(key: Key, answer: Answer) -> Result<ReadResult, HttpError> {
     }
 }
 
-fn to_json(contents: &Contents) -> Bytes {
+pub fn to_json(contents: &Contents) -> Bytes {
     serde_json::to_vec(&CollectionJson(contents, Binary::Base64)).expect("JSON serializes into memory").into()
 }
 

@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
+use super::console;
+
 /// The path prefixes before `/buckets`, with their parameters.
 const TYPES: [(&str, &[&str]); 2] = [("", &[]), ("/types/{type}", &["type"])];
 
@@ -73,6 +75,7 @@ pub fn document() -> Value {
     bucket["put"] = properties()["put"].clone();
     paths.insert("/riak/{bucket}".into(), with(&["bucket"], bucket));
     paths.insert("/riak/{bucket}/{key}".into(), with(&["bucket", "key"], object()));
+    paths.extend(console::openapi::paths());
     json!({
         "openapi": "3.0.3",
         "info": {
@@ -131,7 +134,7 @@ fn properties() -> Value {
     })
 }
 
-fn body(kind: &str) -> Value {
+pub fn body(kind: &str) -> Value {
     let schema = match kind {
         "application/json" => json!({
             "type": "object",
@@ -143,7 +146,7 @@ fn body(kind: &str) -> Value {
     json!({ "required": true, "content": { kind: { "schema": schema } } })
 }
 
-fn operation(summary: &str, parameters: &[&str], statuses: &[u16]) -> Value {
+pub fn operation(summary: &str, parameters: &[&str], statuses: &[u16]) -> Value {
     let responses = statuses.iter().chain(&ALWAYS).map(|status| {
         let reason = actix_web::http::StatusCode::from_u16(*status).ok().and_then(|status| status.canonical_reason());
         (status.to_string(), json!({ "description": reason.unwrap_or_default() }))
@@ -204,7 +207,7 @@ fn parameters() -> Map<String, Value> {
     let query = query.map(|(name, description, schema)| describe(name, "query", description, schema));
     let path = path.map(|(name, description)| describe(name, "path", description, text()));
     let header = header.map(|(name, description)| describe(name, "header", description, text()));
-    query.into_iter().chain(path).chain(header).collect()
+    query.into_iter().chain(path).chain(header).chain(console::openapi::parameters()).collect()
 }
 
 #[cfg(test)]

@@ -29,7 +29,12 @@ pub async fn resources(backend: web::Data<Backend>, request: HttpRequest) -> Res
     response.insert_header((LINK, links.join(", ")));
     let accepts = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     if accepts.contains("text/html") {
-        let others = [("openapi.json", "/openapi.json"), ("metrics", "/metrics"), ("health", "/health/ready")];
+        let others = [
+            ("console", "/ui/"),
+            ("openapi.json", "/openapi.json"),
+            ("metrics", "/metrics"),
+            ("health", "/health/ready"),
+        ];
         let items =
             RESOURCES.iter().chain(&others).map(|(name, path)| format!("<li><a href=\"{path}\">{name}</a></li>\n"));
         let items: String = items.collect();

@@ -16,7 +16,7 @@ use super::parameters::Parameters;
 use super::resources::resources;
 use super::stats::stats;
 use super::target::Target;
-use super::{auth, health, openapi, properties};
+use super::{auth, console, health, openapi, properties};
 use crate::core::key::Key;
 use crate::node::access::Caller;
 use crate::node::env::now;
@@ -31,6 +31,7 @@ pub fn routes(config: &mut ServiceConfig) {
         .service(web::resource("/health/live").get(health::live).head(health::live))
         .service(web::resource("/health/ready").get(health::ready).head(health::ready))
         .service(web::resource("/openapi.json").get(openapi).head(openapi))
+        .configure(console::routes)
         .default_service(web::to(serve_target));
 }
 
@@ -125,8 +126,13 @@ async fn serve_target(
         }
         (Target::Buckets(kind), _) => match Style::of(parameters.buckets.as_deref()) {
             Some(style) => {
-                listing::send(style, Map::new(), "buckets", BucketNames::new(backend.clone(), caller, kind, until))
-                    .await
+                listing::send(
+                    style,
+                    Map::new(),
+                    "buckets",
+                    BucketNames::new(backend.clone(), caller, Some(kind), until),
+                )
+                .await
             }
             None => Ok(HttpResponse::Ok().json(json!({ "buckets": [] }))),
         },

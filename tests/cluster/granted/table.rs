@@ -99,28 +99,33 @@ const RESP: [(Takes, &str); 12] = [
 ];
 
 /// Paths as in `/openapi.json`. Bucket paths also cover their equivalents under `/types/{type}`.
-const HTTP: [(Takes, &str); 8] = [
+const HTTP: [(Takes, &str); 9] = [
     (Takes::Nothing, "GET /ping; GET /health/live; GET /health/ready"),
-    (LOGIN, "GET /; GET /openapi.json; GET /types/{type}/props"),
+    (LOGIN, "GET /; GET /openapi.json; GET /types/{type}/props; GET /ui/api/session; GET /ui/api/ring"),
     (ANY, "GET /buckets/{bucket}/props; GET /riak/{bucket}"),
     (
         READ,
         "GET /buckets/{bucket}/keys/{key}; HEAD /buckets/{bucket}/keys/{key}; GET /riak/{bucket}/{key}; HEAD /riak/{bucket}/{key};
         GET /buckets/{bucket}/keys?keys=true; GET /buckets/{bucket}/keys?keys=stream; GET /riak/{bucket}?keys=true;
         GET /buckets?buckets=true; GET /riak?buckets=stream;
-        GET /buckets/{bucket}/datatypes/{key}; GET /buckets/{bucket}/counters/{key}",
+        GET /buckets/{bucket}/datatypes/{key}; GET /buckets/{bucket}/counters/{key};
+        GET /ui/api/buckets; GET /ui/api/keys?bucket=b; GET /ui/api/key?bucket=b&key=k;
+        GET /ui/api/download?bucket=b&key=k; GET /ui/api/locate?bucket=b&key=k",
     ),
     (
         WRITE,
         "PUT /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys/{key}; DELETE /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys;
-        PUT /riak/{bucket}/{key}; POST /riak/{bucket}/{key}; DELETE /riak/{bucket}/{key}; POST /riak/{bucket}",
+        PUT /riak/{bucket}/{key}; POST /riak/{bucket}/{key}; DELETE /riak/{bucket}/{key}; POST /riak/{bucket};
+        PUT /ui/api/key?bucket=b&key=k; DELETE /ui/api/key?bucket=b&key=k",
     ),
     (
         BOTH,
         "PUT /buckets/{bucket}/keys/{key}?returnbody=true; POST /buckets/{bucket}/datatypes;
-        POST /buckets/{bucket}/datatypes/{key}; POST /buckets/{bucket}/counters/{key}",
+        POST /buckets/{bucket}/datatypes/{key}; POST /buckets/{bucket}/counters/{key};
+        PUT /ui/api/key?bucket=b&key=k&vtag=0; POST /ui/api/resolve?bucket=b&key=k",
     ),
-    (WATCH, "GET /stats; GET /metrics"),
+    (WATCH, "GET /stats; GET /metrics; GET /ui/api/nodes"),
+    (PROGRESS, "GET /ui/api/cluster"),
     (ADMIN, "PUT /buckets/{bucket}/props; DELETE /buckets/{bucket}/props; PUT /riak/{bucket}; PUT /types/{type}/props"),
 ];
 
@@ -278,8 +283,8 @@ async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {
     for (takes, request) in http() {
         let (method, path) = request.split_once(' ').unwrap();
         let answer = locked.http(user, method, &path.replace(['{', '}'], "")).await;
-        match user == "elsewhere" && path.contains("buckets=") {
-            true => assert_eq!(answer.text(), r#"{"buckets":[]}"#),
+        match user == "elsewhere" && (path.contains("buckets=") || path.ends_with("/api/buckets")) {
+            true => assert_eq!(answer.json()["buckets"], serde_json::json!([])),
             false => {
                 judge(takes, &request, answer.text().into(), answer.status == if has.is_some() { 403 } else { 401 })
             }

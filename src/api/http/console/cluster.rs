@@ -1,0 +1,78 @@
+//! The reports of `kv-cli`, as the JSON of its `--json`.
+
+use actix_web::{HttpResponse, web};
+use serde::Serialize;
+use serde_json::json;
+
+use super::problems::{self, Problem};
+use super::query::Query;
+use crate::api::http::backend::Backend;
+use crate::api::http::error::HttpError;
+use crate::api::http::object::unexpected_answer;
+use crate::core::access::{Need, Right};
+use crate::node::NodeHandle;
+use crate::node::access::Caller;
+use crate::wire::report::{Inspect, Inspection};
+use crate::wire::sample::{LATENCY_BOUNDS_US, Sample};
+
+/// The page polls this to learn whether its node is alive, and whether the costlier reports have changed.
+pub async fn session(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+    let node = backend.with_node(NodeHandle::clone)?;
+    let unreachable = node.unreachable_nodes(&caller).await;
+    Ok(HttpResponse::Ok().json(json!({
+        "cluster": node.config.cluster.name,
+        "node": node.config.node.id,
+        "user": caller.name(),
+        "epoch": node.ring.load().ring.epoch.to_string(),
+        "can_watch": caller.could(Need::All(Right::Watch)),
+        "unreachable": unreachable,
+    })))
+}
+
+pub async fn cluster(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+    let node = backend.with_node(NodeHandle::clone)?;
+    let Inspection::Cluster(report) = node.show(&caller, Inspect::Cluster).await? else {
+        return Err(unexpected_answer());
+    };
+    let mut document = json!(report);
+    document["epoch"] = report.epoch.to_string().into();
+    document["problems"] = json!(problems::of_cluster(&report, &problems::cli_options(&node)));
+    if let Some(change) = &report.change {
+        document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();
+    }
+    Ok(HttpResponse::Ok().json(document))
+}
+
+#[derive(Serialize)]
+struct Nodes {
+    latency_bounds_us: &'static [u64],
+    nodes: Vec<Sample>,
+    problems: Vec<Problem>,
+}
+
+pub async fn nodes(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+    let node = backend.with_node(NodeHandle::clone)?;
+    let (nodes, options) = (node.samples(&caller).await?, problems::cli_options(&node));
+    let problems = nodes.iter().flat_map(|sample| problems::of_node(sample, &options)).collect();
+    Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, problems }))
+}
+
+pub async fn ring(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+    let node = backend.with_node(NodeHandle::clone)?;
+    let Inspection::Ring(report) = node.show(&caller, Inspect::Ring).await? else { return Err(unexpected_answer()) };
+    let mut document = json!(report.ring);
+    document["epoch"] = report.ring.epoch.to_string().into();
+    Ok(HttpResponse::Ok().json(document))
+}
+
+pub async fn locate(backend: web::Data<Backend>, caller: Caller, query: Query) -> Result<HttpResponse, HttpError> {
+    let (node, key) = (backend.with_node(NodeHandle::clone)?, query.key()?);
+    node.config.node.limits.object.check_key(&key)?;
+    let Inspection::Located(report) = node.show(&caller, Inspect::Locate(key)).await? else {
+        return Err(unexpected_answer());
+    };
+    let mut document = json!(report);
+    document["epoch"] = report.epoch.to_string().into();
+    document["since"] = report.since.to_string().into();
+    Ok(HttpResponse::Ok().json(document))
+}

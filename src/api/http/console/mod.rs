@@ -1,0 +1,43 @@
+//! The web console: a static page under `/ui/`, and the JSON that it reads under `/ui/api/`.
+//!
+//! The page is plain JavaScript modules in `assets/`, embedded as they are. `tests/console` lints and tests them.
+
+mod cluster;
+mod guard;
+mod listing;
+pub(super) mod openapi;
+mod problems;
+mod query;
+mod values;
+
+use actix_web::HttpResponse;
+use actix_web::http::header::LOCATION;
+use actix_web::middleware::from_fn;
+use actix_web::web::{self, ServiceConfig};
+
+pub fn routes(config: &mut ServiceConfig) {
+    let api = web::scope("/api")
+        .wrap(from_fn(guard::refuse_other_origins))
+        .service(web::resource("/session").get(cluster::session))
+        .service(web::resource("/cluster").get(cluster::cluster))
+        .service(web::resource("/nodes").get(cluster::nodes))
+        .service(web::resource("/ring").get(cluster::ring))
+        .service(web::resource("/locate").get(cluster::locate))
+        .service(web::resource("/buckets").get(listing::buckets))
+        .service(web::resource("/keys").get(listing::keys))
+        .service(web::resource("/key").get(values::describe).put(values::write).delete(values::delete))
+        .service(web::resource("/resolve").post(values::resolve))
+        .service(web::resource("/download").get(values::download));
+    config.service(
+        web::scope("/ui")
+            .wrap(from_fn(guard::add_headers))
+            .service(web::resource("").get(redirect))
+            .service(api)
+    );
+}
+
+/// A browser volunteers a password for every path in the directory where it was asked for, which for `/ui` would be the
+/// whole API. So this does not authenticate.
+async fn redirect() -> HttpResponse {
+    HttpResponse::Found().insert_header((LOCATION, "ui/")).finish()
+}

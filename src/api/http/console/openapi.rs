@@ -1,0 +1,212 @@
+//! The console's part of `/openapi.json`. The schemas name the fields that the page reads; the reports have more.
+
+use serde_json::{Map, Value, json};
+
+use crate::api::http::openapi::{body, operation};
+
+pub fn paths() -> impl Iterator<Item = (String, Value)> {
+    let read = ["r", "pr", "sloppy_quorum"];
+    let write = ["r", "pr", "w", "pw", "sloppy_quorum", "x-riak-vclock"];
+    let on_key = |summary, parameters: &[&[&str]], statuses: &[u16]| {
+        operation(summary, &[&["console-bucket", "console-key"], &parameters.concat()[..]].concat(), statuses)
+    };
+    let mut put =
+        on_key("Write a value, or edit the sibling vtag", &[&write, &["vtag", "ttl_ms"]], &[204, 408, 409, 415]);
+    put["requestBody"] = body("*/*");
+    let keys = operation("List up to 200 keys", &["console-bucket", "prefix", "cursor"], &[200]);
+    let get = |summary, schema| json!({ "get": returning(operation(summary, &[], &[200]), schema) });
+    let paths = [
+        ("session", get("Get the user, the ring epoch and the unreachable nodes", session())),
+        ("cluster", get("Get the report of kv-cli cluster status, with advice", cluster())),
+        ("nodes", get("Get the report of kv-cli status and the traffic of each node that answers", nodes())),
+        ("ring", get("Get the ring", ring())),
+        ("locate", json!({ "get": returning(on_key("Get the report of kv-cli locate", &[], &[200]), location()) })),
+        ("buckets", get("List the buckets that are found within a second", buckets())),
+        ("keys", json!({ "get": returning(keys, key_page()) })),
+        (
+            "key",
+            json!({
+                "get": returning(on_key("Describe a key's values", &[&read], &[200, 409]), key()),
+                "put": put,
+                "delete": on_key("Delete a key", &[&write], &[204, 404, 409, 412]),
+            }),
+        ),
+        ("resolve", json!({ "post": on_key("Keep only the sibling vtag", &[&write, &["vtag"]], &[204, 409]) })),
+        (
+            "download",
+            json!({ "get": on_key("Download the sibling vtag, or a collection", &[&read, &["vtag"]], &[200, 404, 409]) }),
+        ),
+    ];
+    paths.into_iter().map(|(name, item)| (format!("/ui/api/{name}"), item))
+}
+
+pub fn parameters() -> impl Iterator<Item = (String, Value)> {
+    let name = || json!({ "type": "string", "minLength": 1 });
+    let parameters = [
+        ("console-bucket", "Bucket name, as in kv-cli", name()),
+        ("console-key", "Key", name()),
+        ("prefix", "List only the keys that start with this", string()),
+        ("cursor", "The cursor of the previous page", string()),
+        ("ttl_ms", "TTL in milliseconds; 0 removes it", json!({ "type": "integer", "minimum": 0 })),
+    ];
+    parameters.into_iter().map(|(id, description, schema)| {
+        let (name, required) = id.strip_prefix("console-").map_or((id, false), |name| (name, true));
+        let parameter =
+            json!({ "name": name, "in": "query", "required": required, "description": description, "schema": schema });
+        (id.to_string(), parameter)
+    })
+}
+
+fn session() -> Value {
+    object([
+        ("cluster", string()),
+        ("node", integer()),
+        ("user", nullable(string())),
+        ("epoch", string()),
+        ("can_watch", boolean()),
+        ("unreachable", described(nullable(array(integer())), "null without the watch or admin permission")),
+    ])
+}
+
+fn cluster() -> Value {
+    let member = object([
+        ("node", integer()),
+        ("store", string()),
+        ("address", string()),
+        ("zone", string()),
+        ("weight", integer()),
+        ("standing", one_of(&["owner", "replaced", "guest", "leaving", "removed"])),
+        ("partitions", integer()),
+        ("up", boolean()),
+    ]);
+    let change = object([
+        ("number", integer()),
+        ("direction", one_of(&["forward", "turning_back"])),
+        ("descriptions", array(string())),
+        ("phases", object(["to_do", "pending", "switched", "draining", "done"].map(|phase| (phase, integer())))),
+    ]);
+    object([
+        ("epoch", string()),
+        ("partitions", integer()),
+        ("replication", integer()),
+        ("members", array(member)),
+        ("under_replicated", object([("partitions", integer()), ("without_owner", integer())])),
+        ("change", described(nullable(change), "The running rebalance")),
+        ("problems", problems()),
+    ])
+}
+
+fn nodes() -> Value {
+    let status = object([
+        ("node", integer()),
+        ("store", string()),
+        ("version", string()),
+        ("uptime_s", integer()),
+        ("start", integer()),
+        ("read_only", nullable(string())),
+        ("disk_bytes", integer()),
+        ("disk_free_bytes", nullable(integer())),
+        ("hints", described(array(array(integer())), "Pairs of a target node and a count")),
+    ]);
+    let buckets = || described(array(integer()), "Requests since the node started, for each latency bound");
+    let traffic = object([("reads", buckets()), ("writes", buckets()), ("errors", integer())]);
+    let node = object([("status", status), ("traffic", traffic)]);
+    object([("latency_bounds_us", array(integer())), ("nodes", array(node)), ("problems", problems())])
+}
+
+fn problems() -> Value {
+    array(object([
+        ("severity", one_of(&["critical", "warning", "notice"])),
+        ("summary", string()),
+        ("details", array(string())),
+        ("commands", array(string())),
+    ]))
+}
+
+fn ring() -> Value {
+    let member = object([("node", integer()), ("store", string()), ("zone", string())]);
+    let slices = "For each partition, indexes into members: the primaries, then after > the arriving set or after < the \
+                  departing set, after - the draining members, and after @ the epoch of the last change";
+    object([("epoch", string()), ("members", array(member)), ("slices", described(array(string()), slices))])
+}
+
+fn location() -> Value {
+    let held = object([("context", string()), ("siblings", array(object([("bytes", nullable(integer()))])))]);
+    let replica = object([
+        ("node", integer()),
+        ("role", one_of(&["owner", "arriving", "departing", "draining", "fallback"])),
+        ("holds", json!({ "oneOf": [object([("Ok", nullable(held))]), object([("Err", string())])] })),
+        ("hints", array(integer())),
+    ]);
+    object([("token", string()), ("partition", integer()), ("replicas", array(replica))])
+}
+
+fn buckets() -> Value {
+    object([("buckets", array(bytes())), ("complete", boolean())])
+}
+
+fn key_page() -> Value {
+    let cursor = described(nullable(string()), "Percent-encoded; null after the last page");
+    object([("keys", array(bytes())), ("cursor", cursor), ("partitions_done", integer()), ("partitions", integer())])
+}
+
+fn key() -> Value {
+    let text = object([
+        ("type", one_of(&["string"])),
+        ("vtag", string()),
+        ("headers", array(array(bytes()))),
+        ("data", described(string(), "The first 64 KiB, percent-encoded")),
+    ]);
+    let rows = described(array(array(bytes())), "The first 1,000 elements, each cut to 1 KiB");
+    let collection = object([("type", one_of(&["hash", "set", "zset", "list"])), ("rows", rows)]);
+    let size = described(integer(), "Bytes of a string, or elements of a collection");
+    let mut value = object([("size", size), ("written_ms", integer()), ("ttl_ms", nullable(integer()))]);
+    value["oneOf"] = json!([text, collection]);
+    let context = described(nullable(string()), "For the X-Riak-Vclock header of a write");
+    object([("context", context), ("values", array(value)), ("can_write", boolean())])
+}
+
+fn returning(mut operation: Value, schema: Value) -> Value {
+    operation["responses"]["200"]["content"] = json!({ "application/json": { "schema": schema } });
+    operation
+}
+
+fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
+    let required = Vec::from_iter(fields.iter().map(|(name, _)| *name));
+    let properties = Map::from_iter(fields.map(|(name, schema)| (name.to_string(), schema)));
+    json!({ "type": "object", "required": required, "properties": properties })
+}
+
+fn array(items: Value) -> Value {
+    json!({ "type": "array", "items": items })
+}
+
+fn one_of(names: &[&str]) -> Value {
+    json!({ "type": "string", "enum": names })
+}
+
+fn nullable(mut schema: Value) -> Value {
+    schema["nullable"] = true.into();
+    schema
+}
+
+fn described(mut schema: Value, description: &str) -> Value {
+    schema["description"] = description.into();
+    schema
+}
+
+fn bytes() -> Value {
+    described(string(), "Percent-encoded")
+}
+
+fn string() -> Value {
+    json!({ "type": "string" })
+}
+
+fn integer() -> Value {
+    json!({ "type": "integer" })
+}
+
+fn boolean() -> Value {
+    json!({ "type": "boolean" })
+}

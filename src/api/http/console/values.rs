@@ -1,0 +1,188 @@
+//! Shows, writes and deletes one key. Bytes in JSON are percent-encoded.
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CONTENT_DISPOSITION, LINK};
+use actix_web::{HttpRequest, HttpResponse, web};
+use bytes::Bytes;
+use serde_json::json;
+
+use super::query::Query;
+use crate::api::collections::is_collection;
+use crate::api::http::backend::Backend;
+use crate::api::http::error::HttpError;
+use crate::api::http::metadata::Metadata;
+use crate::api::http::object::{ObjectRequest, context, no_content, to_json};
+use crate::api::http::parameters::Parameters;
+use crate::api::http::read_result::{VCLOCK, encode, vtag};
+use crate::api::http::target::{Form, escape};
+use crate::core::access::{Need, Right};
+use crate::core::collection::Contents;
+use crate::core::key::Key;
+use crate::core::request::{Operation, Value};
+use crate::node::access::Caller;
+
+/// How much of a value is shown. The page offers the whole as a download.
+const PREVIEW_BYTES: usize = 64 << 10;
+const PREVIEW_ELEMENTS: usize = 1000;
+const PREVIEW_ELEMENT_BYTES: usize = 1024;
+
+fn open<'r>(
+    backend: &'r Backend,
+    caller: &'r Caller,
+    request: &'r HttpRequest,
+    query: &Query,
+) -> Result<(ObjectRequest<'r>, Key), HttpError> {
+    let (key, parameters) = (query.key()?, Parameters::parse(request.query_string())?);
+    Ok((ObjectRequest::new(backend, caller, request.headers(), Form::New, parameters, &key.bucket)?, key))
+}
+
+/// All siblings with their metadata. A missing key has none.
+pub async fn describe(
+    backend: web::Data<Backend>,
+    caller: Caller,
+    query: Query,
+    request: HttpRequest,
+) -> Result<HttpResponse, HttpError> {
+    let (object, key) = open(&backend, &caller, &request, &query)?;
+    let found = object.fetch_any(key, Some(preview_collection)).await?;
+    let now_ms = backend.with_node(|node| node.env.wall_ms())?;
+    let values = Vec::from_iter(found.values.iter().map(|value| {
+        let mut shown = match is_collection(value) {
+            true => serde_json::from_slice(&value.bytes).expect("the preview is JSON"),
+            false => preview_string(value, &found.key),
+        };
+        shown["written_ms"] = value.written_ms.into();
+        shown["ttl_ms"] = value.expires_ms.map(|expires_ms| expires_ms.saturating_sub(now_ms)).into();
+        shown
+    }));
+    Ok(HttpResponse::Ok().json(json!({
+        "context": found.context.as_deref().map(encode),
+        "values": values,
+        "can_write": caller.could(Need::key(Right::Write, &found.key)),
+    })))
+}
+
+fn preview_string(value: &Value, key: &Key) -> serde_json::Value {
+    let headers = Metadata::decode(value.metadata.as_ref()).headers(Form::New, &key.bucket);
+    // Every value has a link to its bucket, and other links follow a comma.
+    let stored = headers.iter().filter(|(name, value)| name != LINK || value.as_bytes().contains(&b','));
+    json!({
+        "type": "string",
+        "size": value.bytes.len(),
+        "vtag": vtag(value),
+        "headers": Vec::from_iter(stored.map(|(name, value)| [name.to_string(), escape(value.as_bytes())])),
+        "data": escape(&value.bytes[..value.bytes.len().min(PREVIEW_BYTES)]),
+    })
+}
+
+fn preview_collection(contents: &Contents) -> Bytes {
+    fn table<T>(elements: &[T], row: impl Fn(&T) -> Vec<String>) -> (usize, Vec<Vec<String>>) {
+        (elements.len(), elements.iter().take(PREVIEW_ELEMENTS).map(row).collect())
+    }
+    let cell = |bytes: &Bytes| match bytes.len() > PREVIEW_ELEMENT_BYTES {
+        true => escape(&[&bytes[..PREVIEW_ELEMENT_BYTES], "…".as_bytes()].concat()),
+        false => escape(bytes),
+    };
+    let (size, rows) = match contents {
+        Contents::Hash(fields) => table(fields, |(field, value)| vec![cell(field), cell(value)]),
+        Contents::SortedSet(members) => table(members, |(member, score)| vec![cell(member), score.to_string()]),
+        Contents::Set(elements) | Contents::List(elements) => table(elements, |element| vec![cell(element)]),
+    };
+    json!({ "type": contents.kind().name(), "size": size, "rows": rows }).to_string().into()
+}
+
+/// The string with the tag `vtag`, or else the key's collection as JSON. It is never served with its own content type.
+pub async fn download(
+    backend: web::Data<Backend>,
+    caller: Caller,
+    query: Query,
+    request: HttpRequest,
+) -> Result<HttpResponse, HttpError> {
+    let (object, key) = open(&backend, &caller, &request, &query)?;
+    let (found, tag) = (object.fetch_any(key, Some(to_json)).await?, object.parameters.vtag.as_ref());
+    let is_wanted = |value: &Value| tag.map_or(is_collection(value), |tag| vtag(value) == *tag);
+    let value = found.values.into_iter().find(is_wanted).ok_or_else(HttpError::not_found)?;
+    let mut response = HttpResponse::Ok();
+    Ok(response
+        .content_type("application/octet-stream")
+        .insert_header((CONTENT_DISPOSITION, "attachment"))
+        .body(value.bytes))
+}
+
+/// With `vtag`, this is an edit of that sibling: it keeps the other metadata, and the TTL unless `ttl_ms` is given.
+pub async fn write(
+    backend: web::Data<Backend>,
+    caller: Caller,
+    query: Query,
+    request: HttpRequest,
+    body: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let (object, key) = open(&backend, &caller, &request, &query)?;
+    caller.may(Need::key(Right::Write, &key))?;
+    let (sent, ttl_ms) = (Metadata::of(request.headers())?, query.number("ttl_ms")?);
+    let bytes = backend.read_body(request.headers(), body).await?;
+    let (metadata, expires_ms) = match &object.parameters.vtag {
+        None => (Some(sent.encode()), None),
+        Some(tag) => {
+            let Value { metadata, expires_ms, .. } = find_sibling(&object, &key, tag).await?;
+            let retyped = Metadata::decode(metadata.as_ref()).with_type_of(sent);
+            (retyped.map(|retyped| retyped.encode()).or(metadata), expires_ms)
+        }
+    };
+    let ttl_ms = match ttl_ms {
+        Some(0) => None,
+        Some(ttl_ms) => Some(ttl_ms),
+        None => time_left(&backend, expires_ms)?,
+    };
+    put(&object, key, bytes, metadata, ttl_ms).await
+}
+
+/// Replaces the siblings that the context covers with one of them, including its metadata and TTL.
+pub async fn resolve(
+    backend: web::Data<Backend>,
+    caller: Caller,
+    query: Query,
+    request: HttpRequest,
+) -> Result<HttpResponse, HttpError> {
+    let (object, key) = open(&backend, &caller, &request, &query)?;
+    caller.may(Need::key(Right::Write, &key))?;
+    caller.may(Need::key(Right::Read, &key))?;
+    let tag = object.parameters.vtag.as_ref().filter(|_| request.headers().contains_key(VCLOCK));
+    let tag = tag.ok_or_else(|| HttpError::bad_request("vtag and the X-Riak-Vclock header are required"))?;
+    let Value { bytes, metadata, expires_ms, .. } = find_sibling(&object, &key, tag).await?;
+    put(&object, key, bytes, metadata, time_left(&backend, expires_ms)?).await
+}
+
+pub async fn delete(
+    backend: web::Data<Backend>,
+    caller: Caller,
+    query: Query,
+    request: HttpRequest,
+) -> Result<HttpResponse, HttpError> {
+    let (object, key) = open(&backend, &caller, &request, &query)?;
+    object.delete(key).await
+}
+
+async fn find_sibling(object: &ObjectRequest<'_>, key: &Key, tag: &str) -> Result<Value, HttpError> {
+    let values = object.fetch_any(key.clone(), None).await?.values;
+    let changed = "the value has changed or expired since it was read; nothing was written, read the key again";
+    let found = values.into_iter().find(|value| !is_collection(value) && vtag(value) == tag);
+    found.ok_or_else(|| HttpError::new(StatusCode::CONFLICT, changed))
+}
+
+fn time_left(backend: &Backend, expires_ms: Option<u64>) -> Result<Option<u64>, HttpError> {
+    backend.with_node(|node| expires_ms.map(|expires_ms| expires_ms.saturating_sub(node.env.wall_ms()).max(1)))
+}
+
+async fn put(
+    object: &ObjectRequest<'_>,
+    key: Key,
+    value: Bytes,
+    metadata: Option<Bytes>,
+    ttl_ms: Option<u64>,
+) -> Result<HttpResponse, HttpError> {
+    let (options, context) = (object.parameters.write(&object.bucket, object.n)?, context(object.headers, &VCLOCK)?);
+    let put = Operation::Put { key, value, metadata, context, ttl_ms, blind: None };
+    object.backend.execute(object.caller, put, options).await?;
+    Ok(no_content().finish())
+}
