@@ -1,0 +1,136 @@
+// The JSON of /ui/api, as /openapi.json describes it. This file is only for the type checker and is not served.
+
+interface Session {
+  cluster: string;
+  node: number;
+  user: string | null;
+  epoch: string;
+  can_watch: boolean;
+  unreachable: number[] | null;
+}
+
+interface Problem {
+  severity: "critical" | "warning" | "notice";
+  summary: string;
+  details: string[];
+  commands: string[];
+}
+
+interface Member {
+  node: number;
+  store: string;
+  address: string;
+  zone: string;
+  weight: number;
+  standing: "owner" | "replaced" | "guest" | "leaving" | "removed";
+  partitions: number;
+  up: boolean;
+}
+
+interface Rebalance {
+  number: number;
+  direction: "forward" | "turning_back";
+  descriptions: string[];
+  phases: Record<"to_do" | "pending" | "switched" | "draining" | "done", number>;
+}
+
+interface ClusterReport {
+  epoch: string;
+  partitions: number;
+  replication: number;
+  members: Member[];
+  under_replicated: { partitions: number; without_owner: number };
+  change: Rebalance | null;
+  problems: Problem[];
+}
+
+interface Sample {
+  status: {
+    node: number;
+    store: string;
+    version: string;
+    uptime_s: number;
+    start: number;
+    read_only: string | null;
+    disk_bytes: number;
+    disk_free_bytes: number | null;
+    hints: [number, number][];
+  };
+  traffic: { reads: number[]; writes: number[]; errors: number };
+}
+
+interface Samples {
+  latency_bounds_us: number[];
+  nodes: Sample[];
+  problems: Problem[];
+}
+
+interface RingMember {
+  node: number;
+  store: string;
+  zone: string;
+}
+
+interface RingReport {
+  epoch: string;
+  members: RingMember[];
+  slices: string[];
+}
+
+interface Replica {
+  node: number;
+  role: "owner" | "arriving" | "departing" | "draining" | "fallback";
+  holds: { Ok: { context: string; siblings: { bytes: number | null }[] } | null } | { Err: string };
+  hints: number[];
+}
+
+interface KeyLocation {
+  token: string;
+  partition: number;
+  replicas: Replica[];
+}
+
+interface BucketList {
+  buckets: string[];
+  complete: boolean;
+}
+
+interface KeyPage {
+  keys: string[];
+  cursor: string | null;
+  partitions_done: number;
+  partitions: number;
+}
+
+interface CommonValue {
+  size: number;
+  written_ms: number;
+  ttl_ms: number | null;
+}
+
+interface StringValue extends CommonValue {
+  type: "string";
+  vtag: string;
+  headers: [string, string][];
+  data: string;
+}
+
+interface CollectionValue extends CommonValue {
+  type: "hash" | "set" | "zset" | "list";
+  rows: string[][];
+}
+
+interface KeyDescription {
+  context: string | null;
+  values: (StringValue | CollectionValue)[];
+  can_write: boolean;
+}
+
+/** A page of the console. */
+interface View {
+  element: HTMLElement;
+  /** Called when the view is opened, and when the URL changes while it is open. */
+  navigate(parameters: URLSearchParams): void;
+  /** Called while the view is open, when the cluster's state has changed. */
+  update(): void;
+}
