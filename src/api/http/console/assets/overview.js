@@ -1,0 +1,165 @@
+// The overview: problems, nodes and charts.
+
+import { binaryScale, Chart } from "./chart.js";
+import { badge, button, h, hint, patch, table } from "./dom.js";
+import { bytes, count, duration, micros, nodeName, rounded, whole } from "./format.js";
+import { hintsOf } from "./history.js";
+import { rebalanceProgress } from "./rebalance.js";
+
+/** @import { Cluster } from "./cluster.js" */
+
+const PROBLEMS_SHOWN = 3;
+const SEVERITIES = ["critical", "warning", "notice"];
+const ROLES = { owner: "primary", guest: "fallback", replaced: "replaced", leaving: "leaving", removed: "removed" };
+const [BLUE, ORANGE] = ["#3b82d6", "#e07f1f"];
+
+/** @implements {View} */
+export class Overview {
+  #problems = h("div", { class: "problems" });
+  #showsAllProblems = false;
+  #more = button("", () => {
+    this.#showsAllProblems = !this.#showsAllProblems;
+    this.update();
+  });
+  #rebalance = h("div");
+  #nodes = h("section");
+  #charts = [
+    new Chart("Requests per second", rounded, [
+      { metric: "reads", label: "reads", color: BLUE },
+      { metric: "writes", label: "writes", color: ORANGE },
+    ]),
+    new Chart("Latency", micros, [
+      { metric: "readP50", label: "read p50", color: `${BLUE}70` },
+      { metric: "readP99", label: "read p99", color: BLUE },
+      { metric: "writeP50", label: "write p50", color: `${ORANGE}70` },
+      { metric: "writeP99", label: "write p99", color: ORANGE },
+    ]),
+    new Chart("Errors per second", rounded, [{ metric: "errors", label: "failed requests", color: "#d9484f" }]),
+    new Chart("Hints", whole, [{ metric: "hints", label: "undelivered writes", color: "#9568d8" }]),
+    new Chart("Disk", bytes, [{ metric: "disk", label: "on live nodes", color: "#2fa58d" }], binaryScale),
+  ];
+  #activity = h(
+    "section",
+    {},
+    h("h2", {}, "Activity"),
+    h("div", { class: "charts" }, ...this.#charts.map((chart) => chart.element)),
+  );
+  element = h(
+    "div",
+    { class: "stack" },
+    h("section", { class: "problems", "aria-label": "Problems" }, this.#problems, this.#more),
+    this.#rebalance,
+    this.#nodes,
+    this.#activity,
+  );
+
+  /** @param {Cluster} cluster */
+  constructor(cluster) {
+    this.cluster = cluster;
+    // `patch` reuses the buttons for other commands, so the listener cannot be theirs.
+    this.#problems.addEventListener("click", ({ target }) => {
+      const command = target instanceof HTMLButtonElement ? target.previousElementSibling : null;
+      if (!command) return;
+      getSelection()?.selectAllChildren(command);
+      navigator.clipboard?.writeText(command.textContent).catch(() => {});
+    });
+  }
+
+  navigate() {}
+
+  update() {
+    const { session, report, samples, history } = this.cluster;
+    const problems = [...(report?.problems ?? []), ...(samples?.problems ?? [])];
+    problems.sort((a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity));
+    this.#more.hidden = problems.length <= PROBLEMS_SHOWN;
+    this.#activity.hidden = !samples;
+    patch(this.#more, this.#showsAllProblems ? "Show fewer problems" : `Show all ${problems.length} problems`);
+    patch(this.#rebalance, report?.change && rebalanceProgress(report.change));
+    if (!report) {
+      const denied = "The overview needs the watch permission. The other views show the keys that you may read.";
+      patch(this.#problems, hint(session && !session.unreachable ? denied : "Loading…"));
+      patch(this.#nodes);
+      return;
+    }
+    const shown = problems.slice(0, this.#showsAllProblems ? undefined : PROBLEMS_SHOWN).map(problemCard);
+    // The report can be a moment older than the list of unreachable nodes.
+    const isHealthy = !problems.length && !session?.unreachable?.length && !this.cluster.failure;
+    const healthy = h(
+      "p",
+      { class: "message good" },
+      h("strong", {}, "No problems."),
+      " Every partition has all its primaries.",
+    );
+    patch(this.#problems, isHealthy && healthy, ...shown);
+    patch(this.#nodes, ...nodeTable(this.cluster, report));
+    for (const chart of this.#charts) chart.draw(history.points);
+  }
+}
+
+/** @param {Problem} problem */
+function problemCard({ severity, summary, details, commands }) {
+  const copy = () => h("button", { type: "button", "aria-label": "Copy the command" }, "Copy");
+  return h(
+    "article",
+    { class: `card problem ${severity}` },
+    h("h2", {}, badge(severity, severity), " ", summary),
+    hint(details.join(" ")),
+    ...commands.map((command) => h("div", { class: "command" }, h("code", {}, command), copy())),
+  );
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {ClusterReport} report
+ */
+function nodeTable(cluster, report) {
+  const samples = new Map(cluster.samples?.nodes.map((sample) => [sample.status.store, sample]));
+  const nodes = report.members.map((member) => {
+    const isUp = cluster.isUp(member.node) ?? member.up;
+    const sample = isUp ? samples.get(member.store) : undefined;
+    return { member, isUp, sample, isWell: isUp && !sample?.status.read_only };
+  });
+  nodes.sort((a, b) => Number(a.isWell) - Number(b.isWell));
+  const rows = nodes.map(({ member, isUp, sample, isWell }) => {
+    const rate = sample && cluster.history.rates.get(member.store);
+    const free = sample?.status.disk_free_bytes;
+    const state = isWell ? badge("good", "up") : isUp ? badge("warning", "read-only") : badge("critical", "down");
+    const measured = [
+      rate !== undefined && rounded(rate),
+      sample && whole(hintsOf(sample)),
+      sample && bytes(sample.status.disk_bytes),
+      typeof free === "number" && bytes(free),
+      sample && duration(sample.status.uptime_s),
+      sample?.status.version,
+    ];
+    const known = [ROLES[member.standing], member.zone, member.address, whole(member.partitions)];
+    return [h("strong", {}, nodeName(member)), state, ...known, ...measured.map((cell) => cell || "–")];
+  });
+  const lacking = report.under_replicated.partitions;
+  const summary = [
+    `${nodes.filter((node) => node.isUp).length} of ${nodes.length} up`,
+    `${count(report.partitions, "partition")}${lacking ? `, ${whole(lacking)} under-replicated` : ""}`,
+    count(report.replication, "replica"),
+  ];
+  return [
+    h("h2", {}, "Nodes ", h("small", {}, summary.join(" · "))),
+    table(
+      "Nodes",
+      [
+        ["Node"],
+        ["State"],
+        ["Role"],
+        ["Zone"],
+        ["Address"],
+        ["Partitions", "number"],
+        ["Requests/s", "number"],
+        ["Hints", "number"],
+        ["Disk used", "number"],
+        ["Disk free", "number"],
+        ["Uptime", "number"],
+        ["Version"],
+      ],
+      rows,
+    ),
+  ];
+}
