@@ -1,0 +1,87 @@
+// Shows one value: a string, binary data or a collection.
+
+import { badge, h, hint, table } from "./dom.js";
+import { bytes, count, duration, whole } from "./format.js";
+import { hex, percentDecode, toText, utf8 } from "./names.js";
+
+const TYPES = { string: "string", hash: "hash", set: "set", zset: "sorted set", list: "list" };
+const COLUMNS = { hash: ["Field", "Value"], set: ["Member"], zset: ["Member", "Score"], list: ["Index", "Element"] };
+const DUMP_BYTES_MAX = 4096;
+
+/**
+ * The string as text, or null if it is binary. A text area would change a carriage return, so editors pass `isExact`.
+ * @param {StringValue} value
+ */
+export function textOf(value, isExact = false) {
+  const data = percentDecode(value.data);
+  // A preview can end in the middle of a character.
+  const cuts = data.length < value.size ? [0, 1, 2, 3] : [0];
+  const text = cuts.map((cut) => utf8(data.subarray(0, data.length - cut))).find((text) => text !== null);
+  return text === undefined || (isExact ? /[^\P{Cc}\n\t]/u : /[^\P{Cc}\n\t\r]/u).test(text) ? null : text;
+}
+
+/** @param {StringValue} value */
+export function contentTypeOf(value) {
+  const encoded = value.headers.find(([name]) => name === "content-type")?.[1] ?? "";
+  // Headers are Latin-1 to `fetch`, so this form is sent back unchanged.
+  return String.fromCharCode(...percentDecode(encoded));
+}
+
+/**
+ * @param {StringValue | CollectionValue} value
+ * @param {StringValue[]} siblings The lines that one of these lacks are marked.
+ */
+export function showValue(value, siblings) {
+  const size = value.type === "string" ? bytes(value.size) : count(value.size, "element");
+  const facts = [
+    ["Written", new Date(value.written_ms).toLocaleString()],
+    ["TTL", value.ttl_ms === null ? "none" : duration(Math.ceil(value.ttl_ms / 1000))],
+    ...(value.type === "string" ? value.headers.map(([name, text]) => [name, toText(text)]) : []),
+  ];
+  return [
+    h("p", {}, badge("notice", TYPES[value.type]), ` ${size}`),
+    ...(value.type === "string" ? showString(value, siblings) : showCollection(value)),
+    h("dl", { class: "facts" }, ...facts.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)])),
+  ];
+}
+
+/**
+ * @param {StringValue} value
+ * @param {StringValue[]} siblings
+ */
+function showString(value, siblings) {
+  const others = siblings.filter((other) => other !== value).map((other) => new Set(linesOf(other)));
+  const lines = linesOf(value).map((line) => (others.every((other) => other.has(line)) ? line : h("mark", {}, line)));
+  const isText = textOf(value) !== null;
+  const content = h("pre", { class: isText ? "text" : "dump", tabindex: 0, role: "region", "aria-label": "Value" });
+  lines.forEach((line, i) => {
+    content.append(i ? "\n" : "", line);
+  });
+  const shown = Math.min(percentDecode(value.data).length, isText ? value.size : DUMP_BYTES_MAX);
+  return [content, shown < value.size && hint(`The first ${bytes(shown)} are shown. The download has all of it.`)];
+}
+
+/** @param {StringValue} value */
+function linesOf(value) {
+  const text = textOf(value);
+  if (text !== null) return text.split("\n");
+  const data = percentDecode(value.data).subarray(0, DUMP_BYTES_MAX);
+  return Array.from({ length: Math.ceil(data.length / 16) }, (_, row) => {
+    const line = [...data.subarray(row * 16, row * 16 + 16)];
+    const ascii = line.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : "."));
+    return `${(row * 16).toString(16).padStart(4, "0")}  ${line.map(hex).join(" ").padEnd(47)}  ${ascii.join("")}`;
+  });
+}
+
+/** @param {CollectionValue} value */
+function showCollection({ type, rows, size }) {
+  const cells = rows.map((row, i) => [...(type === "list" ? [String(i)] : []), ...row.map(toText)]);
+  return [
+    table(
+      "Elements",
+      COLUMNS[type].map((heading) => [heading, "data"]),
+      cells,
+    ),
+    rows.length < size && hint(`The first ${whole(rows.length)} are shown. The download has all of them.`),
+  ];
+}
