@@ -122,6 +122,8 @@ async fn serve(
                 }
                 if let Some(address) = server.http_address() {
                     log::info!("serving HTTP on {address}");
+                    let scheme = if config.node.tls.is_some() { "https" } else { "http" };
+                    log::info!("web console: {scheme}://{address}/ui");
                 }
                 if let Some(address) = server.address() {
                     log::info!("ready: `kv-cli --servers {address} write foo bar`, or `kv-cli --servers {address} status`");

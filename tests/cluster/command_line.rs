@@ -261,9 +261,12 @@ async fn the_demo_uses_nine_ports_from_the_base_port() {
     })
     .await;
     let servers = [0, 1, 2].map(|node| format!("127.0.0.1:{}", base + node)).join(",");
-    for expected in
-        [format!("KV_SERVERS={servers}"), format!("curl 127.0.0.1:{}/", base + 3), format!("-p {}", base + 6)]
-    {
+    for expected in [
+        format!("KV_SERVERS={servers}"),
+        format!("curl 127.0.0.1:{}/", base + 3),
+        format!("-p {}", base + 6),
+        format!("Web console: http://127.0.0.1:{}/ui", base + 3),
+    ] {
         assert!(welcome.contains(&expected), "{expected}: {welcome}");
     }
     assert!((base..base + 9).all(|port| bind(port).is_err()));

@@ -206,9 +206,8 @@ fn welcome(folder: &Path, addresses: &Addresses, retention: &str) -> String {
     let (http, redis) = (&addresses[0][1], addresses[0][2].rsplit(':').next().unwrap_or_default());
     format!(
         "Three nodes are ready at {}. In another terminal:\n\n{servers}  kv-cli set foo bar\n  kv-cli get foo\n  \
-         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nCtrl-C stops them. Their data and \
-         logs \
-         are in {}, which {retention}.\n",
+         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nWeb console: http://{http}/ui\n\n\
+         Ctrl-C stops them. Their data and logs are in {}, which {retention}.\n",
         own.join(", "),
         folder.display(),
     )

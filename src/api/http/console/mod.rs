@@ -2,6 +2,7 @@
 //!
 //! The page is plain JavaScript modules in `assets/`, embedded as they are. `tests/console` lints and tests them.
 
+mod assets;
 mod cluster;
 mod guard;
 mod listing;
@@ -32,7 +33,9 @@ pub fn routes(config: &mut ServiceConfig) {
         web::scope("/ui")
             .wrap(from_fn(guard::add_headers))
             .service(web::resource("").get(redirect))
+            .service(web::resource("/").get(assets::page))
             .service(api)
+            .service(web::resource("/{name}").get(assets::file)),
     );
 }
 
