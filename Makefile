@@ -9,9 +9,9 @@ TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test --locked --all-features
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps --lib
 
 .DEFAULT_GOAL := help
-.PHONY: help build server install debian cluster run1 run2 run3 test test-clients check lint verify fix sim chaos \
-	redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join bench-overload bench-peers \
-	bench-plan clean-data
+.PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint verify fix \
+	sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join bench-overload \
+	bench-peers bench-plan clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -45,6 +45,9 @@ test: ## run the quick tests, or with ALL=1 all tests, and name those that were 
 
 test-clients: ## install the Python and Node.js client libraries that some tests need
 	tests/clients/install.sh $(TARGET)/tmp/clients
+
+test-console: server ## lint and type-check the web console, and test it in Chromium; needs npm
+	tests/console/run.sh $(BIN)
 
 check: lint ## check formatting and lints, and run the unit tests
 	cargo test --locked --all-features --lib
