@@ -248,7 +248,9 @@ fn every_page_is_linked_and_every_command_is_run() {
     for entry in fs::read_dir(root.join("docs")).unwrap() {
         let name = format!("docs/{}", entry.unwrap().file_name().display());
         assert!(readme.contains(&format!("({name})")), "the README does not link to {name}");
-        pages.push((name.clone(), fs::read_to_string(root.join(&name)).unwrap()));
+        if name.ends_with(".md") {
+            pages.push((name.clone(), fs::read_to_string(root.join(&name)).unwrap()));
+        }
     }
     for (name, text) in pages {
         assert!(steps(&text).is_empty() || PAGES.contains(&name.as_str()), "{name} has commands: add it to `pages!`");
