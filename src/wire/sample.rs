@@ -1,4 +1,4 @@
-//! What a node tells the peer that serves a web console. It is small, because that peer asks every node every 2 seconds.
+//! What a node tells the peer that serves a web console. It is small, because that peer keeps asking every node.
 
 use serde::{Deserialize, Serialize};
 

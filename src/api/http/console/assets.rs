@@ -43,8 +43,9 @@ pub async fn page(backend: web::Data<Backend>, request: HttpRequest) -> Result<H
     authenticate_if_required(&request, &backend)?;
     let nonce = format!("{:032x}", rand::rngs::OsRng.unwrap_err().random::<u128>());
     let policy = format!(
-        "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; img-src 'self'; connect-src 'self'; \
-         base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+        "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; img-src 'self'; \
+         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'"
     );
     let mut response = HttpResponse::Ok();
     response.insert_header((CONTENT_SECURITY_POLICY, policy)).content_type("text/html; charset=utf-8");

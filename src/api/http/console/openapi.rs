@@ -13,6 +13,7 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
     let mut put =
         on_key("Write a value, or edit the sibling vtag", &[&write, &["vtag", "ttl_ms"]], &[204, 408, 409, 415]);
     put["requestBody"] = body("*/*");
+    let download = on_key("Download the sibling vtag, or a collection", &[&read, &["vtag"]], &[200, 404, 409]);
     let keys = operation("List up to 200 keys", &["console-bucket", "prefix", "cursor"], &[200]);
     let get = |summary, schema| json!({ "get": returning(operation(summary, &[], &[200]), schema) });
     let paths = [
@@ -32,10 +33,7 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
             }),
         ),
         ("resolve", json!({ "post": on_key("Keep only the sibling vtag", &[&write, &["vtag"]], &[204, 409]) })),
-        (
-            "download",
-            json!({ "get": on_key("Download the sibling vtag, or a collection", &[&read, &["vtag"]], &[200, 404, 409]) }),
-        ),
+        ("download", json!({ "get": download })),
     ];
     paths.into_iter().map(|(name, item)| (format!("/ui/api/{name}"), item))
 }
@@ -125,8 +123,8 @@ fn problems() -> Value {
 
 fn ring() -> Value {
     let member = object([("node", integer()), ("store", string()), ("zone", string())]);
-    let slices = "For each partition, indexes into members: the primaries, then after > the arriving set or after < the \
-                  departing set, after - the draining members, and after @ the epoch of the last change";
+    let slices = "For each partition, indexes into members: the primaries, then after > the arriving set or after < \
+                  the departing set, after - the draining members, and after @ the epoch of the last change";
     object([("epoch", string()), ("members", array(member)), ("slices", described(array(string()), slices))])
 }
 

@@ -11,7 +11,7 @@ use crate::api::collections::is_collection;
 use crate::api::http::backend::Backend;
 use crate::api::http::error::HttpError;
 use crate::api::http::metadata::Metadata;
-use crate::api::http::object::{ObjectRequest, context, no_content, to_json};
+use crate::api::http::object::{ObjectRequest, context, no_content, to_json, unexpected_answer};
 use crate::api::http::parameters::Parameters;
 use crate::api::http::read_result::{VCLOCK, encode, vtag};
 use crate::api::http::target::{Form, escape};
@@ -46,15 +46,16 @@ pub async fn describe(
     let (object, key) = open(&backend, &caller, &request, &query)?;
     let found = object.fetch_any(key, Some(preview_collection)).await?;
     let now_ms = backend.with_node(|node| node.env.wall_ms())?;
-    let values = Vec::from_iter(found.values.iter().map(|value| {
+    let mut values = vec![];
+    for value in &found.values {
         let mut shown = match is_collection(value) {
-            true => serde_json::from_slice(&value.bytes).expect("the preview is JSON"),
+            true => serde_json::Value::Object(serde_json::from_slice(&value.bytes).map_err(|_| unexpected_answer())?),
             false => preview_string(value, &found.key),
         };
         shown["written_ms"] = value.written_ms.into();
         shown["ttl_ms"] = value.expires_ms.map(|expires_ms| expires_ms.saturating_sub(now_ms)).into();
-        shown
-    }));
+        values.push(shown);
+    }
     Ok(HttpResponse::Ok().json(json!({
         "context": found.context.as_deref().map(encode),
         "values": values,

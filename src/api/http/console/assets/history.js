@@ -4,7 +4,7 @@ const KEPT_MS = 300_000;
 /** Samples that are further apart, as when the page was hidden, leave a gap. */
 const GAP_MS = 10_000;
 
-/** @typedef {"reads" | "writes" | "errors" | "readP50" | "readP99" | "writeP50" | "writeP99" | "hints" | "disk"} Metric */
+/** @typedef {"reads" | "writes" | "errors" | `${"read" | "write"}P${50 | 99}` | "hints" | "disk"} Metric */
 /** @typedef {{ time: number } & Partial<Record<Metric, number>>} Point */
 
 export class History {

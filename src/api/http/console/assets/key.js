@@ -104,7 +104,9 @@ export class KeyPanel {
         h("div", { class: "row" }, ...actions, download),
       );
     });
-    const conflict = `Concurrent writes left ${values.length} siblings. The lines that differ are marked. Keep one sibling, or edit one into a merged value.`;
+    const conflict =
+      `Concurrent writes left ${values.length} siblings. ` +
+      "The lines that differ are marked. Keep one sibling, or edit one into a merged value.";
     const locate = h(
       "a",
       { class: "button", href: route("ring", { bucket: this.#bucket, key: this.#key }) },
