@@ -121,8 +121,11 @@ async fn write(node: u32, address: String, stop: Instant) -> Session {
         let round = changes.increments;
         let new = format!("new{node}-{round}");
         // A side without a primary cannot see the old members, so its attempts to remove them reply 0.
-        let victim =
-            if round % 2 == 0 { format!("new{node}-{}", round - 1) } else { format!("old{}", round * 5 + node) };
+        let victim = if round.is_multiple_of(2) {
+            format!("new{node}-{}", round - 1)
+        } else {
+            format!("old{}", round * 5 + node)
+        };
         let commands = [
             format!("HSET hash{key} node{node} {node}:{round}"),
             format!("SADD set{key} {new}"),
