@@ -104,9 +104,8 @@ export class KeyPanel {
         h("div", { class: "row" }, ...actions, download),
       );
     });
-    const conflict =
-      `Concurrent writes left ${values.length} siblings. ` +
-      "The lines that differ are marked. Keep one sibling, or edit one into a merged value.";
+    const conflict = `Concurrent writes left ${values.length} siblings. The lines that differ are marked. `;
+    const remedy = "Keep one sibling, or edit one into a merged value.";
     const locate = h(
       "a",
       { class: "button", href: route("ring", { bucket: this.#bucket, key: this.#key }) },
@@ -114,7 +113,7 @@ export class KeyPanel {
     );
     const remove = canWrite && values.length > 0 && button("Delete", () => this.#confirmDelete(key), "danger");
     this.#show(
-      hasSiblings && h("p", { class: "message warning" }, conflict),
+      hasSiblings && h("p", { class: "message warning" }, conflict, remedy),
       values.length ? h("div", { class: hasSiblings ? "siblings" : "" }, ...cards) : hint("This key has no value."),
       canWrite && !values.length && this.#editor(key, null, null),
       h("div", { class: "row footer" }, this.#reloadButton(), locate, remove),
