@@ -96,6 +96,35 @@ async fn both_sides_keep_their_writes_through_a_backup_and_a_repair() {
     }
 }
 
+/// Paged values that differ are read through the key's queue, whose claim would be granted by any majority.
+#[tokio::test]
+async fn a_read_of_all_replicas_sees_the_writes_of_each() {
+    const KEYS: u32 = 24;
+    let mut nodes = Nodes::start_with(3, "[anti_entropy]\nenabled = false").await;
+    nodes.enable_merging("default").await;
+    let mut redis = nodes.connect(1).await;
+    for key in 0..KEYS {
+        redis.expect(&format!("KV.QUORUM W 3; SADD set{key} {}", members("old", 1000)), "1000").await;
+    }
+    for id in 1..=3 {
+        let mut side = only(&mut nodes, id).await;
+        for key in 0..KEYS {
+            side.expect(&format!("SADD set{key} node{id}"), "1").await;
+        }
+    }
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("KV.QUORUM R ALL", "OK").await;
+    for key in 0..KEYS / 3 {
+        redis.expect(&format!("SMISMEMBER set{key} node1 node2 node3"), "[1, 1, 1]").await;
+        redis.expect(&format!("SREM set{} node1 node2 node3", KEYS / 3 + key), "3").await;
+    }
+    nodes.set_bucket("default", "collections", "atomic").await;
+    for key in 2 * KEYS / 3..KEYS {
+        redis.expect(&format!("SCARD set{key}"), "1003").await;
+    }
+}
+
 #[tokio::test]
 async fn a_key_keeps_its_mode() {
     let mut nodes = Nodes::start(3).await;

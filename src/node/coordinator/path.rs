@@ -46,14 +46,18 @@ fn requirements(cluster: &ClusterView, view: &RingView, job: &Job) -> Result<Opt
             let w = [options.w, options.pw].into_iter().flatten().map(|size| size.of(n)).fold(majority, u8::max);
             write_sizes(&Options { w: Some(QuorumSize::Count(w)), ..Options::default() }, bucket, replication)?;
             let is_strict = options.strict || options.pw.unwrap_or(bucket.pw).of(n) >= majority;
-            let mut merge = None;
-            if !is_strict && edit.is_mergeable() && cluster.merges(view, operation.key()) {
+            let (mut r, mut merge, merges) = (majority, None, cluster.merges(view, operation.key()));
+            // In an atomic bucket, a mergeable program is a read of a key that was created while the bucket merged.
+            if edit.is_mergeable() && (merges || operation.is_program()) {
                 let options = Options { n: None, ..options.clone() };
                 let read = read_sizes(&options, bucket, replication)?;
                 let write = write_sizes(&options, bucket, replication)?;
-                merge = Some(MergeQuorums { read, write, claims: write.needed >= majority });
+                // The claim is the command's read, and a majority may lack a mergeable write.
+                r = r.max(read.needed);
+                merge =
+                    (merges && !is_strict).then_some(MergeQuorums { read, write, claims: write.needed >= majority });
             }
-            Some(Requirements { w, is_strict: job.is_ordered && is_strict, merge, ..needs })
+            Some(Requirements { r, w, is_strict: job.is_ordered && is_strict, merge, ..needs })
         }
         _ => None,
     })

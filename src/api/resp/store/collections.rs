@@ -13,9 +13,9 @@ use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::transfer::Dump;
 use crate::core::access::Right;
-use crate::core::collection::{Contents, PageError, is_marker};
+use crate::core::collection::{Contents, PageError, is_marker, merge};
 use crate::core::key::Key;
-use crate::core::request::{Condition, Failure, KeyState, Options};
+use crate::core::request::{Condition, Failure, KeyState, Options, Value};
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
 
@@ -54,6 +54,8 @@ impl Client {
     /// Runs a read-only program for which this node lacks the pages. It sees `snapshot` or a newer version.
     pub async fn query(&self, key: &Key, snapshot: Snapshot, program: Program) -> Result<Vec<Reply>, Failure> {
         let (node, Snapshot { values, replicas, .. }) = (self.node(), snapshot);
+        let is_mergeable = |value: &Value| is_marker(value.metadata.as_ref()) && merge::is_mergeable(&value.bytes);
+        let merges = self.merges(key) || values.iter().any(is_mergeable);
         // If this node has answered the read, a write has replaced the pages since, probably on all replicas.
         if !replicas.contains(&node.config.node.id) {
             match node.query(self.channel.arbiter, key.clone(), values, &replicas, program.encode()?).await {
@@ -62,7 +64,7 @@ impl Client {
             }
         }
         // The key's queue treats every program as a write, but this one is safe to repeat.
-        let program = if self.merges(key) { program.into_mergeable() } else { program };
+        let program = if merges { program.into_mergeable() } else { program };
         for _ in 0..QUERY_ATTEMPTS {
             match self.run_with(Right::Read, key, &program).await {
                 Err(failure) if failure.outcome_unknown() => {}

@@ -215,6 +215,8 @@ impl Round {
         };
         let can_continue = claim.epoch == self.route.since
             && (local.is_some() || !self.bucket_merges)
+            // The cached value may come from fewer replicas than the batch has to read.
+            && self.needs.r <= QuorumSize::Quorum.of(self.needs.n)
             && claim.made.elapsed() < CLAIM_LIFETIME
             && cluster.peers.is_stable_since(claim.made)
             && self.jobs(table).all(is_eligible)
