@@ -238,8 +238,7 @@ pub enum ToReplica {
     /// Answered by [`ToCoordinator::Redis`], if at all. Since version 4.
     #[doc(hidden)]
     Redis { id: u64, request: RedisRequest },
-    /// Requests the node's status and traffic for a web console. Answered by [`ToCoordinator::Sample`]. Since version
-    /// 4.
+    /// Requests the node's status and traffic. Answered by [`ToCoordinator::Sample`]. Since version 4.
     #[doc(hidden)]
     Sample { id: u64 },
 }

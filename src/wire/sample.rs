@@ -1,4 +1,4 @@
-//! What a node tells the peer that serves a web console. It is small, because that peer keeps asking every node.
+//! The status and traffic of one node, for the web console. It is small, because a console polls every node.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,27 @@
-//! Counts and durations as text.
+//! Counts, durations and shell arguments as text.
 
 use std::fmt::Display;
 
 const DAY_S: i64 = 86_400;
 /// A certificate is reported this many days before it expires.
 const SOON_DAYS: i64 = 60;
+
+/// Whether `character` is a control character, a Unicode line separator or a bidirectional override.
+pub fn is_control(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Quotes a shell argument if necessary. Use it for every argument of a suggested command.
+pub fn quoted(argument: impl AsRef<[u8]>) -> String {
+    let argument = argument.as_ref();
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_./:,@%+".contains(byte);
+    match std::str::from_utf8(argument) {
+        Ok(text) if !text.is_empty() && argument.iter().all(is_plain) => text.into(),
+        Ok(text) if !text.contains(is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        _ => format!("$'{}'", argument.escape_ascii()),
+    }
+}
 
 /// Formats a number with a regular noun, such as `1 key` or `2 keys`.
 pub fn count(number: impl Display, noun: &str) -> String {

@@ -6,13 +6,7 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-pub use kv::api::advice::format::count;
-
-/// Whether `character` is a control character, a Unicode line separator or a bidirectional override.
-pub fn is_control(character: char) -> bool {
-    character.is_control()
-        || matches!(character, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
+pub use kv::api::advice::format::{count, is_control, quoted};
 
 /// Escapes all control characters, including line breaks.
 pub fn line(text: &str) -> Cow<'_, str> {
@@ -41,17 +35,6 @@ pub fn data(data: &[u8]) -> String {
         chunk.invalid().iter().for_each(|byte| text.extend(byte.escape_ascii().map(char::from)));
     }
     text
-}
-
-/// Quotes a shell argument if necessary. Use it for every argument of a suggested command.
-pub fn quoted(argument: impl AsRef<[u8]>) -> String {
-    let argument = argument.as_ref();
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_./:,@%+".contains(byte);
-    match std::str::from_utf8(argument) {
-        Ok(text) if !text.is_empty() && argument.iter().all(is_plain) => text.into(),
-        Ok(text) if !text.contains(is_control) => format!("'{}'", text.replace('\'', r"'\''")),
-        _ => format!("$'{}'", argument.escape_ascii()),
-    }
 }
 
 fn is_control_except_whitespace(character: char) -> bool {

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::api::advice::format::expiry;
+use crate::api::advice::format::{expiry, quoted};
 use crate::api::advice::{Advice, advise, primaries_per_partition};
 use crate::node::NodeHandle;
 use crate::wire::report::{ClusterReport, Finding};
@@ -37,14 +37,6 @@ pub fn cli_options(node: &NodeHandle) -> String {
     let view = node.ring.load();
     let own = view.ring.node(node.config.node.id);
     own.map(|member| format!(" --servers {}", quoted(&member.address))).unwrap_or_default()
-}
-
-/// Operators paste the commands into a shell, which would expand the brackets of an IPv6 address.
-fn quoted(address: &str) -> String {
-    match address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte)) {
-        true => address.into(),
-        false => format!("'{}'", address.replace('\'', r"'\''")),
-    }
 }
 
 pub fn of_cluster(report: &ClusterReport, options: &str) -> Vec<Problem> {
@@ -94,16 +86,5 @@ fn severity(finding: &Finding) -> Severity {
         | Finding::NodeWithoutSession { .. }
         | Finding::NoVoterToSpare { .. } => Severity::Warning,
         Finding::NodeBehind { .. } | Finding::OwnsNothing { .. } | Finding::Staged { .. } => Severity::Notice,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses_are_quoted_for_the_shell() {
-        let addresses = ["db-1.example:8000", "[::1]:8000", "a';b:1"].map(quoted);
-        assert_eq!(addresses, ["db-1.example:8000", "'[::1]:8000'", r"'a'\'';b:1'"]);
     }
 }

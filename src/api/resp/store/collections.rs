@@ -51,7 +51,8 @@ impl Client {
         KeyState::new(key.clone(), snapshot.values.clone(), None).with_environment(self.node().collection_environment())
     }
 
-    /// Runs a read-only program for which this node lacks the pages. It sees `snapshot` or a newer version.
+    /// Runs a read-only program for which this node lacks the pages. It sees `snapshot` or a newer version,
+    /// except that it may lack a mergeable write whose W does not overlap the read's R.
     pub async fn query(&self, key: &Key, snapshot: Snapshot, program: Program) -> Result<Vec<Reply>, Failure> {
         let (node, Snapshot { values, replicas, .. }) = (self.node(), snapshot);
         let is_mergeable = |value: &Value| is_marker(value.metadata.as_ref()) && merge::is_mergeable(&value.bytes);
