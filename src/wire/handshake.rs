@@ -9,7 +9,8 @@ use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 ///
 /// Version 2 adds programs ([`crate::core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
 /// ordered requests, claims and proposals, collections, pub/sub, requests to the script cache, and relayed connections.
-pub const VERSIONS: (u16, u16) = (1, 4);
+/// Version 5 changes only the links between nodes.
+pub const VERSIONS: (u16, u16) = (1, 5);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
 pub const VERSION_OF_USERS: u16 = 3;
@@ -169,10 +170,10 @@ mod tests {
 
     #[test]
     fn highest_common_version_wins() {
-        assert_eq!(hello(1, 7).agree("c"), Ok(4));
+        assert_eq!(hello(1, 7).agree("c"), Ok(5));
         assert_eq!(hello(1, 1).agree("c"), Ok(1));
-        assert_eq!(hello(5, 7).agree("c"), Err(Refusal::Version { oldest: 1, newest: 4 }));
-        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 4 }));
+        assert_eq!(hello(6, 7).agree("c"), Err(Refusal::Version { oldest: 1, newest: 5 }));
+        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 5 }));
     }
 
     #[test]
