@@ -82,6 +82,47 @@ async fn a_write_through_another_node_wakes_a_waiter() {
     }
 }
 
+/// The reply to a push can arrive before the wake-up, so the pusher's own pop would find the element first.
+#[tokio::test]
+async fn a_later_client_does_not_overtake_a_blocked_one() {
+    let nodes = Nodes::start(3).await;
+    let cases = [
+        ("BLPOP # 0", "RPUSH # a; BLPOP # 0.01", "[#, a]", "nil"),
+        ("BRPOP other # 0", "RPUSH # a; BLMOVE # #:to LEFT LEFT 0.01", "[#, a]", "nil"),
+        ("BRPOPLPUSH # #:to 0", "RPUSH # a; BLMPOP 0.01 2 other # LEFT COUNT 9", "a", "nil"),
+        ("BZPOPMIN other # 0", "ZADD # 1 a; BZMPOP 0.01 1 # MAX", "[#, a, 1]", "nil"),
+        // The later client gets what remains, however short its timeout, and prefers its first key.
+        ("BLPOP # 0", "RPUSH #:next c; RPUSH # a b; BLPOP # #:next 0.001", "[#, a]", "[#, b]"),
+        ("BLPOP # 0", "RPUSH #:next c; RPUSH # a; BLPOP # #:next 0.001", "[#, a]", "[#:next, c]"),
+        ("BZMPOP 0 1 # MIN COUNT 2", "ZADD # 1 a 2 b 3 c; BZPOPMIN # 0.001", "[#, [[a, 1], [b, 2]]]", "[#, c, 3]"),
+    ];
+    for (index, case) in (0..9 * cases.len() as u32).zip(cases.iter().cycle()) {
+        let [first, later, first_reply, later_reply] =
+            <[&str; 4]>::from(*case).map(|text| text.replace('#', &format!("key{index}")));
+        let mut waiter = nodes.block(index % 3 + 1, &first).await;
+        nodes.connect(index % 3 + 1).await.expect(&later, &later_reply).await;
+        waiter.expect_next(&first_reply).await;
+    }
+}
+
+#[tokio::test]
+async fn waiters_with_overlapping_keys_are_served_in_order() {
+    let nodes = Nodes::start(3).await;
+    let mut pusher = nodes.connect(2).await;
+    for round in 0..10 {
+        let [a, b] = ["a", "b"].map(|name| format!("{name}{round}"));
+        let mut waiters = vec![];
+        // The last one is the oldest waiter of `b`, so it is woken while the others are being served.
+        for keys in [&a, &a, &a, &format!("{a} {b}")] {
+            waiters.push(nodes.block(1, &format!("BLPOP {keys} 0")).await);
+        }
+        pusher.expect(&format!("RPUSH {a} 1 2 3; RPUSH {b} 4"), "1").await;
+        for (waiter, (key, element)) in waiters.iter_mut().zip([(&a, 1), (&a, 2), (&a, 3), (&b, 4)]) {
+            waiter.expect_next(&format!("[{key}, {element}]")).await;
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_waiter_that_timed_out_or_disconnected_consumes_nothing() {
     let nodes = Nodes::start(3).await;

@@ -3,8 +3,14 @@
 //! A key's primary keeps no record of them, so nothing has to move when the primary changes. It tells every node when
 //! an empty collection receives an element. Each node then wakes its oldest waiter, which pops like any other client. A
 //! waiter that leaves without having found the keys empty wakes the next one.
+//!
+//! A client can see an element before the wake-up has arrived, so it pops only if no older waiter has a claim:
+//!
+//! - A *blocked* waiter has made an attempt in vain. Younger ones pop nothing from its keys until it has left.
+//! - A *deferred* waiter has seen elements that it had to leave to older ones. Younger ones leave one element for it.
+//! - A waiter in its first attempt has no claim, so the clients of a long list pop concurrently.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,25 +24,46 @@ pub(crate) struct Waiters(Mutex<Queues>);
 
 #[derive(Default)]
 struct Queues {
-    /// The waiters of each key and type, by ID and thus oldest first.
-    by_key: BTreeMap<(Key, u8), BTreeMap<u64, Arc<Signal>>>,
+    by_key: BTreeMap<(Key, u8), Queue>,
     last_id: u64,
     count: usize,
+}
+
+/// The waiters of one key and type. Their IDs are in the order of arrival.
+#[derive(Default)]
+struct Queue {
+    all: BTreeMap<u64, Arc<Signal>>,
+    blocked: BTreeSet<u64>,
+    deferred: BTreeSet<u64>,
 }
 
 #[derive(Default)]
 struct Signal {
     is_raised: AtomicBool,
-    /// Set if a push or a departing waiter caused the wake-up, and not a change of the links to other nodes.
+    /// Set if a push or another waiter caused the wake-up, and not a change of the links to other nodes.
     expects_element: AtomicBool,
     notify: Notify,
 }
 
-fn wake_oldest(queue: &BTreeMap<u64, Arc<Signal>>, expects_element: bool) {
-    if let Some((_, signal)) = queue.first_key_value() {
-        signal.expects_element.fetch_or(expects_element, Ordering::SeqCst);
-        signal.is_raised.store(true, Ordering::SeqCst);
-        signal.notify.notify_one();
+impl Queue {
+    fn wake<'a>(&self, ids: impl IntoIterator<Item = &'a u64>, expects_element: bool) {
+        for signal in ids.into_iter().filter_map(|id| self.all.get(id)) {
+            signal.expects_element.fetch_or(expects_element, Ordering::SeqCst);
+            signal.is_raised.store(true, Ordering::SeqCst);
+            signal.notify.notify_one();
+        }
+    }
+
+    fn wake_oldest(&self, expects_element: bool) {
+        self.wake(self.all.keys().next(), expects_element);
+    }
+
+    fn first_blocked_before(&self, id: u64) -> Option<&u64> {
+        self.blocked.range(..id).next()
+    }
+
+    fn has_claims_before(&self, id: u64) -> bool {
+        self.first_blocked_before(id).or(self.deferred.range(..id).next()).is_some()
     }
 }
 
@@ -48,18 +75,18 @@ impl Waiters {
         queues.last_id += 1;
         let id = queues.last_id;
         for key in &keys {
-            queues.by_key.entry(key.clone()).or_default().insert(id, signal.clone());
+            queues.by_key.entry(key.clone()).or_default().all.insert(id, signal.clone());
         }
         Waiter { waiters: self, id, keys, signal, found_nothing: false, is_counted: false }
     }
 
     pub fn wake(&self, key: Key, kind: Kind) {
-        self.lock().by_key.get(&(key, kind as u8)).into_iter().for_each(|queue| wake_oldest(queue, true));
+        self.lock().by_key.get(&(key, kind as u8)).into_iter().for_each(|queue| queue.wake_oldest(true));
     }
 
     /// For when a wake-up may have been lost.
     pub fn wake_all(&self) {
-        self.lock().by_key.values().for_each(|queue| wake_oldest(queue, false));
+        self.lock().by_key.values().for_each(|queue| queue.wake_oldest(false));
     }
 
     /// The waiters that have found their keys empty.
@@ -72,7 +99,7 @@ impl Waiters {
     }
 }
 
-/// One blocked command. Dropping it ends the wait.
+/// One blocked command. Dropping it ends the wait. An `index` refers to the keys that it was registered with.
 pub(crate) struct Waiter<'a> {
     waiters: &'a Waiters,
     id: u64,
@@ -90,11 +117,49 @@ impl Waiter<'_> {
         self.signal.expects_element.swap(false, Ordering::SeqCst)
     }
 
+    /// Whether older waiters have a claim on the key. If so, read its length and ask [`Waiter::must_defer`].
+    pub fn is_behind(&self, index: usize) -> bool {
+        self.waiters.lock().by_key.get(&self.keys[index]).is_some_and(|queue| queue.has_claims_before(self.id))
+    }
+
+    /// Whether all `length` elements of the key must be left to older waiters. If so, this waiter is woken when they
+    /// have left or have found the key empty.
+    pub fn must_defer(&self, index: usize, length: usize) -> bool {
+        let mut queues = self.waiters.lock();
+        let Some(queue) = queues.by_key.get_mut(&self.keys[index]) else { return false };
+        let blocked = queue.first_blocked_before(self.id);
+        if blocked.is_none() && queue.deferred.range(..self.id).count() < length {
+            return false;
+        }
+        // The elements may have arrived without a wake-up.
+        queue.wake(blocked, true);
+        queue.deferred.insert(self.id);
+        true
+    }
+
     /// The attempt found every key empty.
     pub fn on_empty(&mut self) {
         self.found_nothing = true;
+        self.block();
         if !std::mem::replace(&mut self.is_counted, true) {
             self.waiters.lock().count += 1;
+        }
+    }
+
+    /// The attempt failed and will be repeated.
+    pub fn on_failure(&self) {
+        self.block();
+    }
+
+    fn block(&self) {
+        let mut queues = self.waiters.lock();
+        for key in &self.keys {
+            let Some(queue) = queues.by_key.get_mut(key) else { continue };
+            queue.deferred.remove(&self.id);
+            queue.blocked.insert(self.id);
+            if self.found_nothing && !queue.has_claims_before(self.id) {
+                queue.wake(&queue.deferred, false);
+            }
         }
     }
 
@@ -108,7 +173,7 @@ impl Waiter<'_> {
     /// Whether it would be the one to be woken for any of its keys.
     pub fn is_oldest(&self) -> bool {
         let queues = self.waiters.lock();
-        self.keys.iter().filter_map(|key| queues.by_key.get(key)?.keys().next()).any(|id| *id == self.id)
+        self.keys.iter().filter_map(|key| queues.by_key.get(key)?.all.keys().next()).any(|id| *id == self.id)
     }
 }
 
@@ -119,11 +184,16 @@ impl Drop for Waiter<'_> {
         queues.count -= usize::from(self.is_counted);
         for key in &self.keys {
             let Some(queue) = queues.by_key.get_mut(key) else { continue };
-            queue.remove(&self.id);
-            if queue.is_empty() {
+            queue.all.remove(&self.id);
+            queue.deferred.remove(&self.id);
+            if queue.blocked.remove(&self.id) && queue.first_blocked_before(self.id).is_none() {
+                let next_blocked = queue.blocked.first().copied().unwrap_or(u64::MAX);
+                queue.wake(queue.deferred.range(self.id..=next_blocked), false);
+            }
+            if queue.all.is_empty() {
                 queues.by_key.remove(key);
             } else if passes_on {
-                wake_oldest(queue, true);
+                queue.wake_oldest(true);
             }
         }
     }
@@ -135,11 +205,14 @@ mod tests {
 
     use super::*;
 
+    fn is_woken(waiter: &Waiter) -> bool {
+        waiter.woken().now_or_never().is_some()
+    }
+
     #[test]
     fn a_wake_up_goes_to_the_oldest_waiter_and_is_passed_on_unless_it_was_used() {
         let (waiters, key) = (Waiters::default(), Key::bare("queue"));
         let [mut first, mut second, third] = [(); 3].map(|()| waiters.register([key.clone()].into_iter(), Kind::List));
-        let is_woken = |waiter: &Waiter| waiter.woken().now_or_never().is_some();
         first.on_empty();
         waiters.wake(key.clone(), Kind::SortedSet);
         assert!(!is_woken(&first));
@@ -151,5 +224,22 @@ mod tests {
         second.on_empty();
         drop(second);
         assert!(!is_woken(&third));
+    }
+
+    #[test]
+    fn a_waiter_leaves_the_elements_that_older_ones_have_a_claim_on() {
+        let waiters = Waiters::default();
+        let [mut first, mut second, mut third] =
+            [(); 3].map(|()| waiters.register([Key::bare("queue")].into_iter(), Kind::List));
+        assert!(!third.is_behind(0), "first attempts run concurrently");
+        first.on_empty();
+        assert!(second.must_defer(0, 100) && third.must_defer(0, 100) && is_woken(&first));
+        drop(first);
+        assert!(is_woken(&second) && is_woken(&third) && !second.is_behind(0) && third.is_behind(0));
+        second.begin_attempt();
+        third.begin_attempt();
+        assert!(!third.must_defer(0, 2) && third.must_defer(0, 1) && !is_woken(&third));
+        second.on_empty();
+        assert!(is_woken(&third));
     }
 }

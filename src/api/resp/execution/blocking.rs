@@ -6,50 +6,69 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{sleep, sleep_until};
 
 use super::plan::{Plan, authorize, plan};
 use super::runner::run;
 use super::scripts::StagedScripts;
 use super::step::{KeyCall, Step};
+use crate::api::resp::arguments::weight;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::session::Session;
 use crate::api::resp::store::program::Mode;
-use crate::api::resp::store::{Client, unexpected_answer};
+use crate::api::resp::store::{Client, only_reply, unexpected_answer};
 use crate::api::resp::table::Call;
 use crate::core::collection::Kind;
 use crate::core::key::Key;
 use crate::node::env::now;
+use crate::node::redis::waiters::Waiter;
 
 /// Finds elements that arrive without a wake-up: from a restore, a repair or a move that was abandoned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// After an attempt that failed without an effect, such as during a change of primary.
+/// After an attempt that was deferred, or that failed without an effect, such as during a change of primary.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The memory of a waiter for each of its keys.
+const KEY_OVERHEAD_BYTES: usize = 1024;
+
+/// The result of one attempt on all keys.
+enum Outcome {
+    Reply(Reply),
+    Empty,
+    /// A key has elements, but older waiters come first.
+    Deferred,
+}
 
 /// Runs a blocking command. The caller sets `is_cancelled`, and polls again, once the client or the node is gone.
 pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
-    let Some((names, timeout)) = call.blocking()? else { return attempt(call, session).await };
+    let Some((names, timeout)) = call.blocking()? else { return pop(call, session).await };
     let (client, deadline) = (session.client.clone(), timeout.and_then(|timeout| now().checked_add(timeout)));
-    let kind = if call.command.name.starts_with("bz") { Kind::SortedSet } else { Kind::List };
+    if weight(&names) + names.len() * KEY_OVERHEAD_BYTES > client.limits().message_bytes_max as usize {
+        return Err(CommandError::other("too many keys to wait for (limits.message_bytes_max)"));
+    }
+    // A short timeout must not hide the elements that remain once the older waiters have been served.
+    let grace = client.node().config.node.timing.request_timeout();
+    let deferred_deadline = deadline.map(|deadline| deadline.checked_add(grace).unwrap_or(deadline));
     let keys = Vec::from_iter(names.into_iter().map(|name| client.key(name)));
-    let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind), false);
+    let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind(&call)), false);
     loop {
         // A pop has an unknown outcome if its primary crashes. Unless a push was announced, read the keys first.
-        let reply = if !waiter.begin_attempt() && was_empty && are_empty(&client, &keys, kind).await {
-            Reply::Null
-        } else {
-            attempt(call.clone(), session).await.unwrap_or_else(Reply::from)
+        let reads_first = !waiter.begin_attempt() && was_empty;
+        let outcome = attempt(&call, &keys, &waiter, reads_first, session).await;
+        was_empty = matches!(outcome, Ok(Outcome::Empty));
+        let (deadline, failure) = match outcome.unwrap_or_else(|error| Outcome::Reply(error.into())) {
+            Outcome::Empty => {
+                waiter.on_empty();
+                (deadline, None)
+            }
+            Outcome::Deferred => (deferred_deadline, None),
+            Outcome::Reply(Reply::Error(text)) if text.starts_with("NOREPLICAS ") || text.starts_with("TRYAGAIN ") => {
+                waiter.on_failure();
+                (deadline, Some(text))
+            }
+            Outcome::Reply(reply) => return Ok(reply),
         };
-        let failure = match reply {
-            Reply::Null | Reply::NullArray => None,
-            Reply::Error(text) if text.starts_with("NOREPLICAS ") || text.starts_with("TRYAGAIN ") => Some(text),
-            reply => return Ok(reply),
-        };
-        was_empty = failure.is_none();
-        if was_empty {
-            waiter.on_empty();
-        }
         loop {
             tokio::select! {
                 biased;
@@ -60,8 +79,8 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
                     return Ok(failure.map_or(Reply::NullArray, Reply::Error));
                 }
                 () = waiter.woken() => break,
-                () = sleep(if failure.is_some() { RETRY_DELAY } else { RECHECK_INTERVAL }) => {
-                    if failure.is_some() || waiter.is_oldest() {
+                () = sleep(if was_empty { RECHECK_INTERVAL } else { RETRY_DELAY }) => {
+                    if !was_empty || waiter.is_oldest() {
                         break;
                     }
                 }
@@ -70,22 +89,59 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
     }
 }
 
-/// False after any error, which the pop then reports.
-async fn are_empty(client: &Client, keys: &[Key], kind: Kind) -> bool {
-    let command: &[u8] = if kind == Kind::List { b"llen" } else { b"zcard" };
-    let Ok(length) = KeyCall::named(command, vec![]).map(Step::Command) else { return false };
-    for key in keys {
-        let replies = run(client, key, std::iter::once(&length), Mode::Atomic).await;
-        if !matches!(replies.as_deref(), Ok([Reply::Integer(0)])) {
-            return false;
+/// Tries the keys in order.
+async fn attempt(
+    call: &Call,
+    keys: &[Key],
+    waiter: &Waiter<'_>,
+    reads_first: bool,
+    session: &mut Session,
+) -> CommandResult<Outcome> {
+    // A permission may have been revoked during the wait.
+    authorize(call, session)?;
+    for (index, key) in keys.iter().enumerate() {
+        if waiter.is_behind(index) {
+            // A stale replica could keep reporting elements that the older waiters do not find.
+            match length(&session.client.with_majority_reads(), key, kind(call)).await? {
+                0 => continue,
+                length if waiter.must_defer(index, length) => return Ok(Outcome::Deferred),
+                _ => {}
+            }
+        } else if reads_first && length(&session.client, key, kind(call)).await == Ok(0) {
+            continue;
+        }
+        match pop(narrow(call, &key.name, keys.len()), session).await? {
+            Reply::Null | Reply::NullArray => {}
+            reply => return Ok(Outcome::Reply(reply)),
         }
     }
-    true
+    Ok(Outcome::Empty)
 }
 
-async fn attempt(call: Call, session: &mut Session) -> CommandResult {
-    // A permission may have been revoked during the wait.
-    authorize(&call, session)?;
+fn kind(call: &Call) -> Kind {
+    if call.command.name.starts_with("bz") { Kind::SortedSet } else { Kind::List }
+}
+
+/// The same command with only one of the `key_count` keys that it waits for.
+fn narrow(call: &Call, key: &Bytes, key_count: usize) -> Call {
+    let words = match &call.words[..] {
+        [name, timeout, _, rest @ ..] if call.command.name.ends_with("mpop") => {
+            [&[name.clone(), timeout.clone(), "1".into(), key.clone()], &rest[key_count..]].concat()
+        }
+        words => [&[words[0].clone(), key.clone()], &words[1 + key_count..]].concat(),
+    };
+    Call { command: call.command, words }
+}
+
+async fn length(client: &Client, key: &Key, kind: Kind) -> CommandResult<usize> {
+    let step = Step::Command(KeyCall::named(if kind == Kind::List { b"llen" } else { b"zcard" }, vec![])?);
+    match only_reply(run(client, key, std::iter::once(&step), Mode::Atomic).await?)? {
+        Reply::Integer(length) => Ok(length as usize),
+        _ => Err(unexpected_answer().into()),
+    }
+}
+
+async fn pop(call: Call, session: &mut Session) -> CommandResult {
     match plan(call, session, &mut StagedScripts::default())? {
         Plan::Reply(reply) => Ok(reply),
         Plan::Task(task) => Ok(task.reply.await),
