@@ -53,6 +53,37 @@ async fn messages_reach_every_node_in_the_order_of_their_publisher() {
     plain.expect_next("[message, news.0, restarted]").await;
 }
 
+const KEYED_SCRIPT: &str = "EVAL \"redis.call('incr', KEYS[1]) redis.call('publish', 'news', ARGV[1])\" 1 key# #";
+
+/// Pipelines the templates in turn, with `#` replaced by a number that each publishes.
+async fn assert_published_in_order(nodes: &Nodes, templates: &[&str], in_transaction: bool) {
+    const MESSAGES: usize = 100;
+    let mut subscriber = nodes.connect(2).await;
+    subscriber.expect("SUBSCRIBE news; SSUBSCRIBE news", "[ssubscribe, news, 1]").await;
+    let numbers = Vec::from_iter((0..MESSAGES).map(|number| number.to_string()));
+    let commands = templates.iter().cycle().zip(&numbers).map(|(template, number)| template.replace('#', number));
+    let commands = Vec::from_iter(commands).join("; ");
+    nodes
+        .connect(1)
+        .await
+        .last_reply(&if in_transaction { format!("MULTI; {commands}; EXEC") } else { commands })
+        .await;
+    let mut received = vec![];
+    for _ in 0..MESSAGES {
+        received.extend(leaves(&subscriber.next().await).pop());
+    }
+    assert_eq!(received, numbers, "{templates:?}");
+}
+
+#[tokio::test]
+async fn the_messages_of_pipelined_scripts_keep_their_order() {
+    let nodes = Nodes::start(3).await;
+    let same_key = KEYED_SCRIPT.replace("key#", "same");
+    let read_only = "EVAL_RO \"redis.call('spublish', 'news', ARGV[1])\" 1 key# #";
+    assert_published_in_order(&nodes, &[KEYED_SCRIPT], false).await;
+    assert_published_in_order(&nodes, &[&same_key, KEYED_SCRIPT, &same_key, read_only, "PUBLISH news #"], false).await;
+}
+
 #[tokio::test]
 async fn a_slow_subscriber_is_disconnected_and_delays_nobody() {
     const MESSAGES: usize = 400;

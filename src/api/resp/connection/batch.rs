@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::replies::Ticket;
 use crate::api::resp::commands::Task;
-use crate::api::resp::commands::pubsub::publish_from_script;
 use crate::api::resp::execution::{self, Step};
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::store::program::Mode;
@@ -24,7 +23,7 @@ pub enum Work {
 pub struct Job {
     pub ticket: Ticket,
     pub key: Key,
-    client: Arc<Client>,
+    pub client: Arc<Client>,
     work: Work,
     /// A batch that contained this job was refused.
     runs_alone: bool,
@@ -72,17 +71,11 @@ pub async fn run(jobs: &mut [Job]) -> Vec<Reply> {
     if let [Job { work: Work::Task(task), .. }] = jobs {
         return vec![task.reply.as_mut().await];
     }
-    let failure = match execution::run(&jobs[0].client, &jobs[0].key, jobs.iter().filter_map(Job::step), Mode::Prefix)
-        .await
-    {
-        Ok(mut replies) if !replies.is_empty() => {
-            for reply in replies.iter_mut().filter(|reply| matches!(reply, Reply::Publishing { .. })) {
-                *reply = Box::pin(publish_from_script(&jobs[0].client, std::mem::replace(reply, Reply::Null))).await;
-            }
-            return replies;
-        }
-        result => result.err().unwrap_or_else(unexpected_answer),
-    };
+    let failure =
+        match execution::run(&jobs[0].client, &jobs[0].key, jobs.iter().filter_map(Job::step), Mode::Prefix).await {
+            Ok(replies) if !replies.is_empty() => return replies,
+            result => result.err().unwrap_or_else(unexpected_answer),
+        };
     if may_succeed_alone(jobs, &failure) {
         jobs.iter_mut().for_each(|job| job.runs_alone = true);
         return vec![];

@@ -1,5 +1,6 @@
 //! The commands of a connection that have started and are not answered yet, and the limits on them.
 
+use std::collections::BTreeMap;
 use std::task::{Context, Poll};
 
 use futures_util::future::LocalBoxFuture;
@@ -9,20 +10,22 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{self, Job};
 use super::queues::{KeyQueues, QueueId};
-use super::replies::Replies;
+use super::replies::{Replies, Ticket};
+use crate::api::resp::commands::pubsub::publish_from_script;
 use crate::api::resp::protocol::Reply;
 use crate::config::NodeLimits;
 
-struct FinishedBatch {
-    queue: QueueId,
-    jobs: Vec<Job>,
-    replies: Vec<Reply>,
+enum Finished {
+    Batch { queue: QueueId, jobs: Vec<Job>, replies: Vec<Reply> },
+    Publishing(Job, Reply),
 }
 
 pub struct Pipeline {
     pub replies: Replies,
     queues: KeyQueues<Job>,
-    running: FuturesUnordered<LocalBoxFuture<'static, FinishedBatch>>,
+    running: FuturesUnordered<LocalBoxFuture<'static, Finished>>,
+    /// Scripts that have taken effect. Their messages wait until all earlier commands are complete.
+    unpublished: BTreeMap<Ticket, (Job, Reply)>,
     jobs: usize,
     jobs_max: usize,
     reserved_bytes: usize,
@@ -38,6 +41,7 @@ impl Pipeline {
             replies: Replies::new(message_bytes_max),
             queues: KeyQueues::default(),
             running: FuturesUnordered::new(),
+            unpublished: BTreeMap::new(),
             jobs: 0,
             jobs_max: limits.connection_calls_max as usize,
             reserved_bytes: 0,
@@ -74,17 +78,35 @@ impl Pipeline {
     pub fn poll(&mut self, cx: &mut Context) {
         loop {
             while let Some((queue, mut jobs)) = self.queues.start_batch(batch::length) {
-                let batch = async move { FinishedBatch { queue, replies: batch::run(&mut jobs).await, jobs } };
+                let batch = async move { Finished::Batch { queue, replies: batch::run(&mut jobs).await, jobs } };
                 self.running.push(batch.boxed_local());
             }
-            let Poll::Ready(Some(finished)) = self.running.poll_next_unpin(cx) else { return };
-            let mut jobs = finished.jobs.into_iter();
-            for (reply, job) in finished.replies.into_iter().zip(&mut jobs) {
-                self.jobs -= 1;
-                self.reserved_bytes -= job.reservation();
-                self.replies.complete(job.ticket, reply);
+            if let Some(next) = self.unpublished.first_entry().filter(|first| self.replies.is_next(*first.key())) {
+                let (job, reply) = next.remove();
+                self.running.push(Box::pin(async move {
+                    let reply = publish_from_script(&job.client, reply).await;
+                    Finished::Publishing(job, reply)
+                }));
             }
-            self.queues.finish_batch(finished.queue, jobs);
+            match self.running.poll_next_unpin(cx) {
+                Poll::Ready(Some(Finished::Batch { queue, jobs, replies })) => {
+                    let mut jobs = jobs.into_iter();
+                    replies.into_iter().zip(&mut jobs).for_each(|(reply, job)| self.on_reply(job, reply));
+                    self.queues.finish_batch(queue, jobs);
+                }
+                Poll::Ready(Some(Finished::Publishing(job, reply))) => self.on_reply(job, reply),
+                Poll::Ready(None) | Poll::Pending => return,
+            }
         }
+    }
+
+    fn on_reply(&mut self, job: Job, reply: Reply) {
+        if matches!(reply, Reply::Publishing { .. }) {
+            self.unpublished.insert(job.ticket, (job, reply));
+            return;
+        }
+        self.jobs -= 1;
+        self.reserved_bytes -= job.reservation();
+        self.replies.complete(job.ticket, reply);
     }
 }

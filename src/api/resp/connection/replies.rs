@@ -8,7 +8,7 @@ use crate::api::resp::protocol::{Output, Protocol, Reply};
 use crate::api::resp::table::Join;
 
 /// Identifies a command, and one of its keys.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket {
     command: u64,
     part: usize,
@@ -67,6 +67,11 @@ impl Replies {
     /// Each of the `parts` must be completed once.
     pub fn reserve_joined(&mut self, protocol: Protocol, join: Join, parts: usize) -> Ticket {
         self.add_slot(Slot::Joining { protocol, joiner: Joiner::new(join, parts), missing: parts, bytes: 0 })
+    }
+
+    /// Whether all earlier commands are complete.
+    pub fn is_next(&self, ticket: Ticket) -> bool {
+        self.index(ticket) == 0
     }
 
     /// Whether another part of an incomplete command has failed.
