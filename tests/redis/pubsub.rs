@@ -108,3 +108,52 @@ async fn a_slow_subscriber_is_disconnected_and_delays_nobody() {
     assert!(received < MESSAGES);
     fast.expect("PING", "[pong, ]").await;
 }
+
+const LIMITS_OF_32_MIB: &str = "[limits]
+object_bytes_max = 1048576
+link_queue_bytes_max = 33554432
+message_bytes_max = 33554432";
+
+#[tokio::test]
+async fn subscriptions_take_no_more_memory_than_their_limit() {
+    for (command, suffix) in
+        [("PSUBSCRIBE", "[ab]".repeat(1000)), ("PSUBSCRIBE", "a".repeat(4000)), ("SUBSCRIBE", String::new())]
+    {
+        let nodes = Nodes::start_with(1, LIMITS_OF_32_MIB).await;
+        let (mut subscriber, before) = (nodes.connect(1).await, nodes.peak_memory_mib(1));
+        for batch in 0.. {
+            let commands = Vec::from_iter((0..100).map(|index| format!("{command} {batch}:{index}{suffix}")));
+            let last = subscriber.pipeline(&commands).await.remove(99).to_string();
+            let grown = nodes.peak_memory_mib(1) - before;
+            assert!(grown < 48, "{batch}00 times {command} {suffix:.8} took {grown} MiB");
+            if last.contains("limits.message_bytes_max") {
+                break;
+            }
+        }
+        let mut other = nodes.connect(1).await;
+        subscriber.expect("RESET", "RESET").await;
+        other.expect("PUBSUB NUMPAT", "0").await;
+        other.expect("PUBSUB CHANNELS", "[]").await;
+    }
+}
+
+#[tokio::test]
+async fn stalled_subscribers_take_no_more_memory_than_their_limit() {
+    const SUBSCRIBERS: u64 = 4;
+    let nodes = Nodes::start_with(1, LIMITS_OF_32_MIB).await;
+    let (mut publisher, mut stalled) = (nodes.connect(1).await, vec![]);
+    for _ in 0..SUBSCRIBERS {
+        let mut subscriber = nodes.connect(1).await;
+        subscriber.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
+        stalled.push(subscriber);
+    }
+    let (before, publish) = (nodes.peak_memory_mib(1), format!("PUBLISH news {}", "x".repeat(50_000)));
+    for count in 0.. {
+        assert!(count < 2000, "the subscribers are still connected");
+        if publisher.pipeline(&[&publish]).await == [Reply::Integer(0)] {
+            break;
+        }
+    }
+    let each = (nodes.peak_memory_mib(1) - before) / SUBSCRIBERS;
+    assert!(each < 44, "each subscriber took {each} MiB");
+}

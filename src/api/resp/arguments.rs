@@ -98,6 +98,14 @@ pub fn weight(arguments: &[Bytes]) -> usize {
     arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum()
 }
 
+/// An upper estimate of the memory that a parsed command keeps. Unlike [`weight`], it includes spare capacity and the
+/// allocator's rounding, which dominate when the words are short.
+pub fn memory(words: &[Bytes]) -> usize {
+    const ALLOCATION_BYTES_MIN: usize = 64;
+    let allocations = words.iter().map(|word| (word.len() + word.len() / 4).max(ALLOCATION_BYTES_MIN));
+    allocations.sum::<usize>() + words.len().next_power_of_two().max(4) * size_of::<Bytes>()
+}
+
 #[cfg(test)]
 pub fn split(line: &str) -> Vec<Bytes> {
     line.split_whitespace().map(|word| Bytes::from(word.to_string())).collect()

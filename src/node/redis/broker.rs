@@ -14,13 +14,15 @@ use crate::wire::redis::TopicKind;
 
 /// Channels are authorized as the keys of this bucket.
 const CHANNEL_BUCKET: &[u8] = b"redis-channels";
+/// A queued message's share of the queue, and the bookkeeping of its two allocations.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
 /// The permission to publish (`Write`) or to subscribe (`Read`) to a channel.
 pub(crate) fn need(right: Right, channel: &[u8]) -> Need<'_> {
     Need::Key(right, CHANNEL_BUCKET, channel)
 }
 
-pub(crate) type Matcher = Box<dyn Fn(&[u8]) -> bool + Send>;
+pub(crate) type Matcher = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// What a connection sends to its subscriber. Confirmations queue with messages, which keeps them in order.
 #[derive(Clone, Debug)]
@@ -65,7 +67,7 @@ impl Mailbox {
     pub fn push(&self, event: Event) {
         let mut state = lock(&self.state);
         if let Event::Message { channel, payload, .. } = &event {
-            state.bytes = state.bytes.saturating_add(size_of::<Event>() + channel.len() + payload.len());
+            state.bytes = state.bytes.saturating_add(MESSAGE_OVERHEAD_BYTES + channel.len() + payload.len());
         }
         if state.bytes <= self.bytes_max {
             state.events.push_back(event);
@@ -99,13 +101,12 @@ pub(crate) struct Subscription<'a> {
     pub mailbox: &'a Arc<Mailbox>,
     pub kind: TopicKind,
     pub topic: &'a Bytes,
-    /// For the confirmation.
-    pub remaining: usize,
 }
 
 impl Broker {
-    pub fn subscribe(&self, subscription: Subscription, caller: &Caller, matcher: Option<Matcher>) {
-        let Subscription { connection, mailbox, kind, topic, remaining } = subscription;
+    /// Queues the confirmation before any message. `remaining` counts the connection's subscriptions.
+    pub fn subscribe(&self, subscription: Subscription, remaining: usize, caller: &Caller, matcher: Option<Matcher>) {
+        let Subscription { connection, mailbox, kind, topic } = subscription;
         let mut topics = lock(&self.0);
         let entry = topics[kind as usize].entry(topic.clone());
         let subscribers = &mut entry.or_insert(Topic { matcher, subscribers: BTreeMap::new() }).subscribers;
@@ -113,7 +114,7 @@ impl Broker {
         mailbox.push(Event::Subscribed { kind, topic: topic.clone(), remaining });
     }
 
-    pub fn unsubscribe(&self, Subscription { connection, mailbox, kind, topic, remaining }: Subscription) {
+    pub fn unsubscribe(&self, Subscription { connection, kind, topic, .. }: Subscription) {
         let topics = &mut lock(&self.0)[kind as usize];
         if let Some(Topic { subscribers, .. }) = topics.get_mut(topic) {
             subscribers.remove(&connection);
@@ -121,7 +122,6 @@ impl Broker {
                 topics.remove(topic);
             }
         }
-        mailbox.push(Event::Unsubscribed { kind, topic: Some(topic.clone()), remaining });
     }
 
     /// Returns the number of receivers. Permissions are checked for each message, so a revocation applies at once.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::task::{Scope, Task};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::execution::Pacer;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::glob::Pattern;
 use crate::api::resp::session::Session;
@@ -61,9 +62,14 @@ pub fn channels(arguments: &mut Arguments, session: &Session, kind: TopicKind) -
     check_topic(pattern, &client.limits().object)?;
     let pattern = Pattern::new(pattern);
     Ok(Task::new(Scope::AfterKeys, async move {
-        let names = client.node().topics(client.channel.arbiter, kind, None).await.into_keys();
-        let shown = names.filter(|name| client.caller.could(need(Right::Read, name)) && pattern.matches(name));
-        Ok(Reply::Array(shown.map(Reply::Bulk).collect()))
+        let (mut shown, mut pacer) = (vec![], Pacer::default());
+        for name in client.node().topics(client.channel.arbiter, kind, None).await.into_keys() {
+            pacer.pace(pattern.cost(&name)).await;
+            if client.caller.could(need(Right::Read, &name)) && pattern.matches(&name) {
+                shown.push(Reply::Bulk(name));
+            }
+        }
+        Ok(Reply::Array(shown))
     }))
 }
 

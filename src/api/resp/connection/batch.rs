@@ -25,13 +25,15 @@ pub struct Job {
     pub key: Key,
     pub client: Arc<Client>,
     work: Work,
+    /// The memory of the command's words, unless it is split into several jobs.
+    word_bytes: usize,
     /// A batch that contained this job was refused.
     runs_alone: bool,
 }
 
 impl Job {
-    pub fn new(ticket: Ticket, client: Arc<Client>, key: Key, work: Work) -> Job {
-        Job { ticket, key, client, work, runs_alone: false }
+    pub fn new(ticket: Ticket, client: Arc<Client>, key: Key, work: Work, word_bytes: usize) -> Job {
+        Job { ticket, key, client, work, word_bytes, runs_alone: false }
     }
 
     /// The memory to set aside until the job is done. The size of a value is unknown until it arrives, so this assumes
@@ -39,7 +41,8 @@ impl Job {
     pub fn reservation(&self) -> usize {
         let value_bytes = self.client.limits().object.value_bytes_max as usize;
         let values = |step: &Step| if step.is_script() { Step::SCRIPT_COST } else { step.may_fetch_value().into() };
-        self.key.name.len() + self.step().map_or(value_bytes, |step| step.weight() + values(step) * value_bytes)
+        let argument_bytes = self.word_bytes.max(self.key.name.len() + self.step().map_or(0, Step::weight));
+        argument_bytes + self.step().map_or(1, values) * value_bytes
     }
 
     fn step(&self) -> Option<&Step> {

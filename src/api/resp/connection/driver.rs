@@ -23,14 +23,14 @@ use super::batch::{Job, Work};
 use super::pipeline::Pipeline;
 use super::replies::Ticket;
 use super::socket::{Input, Socket};
-use crate::api::resp::arguments::weight;
+use crate::api::resp::arguments::{memory, weight};
 use crate::api::resp::commands::{Scope, Task};
 use crate::api::resp::execution::{Dispatch, Dispatcher, Pacer, Plan, Split, Step, run_blocking};
 use crate::api::resp::protocol::{self, Reply};
 use crate::api::resp::store::Channel;
 use crate::api::resp::table::Call;
 use crate::api::wrong_port;
-use crate::node::redis::broker::Mailbox;
+use crate::node::redis::broker::{Event, Mailbox};
 use crate::node::stats::Counter;
 use crate::wire::net::Stream;
 use crate::wire::stranger::Protocol;
@@ -69,6 +69,7 @@ impl Connection {
         self.detect_protocol().await;
         while let Some(words) = self.next_command().await {
             self.pacer.spend(weight(&words));
+            let word_bytes = memory(&words);
             let plan = match self.dispatcher.dispatch(words) {
                 Dispatch::Planned(plan) => plan,
                 Dispatch::Exclusive(call) => {
@@ -76,26 +77,23 @@ impl Connection {
                     self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await
                 }
                 Dispatch::Blocking(call) => Plan::Reply(Box::pin(self.block(call)).await),
-                Dispatch::Confirmed => {
-                    self.follow_subscriptions();
-                    poll_fn(|cx| {
-                        self.background.deliver(cx);
-                        Poll::Ready(())
-                    })
-                    .await;
-                    continue;
-                }
+                Dispatch::Subscription(call) => match Box::pin(self.change_subscriptions(call)).await {
+                    Some(reply) => Plan::Reply(reply),
+                    None => continue,
+                },
             };
             self.restart_idle_timer();
             self.follow_subscriptions();
             match plan {
                 Plan::Reply(reply) => self.reply(reply),
-                Plan::Step(name, step) => self.start(name, Work::Step(step)),
+                Plan::Step(name, step) => self.start(name, Work::Step(step), word_bytes),
                 Plan::Split(split) => self.start_split(split).await,
-                Plan::Task(task) => self.start_task(task).await,
+                Plan::Task(task) => self.start_task(task, word_bytes).await,
             }
         }
         // A client that is slow to read its last replies is no longer a subscriber.
+        self.background.subscriber = None;
+        self.background.alongside(Box::pin(self.dispatcher.end_subscriptions())).await;
         drop(self.dispatcher);
         self.background.finish().await
     }
@@ -153,6 +151,18 @@ impl Connection {
         result.unwrap_or_else(Reply::from)
     }
 
+    /// Returns the command's reply, unless that consists of confirmations.
+    async fn change_subscriptions(&mut self, call: Call) -> Option<Reply> {
+        self.follow_subscriptions();
+        let reply = self.background.alongside(self.dispatcher.change_subscriptions(call)).await;
+        poll_fn(|cx| {
+            self.background.deliver(cx);
+            Poll::Ready(())
+        })
+        .await;
+        reply
+    }
+
     fn follow_subscriptions(&mut self) {
         let protocol = self.dispatcher.session.protocol;
         self.background.subscriber = self.dispatcher.mailbox().map(|mailbox| (mailbox.clone(), protocol));
@@ -178,9 +188,9 @@ impl Connection {
         self.background.pipeline.replies.push(reply, self.dispatcher.session.protocol);
     }
 
-    fn start(&mut self, name: Bytes, work: Work) {
+    fn start(&mut self, name: Bytes, work: Work, word_bytes: usize) {
         let ticket = self.background.pipeline.replies.reserve(self.dispatcher.session.protocol);
-        self.push_job(ticket, name, work);
+        self.push_job(ticket, name, work, word_bytes);
     }
 
     async fn start_split(&mut self, split: Split) {
@@ -195,17 +205,17 @@ impl Connection {
             if step.is_read_only() && replies.has_failed(ticket) {
                 replies.complete(ticket.part(part), Reply::Null);
             } else {
-                self.push_job(ticket.part(part), name, Work::Step(step));
+                self.push_job(ticket.part(part), name, Work::Step(step), 0);
             }
         }
     }
 
     /// A task on one key joins that key's queue. A task on several keys runs alone.
-    async fn start_task(&mut self, task: Task) {
+    async fn start_task(&mut self, task: Task, word_bytes: usize) {
         if let Scope::Keys(keys) = &task.scope
             && let [key] = &keys[..]
         {
-            return self.start(key.name.clone(), Work::Task(task));
+            return self.start(key.name.clone(), Work::Task(task), word_bytes);
         }
         if !task.scope.is_empty() {
             self.background.until(Pipeline::is_idle).await;
@@ -214,9 +224,9 @@ impl Connection {
         self.reply(reply);
     }
 
-    fn push_job(&mut self, ticket: Ticket, name: Bytes, work: Work) {
+    fn push_job(&mut self, ticket: Ticket, name: Bytes, work: Work, word_bytes: usize) {
         let client = &self.dispatcher.session.client;
-        self.background.pipeline.push(Job::new(ticket, client.clone(), client.key(name), work));
+        self.background.pipeline.push(Job::new(ticket, client.clone(), client.key(name), work, word_bytes));
     }
 
     fn close_for(&mut self, reason: impl std::fmt::Display) {
@@ -263,13 +273,18 @@ impl Background {
 
     /// Moves published messages and confirmations into the replies.
     fn deliver(&mut self, cx: &mut Context) {
-        let Some((mailbox, protocol)) = self.subscriber.as_ref().filter(|_| !self.is_finishing) else { return };
+        let Some((mailbox, protocol)) = &self.subscriber else { return };
         let (replies, limits) = (&mut self.pipeline.replies, &self.channel.node.config.node.limits);
-        match mailbox.take(cx.waker()) {
-            Some(events) if events.is_empty() || replies.bytes() <= limits.link_queue_bytes_max as usize => {
-                events.into_iter().for_each(|event| replies.push(event.into(), *protocol));
+        let push = |event: Event| {
+            let fits =
+                !matches!(event, Event::Message { .. }) || replies.bytes() <= limits.link_queue_bytes_max as usize;
+            if fits {
+                replies.push(event.into(), *protocol);
             }
-            _ => self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max")),
+            fits
+        };
+        if !mailbox.take(cx.waker()).is_some_and(|events| events.into_iter().all(push)) {
+            self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max"));
         }
     }
 

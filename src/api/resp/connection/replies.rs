@@ -46,7 +46,7 @@ impl Replies {
         Replies { output: Output::default(), slots: VecDeque::new(), first_command: 0, slot_bytes: 0, reply_bytes_max }
     }
 
-    /// The number of commands whose replies are not in `output` yet.
+    /// The number of commands whose replies are not in `output` yet. Consecutive pushed replies count once.
     pub fn outstanding(&self) -> usize {
         self.slots.len()
     }
@@ -56,6 +56,14 @@ impl Replies {
     }
 
     pub fn push(&mut self, reply: Reply, protocol: Protocol) {
+        // A slot for each small message would take many times the memory that is counted.
+        if let Some(Slot::Done(held_back)) = self.slots.back_mut() {
+            self.slot_bytes -= held_back.len();
+            held_back.push(reply, protocol);
+            held_back.compact();
+            self.slot_bytes += held_back.len();
+            return;
+        }
         let ticket = self.reserve(protocol);
         self.complete(ticket, reply);
     }

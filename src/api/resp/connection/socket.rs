@@ -95,8 +95,16 @@ impl Socket {
     /// Ready when all of `output` has been sent, or dropped after an error.
     pub fn poll_write(&mut self, cx: &mut Context, output: &mut Output) -> Poll<()> {
         if self.error.is_none() {
-            let Err(error) = ready!(self.try_write(cx, output)) else { return Poll::Ready(()) };
-            self.fail(error);
+            match self.try_write(cx, output) {
+                Poll::Ready(Ok(())) => return Poll::Ready(()),
+                Poll::Ready(Err(error)) => self.fail(error),
+                Poll::Pending => {
+                    if !output.compact() {
+                        cx.waker().wake_by_ref();
+                    }
+                    return Poll::Pending;
+                }
+            }
         }
         *output = Output::default();
         Poll::Ready(())

@@ -23,8 +23,8 @@ pub enum Dispatch {
     Exclusive(Call),
     /// Like `Exclusive`, for `run_blocking`.
     Blocking(Call),
-    /// The replies are in the [mailbox](Dispatcher::mailbox).
-    Confirmed,
+    /// Pass the call to [`Dispatcher::change_subscriptions`].
+    Subscription(Call),
 }
 
 pub struct Dispatcher {
@@ -93,6 +93,30 @@ impl Dispatcher {
         result.unwrap_or_else(Plan::from)
     }
 
+    /// Returns the command's reply, or `None` if its confirmations are in the [mailbox](Dispatcher::mailbox).
+    pub async fn change_subscriptions(&mut self, call: Call) -> Option<Reply> {
+        match (call.command.handler, &mut self.subscriptions) {
+            (Handler::Control(Control::Subscribe(kind)), Some(subscriptions)) => {
+                let result = subscriptions.subscribe(kind, &call.words[1..], &self.session).await;
+                result.err().map(|error| self.reject(error).into())
+            }
+            (Handler::Control(Control::Unsubscribe(kind)), Some(subscriptions)) => {
+                subscriptions.unsubscribe(kind, &call.words[1..]).await;
+                None
+            }
+            _ => {
+                self.end_subscriptions().await;
+                Some(self.reset())
+            }
+        }
+    }
+
+    pub async fn end_subscriptions(&mut self) {
+        if let Some(subscriptions) = self.subscriptions.take() {
+            subscriptions.end().await;
+        }
+    }
+
     /// An error means that the command was rejected before it ran.
     fn accept(&mut self, call: Call) -> CommandResult<Dispatch> {
         let control = if let Handler::Control(control) = call.command.handler { Some(control) } else { None };
@@ -148,13 +172,9 @@ impl Dispatcher {
             (Control::Subscribe(_) | Control::Unsubscribe(_), true) => {
                 return Err(CommandError::other("Command not allowed inside a transaction"));
             }
-            (Control::Subscribe(kind) | Control::Unsubscribe(kind), false) => {
-                let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.session));
-                match control {
-                    Control::Subscribe(_) => subscriptions.subscribe(kind, &call.words[1..], &self.session)?,
-                    _ => subscriptions.unsubscribe(kind, &call.words[1..]),
-                }
-                return Ok(Dispatch::Confirmed);
+            (Control::Subscribe(_) | Control::Unsubscribe(_), false) => {
+                self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.session));
+                return Ok(Dispatch::Subscription(call));
             }
             (Control::Watch, true) => return error("WATCH inside MULTI is not allowed"),
             (Control::Multi, true) => return error("MULTI calls can not be nested"),
@@ -162,12 +182,8 @@ impl Dispatcher {
             (Control::Multi, false) => self.transaction = Some(Transaction::new(&self.session)),
             (Control::Discard | Control::Unwatch, _) => self.discard(),
             (Control::Quit, _) => self.is_closing = true,
-            (Control::Reset, _) => {
-                self.discard();
-                self.session.reset();
-                self.subscriptions = None;
-                return reply(Reply::status("RESET"));
-            }
+            (Control::Reset, _) if self.subscriptions.is_some() => return Ok(Dispatch::Subscription(call)),
+            (Control::Reset, _) => return reply(self.reset()),
         }
         reply(Reply::OK)
     }
@@ -175,6 +191,12 @@ impl Dispatcher {
     async fn exec(&mut self) -> CommandResult {
         let transaction = self.transaction.take().ok_or(CommandError::other("EXEC without MULTI"))?;
         transaction.execute(&mut self.session, std::mem::take(&mut self.watched)).await
+    }
+
+    fn reset(&mut self) -> Reply {
+        self.discard();
+        self.session.reset();
+        Reply::status("RESET")
     }
 
     fn discard(&mut self) {

@@ -1,10 +1,11 @@
 //! A connection's pub/sub subscriptions.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::pacer::Pacer;
 use crate::api::resp::commands::pubsub::check_topic;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
@@ -24,7 +25,8 @@ pub struct Subscriptions {
     connection: u64,
     redis: Arc<RedisState>,
     pub mailbox: Arc<Mailbox>,
-    topics: [BTreeSet<Bytes>; 3],
+    /// With the memory of each subscription.
+    topics: [BTreeMap<Bytes, usize>; 3],
     bytes: usize,
 }
 
@@ -36,68 +38,100 @@ impl Subscriptions {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.topics.iter().all(BTreeSet::is_empty)
+        self.topics.iter().all(BTreeMap::is_empty)
     }
 
     /// Subscribes to all topics or to none. A pattern needs the permission for its literal prefix.
-    pub fn subscribe(&mut self, kind: TopicKind, topics: &[Bytes], session: &Session) -> CommandResult<()> {
+    pub async fn subscribe(&mut self, kind: TopicKind, topics: &[Bytes], session: &Session) -> CommandResult<()> {
         let (caller, limits) = (session.caller(), session.client.limits());
-        if self.bytes + topics.iter().map(weight).sum::<usize>() > limits.message_bytes_max as usize {
-            return Err(CommandError::other("too many subscriptions (limits.message_bytes_max)"));
-        }
-        let compile = |topic: &Bytes| -> CommandResult<Option<Pattern>> {
+        let (mut patterns, mut bytes, mut pacer) = (vec![], self.bytes, Pacer::default());
+        for topic in topics {
             check_topic(topic, &limits.object)?;
             let pattern = (kind == TopicKind::Pattern).then(|| Pattern::new(topic));
             caller.may(need(Right::Read, pattern.as_ref().map_or(&topic[..], |pattern| pattern.prefix())))?;
-            Ok(pattern)
-        };
-        let patterns: Vec<_> = topics.iter().map(compile).collect::<Result<_, _>>()?;
-        for (topic, pattern) in topics.iter().zip(patterns) {
-            // A slice would keep the connection's whole read buffer alive.
-            let topic = Bytes::copy_from_slice(topic);
-            if self.topics[kind as usize].insert(topic.clone()) {
-                self.bytes += weight(&topic);
+            let weight = weight(topic, pattern.as_ref());
+            bytes += weight;
+            if bytes > limits.message_bytes_max as usize {
+                return Err(CommandError::other("too many subscriptions (limits.message_bytes_max)"));
             }
-            let matcher = pattern.map(|pattern| -> Matcher { Box::new(move |channel| pattern.matches(channel)) });
-            self.redis.broker.subscribe(self.describe(kind, &topic), caller, matcher);
+            patterns.push((pattern, weight));
+            pacer.pace(weight).await;
+        }
+        for (topic, (pattern, weight)) in topics.iter().zip(patterns) {
+            // An argument may have spare capacity.
+            let topic = Bytes::copy_from_slice(topic);
+            if self.topics[kind as usize].insert(topic.clone(), weight).is_none() {
+                self.bytes += weight;
+            }
+            let matcher = pattern.map(|pattern| -> Matcher { Arc::new(move |channel| pattern.matches(channel)) });
+            self.redis.broker.subscribe(self.describe(kind, &topic), self.count(kind), caller, matcher);
+            pacer.pace(weight).await;
         }
         Ok(())
     }
 
     /// No `topics` means all of the kind.
-    pub fn unsubscribe(&mut self, kind: TopicKind, topics: &[Bytes]) {
-        let topics =
-            if topics.is_empty() { self.topics[kind as usize].iter().cloned().collect() } else { topics.to_vec() };
-        if topics.is_empty() {
-            self.mailbox.push(Event::Unsubscribed { kind, topic: None, remaining: self.count(kind) });
+    pub async fn unsubscribe(&mut self, kind: TopicKind, topics: &[Bytes]) {
+        if topics.is_empty() && self.topics[kind as usize].is_empty() {
+            return self.mailbox.push(Event::Unsubscribed { kind, topic: None, remaining: self.count(kind) });
         }
-        for topic in &topics {
-            if self.topics[kind as usize].remove(topic) {
-                self.bytes -= weight(topic);
-            }
+        let (mut named, mut pacer) = (topics.iter().cloned(), Pacer::default());
+        while let Some(topic) = if topics.is_empty() { self.first(kind) } else { named.next() } {
+            self.remove(kind, &topic);
+            let bytes = topic.len();
+            self.mailbox.push(Event::Unsubscribed { kind, topic: Some(topic), remaining: self.count(kind) });
+            pacer.pace(bytes).await;
+        }
+    }
+
+    /// Like dropping, but in slices.
+    pub async fn end(mut self) {
+        let mut pacer = Pacer::default();
+        while self.remove_any() {
+            pacer.pace(0).await;
+        }
+    }
+
+    fn first(&self, kind: TopicKind) -> Option<Bytes> {
+        self.topics[kind as usize].keys().next().cloned()
+    }
+
+    fn remove_any(&mut self) -> bool {
+        let Some((kind, topic)) = KINDS.into_iter().find_map(|kind| Some((kind, self.first(kind)?))) else {
+            return false;
+        };
+        self.remove(kind, &topic);
+        true
+    }
+
+    fn remove(&mut self, kind: TopicKind, topic: &Bytes) {
+        if let Some(weight) = self.topics[kind as usize].remove(topic) {
+            self.bytes -= weight;
             self.redis.broker.unsubscribe(self.describe(kind, topic));
         }
     }
 
     fn describe<'a>(&'a self, kind: TopicKind, topic: &'a Bytes) -> Subscription<'a> {
-        Subscription { connection: self.connection, mailbox: &self.mailbox, kind, topic, remaining: self.count(kind) }
+        Subscription { connection: self.connection, mailbox: &self.mailbox, kind, topic }
     }
 
     /// Redis counts shard channels apart from the rest.
     fn count(&self, kind: TopicKind) -> usize {
-        let [channels, patterns, shards] = self.topics.each_ref().map(BTreeSet::len);
+        let [channels, patterns, shards] = self.topics.each_ref().map(BTreeMap::len);
         if kind == TopicKind::Shard { shards } else { channels + patterns }
     }
 }
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        KINDS.into_iter().for_each(|kind| self.unsubscribe(kind, &[]));
+        while self.remove_any() {}
     }
 }
 
-fn weight(topic: &Bytes) -> usize {
-    SUBSCRIPTION_BYTES + topic.len()
+fn weight(topic: &Bytes, pattern: Option<&Pattern>) -> usize {
+    let bytes = topic.len() + pattern.map_or(0, Pattern::heap_bytes);
+    // The allocator rounds a size up by at most a quarter.
+    SUBSCRIPTION_BYTES + bytes + bytes / 4
 }
 
 impl From<Event> for Reply {

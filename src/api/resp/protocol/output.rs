@@ -10,10 +10,16 @@ use super::reply::{Protocol, Reply, head};
 const CHUNK_BYTES: usize = 64 << 10;
 /// Array elements are queued by reference from this size on, so that encoding a huge array copies little.
 const SHARED_ELEMENT_BYTES: usize = 256;
+/// The bytes that one call of [`Output::compact`] copies: about a millisecond of work.
+const COMPACT_BYTES_MAX: usize = 4 << 20;
 
 /// A byte queue that never reallocates its backlog and frees memory as it drains.
 #[derive(Default)]
 pub struct Output {
+    /// The oldest bytes, in allocations of exactly [`CHUNK_BYTES`].
+    blocks: VecDeque<Bytes>,
+    block_bytes: usize,
+    /// A chunk may keep a much larger allocation alive.
     chunks: VecDeque<Bytes>,
     chunk_bytes: usize,
     tail: BytesMut,
@@ -21,7 +27,7 @@ pub struct Output {
 
 impl Output {
     pub fn len(&self) -> usize {
-        self.chunk_bytes + self.tail.len()
+        self.block_bytes + self.chunk_bytes + self.tail.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -40,12 +46,30 @@ impl Output {
     }
 
     pub fn append(&mut self, other: Output) {
-        other.chunks.into_iter().for_each(|chunk| self.push_chunk(chunk));
+        other.blocks.into_iter().chain(other.chunks).for_each(|chunk| self.push_chunk(chunk));
         self.push_raw(&other.tail);
+    }
+
+    /// Makes a backlog occupy no more memory than its length. Returns `false` if it must be called again.
+    pub fn compact(&mut self) -> bool {
+        for _ in 0..(self.chunk_bytes.min(COMPACT_BYTES_MAX) / CHUNK_BYTES) {
+            let mut block = Vec::with_capacity(CHUNK_BYTES);
+            while block.len() < CHUNK_BYTES {
+                let count = self.chunks[0].len().min(CHUNK_BYTES - block.len());
+                block.extend_from_slice(&self.chunks[0][..count]);
+                consume(&mut self.chunks, &mut self.chunk_bytes, count);
+            }
+            self.blocks.push_back(block.into());
+            self.block_bytes += CHUNK_BYTES;
+        }
+        self.chunk_bytes < CHUNK_BYTES
     }
 
     /// The bytes to write next. Small chunks are merged to save system calls.
     pub fn front(&mut self) -> &[u8] {
+        if !self.blocks.is_empty() {
+            return &self.blocks[0];
+        }
         let mut bytes = 0;
         let small = self.chunks.iter().take_while(|chunk| {
             bytes += chunk.len();
@@ -60,13 +84,12 @@ impl Output {
 
     /// Discards the first `count` bytes of [`Output::front`].
     pub fn advance(&mut self, count: usize) {
-        let Some(chunk) = self.chunks.front_mut() else { return self.tail.advance(count) };
-        chunk.advance(count);
-        self.chunk_bytes -= count;
-        if self.chunk_bytes == 0 {
-            self.chunks = VecDeque::new();
-        } else if chunk.is_empty() {
-            self.chunks.pop_front();
+        if !self.blocks.is_empty() {
+            consume(&mut self.blocks, &mut self.block_bytes, count);
+        } else if !self.chunks.is_empty() {
+            consume(&mut self.chunks, &mut self.chunk_bytes, count);
+        } else {
+            self.tail.advance(count);
         }
     }
 
@@ -80,6 +103,11 @@ impl Output {
             Reply::Array(elements) if elements.iter().map(Reply::weight).sum::<usize>() > CHUNK_BYTES => {
                 head(&mut self.tail, b'*', elements.len() as i64);
                 elements.into_iter().for_each(|element| self.encode(element, protocol, SHARED_ELEMENT_BYTES));
+            }
+            // All subscribers share a large payload.
+            Reply::Push(parts) => {
+                head(&mut self.tail, if protocol == Protocol::Resp3 { b'>' } else { b'*' }, parts.len() as i64);
+                parts.into_iter().for_each(|part| self.encode(part, protocol, CHUNK_BYTES));
             }
             reply => reply.encode(protocol, &mut self.tail),
         }
@@ -102,6 +130,17 @@ impl Output {
     }
 }
 
+/// Discards `count` bytes of the first chunk. `bytes` is the length of all chunks.
+fn consume(chunks: &mut VecDeque<Bytes>, bytes: &mut usize, count: usize) {
+    chunks[0].advance(count);
+    *bytes -= count;
+    if *bytes == 0 {
+        *chunks = VecDeque::new();
+    } else if chunks[0].is_empty() {
+        chunks.pop_front();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -110,12 +149,14 @@ mod tests {
     fn chunking_does_not_change_the_byte_stream() {
         let bulks = [0, 300, 40_000, 40_000, 5, 70_000, 300].map(|length| Reply::text("x".repeat(length)));
         let (mut output, mut expected, mut written) = (Output::default(), BytesMut::new(), vec![]);
-        for reply in bulks.iter().chain([&Reply::Array(bulks.to_vec())]) {
+        for reply in bulks.iter().chain([&Reply::Array(bulks.to_vec()), &Reply::Push(bulks.to_vec())]) {
             let mut other = Output::default();
             for target in [&mut output, &mut other] {
                 target.push(reply.clone(), Protocol::Resp2);
                 reply.encode(Protocol::Resp2, &mut expected);
             }
+            other.compact();
+            output.compact();
             output.append(other);
         }
         while !output.is_empty() {
@@ -125,5 +166,14 @@ mod tests {
             output.advance(count);
         }
         assert!(written == expected);
+    }
+
+    #[test]
+    fn a_compacted_backlog_releases_the_values_that_it_was_sliced_from() {
+        let (mut output, value) = (Output::default(), Bytes::from(vec![0; 1 << 20]));
+        (0..100).for_each(|_| output.push(Reply::Bulk(value.slice(..CHUNK_BYTES)), Protocol::Resp2));
+        output.push(Reply::text("x".repeat(CHUNK_BYTES)), Protocol::Resp2);
+        assert!(!output.compact() && !value.is_unique());
+        assert!(output.compact() && value.is_unique());
     }
 }

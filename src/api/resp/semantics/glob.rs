@@ -8,7 +8,8 @@ const PATTERN_BYTES_MAX: usize = 64 << 10;
 
 /// A compiled pattern. The cost of a match depends only on the text: it is at worst quadratic in its length.
 pub struct Pattern {
-    tokens: Vec<Token>,
+    tokens: Box<[Token]>,
+    classes: Box<[ByteSet]>,
     prefix: Bytes,
 }
 
@@ -17,8 +18,12 @@ enum Token {
     Star,
     Any,
     Byte(u8),
-    Class(Box<[bool; 256]>),
+    /// An index into `classes`.
+    Class(u32),
 }
+
+/// One bit for each byte value.
+type ByteSet = [u128; 2];
 
 pub fn check_length(bytes: usize) -> CommandResult<()> {
     if bytes > PATTERN_BYTES_MAX {
@@ -29,15 +34,20 @@ pub fn check_length(bytes: usize) -> CommandResult<()> {
 
 impl Pattern {
     pub fn new(mut source: &[u8]) -> Pattern {
-        let mut tokens = vec![];
+        let (mut tokens, mut classes) = (vec![], vec![]);
+        let mut class = |source, is_negated| {
+            let (members, rest) = parse_class(source);
+            classes.push(if is_negated { members.map(|bits| !bits) } else { members });
+            (Token::Class(classes.len() as u32 - 1), rest)
+        };
         loop {
             let token;
             (token, source) = match source {
                 [] => break,
                 [b'*', rest @ ..] => (Token::Star, rest),
                 [b'?', rest @ ..] => (Token::Any, rest),
-                [b'[', b'^', rest @ ..] => parse_class(rest, true),
-                [b'[', rest @ ..] => parse_class(rest, false),
+                [b'[', b'^', rest @ ..] => class(rest, true),
+                [b'[', rest @ ..] => class(rest, false),
                 [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (Token::Byte(*byte), rest),
             };
             if token != Token::Star || tokens.last() != Some(&Token::Star) {
@@ -45,7 +55,13 @@ impl Pattern {
             }
         }
         let prefix = tokens.iter().map_while(|token| if let Token::Byte(byte) = token { Some(*byte) } else { None });
-        Pattern { prefix: prefix.collect(), tokens }
+        let prefix = prefix.collect::<Box<[u8]>>().into();
+        Pattern { tokens: tokens.into(), classes: classes.into(), prefix }
+    }
+
+    /// Up to 20 times the length of the source.
+    pub fn heap_bytes(&self) -> usize {
+        size_of_val(&*self.tokens) + size_of_val(&*self.classes) + self.prefix.len()
     }
 
     /// Every match starts with these bytes.
@@ -66,35 +82,38 @@ impl Pattern {
             match (tokens, text, backtrack) {
                 ([], [], _) | ([Token::Star], ..) => return true,
                 ([Token::Star, rest @ ..], ..) => (tokens, backtrack) = (rest, Some((rest, text))),
-                ([token, rest @ ..], [byte, tail @ ..], _) if token.accepts(*byte) => (tokens, text) = (rest, tail),
+                ([token, rest @ ..], [byte, tail @ ..], _) if self.accepts(token, *byte) => {
+                    (tokens, text) = (rest, tail)
+                }
                 (.., Some((rest, [_, tail @ ..]))) => (tokens, text, backtrack) = (rest, tail, Some((rest, tail))),
                 _ => return false,
             }
         }
     }
-}
 
-impl Token {
-    fn accepts(&self, byte: u8) -> bool {
-        match self {
+    fn accepts(&self, token: &Token, byte: u8) -> bool {
+        match token {
             Token::Star | Token::Any => true,
             Token::Byte(expected) => *expected == byte,
-            Token::Class(members) => members[usize::from(byte)],
+            Token::Class(index) => (self.classes[*index as usize][usize::from(byte / 128)] >> (byte % 128)) & 1 == 1,
         }
     }
 }
 
-/// Returns the class and the rest of the pattern. An unclosed class ends with the pattern.
-fn parse_class(mut source: &[u8], is_negated: bool) -> (Token, &[u8]) {
-    let mut members = Box::new([is_negated; 256]);
+/// Returns the members of a class and the rest of the pattern. An unclosed class ends with the pattern.
+fn parse_class(mut source: &[u8]) -> (ByteSet, &[u8]) {
+    let mut members = ByteSet::default();
     loop {
         let (first, last, rest) = match source {
-            [b']', rest @ ..] | rest @ [] => return (Token::Class(members), rest),
-            [b'\\', byte, rest @ ..] => (byte, byte, rest),
-            [first, b'-', last, rest @ ..] => (first.min(last), first.max(last), rest),
-            [byte, rest @ ..] => (byte, byte, rest),
+            [b']', rest @ ..] | rest @ [] => return (members, rest),
+            [b'\\', byte, rest @ ..] => (*byte, *byte, rest),
+            [first, b'-', last, rest @ ..] => (*first.min(last), *first.max(last), rest),
+            [byte, rest @ ..] => (*byte, *byte, rest),
         };
-        members[usize::from(*first)..=usize::from(*last)].fill(!is_negated);
+        for half in first / 128..=last / 128 {
+            let (low, high) = (first.max(half * 128) % 128, last.min(half * 128 + 127) % 128);
+            members[usize::from(half)] |= (u128::MAX << low) & (u128::MAX >> (127 - high));
+        }
         source = rest;
     }
 }
@@ -145,6 +164,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_range_matches_the_bytes_between_its_ends(first in 0..=b'Z', last: u8, byte: u8) {
+            let is_member = (first.min(last)..=first.max(last)).contains(&byte);
+            prop_assert_eq!(matches(&[b'[', first, b'-', last, b']'], &[byte]), is_member);
+            prop_assert_eq!(matches(&[b'[', b'^', first, b'-', last, b']'], &[byte]), !is_member);
+        }
+
         #[test]
         fn what_matches_begins_with_the_prefix(pattern in r"[ab*?\[\]\\^-]{0,8}", text in "[ab]{0,8}") {
             if matches(pattern.as_bytes(), text.as_bytes()) {
