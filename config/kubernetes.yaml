@@ -117,6 +117,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # Also paces rolling updates: a new pod first waits for its lease and its links. Do not use /health/cluster,
+          # which would empty the Service whenever one pod is down.
           readinessProbe:
             httpGet: {path: /health/ready, port: http}
             periodSeconds: 2

@@ -82,7 +82,7 @@ async fn check_startup_and_reload_refuse_the_same_files() {
 }
 
 #[tokio::test]
-async fn a_public_certificate_serves_clients_but_no_logins_and_expiry_ends_readiness() {
+async fn a_public_certificate_serves_clients_but_no_logins_and_expiry_is_reported() {
     let (mut cluster, authority) = prepared();
     let write = |name: &str, text: &str| fs::write(cluster.path(name), text).unwrap();
     let public = Authority::new(valid_for(HOUR)).unwrap();
@@ -122,10 +122,11 @@ async fn a_public_certificate_serves_clients_but_no_logins_and_expiry_ends_readi
         }
     };
     issue(patient(Duration::from_secs(3)));
-    ready(503, "invalid node certificate: its certificate has expired").await;
-    ready(503, "invalid public certificate: its certificate has expired").await;
+    ready(200, "invalid node certificate: its certificate has expired").await;
+    ready(200, "invalid public certificate: its certificate has expired").await;
+    assert_eq!(Http(http.clone()).get("/health/cluster").await.status, 503);
     issue(HOUR);
-    ready(200, "true").await;
+    ready(200, r#""warnings":[]"#).await;
     says(&cluster, &format!("{ADMIN} get foo"), 0, "bar");
 }
 

@@ -67,7 +67,7 @@ impl Nodes {
         Redis::connect(self.redis_address(id)).await
     }
 
-    fn http(&self, id: u32) -> Http {
+    pub fn http(&self, id: u32) -> Http {
         Http(self.listeners[id as usize - 1].1.clone())
     }
 

@@ -97,6 +97,7 @@ mod overloaded;
 mod overslept;
 mod power_loss;
 mod readdressed;
+mod readiness;
 mod reaped;
 mod recovered;
 mod repaired;

@@ -8,14 +8,12 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use kv::config::SyncPolicy;
-use kv::core::id::NodeId;
 use kv::node::stats::{Latency, Size};
 use kv::testing::{Cluster, free_addresses};
 use kv::wire::tls::Tls;
 
 use crate::granted::certificates;
 use crate::http_client::Http;
-use crate::wait::until;
 
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md");
 const DASHBOARD: &str = include_str!("../../config/grafana.json");
@@ -92,17 +90,4 @@ async fn they_are_listed_drawn_and_well_formed() {
         }
         Err(error) => crate::skip::skip_part(&format!("promtool does not start: {error}")),
     }
-}
-
-#[tokio::test]
-async fn a_node_is_ready_while_it_reaches_a_majority_of_all_owners() {
-    let (mut cluster, http) = cluster(None).await;
-    assert_eq!(http.get("/health/live").await.status, 200);
-    assert_eq!(http.get("/health/ready").await.status, 200);
-    for node in [2, 3] {
-        cluster.stop(NodeId(node)).await.unwrap();
-    }
-    until("it is not ready", async || (http.get("/health/ready").await.status == 503).then_some(())).await;
-    assert!(http.get("/health/ready").await.text().contains("lack a majority"));
-    assert_eq!(http.get("/health/live").await.status, 200);
 }

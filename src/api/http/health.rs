@@ -1,16 +1,13 @@
 //! Liveness and readiness probes, for supervisors and load balancers.
 
-use std::collections::BTreeSet;
-
 use actix_web::http::header::RETRY_AFTER;
 use actix_web::{HttpResponse, web};
 use serde_json::json;
 
 use super::backend::Backend;
-use crate::core::id::NodeId;
-use crate::core::ring::Ring;
+use super::error::HttpError;
+use super::readiness::{Condition, Readiness};
 use crate::node::NodeHandle;
-use crate::wire::report::Inspection;
 
 /// 503 if an event loop is stuck, otherwise 200. HTTP workers have their own threads, so they can still answer.
 pub async fn live(backend: web::Data<Backend>) -> HttpResponse {
@@ -24,38 +21,52 @@ pub async fn live(backend: web::Data<Backend>) -> HttpResponse {
     HttpResponse::Ok().json(json!({ "live": true }))
 }
 
-/// 200 if the node is ready, has valid certificates, accepts writes and reaches a majority of each partition's
-/// primaries; otherwise 503 with the reasons.
-pub async fn ready(backend: web::Data<Backend>) -> HttpResponse {
-    let troubles = [backend.certificate_problems(), troubles(&backend).await].concat();
+/// 200 if clients should use this node, with its faults as `warnings`; otherwise 503 with them as `troubles`.
+pub async fn ready(backend: web::Data<Backend>, readiness: web::Data<Readiness>) -> HttpResponse {
+    let (node, own) = match own_condition(&backend).await {
+        Ok(found) => found,
+        Err(error) => return verdict(vec![error.reason().into()], vec![]),
+    };
+    // This endpoint is unauthenticated, and the reason can contain file paths.
+    let why = own.read_only.as_deref();
+    let why = why.map(|why| if backend.is_locked() { "run `kv-cli status` for the reason" } else { why });
+    let mut faults = backend.certificate_problems();
+    if own.has_invalid_certificate && faults.is_empty() {
+        faults.push("invalid certificate".into());
+    }
+    faults.extend(why.map(|why| format!("some writes are refused: {why}")).into_iter().chain(own.link_faults()));
+    if readiness.is_starting(&own) {
+        verdict(vec!["the node is connecting to its peers".into()], faults)
+    } else if readiness.should_be_avoided(&node, &own).await {
+        verdict(faults, vec![])
+    } else {
+        verdict(vec![], faults)
+    }
+}
+
+/// 200 if this node and its peers reach all primaries and have no fault, so that a rolling restart may continue.
+pub async fn cluster(backend: web::Data<Backend>, readiness: web::Data<Readiness>) -> HttpResponse {
+    let troubles = match own_condition(&backend).await {
+        Ok((node, own)) => {
+            let (peers, view) = (readiness.peers(&node).await, node.ring.load_full());
+            [&own].into_iter().chain(peers.iter()).flat_map(|condition| condition.obstacles(&view.ring)).collect()
+        }
+        Err(error) => vec![error.reason().into()],
+    };
+    verdict(troubles, vec![])
+}
+
+async fn own_condition(backend: &Backend) -> Result<(NodeHandle, Condition), HttpError> {
+    let node = backend.with_node(NodeHandle::clone)?;
+    let sample = node.own_sample().await.ok_or_else(HttpError::stopping)?;
+    let condition = Condition::of(&sample, &node.ring.load());
+    Ok((node, condition))
+}
+
+fn verdict(troubles: Vec<String>, warnings: Vec<String>) -> HttpResponse {
     let mut answer = if troubles.is_empty() { HttpResponse::Ok() } else { HttpResponse::ServiceUnavailable() };
     if !troubles.is_empty() {
         answer.insert_header((RETRY_AFTER, "1"));
     }
-    answer.json(json!({ "ready": troubles.is_empty(), "troubles": troubles }))
-}
-
-async fn troubles(backend: &Backend) -> Vec<String> {
-    let node = match backend.with_node(NodeHandle::clone) {
-        Ok(node) => node,
-        Err(error) => return vec![error.reason().into()],
-    };
-    let Some(Inspection::Status(status)) = node.own_status().await else {
-        return vec!["the node is stopping".into()];
-    };
-    let up = status.peers.iter().filter(|peer| peer.up).map(|peer| peer.node);
-    let lacking = without_majority(&node.ring.load().ring, &up.chain([status.node]).collect());
-    let lacking = (lacking > 0).then(|| format!("{lacking} partitions lack a majority of their primaries"));
-    // This endpoint is unauthenticated, and the reason can contain file paths.
-    let why =
-        status.read_only.map(|why| if backend.is_locked() { "run `kv-cli status` for the reason".into() } else { why });
-    let read_only = why.map(|why| format!("some writes are refused: {why}"));
-    read_only.into_iter().chain(lacking).collect()
-}
-
-/// Counts the partitions without a majority of their primaries in `reached`.
-fn without_majority(ring: &Ring, reached: &BTreeSet<NodeId>) -> usize {
-    let is_reached = |owner: &&u16| reached.contains(&ring.members()[**owner as usize].node);
-    let lacks = |owners: &[u16]| 2 * owners.iter().filter(is_reached).count() <= owners.len();
-    ring.slices().iter().filter(|slice| lacks(&slice.owners)).count()
+    answer.json(json!({ "ready": troubles.is_empty(), "troubles": troubles, "warnings": warnings }))
 }

@@ -9,7 +9,7 @@
 //! | Parsing requests | `target` (path), `parameters` (query), `accept`, `conditions` and `metadata` (headers) |
 //! | Keys | `object`, `read_result`, `datatypes` |
 //! | Buckets | `properties`, `listing`, `name_source` |
-//! | Monitoring and discovery | `metrics`, `health`, `stats`, `resources`, `openapi` |
+//! | Monitoring and discovery | `metrics`, `health`, `readiness`, `stats`, `resources`, `openapi` |
 //! | Web console | `console` |
 
 mod accept;
@@ -33,6 +33,7 @@ mod openapi;
 mod parameters;
 mod properties;
 mod read_result;
+mod readiness;
 mod resources;
 mod routes;
 pub mod server;

@@ -42,6 +42,10 @@ pub fn document() -> Value {
         "/health/ready".into(),
         json!({ "get": operation("Readiness probe: the node can serve requests", &[], &[200]) }),
     );
+    paths.insert(
+        "/health/cluster".into(),
+        json!({ "get": operation("Probe for rolling restarts: all primaries are healthy", &[], &[200]) }),
+    );
     paths.insert("/openapi.json".into(), json!({ "get": operation("Get this OpenAPI document", &[], &[200]) }));
     for (types, of_path) in TYPES {
         let path = |rest: &str| format!("{types}/buckets{rest}");

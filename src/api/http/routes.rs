@@ -30,6 +30,7 @@ pub fn routes(config: &mut ServiceConfig) {
         .service(web::resource("/metrics").get(metrics).head(metrics))
         .service(web::resource("/health/live").get(health::live).head(health::live))
         .service(web::resource("/health/ready").get(health::ready).head(health::ready))
+        .service(web::resource("/health/cluster").get(health::cluster).head(health::cluster))
         .service(web::resource("/openapi.json").get(openapi).head(openapi))
         .configure(console::routes)
         .default_service(web::to(serve_target));

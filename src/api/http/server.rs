@@ -20,6 +20,7 @@ use super::auth::{self, ConnectionAuth};
 use super::backend::Backend;
 use super::cors::{self, Origins};
 use super::header_case;
+use super::readiness::Readiness;
 use super::routes::routes;
 use crate::api::frontend::Frontend;
 use crate::api::pending::HANDSHAKES_MAX;
@@ -55,12 +56,14 @@ impl Http {
         // With TLS, unauthenticated connections must not use up `connections_max`.
         let permits = frontend.transport.has_tls().then(|| Admission::new(limits.connections_max));
         let connections = limits.connections_max as usize + permits.as_ref().map_or(0, |_| 2 * HANDSHAKES_MAX);
+        let readiness = web::Data::new(Readiness::default());
         let app = move |frontend: &Frontend| {
             let worker = next.fetch_add(1, Ordering::Relaxed);
             actix_rt::spawn(frontend.env.watchdog().heartbeat(format!("HTTP worker {worker}")));
             let backend = Backend::new(frontend.clone(), permits.clone(), worker);
             App::new()
                 .app_data(web::Data::new(backend))
+                .app_data(readiness.clone())
                 .app_data(web::Data::new(Origins(origins.clone())))
                 .wrap(from_fn(cors::guard))
                 .wrap(Condition::new(frontend.config.is_locked(), from_fn(auth::close_unauthenticated)))

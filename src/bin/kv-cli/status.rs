@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use kv::client::{Client, ClientError};
 use kv::core::id::NodeId;
-use kv::core::ring::Member;
+use kv::core::ring::{Member, Ring};
 use kv::wire::report::{Inspect, Inspection, PeerReport, StatusReport};
 use serde_json::json;
 
@@ -36,9 +36,13 @@ impl Status {
         let reports = ask_all(&client, Inspect::Status).await?;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let doors = Listeners::ask(&client, up).await;
+        let without_majority = without_majority(&ring.ring, &reports);
         if output.is_json() {
             let nodes: Vec<_> = reports.iter().map(|(member, response)| as_json(member, response, &doors)).collect();
-            output.json(&json!({ "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes }));
+            output.json(&json!({
+                "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
+                "partitions_without_majority": without_majority,
+            }));
             return Ok(Exit::Done);
         }
         output.line(format_args!("cluster {}, ring epoch {}", ring.cluster, ring.ring.epoch));
@@ -63,6 +67,21 @@ impl Status {
         for (node, trouble) in troubles(&reports) {
             output.line("");
             output.line(format_args!("* Node {node}: {trouble}"));
+        }
+        if without_majority > 0 {
+            output.lines(format_args!(
+                "\n* {without_majority} of {} partitions lack a majority of their primaries.\n  Strict requests and \
+                 atomic updates of their keys fail. Start or reconnect the nodes that are down.",
+                ring.ring.partitions()
+            ));
+        }
+        let unleased: Vec<_> = statuses(&reports).filter(|status| !status.leased).map(|status| status.node).collect();
+        if !unleased.is_empty() {
+            output.lines(format_args!(
+                "\n* No lease from the coordination service: node {}.\n  Strict requests and atomic updates need one. \
+                 `kv-cli cluster status` shows the cause.",
+                list(&unleased)
+            ));
         }
         doors.print_insecure_clients(output);
         doors.print_expiring_certificates(&connection, output);
@@ -124,13 +143,25 @@ fn cells(status: &StatusReport) -> [String; 10] {
     ]
 }
 
+fn statuses(reports: &[(Member, Result<Inspection, ClientError>)]) -> impl Iterator<Item = &StatusReport> {
+    reports.iter().filter_map(|(_, response)| match response {
+        Ok(Inspection::Status(status)) => Some(status),
+        _ => None,
+    })
+}
+
+/// Counts the partitions without a majority of their primaries, as the best connected node sees them.
+fn without_majority(ring: &Ring, reports: &[(Member, Result<Inspection, ClientError>)]) -> usize {
+    let seen_by = |status: &StatusReport| {
+        ring.partitions_without_majority(|node| !status.peers.iter().any(|peer| peer.node == node && !peer.up))
+    };
+    statuses(reports).map(seen_by).min().unwrap_or(0)
+}
+
 /// Collects the problems that peers report about reachable nodes.
 fn troubles(reports: &[(Member, Result<Inspection, ClientError>)]) -> BTreeMap<NodeId, &String> {
-    let peers = reports.iter().filter_map(|(_, response)| match response {
-        Ok(Inspection::Status(status)) => Some(&status.peers),
-        _ => None,
-    });
-    peers.flatten().filter(|peer| peer.up).filter_map(|peer| Some((peer.node, peer.trouble.as_ref()?))).collect()
+    let peers = statuses(reports).flat_map(|status| &status.peers);
+    peers.filter(|peer| peer.up).filter_map(|peer| Some((peer.node, peer.trouble.as_ref()?))).collect()
 }
 
 fn described(peer: &PeerReport) -> String {

@@ -96,7 +96,11 @@ pub enum Command {
     /// Validate the configuration and print a summary
     Check,
     /// Query /health/ready of the running node; exit with 0 if it is ready, otherwise with 1
-    Health,
+    Health {
+        /// Query /health/cluster instead: whether all primaries are healthy, so that another node may be restarted
+        #[arg(long)]
+        cluster: bool,
+    },
     /// Make this stopped node the only voter after a majority of voters is permanently lost
     #[command(long_about = RECOVER_ABOUT)]
     Recover {

@@ -78,7 +78,11 @@ fn run_in(folder: &Path, base_port: Option<u16>, retention: &str) -> io::Result<
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             nodes.check_exits(announced)?;
-            if !announced && addresses.iter().all(|node| health::ask(&node[1]).is_ok_and(|(is_ready, _)| is_ready)) {
+            if !announced
+                && addresses
+                    .iter()
+                    .all(|node| health::ask(&node[1], health::CLUSTER).is_ok_and(|(is_ready, _)| is_ready))
+            {
                 print!("{}", welcome(folder, &addresses, retention));
                 io::stdout().flush()?;
                 announced = true;

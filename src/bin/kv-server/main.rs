@@ -24,7 +24,9 @@ fn main() -> ExitCode {
     let command = arguments.command.take();
     match command {
         Some(Command::Demo(demo)) => return demo.run(),
-        Some(Command::Health) => return health::run(arguments.http_listen()),
+        Some(Command::Health { cluster }) => {
+            return health::run(arguments.http_listen(), if cluster { health::CLUSTER } else { health::READY });
+        }
         _ => {}
     }
     let Start { config, log_format, scratch } = match arguments.start() {
@@ -35,7 +37,7 @@ fn main() -> ExitCode {
         }
     };
     match command {
-        None | Some(Command::Demo(_) | Command::Health) => {}
+        None | Some(Command::Demo(_) | Command::Health { .. }) => {}
         Some(Command::Check) => {
             // The reader may close the pipe after the first line.
             _ = writeln!(io::stdout(), "ok\n{}", config.summary());

@@ -196,6 +196,14 @@ impl Ring {
     pub fn node_of(&self, store: StoreId) -> NodeId {
         self.member(store).map_or(NodeId(0), |m| m.node)
     }
+
+    /// Counts the partitions for which at most half of the primaries are reached. A store without a node never is.
+    pub fn partitions_without_majority(&self, is_reached: impl Fn(NodeId) -> bool) -> usize {
+        let reached: Vec<_> = self.members().iter().map(|m| m.node != NodeId(0) && is_reached(m.node)).collect();
+        let lacks =
+            |owners: &[u16]| 2 * owners.iter().filter(|owner| reached[**owner as usize]).count() <= owners.len();
+        self.slices().iter().filter(|slice| lacks(&slice.owners)).count()
+    }
 }
 
 /// Validates the members and sorts them by store.

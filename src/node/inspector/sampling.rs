@@ -1,11 +1,12 @@
-//! The reports that a web console polls, which must cost much less than those that an operator requests once.
+//! The reports that web consoles and health probes poll, which must cost much less than those that an operator requests
+//! once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::Inspector;
+use super::{Inspector, InspectorParts};
 use crate::core::id::NodeId;
 use crate::node::NodeHandle;
 use crate::node::connection_pool::messages::ReportPeers;
@@ -33,33 +34,54 @@ impl Handler<TakeSample> for Inspector {
                 None => (now(), tokio::task::spawn_blocking(move || engine.disk_bytes()).await.unwrap_or_default()),
             }
         };
-        Box::pin(usage.into_actor(self).map(|usage, this, _| {
+        let peers = self.peers();
+        Box::pin(async { (usage.await, peers.await) }.into_actor(self).map(|(usage, mut peers), this, _| {
             this.disk_usage = Some(usage);
+            // A sample lists the unreachable peers, or else one reachable peer: only older releases list none.
+            peers.sort_by_key(|peer| peer.up);
+            peers.truncate(peers.partition_point(|peer| !peer.up).max(1));
             Sample {
-                status: this.parts.status(vec![], usage.1),
+                status: this.parts.status(peers, usage.1),
                 traffic: this.parts.stats.traffic.report(),
-                certificate_left_s: this.parts.config.node.tls.as_ref().and_then(|tls| tls.left_s()),
+                certificate_left_s: this.parts.certificate_left_s(),
             }
         }))
     }
 }
 
+impl InspectorParts {
+    /// Negative if clients would reject the node's own or its public certificate.
+    fn certificate_left_s(&self) -> Option<i64> {
+        let tls = self.config.node.tls.as_ref()?;
+        let is_valid = tls.check_node(Some(&self.config.cluster.name)).is_ok()
+            && tls.public().is_none_or(|public| public.check().is_ok());
+        tls.left_s().map(|left_s| if is_valid { left_s } else { left_s.min(-1) })
+    }
+}
+
 impl NodeHandle {
     /// `None` if the node is stopping.
-    pub(in crate::node) async fn own_sample(&self) -> Option<Sample> {
+    pub(crate) async fn own_sample(&self) -> Option<Sample> {
         self.inspector.send(TakeSample).await.ok()
     }
 
     /// The samples of this node and of the peers that answer, in node order.
     pub(in crate::node) async fn collect_samples(&self) -> Vec<Sample> {
+        let (mut samples, own) = tokio::join!(self.peer_samples(), self.own_sample());
+        samples.extend(own);
+        samples.sort_by_key(|sample| sample.status.node);
+        samples
+    }
+
+    /// The samples of the peers that answer.
+    pub(crate) async fn peer_samples(&self) -> Vec<Sample> {
         let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
-        let mut samples = Vec::from_iter(self.own_sample().await);
+        let mut samples = vec![];
         while let Some(answer) = answers.recv().await {
             if let ToCoordinator::Sample { sample, .. } = answer {
                 samples.push(*sample);
             }
         }
-        samples.sort_by_key(|sample| sample.status.node);
         samples
     }
 

@@ -100,7 +100,7 @@ const RESP: [(Takes, &str); 12] = [
 
 /// Paths as in `/openapi.json`. Bucket paths also cover their equivalents under `/types/{type}`.
 const HTTP: [(Takes, &str); 9] = [
-    (Takes::Nothing, "GET /ping; GET /health/live; GET /health/ready"),
+    (Takes::Nothing, "GET /ping; GET /health/live; GET /health/ready; GET /health/cluster"),
     (LOGIN, "GET /; GET /openapi.json; GET /types/{type}/props; GET /ui/api/session; GET /ui/api/ring"),
     (ANY, "GET /buckets/{bucket}/props; GET /riak/{bucket}"),
     (

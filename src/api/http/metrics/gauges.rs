@@ -25,7 +25,7 @@ fn keys(snapshot: &Snapshot, of: fn(&KeyCount) -> u64) -> Option<f64> {
 }
 
 /// In output order.
-pub const GAUGES: [DerivedGauge; 22] = [
+pub const GAUGES: [DerivedGauge; 24] = [
     gauge("kv_keys", "Keys in the whole cluster that have a value; every node reports the total.", |s| {
         keys(s, |count| count.keys)
     }),
@@ -48,6 +48,9 @@ pub const GAUGES: [DerivedGauge; 22] = [
     }),
     gauge("kv_partitions_without_owner", "Partitions with no reachable primary.", |s| {
         number(s.cluster.under_replicated.without_owner)
+    }),
+    gauge("kv_partitions_without_majority", "Partitions without a reachable majority of their primaries.", |s| {
+        number(s.without_majority as u64)
     }),
     gauge("kv_change_running", "Whether a rebalance is running.", |s| number(s.cluster.change.is_some())),
     gauge("kv_lease_remaining_seconds", "Time left on the lease that strict requests need.", |s| {
@@ -74,6 +77,9 @@ pub const GAUGES: [DerivedGauge; 22] = [
         "Time until the node's certificate or its CA expires; only with TLS.",
         |s| Some(s.certificate_left_s? as f64),
     ),
+    gauge("kv_certificates_valid", "Whether the node's own and public certificates are valid; only with TLS.", |s| {
+        s.certificate_left_s.and(number(s.are_certificates_valid))
+    }),
     gauge("process_resident_memory_bytes", "Resident memory of the process.", |_| resident_bytes()),
     gauge("process_open_fds", "Open file descriptors.", |_| {
         number(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)

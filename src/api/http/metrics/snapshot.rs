@@ -20,6 +20,9 @@ pub struct Snapshot {
     pub in_flight: u32,
     /// `None` without TLS.
     pub certificate_left_s: Option<i64>,
+    pub are_certificates_valid: bool,
+    /// The partitions for which this node reaches no majority of the primaries.
+    pub without_majority: usize,
     pub status: StatusReport,
     pub cluster: ClusterReport,
     pub hints: HintsReport,
@@ -37,7 +40,21 @@ impl Snapshot {
         match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
             (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
                 let (cluster, hints, keyspace) = (*cluster, *hints, node.keyspace(keyspace::RECENT).await);
-                Ok(Snapshot { stats, clocks, in_flight, certificate_left_s, status, cluster, hints, keyspace })
+                let is_up = |node| cluster.members.iter().any(|member| member.node == node && member.up);
+                let without_majority = node.ring.load().ring.partitions_without_majority(is_up);
+                let are_certificates_valid = backend.certificate_problems().is_empty();
+                Ok(Snapshot {
+                    stats,
+                    clocks,
+                    in_flight,
+                    certificate_left_s,
+                    are_certificates_valid,
+                    without_majority,
+                    status,
+                    cluster,
+                    hints,
+                    keyspace,
+                })
             }
             _ => Err(HttpError::stopping()),
         }

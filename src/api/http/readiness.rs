@@ -1,0 +1,191 @@
+//! Decides whether a node is ready for clients, and whether the cluster is ready for the restart of another node.
+//!
+//! A load balancer drops the clients of an unready node, which helps them only if another node can do better. A node is
+//! therefore unready if it reaches too few nodes for a quorum, or if a peer lacks a fault that it has. Faults have one
+//! order on all nodes, so the node with the mildest fault is always ready.
+//!
+//! A node cannot tell a network partition from the loss of the other side, so each side with a quorum stays ready.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use crate::core::id::NodeId;
+use crate::core::key::DEFAULT_BUCKET;
+use crate::core::ring::Ring;
+use crate::node::NodeHandle;
+use crate::node::env::{Moment, now};
+use crate::node::view::RingView;
+use crate::wire::sample::Sample;
+
+/// How long a node that has just started waits for its lease and for links to all peers, some of which may be down.
+const STARTUP_S: u64 = 5;
+/// Probes need no authentication, so their rate must not determine the traffic between nodes.
+const PEERS_LIFETIME: Duration = Duration::from_millis(250);
+
+/// The state that a node's probes share.
+#[derive(Default)]
+pub struct Readiness {
+    has_started: AtomicBool,
+    peers: Mutex<Option<(Moment, Arc<[Condition]>)>>,
+}
+
+/// What limits one node's service.
+pub struct Condition {
+    node: NodeId,
+    unreachable: BTreeSet<NodeId>,
+    /// Whether it reaches too few nodes for the default quorums.
+    is_cut_off: bool,
+    pub has_invalid_certificate: bool,
+    /// The partitions for which it reaches no majority of the primaries.
+    without_majority: usize,
+    pub read_only: Option<String>,
+    is_leased: bool,
+    uptime_s: u64,
+}
+
+impl Readiness {
+    /// Whether the node is still making its first connections.
+    pub fn is_starting(&self, own: &Condition) -> bool {
+        if own.uptime_s >= STARTUP_S || own.is_leased && own.unreachable.is_empty() {
+            self.has_started.store(true, Ordering::Relaxed);
+        }
+        !self.has_started.load(Ordering::Relaxed)
+    }
+
+    /// Whether clients are better served by other nodes.
+    pub async fn should_be_avoided(&self, node: &NodeHandle, own: &Condition) -> bool {
+        own.is_cut_off || own.has_fault() && own.is_worse_than(&self.peers(node).await, quorum(&node.ring.load()))
+    }
+
+    /// The conditions of the peers that report theirs.
+    pub async fn peers(&self, node: &NodeHandle) -> Arc<[Condition]> {
+        let mut cached = self.peers.lock().await;
+        if let Some((_, peers)) = cached.as_ref().filter(|(asked, _)| asked.elapsed() < PEERS_LIFETIME) {
+            return peers.clone();
+        }
+        let (samples, view) = (node.peer_samples().await, node.ring.load_full());
+        // An older release does not report its links.
+        let complete = samples.iter().filter(|sample| !sample.status.peers.is_empty());
+        cached.insert((now(), complete.map(|sample| Condition::of(sample, &view)).collect())).1.clone()
+    }
+}
+
+impl Condition {
+    pub fn of(sample: &Sample, view: &RingView) -> Condition {
+        let status = &sample.status;
+        let unreachable: BTreeSet<_> = status.peers.iter().filter(|peer| !peer.up).map(|peer| peer.node).collect();
+        let is_reached = |node| node != NodeId(0) && !unreachable.contains(&node);
+        Condition {
+            node: status.node,
+            is_cut_off: view.ring.members().iter().filter(|member| is_reached(member.node)).count() < quorum(view),
+            has_invalid_certificate: sample.certificate_left_s.is_some_and(|left_s| left_s < 0),
+            without_majority: view.ring.partitions_without_majority(is_reached),
+            read_only: status.read_only.clone(),
+            is_leased: status.leased,
+            uptime_s: status.uptime_s,
+            unreachable,
+        }
+    }
+
+    /// The faults other than the disk's, most severe first.
+    fn rank(&self) -> (bool, bool, usize) {
+        (self.is_cut_off, self.has_invalid_certificate, self.without_majority)
+    }
+
+    fn has_fault(&self) -> bool {
+        self.rank() != Default::default() || self.read_only.is_some()
+    }
+
+    /// With fewer than `quorum` disks that accept writes, a write fails through every node.
+    fn is_worse_than(&self, peers: &[Condition], quorum: usize) -> bool {
+        let writable = peers.iter().filter(|peer| peer.read_only.is_none() && peer.rank() == self.rank());
+        peers.iter().any(|peer| peer.rank() < self.rank()) || self.read_only.is_some() && writable.count() >= quorum
+    }
+
+    /// Why stopping another node could make requests fail, as far as this node's state shows.
+    pub fn obstacles(&self, ring: &Ring) -> Vec<String> {
+        let owners = ring.slices().iter().flat_map(|slice| &slice.owners);
+        let primaries: BTreeSet<_> = owners.map(|owner| ring.members()[*owner as usize].node).collect();
+        let lost = self.unreachable.intersection(&primaries).map(|peer| format!("cannot reach node {peer}"));
+        let others = [
+            (primaries.contains(&NodeId(0)), "waits for the partitions of a replaced store to be copied"),
+            (self.has_invalid_certificate, "has an invalid certificate"),
+            (self.read_only.is_some(), "refuses some writes"),
+            (!self.is_leased, "has no lease"),
+        ];
+        let others = others.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_string());
+        lost.chain(others).map(|text| format!("node {} {text}", self.node)).collect()
+    }
+
+    /// Describes the missing links, if they matter to requests.
+    pub fn link_faults(&self) -> impl Iterator<Item = String> {
+        let cut_off = self.is_cut_off.then(|| "too few nodes are reachable for a quorum".into());
+        let partitions = Some(self.without_majority).filter(|partitions| *partitions > 0);
+        let lacking = partitions.map(|n| format!("{n} partitions lack a majority of their primaries"));
+        cut_off.into_iter().chain(lacking)
+    }
+}
+
+/// The nodes that the default bucket's reads and writes need. A quorum above a majority does not count, because the
+/// loss of one node would then make all others unready.
+fn quorum(view: &RingView) -> usize {
+    let bucket = view.buckets.get(DEFAULT_BUCKET.as_bytes());
+    let primaries = view.ring.slices().first().map_or(1, |slice| slice.owners.len() as u8);
+    let n = bucket.n.unwrap_or(primaries).min(primaries);
+    bucket.r.of(n).max(bucket.w.of(n)).min(n / 2 + 1).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bits of `faults` select an invalid certificate, missing majorities and a full disk.
+    fn condition(faults: usize) -> Condition {
+        Condition {
+            node: NodeId(1),
+            unreachable: BTreeSet::new(),
+            is_cut_off: false,
+            has_invalid_certificate: faults & 1 != 0,
+            without_majority: faults & 2,
+            read_only: (faults & 4 != 0).then(String::new),
+            is_leased: true,
+            uptime_s: 0,
+        }
+    }
+
+    fn ready(faults: [usize; 3]) -> [bool; 3] {
+        [0, 1, 2].map(|i| !condition(faults[i]).is_worse_than(&[1, 2].map(|j| condition(faults[(i + j) % 3])), 2))
+    }
+
+    #[test]
+    fn no_combination_of_faults_makes_all_nodes_unready() {
+        for all in 0..8 * 8 * 8 {
+            let faults = [all % 8, all / 8 % 8, all / 64];
+            assert!(ready(faults).contains(&true), "{faults:?}");
+        }
+    }
+
+    #[test]
+    fn a_fault_makes_a_node_unready_only_if_others_can_do_better() {
+        for fault in 1..8 {
+            assert_eq!(ready([fault; 3]), [true; 3]);
+            assert_eq!(ready([fault, 0, 0]), [false, true, true]);
+        }
+        assert_eq!(ready([1, 1, 0]), [false, false, true]);
+        assert_eq!(ready([4, 4, 0]), [true; 3], "one disk is no write quorum");
+    }
+
+    #[test]
+    fn a_starting_node_waits_for_its_links_once_and_not_for_long() {
+        let unlinked = |uptime_s| Condition { unreachable: [NodeId(2)].into(), uptime_s, ..condition(0) };
+        let readiness = Readiness::default();
+        assert!(readiness.is_starting(&unlinked(0)));
+        assert!(readiness.is_starting(&Condition { is_leased: false, ..condition(0) }));
+        assert!(!readiness.is_starting(&condition(0)) && !readiness.is_starting(&unlinked(0)));
+        assert!(!Readiness::default().is_starting(&unlinked(STARTUP_S)));
+    }
+}

@@ -1,0 +1,101 @@
+//! `/health/ready` fails only where another node can do better; `/health/cluster` fails on any fault.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use kv::config::SyncPolicy;
+use kv::testing::{Cluster, free_addresses};
+use kv::wire::tls::{Authority, Holder, Tls};
+
+use crate::collections::{Nodes, run};
+use crate::http_client::Http;
+use crate::wait::{patient, until_ok};
+
+const READY: &str = "/health/ready";
+const CLUSTER: &str = "/health/cluster";
+
+async fn answers(http: &Http, path: &str, status: u16, text: &str) {
+    until_ok(&format!("{path} of {} gives {status} with '{text}'", http.0), async || {
+        let response = http.get(path).await;
+        if response.status == status && response.text().contains(text) { Ok(()) } else { Err(format!("{response:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nodes_stay_ready_while_they_reach_a_quorum() {
+    let mut nodes = Nodes::start(5, "").await;
+    let check = |nodes: &Nodes, flags: &[&str]| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_kv-server"));
+        run(command.arg("health").args(flags).arg("--config").arg(nodes.cluster.config(1))).0
+    };
+    for id in 1..=5 {
+        answers(&nodes.http(id), CLUSTER, 200, "true").await;
+    }
+    // The second step also stops the coordination service.
+    for (killed, running) in [(&[4, 5][..], 1..=3), (&[3], 1..=2)] {
+        nodes.cluster.kill(killed);
+        nodes.cluster.wait_until_linked().await;
+        for id in running {
+            answers(&nodes.http(id), READY, 200, "lack a majority").await;
+            answers(&nodes.http(id), CLUSTER, 503, "cannot reach node 5").await;
+            assert_eq!(nodes.redis(id).await.ask("SET k v").await, "OK");
+        }
+    }
+    assert_eq!((check(&nodes, &[]), check(&nodes, &["--cluster"])), (0, 1));
+    assert!(nodes.prints(&["status"]).contains("partitions lack a majority"));
+    let metrics = nodes.http(1).get("/metrics").await;
+    let lacking = metrics.text().lines().find_map(|line| line.strip_prefix("kv_partitions_without_majority "));
+    assert!(lacking.unwrap().parse::<f64>().unwrap() > 0.0);
+
+    nodes.cluster.kill(&[2]);
+    answers(&nodes.http(1), READY, 503, "too few nodes").await;
+    assert_eq!(nodes.http(1).get("/health/live").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_full_disk_makes_a_node_unready_only_if_the_others_accept_writes() {
+    let mut nodes = Nodes::start(3, "").await;
+    for id in 1..=3 {
+        let (path, reserve) = (nodes.cluster.config(id), "[storage]\ndisk_free_bytes_min = 1000000000000000\n");
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace("[storage]\n", reserve)).unwrap();
+        assert!(nodes.cluster.stop(id).await.success());
+        nodes.cluster.restart(id).await;
+        answers(&nodes.http(1), READY, if id == 1 { 503 } else { 200 }, "nearly full").await;
+    }
+    for id in 1..=3 {
+        answers(&nodes.http(id), READY, 200, "nearly full").await;
+        answers(&nodes.http(id), CLUSTER, 503, "node 3 refuses some writes").await;
+    }
+}
+
+#[tokio::test]
+async fn an_expired_certificate_makes_a_node_unready_only_if_another_has_a_valid_one() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let valid_for = |time| SystemTime::now() - HOUR..SystemTime::now() + time;
+    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new(valid_for(HOUR)).unwrap());
+    let files = [0, 1, 2].map(|i| folder.path().join(format!("{i}.pem")));
+    let issue = |file, time| {
+        fs::write(file, authority.issue(&Holder::node("testing", &[]), valid_for(time)).unwrap()).unwrap();
+    };
+    files.iter().for_each(|file| issue(file, HOUR));
+    let addresses = free_addresses(3).unwrap();
+    let (listeners, paths) = (Vec::from_iter(addresses.iter().cloned().map(Http)), files.clone());
+    let builder = Cluster::builder().sync(SyncPolicy::Never).configure(move |config| {
+        let index = config.node.id.0 as usize - 1;
+        (config.node.tls, config.node.insecure) = (Some(Tls::new(&paths[index])), true);
+        config.node.http.listen = Some(addresses[index].clone());
+        // A link that is lost could not be opened again with an expired certificate.
+        config.node.timing.peer_timeout_ms = 30_000;
+    });
+    let _cluster = builder.start().await.unwrap();
+
+    files.iter().for_each(|file| issue(file, patient(Duration::from_secs(3))));
+    for http in &listeners {
+        answers(http, READY, 200, "has expired").await;
+    }
+    assert!(listeners[0].get("/metrics").await.text().contains("\nkv_certificates_valid 0"));
+    issue(&files[0], HOUR);
+    answers(&listeners[0], READY, 200, r#""warnings":[]"#).await;
+    answers(&listeners[1], READY, 503, "has expired").await;
+}
