@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::command_line::Cli;
 use crate::inspection::{cluster, locate, nookeeper, roles, status};
 use crate::native::Native;
-use crate::process::Cluster;
+use crate::process::{Cluster, Setup};
 use crate::wait::until;
 
 fn member(report: &ClusterReport, id: u32) -> Option<&MemberReport> {
@@ -82,4 +82,40 @@ async fn it_stands_in(nodes: &mut Cluster, id: u32) {
     assert!(owners.all(|owner| owner.node != NodeId(id)));
     nodes.restart(DOWN.0).await;
     until("its copy goes home", async || status(&client, id).await.hints.is_empty().then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_replacement_inherits_the_zone_and_weight() {
+    let mut nodes = Cluster::start_with(Setup { nodes: 1, partitions: 4, ..Setup::default() }).await;
+    let id = nodes.add(1);
+    nodes.restart(id).await;
+    nodes.wait_until_ready().await;
+    let client = nodes.client().await;
+    let commit = async |nodes: &Cluster| {
+        Cli::of(nodes).prints(&["cluster", "commit", "--yes"]);
+        until("the rebalance ends", async || cluster(&client, 1).await?.change.is_none().then_some(())).await;
+    };
+    Cli::of(&nodes).prints(&["cluster", "set", "2", "--zone", "b", "--weight", "300"]);
+    commit(&nodes).await;
+
+    // First a new store of the same node, and then another node.
+    let old = status(&client, id).await.store;
+    assert!(nodes.stop(id).await.success());
+    nodes.wipe(id);
+    nodes.environment.push(("KV_NEW_DISK", "true".into()));
+    nodes.restart(id).await;
+    until("the new store has the old one's settings", async || {
+        let report = cluster(&client, 1).await.filter(|report| report.change.is_none())?;
+        member(&report, id).filter(|new| new.store != old && new.zone == "b").map(drop)
+    })
+    .await;
+    nodes.wait_until_ready().await;
+    Cli::of(&nodes).prints(&["cluster", "join", "2"]);
+    commit(&nodes).await;
+    let next = nodes.add(1);
+    nodes.restart(next).await;
+    nodes.wait_until_ready().await;
+    Cli::of(&nodes).prints(&["cluster", "replace", "2", "--by", "3"]);
+    let plan = Cli::of(&nodes).prints(&["cluster", "plan"]);
+    assert!(plan.contains("Node 3 takes over zone 'b' and weight 300 from node 2."), "{plan}");
 }

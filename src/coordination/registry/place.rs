@@ -93,6 +93,10 @@ pub(super) fn place(registered: &RegistryState, joiner: &Joiner) -> Result<JoinK
     }
     let Some(member) = before else {
         let NodeEntry { zone, weight, .. } = NodeEntry::new(node, "");
+        // A node that was removed while it was down returns with its settings.
+        let earlier = stores.values().map(|record| &record.value).filter(|record| record.node == node);
+        let was = earlier.filter(|record| record.state.is_absent()).find_map(|record| record.was.as_ref());
+        let (zone, weight) = was.map_or((zone, weight), |was| (was.zone.clone(), was.weight));
         return Ok(JoinKind::New { store: own, node, zone, weight });
     };
     let is_reserved = |record: &Record<StoreRecord>| record.value.state == StoreState::Reserved;

@@ -39,7 +39,7 @@ pub use thread::Thread;
 use vacancy::Vacancies;
 
 use super::env::{Env, Purpose};
-use crate::config::{ClusterConfig, Config, CoordinationKind};
+use crate::config::{ClusterConfig, Config, CoordinationKind, NodeEntry};
 use crate::coordination::api::{Service, Session};
 use crate::coordination::registry::{self, Admitted, Founding, Joiner};
 use crate::coordination::status::{SharedStatus, Status, ZooKeeperStatus};
@@ -262,7 +262,10 @@ async fn register(
     now_ms: u64,
 ) -> Result<Admission, registry::Error> {
     let Join { node, start, address, zone, weight, new_disk } = join.clone();
-    let joiner = Joiner { cluster: None, node, start, address, zone: Some(zone), weight: Some(weight) };
+    // A node's new store keeps the zone and weight of its old one, unless the configuration sets others.
+    let unset = NodeEntry::new(NodeId(0), "");
+    let (zone, weight) = ((zone != unset.zone).then_some(zone), (weight != unset.weight).then_some(weight));
+    let joiner = Joiner { cluster: None, node, start, address, zone, weight };
     if !new_disk && let Some(before) = registry::predecessor(session, &joiner).await? {
         vacancies.ask(start.store, &before).map_err(|reason| registry::Error::Awaited { reason })?;
     }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use kv::api::advice::remedies;
+use kv::core::ring::change::{Action, Standing};
 use kv::wire::change::{NodePlanReport, PlanReport};
 use serde_json::{Value, json};
 
@@ -50,6 +51,7 @@ pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
         output.line("");
         output.table(&table(nodes, planned));
         output.line("");
+        actions.iter().filter_map(|action| inheritance(action, nodes)).for_each(|text| output.line(text));
         output.lines(totals(planned));
     }
     if let Some(number) = running {
@@ -101,6 +103,21 @@ fn table(nodes: &[NodePlanReport], planned: &Preview) -> Table {
     table
 }
 
+/// Compares a replacement's zone and weight with those of the node that it replaces.
+fn inheritance(action: &Action, nodes: &[NodePlanReport]) -> Option<String> {
+    let Action::Replace { node, by } = action else { return None };
+    let old = nodes.iter().find(|plan| plan.node == *node && plan.standing.0 == Standing::Owner)?;
+    let new = nodes.iter().find(|plan| plan.node == *by && plan.standing == (Standing::Guest, Standing::Owner))?;
+    let ((old_zone, old_weight), (zone, weight)) = ((&old.zone.0, old.weight.0), (&new.zone.1, new.weight.1));
+    Some(match (old_zone, old_weight) == (zone, weight) {
+        true => format!("Node {by} takes over zone '{zone}' and weight {weight} from node {node}."),
+        false => format!(
+            "Node {by} will have zone '{zone}' and weight {weight}, but node {node} has zone '{old_zone}' and weight \
+             {old_weight}."
+        ),
+    })
+}
+
 fn named(zone: &str) -> &str {
     if zone.is_empty() { "-" } else { zone }
 }
@@ -145,7 +162,6 @@ mod tests {
     use crate::rebalance::placement;
     use crate::rebalance::placement::tests::{plan_of, ring};
     use kv::core::id::NodeId;
-    use kv::core::ring::change::Action;
 
     fn planned(actions: &[Action]) -> Preview {
         let plan = plan_of(actions);
@@ -172,6 +188,15 @@ mod tests {
         assert!(text.starts_with("staged (version 1), on ring epoch 0.5:\n  node 4 joins\n\n"), "{text}");
         assert!(text.contains("48 replicas to copy, about 48.0 MiB.\nThe minimum is 48: "), "{text}");
         assert!(text.ends_with("`kv-cli -x cluster commit` starts the rebalance.\n"), "{text}");
+    }
+
+    #[test]
+    fn a_replacement_is_compared_with_the_old_node() {
+        let replace = Action::Replace { node: NodeId(3), by: NodeId(4) };
+        let text = shown(&planned(std::slice::from_ref(&replace)));
+        assert!(text.contains("Node 4 takes over zone 'default' and weight 100 from node 3.\n"), "{text}");
+        let text = shown(&planned(&[replace, Action::Set { node: NodeId(4), weight: None, zone: Some("b".into()) }]));
+        assert!(text.contains("will have zone 'b' and weight 100, but node 3 has zone 'default'"), "{text}");
     }
 
     #[test]

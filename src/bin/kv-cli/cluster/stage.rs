@@ -59,7 +59,8 @@ pub struct Remove {
 }
 
 const REPLACE_HELP: &str = "\
-The new node, which must have no partitions yet, takes over exactly the old node's partitions. The old node can be up \
+The new node, which must have no partitions yet, takes over exactly the old node's partitions. It also takes over the \
+old node's zone and weight, unless its configuration or `kv-cli cluster set` gives it others. The old node can be up \
 or down, and leaves the cluster. No data moves until `kv-cli cluster commit`.
 
 Examples:

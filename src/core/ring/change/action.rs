@@ -16,7 +16,8 @@ pub enum Action {
     Leave { node: NodeId },
     /// A lost member's partitions are re-replicated from the remaining primaries.
     Remove { node: NodeId },
-    /// The guest `by` takes exactly the positions of `node`, which leaves the ring.
+    /// The guest `by` takes exactly the positions of `node`, which leaves the ring. It also takes the zone and the
+    /// weight, unless it has its own.
     Replace { node: NodeId, by: NodeId },
     /// Changes a member's weight or zone. `None` keeps the current value.
     Set { node: NodeId, weight: Option<u32>, zone: Option<String> },

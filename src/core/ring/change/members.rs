@@ -7,6 +7,10 @@ use crate::core::ring::Member;
 
 use super::{Action, Refusal, Standing};
 
+/// The zone and weight of a node whose operator has set none.
+const ZONE_UNSET: &str = "default";
+const WEIGHT_UNSET: u32 = 100;
+
 /// A member as the rebalance planner sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Party {
@@ -48,6 +52,7 @@ pub(super) fn apply(parties: &[Party], actions: &[Action]) -> ActionOutcome {
             applied.refusals.push(refusal);
         }
     }
+    applied.inherit(actions);
     for party in &applied.parties {
         let joins = |action: &Action| matches!(action, Action::Join { node } | Action::Replace { by: node, .. } if *node == party.node);
         if party.standing == Standing::Owner && party.weight == 0 && actions.iter().any(joins) {
@@ -113,6 +118,25 @@ impl ActionOutcome {
         self.member(node)?.standing = if old_lives { Standing::Leaving } else { Standing::Removed };
         self.swaps.insert(old, new);
         if new_lives { Ok(()) } else { Err(Refusal::Down { node: by }) }
+    }
+
+    /// Gives each replacement the zone and weight of the member that it replaces, unless it has its own.
+    fn inherit(&mut self, actions: &[Action]) {
+        for (old, new) in &self.swaps {
+            let Some(old) = self.parties.iter().find(|party| party.store == *old).cloned() else { continue };
+            let Some(new) = self.parties.iter_mut().find(|party| party.store == *new) else { continue };
+            let staged = actions.iter().find_map(|action| match action {
+                Action::Set { node, weight, zone } if *node == new.node => Some((weight.is_some(), zone.is_some())),
+                _ => None,
+            });
+            let (sets_weight, sets_zone) = staged.unwrap_or_default();
+            if !sets_weight && new.weight == WEIGHT_UNSET && old.weight > 0 {
+                new.weight = old.weight;
+            }
+            if !sets_zone && new.zone == ZONE_UNSET {
+                new.zone = old.zone;
+            }
+        }
     }
 
     /// The node's current store.

@@ -369,6 +369,24 @@ fn replacement_takes_the_same_positions() {
 }
 
 #[test]
+fn replacement_inherits_the_zone_and_weight_unless_it_has_its_own() {
+    let replace = Action::Replace { node: NodeId(2), by: NodeId(5) };
+    let set = Action::Set { node: NodeId(5), weight: Some(100), zone: Some("default".into()) };
+    for (own, actions, expected) in [
+        (("default", 100), vec![replace.clone()], ("z2", 200)),
+        (("z9", 100), vec![replace.clone()], ("z9", 200)),
+        (("default", 50), vec![replace.clone()], ("z2", 50)),
+        (("default", 100), vec![set.clone(), replace.clone()], ("default", 100)),
+        (("default", 100), vec![replace, set], ("default", 100)),
+    ] {
+        let mut parties = parties(4, 1);
+        (parties[1].weight, parties[4].zone, parties[4].weight) = (200, own.0.into(), own.1);
+        let new = plan(&situation(3, parties), &actions).parties.remove(4);
+        assert_eq!((new.zone.as_str(), new.weight), expected, "{own:?}, {actions:?}");
+    }
+}
+
+#[test]
 fn unsafe_plans_are_refused() {
     let with = |actions: &[Action]| plan(&situation(3, parties(3, 1)), actions).refusals;
     let n = NodeId;
