@@ -52,6 +52,9 @@ async fn one_seed_is_enough_and_only_once() {
     nodes.restart(id).await;
     it_forwards(&nodes, id).await;
     assert_eq!(nodes.log(id).matches(" belongs to node 4 of cluster 'test'").count(), 1, "it joined once");
+    let log = nodes.log(id);
+    let serving: Vec<_> = log.lines().filter(|line| line.contains("serving on")).collect();
+    assert!(!serving.is_empty() && serving.iter().all(|line| line.contains(" n4 ")), "{serving:?}");
 }
 
 /// Checks that a node without partitions forwards requests.

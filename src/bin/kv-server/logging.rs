@@ -6,6 +6,7 @@ use std::io::Write;
 use clap::ValueEnum;
 use env_logger::Builder;
 use kv::core::id::NodeId;
+use kv::node::bootstrap::learned_id;
 use log::{LevelFilter, Record};
 use serde::Serialize;
 
@@ -47,15 +48,16 @@ impl Line<'_> {
     }
 }
 
-/// Starts logging to standard error. Each line includes the node ID so that logs can be merged.
-pub fn start(node: NodeId, format: LogFormat) {
+/// Starts logging to standard error. Each line includes the node ID so that logs can be merged. A node without a
+/// `configured` ID logs as node 0 until it has learned its own.
+pub fn start(configured: NodeId, format: LogFormat) {
     let wanted = env::var("RUST_LOG").unwrap_or_default();
     let (filter, unknown) = validate(&wanted);
     Builder::new()
         .parse_filters(&filter)
         .parse_write_style(&env::var("RUST_LOG_STYLE").unwrap_or_default())
         .format(move |line, record| {
-            let time = line.timestamp_millis();
+            let (time, node) = (line.timestamp_millis(), learned_id().unwrap_or(configured));
             if format == LogFormat::Json {
                 return writeln!(line, "{}", Line::json(time.to_string(), node, record));
             }

@@ -26,6 +26,7 @@ mod thread;
 mod vacancy;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rand::Rng;
@@ -195,8 +196,8 @@ impl Bootstrap {
             home.adopt(Joined { cluster, name: name.clone(), node }, store)?;
             home.set_generation(generation)?;
         }
+        self.learn(name.clone(), node);
         log::info!("store {store} belongs to node {node} of cluster '{name}' ({cluster})");
-        self.learn(name, node);
         Ok(())
     }
 
@@ -204,6 +205,7 @@ impl Bootstrap {
     fn learn(&mut self, name: String, node: NodeId) {
         self.config.cluster.name.clone_from(&name);
         self.config.node.id = node;
+        LEARNED_ID.store(node.0, Ordering::Relaxed);
         self.reception.become_member(keeper(&self.config, &self.home, self.nonce), name);
         lock(&self.home).note_beside();
     }
@@ -215,6 +217,14 @@ impl Bootstrap {
             self.learn(name, node);
         }
     }
+}
+
+static LEARNED_ID: AtomicU32 = AtomicU32::new(0);
+
+/// The ID that a node of this process last got from its cluster or its data directory. It is for the logger, which also
+/// belongs to the process and starts before the node.
+pub fn learned_id() -> Option<NodeId> {
+    Some(NodeId(LEARNED_ID.load(Ordering::Relaxed))).filter(|node| *node != NodeId(0))
 }
 
 fn start(home: &SharedHome, nonce: u64) -> Start {
