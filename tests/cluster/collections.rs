@@ -323,3 +323,31 @@ async fn collections_wait_for_the_last_upgrade_and_then_exclude_the_released_ser
     }
     until("the others serve", async || (redis.ask("SCARD set").await == "3").then_some(())).await;
 }
+
+#[tokio::test]
+async fn a_riak_removal_of_one_name_fits_maps_and_sets() {
+    let nodes = Nodes::start(1, "").await;
+    let (http, json) = (nodes.http(1), &["Content-Type: application/json"]);
+    for (name, fill, left) in [
+        ("map", json!({ "update": { "a_flag": "enable", "b_counter": 1 } }), json!({ "b_counter": 1 })),
+        ("set", json!({ "add_all": ["a_flag", "b"] }), json!(["b"])),
+    ] {
+        let props = json!({ "props": { "datatype": name } }).to_string();
+        assert_eq!(http.ask("PUT", &format!("/types/{name}/props"), json, props).await.status, 204);
+        for bucket in [format!("/types/{name}/buckets/b"), format!("/buckets/{name}s")] {
+            let path = format!("{bucket}/datatypes/k?returnbody=true");
+            let post = async |body: serde_json::Value| http.ask("POST", &path, json, body.to_string()).await;
+            let context = post(fill.clone()).await.json()["context"].clone();
+            let mut removal = json!({ "remove": "a_flag" });
+            if bucket.starts_with("/types") {
+                removal["context"] = context;
+            }
+            for body in [removal, json!({}), json!({ "add_all": [], "remove_all": [] }), json!({ "update": {} })] {
+                let response = post(body).await;
+                assert!(response.status == 200 && response.json()["value"] == left, "{path}: {response:?}");
+            }
+        }
+        let absent = format!("/types/{name}/buckets/b/datatypes/absent?returnbody=true");
+        assert_eq!(http.ask("POST", &absent, json, r#"{"remove":"a_flag"}"#).await.json()["type"], name);
+    }
+}

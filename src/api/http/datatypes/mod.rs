@@ -10,7 +10,7 @@ use actix_web::{HttpResponse, web};
 use bytes::Bytes;
 use serde_json::json;
 
-use self::operation::{DataType, commands, to_json_members};
+use self::operation::{DataType, Update, parse, to_json_members};
 use super::error::HttpError;
 use super::object::{ObjectRequest, no_content, random_key};
 use super::read_result::encode;
@@ -49,10 +49,20 @@ impl ObjectRequest<'_> {
             None => random_key(self.caller, bucket)?,
         };
         self.authorize_update(&key)?;
-        let (data_type, commands) = commands(&key, &self.backend.read_body(self.headers, body).await?)?;
-        self.run(&key, data_type, commands).await?;
-        let body = if self.parameters.returnbody { self.render(&key).await? } else { None };
-        let body = body.or_else(|| self.parameters.returnbody.then(|| data_type.empty_json()));
+        let (first, second) = parse(&key, &self.backend.read_body(self.headers, body).await?)?;
+        let is_ambiguous = second.is_some();
+        // An update of the wrong type writes nothing, so the key's type chooses between two meanings.
+        let mut data_type = match (self.apply(&key, first).await, second) {
+            (Err(error), Some(second)) if error.is_wrong_type() => self.apply(&key, second).await?,
+            (result, _) => result?,
+        };
+        let mut body = if self.parameters.returnbody { self.render(&key).await? } else { None };
+        if self.parameters.returnbody && body.is_none() {
+            if is_ambiguous && let Some(name) = properties::data_type(self.backend, &key.bucket).await? {
+                data_type = name.as_str().and_then(DataType::named).unwrap_or(data_type);
+            }
+            body = Some(data_type.empty_json());
+        }
         let mut response = match (is_new, &body) {
             (true, _) => HttpResponse::Created(),
             (false, Some(_)) => HttpResponse::Ok(),
@@ -86,6 +96,13 @@ impl ObjectRequest<'_> {
     /// A denied request must not make the node read its body.
     fn authorize_update(&self, key: &Key) -> Result<(), HttpError> {
         Ok([Right::Write, Right::Read].into_iter().try_for_each(|right| self.caller.may(Need::key(right, key)))?)
+    }
+
+    async fn apply(&self, key: &Key, Update { data_type, commands }: Update) -> Result<DataType, HttpError> {
+        if !commands.is_empty() {
+            self.run(key, data_type, commands).await?;
+        }
+        Ok(data_type)
     }
 
     async fn run(&self, key: &Key, data_type: DataType, commands: Vec<Vec<Bytes>>) -> Result<i64, HttpError> {

@@ -18,6 +18,7 @@ use crate::core::version::Context;
 const REGISTER: &str = "_register";
 const COUNTER: &str = "_counter";
 const FLAG: &str = "_flag";
+const SET_OPERATIONS: [&str; 5] = ["add", "add_all", "remove", "remove_all", "update"];
 
 type Command = Vec<Bytes>;
 
@@ -30,10 +31,19 @@ pub enum DataType {
 
 /// Whether KV supports this value of the property `datatype`.
 pub fn is_data_type(name: &str) -> bool {
-    ["counter", "set", "map"].contains(&name)
+    DataType::named(name).is_some()
 }
 
 impl DataType {
+    pub fn named(name: &str) -> Option<DataType> {
+        match name {
+            "counter" => Some(DataType::Counter),
+            "set" => Some(DataType::Set),
+            "map" => Some(DataType::Map),
+            _ => None,
+        }
+    }
+
     pub fn empty_json(self) -> Bytes {
         match self {
             DataType::Counter => r#"{"type":"counter","value":0}"#,
@@ -44,40 +54,83 @@ impl DataType {
     }
 }
 
-/// The commands of an update. Its form shows the data type.
-pub fn commands(key: &Key, body: &[u8]) -> Result<(DataType, Vec<Command>), HttpError> {
-    let operation: Value = serde_json::from_slice(body).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
-    let Value::Object(mut members) = operation else {
-        return Ok((DataType::Counter, vec![vec!["incrby".into(), amount(&operation)?]]));
+/// One meaning of a request body.
+#[derive(Debug)]
+pub struct Update {
+    pub data_type: DataType,
+    /// Empty if the update changes nothing.
+    pub commands: Vec<Command>,
+}
+
+/// Returns the meaning of a body, and a second one if its form fits both a map and a set.
+pub fn parse(key: &Key, body: &[u8]) -> Result<(Update, Option<Update>), HttpError> {
+    let counter = |operation| {
+        Ok((Update { data_type: DataType::Counter, commands: vec![vec!["incrby".into(), amount(&operation)?]] }, None))
     };
+    let operation: Value = serde_json::from_slice(body).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
+    let Value::Object(mut members) = operation else { return counter(operation) };
     let context = members.remove("context").map(|context| observed(key, &context)).transpose()?;
-    let removal = |kind: &'static str, plain: &'static str, names: Vec<Bytes>| match &context {
+    if members.contains_key("increment") || members.contains_key("decrement") {
+        return counter(members.into());
+    }
+    let as_set = |members| Ok(Update { data_type: DataType::Set, commands: set_commands(members, context.as_ref())? });
+    let as_map = |members| Ok(Update { data_type: DataType::Map, commands: map_commands(members, context.as_ref())? });
+    let updates_fields = members
+        .get("update")
+        .and_then(Value::as_object)
+        .is_some_and(|updates| updates.keys().any(|name| !SET_OPERATIONS.contains(&name.as_str())));
+    // A set's "remove" takes one string, and a map's also an array.
+    if updates_fields || members.get("remove").is_some_and(Value::is_array) {
+        return Ok((as_map(members)?, None));
+    }
+    let may_be_map = members.keys().all(|name| name == "remove" || name == "update");
+    let map: Option<Result<_, HttpError>> = may_be_map.then(|| as_map(members.clone()));
+    let set: Result<_, HttpError> = as_set(members);
+    Ok(match map {
+        Some(Ok(map)) => (map, set.ok()),
+        _ => (set?, None),
+    })
+}
+
+fn set_commands(mut members: Map<String, Value>, context: Option<&Bytes>) -> Result<Vec<Command>, HttpError> {
+    let mut names = |one, all| -> Result<Vec<Bytes>, HttpError> {
+        let names = [strings(members.remove(one))?, strings(members.remove(all))?].concat();
+        Ok(names.into_iter().map(Bytes::from).collect())
+    };
+    let (removed, added) = (names("remove", "remove_all")?, names("add", "add_all")?);
+    let addition = (!added.is_empty()).then(|| [vec!["sadd".into()], added].concat());
+    let mut commands: Vec<_> = removal("SET", "srem", removed, context).into_iter().chain(addition).collect();
+    let nested = match members.remove("update") {
+        Some(Value::Array(operations)) => operations,
+        other => Vec::from_iter(other),
+    };
+    for operation in nested {
+        let Value::Object(operation) = operation else { return Err(invalid("\"update\" must be an object")) };
+        commands.extend(set_commands(operation, context)?);
+    }
+    refuse_others(&members).map(|()| commands)
+}
+
+fn map_commands(mut members: Map<String, Value>, context: Option<&Bytes>) -> Result<Vec<Command>, HttpError> {
+    let removed = strings(members.remove("remove"))?;
+    let mut removed = removed.iter().map(|name| hash_field(name)).collect::<Result<Vec<_>, _>>()?;
+    let updates = map_updates(members.remove("update").unwrap_or_else(|| json!({})), &mut removed)?;
+    refuse_others(&members)?;
+    Ok(removal("HASH", "hdel", removed, context).into_iter().chain(updates).collect())
+}
+
+fn removal(kind: &'static str, plain: &'static str, names: Vec<Bytes>, context: Option<&Bytes>) -> Option<Command> {
+    match context {
         _ if names.is_empty() => None,
         Some(context) => Some([vec!["kv.remove".into(), kind.into(), context.clone()], names].concat()),
         None => Some([vec![plain.into()], names].concat()),
-    };
-    // A set's "remove" takes one string.
-    let removes_fields = members.get("remove").is_some_and(Value::is_array);
-    let (data_type, commands) = if members.contains_key("increment") || members.contains_key("decrement") {
-        (DataType::Counter, vec![vec!["incrby".into(), amount(&std::mem::take(&mut members).into())?]])
-    } else if members.contains_key("update") || removes_fields {
-        let removed = strings(members.remove("remove"))?;
-        let mut removed = removed.iter().map(|name| hash_field(name)).collect::<Result<Vec<_>, _>>()?;
-        let updates = map_updates(members.remove("update").unwrap_or_else(|| json!({})), &mut removed)?;
-        (DataType::Map, removal("HASH", "hdel", removed).into_iter().chain(updates).collect())
-    } else {
-        let mut names = |one, all| -> Result<Vec<Bytes>, HttpError> {
-            let names = [strings(members.remove(one))?, strings(members.remove(all))?].concat();
-            Ok(names.into_iter().map(Bytes::from).collect())
-        };
-        let (removed, added) = (names("remove", "remove_all")?, names("add", "add_all")?);
-        let addition = (!added.is_empty()).then(|| [vec!["sadd".into()], added].concat());
-        (DataType::Set, removal("SET", "srem", removed).into_iter().chain(addition).collect::<Vec<_>>())
-    };
+    }
+}
+
+fn refuse_others(members: &Map<String, Value>) -> Result<(), HttpError> {
     match members.keys().next() {
         Some(other) => Err(invalid(format!("\"{other}\" is unknown, or belongs to another data type"))),
-        None if commands.is_empty() => Err(invalid("it changes nothing")),
-        None => Ok((data_type, commands)),
+        None => Ok(()),
     }
 }
 
@@ -181,11 +234,13 @@ mod tests {
     use super::*;
 
     fn translated(body: &str) -> String {
-        let Ok((_, commands)) = commands(&Key::bare("k"), body.as_bytes()) else {
-            return commands(&Key::bare("k"), body.as_bytes()).unwrap_err().reason().into();
+        let (first, second) = match parse(&Key::bare("k"), body.as_bytes()) {
+            Ok(meanings) => meanings,
+            Err(error) => return error.reason().into(),
         };
         let line = |words: &Command| String::from_utf8(words.join(&b' ')).unwrap();
-        commands.iter().map(line).collect::<Vec<_>>().join("; ")
+        let program = |update: Update| update.commands.iter().map(line).collect::<Vec<_>>().join("; ");
+        [first].into_iter().chain(second).map(program).collect::<Vec<_>>().join("|")
     }
 
     #[test]
@@ -196,6 +251,14 @@ mod tests {
             (r#"{"decrement": 2}"#, "incrby -2"),
             (r#"{"add": "a", "add_all": ["b"], "remove": "c_flag"}"#, "srem c_flag; sadd a b"),
             (r#"{"remove": ["a_register"]}"#, "hdel a"),
+            (r#"{"remove": "a_register"}"#, "hdel a|srem a_register"),
+            (r#"{"remove": "a"}"#, "srem a"),
+            (r#"{"remove": "a_flag", "update": {"b_counter": 1}}"#, "hdel a_flag; hincrby b_counter 1"),
+            (r#"{"update": {"add": "a"}}"#, "sadd a"),
+            (r#"{"update": [{"add": "a"}, {"remove_all": ["a"]}]}"#, "sadd a; srem a"),
+            (r#"{"add_all": [], "remove_all": []}"#, ""),
+            (r#"{"update": {}, "remove": []}"#, ""),
+            ("{}", "|"),
             (r#"{"update": {"a_counter_register": {"assign": "x"}}}"#, "hset a_counter_register x"),
             (r#"{"update": {"a_flag": "disable", "b_counter": 2}}"#, "hdel a_flag; hincrby b_counter 2"),
         ] {
@@ -213,7 +276,6 @@ mod tests {
             (r#"{"add": "x", "update": {"a_counter": 1}}"#, "another data type"),
             (r#"{"add": "x", "context": "AAAA"}"#, "bad context"),
             (r#"{"add_all": [1]}"#, "must be strings"),
-            ("{}", "changes nothing"),
             ("1.5", "a counter takes"),
         ] {
             assert!(translated(body).contains(reason), "{body}: {}", translated(body));
