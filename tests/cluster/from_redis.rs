@@ -2,9 +2,11 @@
 //!
 //! `KV_IMPORT_KEYS` sets the number of generated keys, and `KV_BIN` the directory of the programs to test.
 
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use ::redis::{Connection, Pipeline, Value, cmd, pipe};
 use kv::testing::free_addresses;
@@ -28,7 +30,7 @@ impl Source {
     async fn start(directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
         let (host, port) = address.rsplit_once(':').unwrap();
         let mut command = Command::new("redis-server");
-        command.args(["--bind", host, "--port", port, "--save", "", "--requirepass", PASSWORD]).args(arguments);
+        command.args(arguments).args(["--bind", host, "--port", port, "--save", "", "--requirepass", PASSWORD]);
         let source = match command.current_dir(directory).stdout(Stdio::null()).spawn() {
             Ok(process) => Source { address, process },
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -214,5 +216,112 @@ async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
     ] {
         let (code, _, stderr) = import(&[&url], "");
         assert!(code == exit && stderr.contains(reason), "{url}: {code}: {stderr}");
+    }
+}
+
+fn evicted_keys(redis: &mut Connection) -> u64 {
+    cmd("INFO").query::<::redis::InfoDict>(redis).unwrap().get("evicted_keys").unwrap()
+}
+
+/// Sets `maxmemory` to `headroom` above the memory in use.
+fn limit_memory(redis: &mut Connection, headroom: u64) {
+    let used: u64 = cmd("INFO").query::<::redis::InfoDict>(redis).unwrap().get("used_memory").unwrap();
+    cmd("CONFIG").arg(&["SET", "maxmemory"]).arg(used + headroom).exec(redis).unwrap();
+}
+
+#[tokio::test]
+async fn a_nearly_full_cache_keeps_its_keys() {
+    let nodes = Nodes::start(1, "[limits]\nvalue_bytes_max = 4000000\n").await;
+    let (address, policy) = (free_addresses(1).unwrap().remove(0), ["--maxmemory-policy", "allkeys-lru"]);
+    let Some(source) = Source::start(&nodes.cluster.path(""), address, &policy).await else { return };
+    let mut redis = connect(&source.url(), 0);
+    let large = |i: usize| format!("{i:05}").repeat(20_000);
+    for i in 0..30 {
+        let mut commands = pipe();
+        commands.cmd("SET").arg(format!("string{i}")).arg(large(i)).cmd("APPEND").arg("long").arg(large(i));
+        commands.cmd("HSET").arg(format!("hash{i}")).arg("field").arg(large(i));
+        commands.cmd("HSET").arg("wide").arg(i).arg(large(i)).cmd("RPUSH").arg("skewed").arg(large(i));
+        commands.cmd("LPUSH").arg("skewed").arg(Vec::from_iter(0..20)).exec(&mut redis).unwrap();
+    }
+    let user = ["SETUSER", "plain", "on", ">p", "~*", "+@read", "+info", "-memory"];
+    cmd("ACL").arg(&user).exec(&mut redis).unwrap();
+    limit_memory(&mut redis, 2 << 20);
+    assert!(nodes.prints(&["import", &source.url()]).starts_with("imported 63 keys;"));
+    assert_eq!(evicted_keys(&mut redis), 0);
+    let mut kv = connect(&format!("redis://{}", nodes.redis_address(1)), 0);
+    assert!(cmd("GET").arg("long").query::<String>(&mut kv).unwrap() == String::from_iter((0..30).map(large)));
+    assert_eq!(pipe().cmd("LLEN").arg("skewed").cmd("HLEN").arg("wide").query(&mut kv), Ok((630, 30)));
+
+    // Only `MEMORY USAGE` can announce large elements after small ones.
+    cmd("LTRIM").arg(&["skewed", "0", "0"]).exec(&mut redis).unwrap();
+    limit_memory(&mut redis, 2 << 20);
+    assert!(nodes.prints(&["import", &format!("redis://plain:p@{}", source.address)]).starts_with("imported 63 keys;"));
+    assert_eq!(evicted_keys(&mut redis), 0);
+
+    limit_memory(&mut redis, 300_000);
+    let (code, _, stderr) = run(&mut nodes.cli(&["import", &source.url()]));
+    assert!(code == 2 && stderr.contains("Raise its maxmemory"), "{stderr}");
+    assert_eq!(evicted_keys(&mut redis), 0);
+}
+
+#[tokio::test]
+async fn a_server_without_all_the_data_is_refused() {
+    let nodes = Nodes::start(1, "").await;
+    let [sentinel, replica, shard, bus, absent] = free_addresses(5).unwrap().try_into().unwrap();
+    let (host, port) = absent.rsplit_once(':').unwrap();
+    fs::write(nodes.cluster.path("sentinel.conf"), format!("sentinel monitor main {host} {port} 1\n")).unwrap();
+    let reader = ["SETUSER", "reader", "on", ">p", "~*", "+@read"];
+    let clustered = ["--cluster-enabled", "yes", "--cluster-port", bus.rsplit(':').next().unwrap()];
+    for (address, arguments, reason, reason_without_info) in [
+        (sentinel, &["sentinel.conf", "--sentinel"][..], &*absent, "Sentinel"),
+        (replica, &["--replicaof", host, port], "not in sync", "it is a replica"),
+        (shard, &clustered, "--redis-shard", "--redis-shard"),
+    ] {
+        let Some(source) = Source::start(&nodes.cluster.path(""), address, arguments).await else { return };
+        cmd("ACL").arg(&reader).exec(&mut connect(&source.url(), 0)).unwrap();
+        let restricted = format!("redis://reader:p@{}/0", source.address);
+        for (url, reason) in [(source.url(), reason), (restricted, reason_without_info)] {
+            let (code, _, stderr) = run(&mut nodes.cli(&["import", &url]));
+            assert!(code == 2 && stderr.contains(reason), "{url}: {code}: {stderr}");
+        }
+        if reason == "--redis-shard" {
+            nodes.prints(&["import", &source.url(), reason]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn keys_that_vanish_during_an_import_make_it_fail() {
+    let nodes = Nodes::start(1, "").await;
+    let (address, policy) = (free_addresses(1).unwrap().remove(0), ["--maxmemory-policy", "allkeys-random"]);
+    let Some(source) = Source::start(&nodes.cluster.path(""), address, &policy).await else { return };
+    let mut redis = connect(&source.url(), 0);
+    cmd("ACL").arg(&["SETUSER", "reader", "on", ">p", "~*", "+@read"]).exec(&mut redis).unwrap();
+    for (user, fault, reason) in [
+        ("default:s3%2Fcret", "FLUSHDB", "flushed"),
+        ("reader:p", "FLUSHDB", "lost 1 of its keys"),
+        ("default:s3%2Fcret", "CONFIG SET maxmemory 1", "evicted 1 of its keys"),
+    ] {
+        cmd("SET").arg(&["key", "value"]).exec(&mut redis).unwrap();
+        // A relay causes the fault when the import starts its scan.
+        let relay = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("redis://{user}@{}/0", relay.local_addr().unwrap());
+        let (code, _, stderr) = thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut client, mut server) =
+                    (relay.accept().unwrap().0, TcpStream::connect(&source.address).unwrap());
+                let (mut replies, mut receiver) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+                thread::spawn(move || io::copy(&mut replies, &mut receiver));
+                let mut buffer = [0; 4096];
+                while let Ok(read @ 1..) = client.read(&mut buffer) {
+                    if buffer[..read].windows(4).any(|word| word == b"SCAN") {
+                        ::redis::Cmd::new().arg(Vec::from_iter(fault.split(' '))).exec(&mut redis).unwrap();
+                    }
+                    server.write_all(&buffer[..read]).unwrap();
+                }
+            });
+            run(&mut nodes.cli(&["import", &url]))
+        });
+        assert!(code == 2 && stderr.contains(reason), "{fault}: {code}: {stderr}");
     }
 }

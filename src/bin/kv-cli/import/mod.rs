@@ -62,7 +62,8 @@ resume. The first Ctrl-C waits for writes in progress; a second one exits immedi
 Instead of a file, a URL redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running Redis or Valkey server, \
 with types and TTLs. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases \
 are copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as streams, are listed on \
-standard error, and the exit code is 2. The copy is not a snapshot, so stop the server's writers first.
+standard error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or does not have all the \
+data, like a Sentinel or a replica that is not in sync. The copy is not a snapshot, so stop the server's writers first.
 
 Examples:
   kv-cli import default.jsonl
@@ -91,6 +92,9 @@ pub struct Import {
     #[arg(long, value_name = "LINES", default_value_t = MAX_IN_FLIGHT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
+    /// Copy a node of a Redis Cluster although it has only a part of the keys
+    #[arg(long)]
+    redis_shard: bool,
     #[command(flatten)]
     redis_tls: TlsOptions,
 }
@@ -113,7 +117,10 @@ impl Import {
             }
             let server = Server::connect(&file, &self.redis_tls)?;
             let scheduler = Scheduler::new(connect(&connection).await?, self.skip_existing, self.concurrency);
-            return redis::import(server, scheduler, output).await;
+            return redis::import(server, self.redis_shard, scheduler, output).await;
+        }
+        if self.redis_shard {
+            return Err(CliError::Usage("--redis-shard needs a redis:// or rediss:// URL".into()));
         }
         if self.redis_tls.is_set() {
             return Err(CliError::Usage("--redis-ca and --redis-cert need a rediss:// URL".into()));

@@ -2,10 +2,15 @@
 //!
 //! A thread reads the server ([`reader`]) and stays a bounded number of bytes ahead of the writes, which are the same
 //! as for a file. Each write replaces its key, so running the import again is safe. The source is never modified.
+//! Requests fit the memory that it can spare ([`budget`]), and the import fails if its state shows that keys may be
+//! missing ([`info`]).
 
+mod budget;
+mod info;
 mod reader;
 pub mod server;
 mod survey;
+mod types;
 
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -19,9 +24,11 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use self::reader::Found;
+use self::info::Info;
+use self::reader::Reader;
 use self::server::{Error, Server};
 use self::survey::Survey;
+use self::types::Found;
 use super::REFUSED_MAX;
 use super::entry::Entry;
 use super::scheduler::Scheduler;
@@ -58,14 +65,20 @@ struct Report {
     exit: Option<Exit>,
 }
 
-pub async fn import(mut server: Server, mut scheduler: Scheduler, output: &mut Output) -> Result<Exit, CliError> {
+pub async fn import(
+    mut server: Server,
+    is_one_shard: bool,
+    mut scheduler: Scheduler,
+    output: &mut Output,
+) -> Result<Exit, CliError> {
+    let info = Info::read(&mut server).map_err(|error| error.fatal(&server.address))?;
     let Survey { databases, keys, notes, losses } =
-        Survey::of(&mut server).map_err(|error| error.fatal(&server.address))?;
+        Survey::of(&mut server, &info, is_one_shard).map_err(|error| error.fatal(&server.address))?;
     notes.iter().for_each(|text| note(format_args!("note: {text}")));
     losses.iter().for_each(|text| note(format_args!("skipped {text}")));
     let mut report = Report { exit: losses.first().map(|_| Exit::Usage), ..Report::default() };
     let (mut interrupt, mut progress) = (Interrupt::listen()?, Progress::of_keys(keys));
-    let mut scanned = spawn_reader(server, databases).map_err(CliError::Runtime)?;
+    let mut scanned = spawn_reader(Reader::new(server, info), databases).map_err(CliError::Runtime)?;
     let (mut number, mut logged, has_bar) = (0, Instant::now(), io::stderr().is_terminal());
     let (mut is_reading, mut is_complete, mut interrupted, mut broken) = (true, false, None, None);
     while is_reading || !scheduler.is_done() {
@@ -115,32 +128,33 @@ pub async fn import(mut server: Server, mut scheduler: Scheduler, output: &mut O
 }
 
 /// The channel closes after the last key, or after an error.
-fn spawn_reader(mut server: Server, databases: Vec<u32>) -> io::Result<mpsc::Receiver<Result<Scanned, CliError>>> {
+fn spawn_reader(mut reader: Reader, databases: Vec<u32>) -> io::Result<mpsc::Receiver<Result<Scanned, CliError>>> {
     let (sender, receiver) = mpsc::channel(AHEAD_KEYS);
     let (room, runtime) = (Arc::new(Semaphore::new(AHEAD_BYTES)), Handle::current());
-    let read = move |server: &mut Server, sender: &mpsc::Sender<_>| -> Result<(), Error> {
+    let read = move |reader: &mut Reader, sender: &mpsc::Sender<_>| -> Result<(), Error> {
         for database in databases {
+            let server = &mut reader.server;
             // A proxy may lack `SELECT`, and a user the permission for it. The client has selected the URL's database.
             if database != server.database.unwrap_or(0) {
                 server.query::<()>(cmd("SELECT").arg(database).take())?;
                 server.database = Some(database);
             }
-            let emit = |name, found| {
+            let mut emit = |name: Vec<u8>, found: Found| {
                 let bytes = if let Found::Value(_, bytes) = found { bytes.min(AHEAD_BYTES) } else { 0 };
                 let key = Key::new(bucket_of(database), name);
                 let acquired = runtime.block_on(room.clone().acquire_many_owned(bytes as u32));
                 acquired.is_ok_and(|_room| sender.blocking_send(Ok(Scanned { key, found, _room })).is_ok())
             };
-            if !reader::read_all(server, emit)? {
+            if !reader.read_all(&mut emit)? {
                 break;
             }
         }
         Ok(())
     };
     thread::Builder::new().name("redis".into()).spawn(move || {
-        if let Err(error) = read(&mut server, &sender) {
+        if let Err(error) = read(&mut reader, &sender) {
             // The import may have stopped already.
-            let _ = sender.blocking_send(Err(error.fatal(&server.address)));
+            let _ = sender.blocking_send(Err(error.fatal(&reader.server.address)));
         }
     })?;
     Ok(receiver)

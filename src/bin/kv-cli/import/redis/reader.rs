@@ -1,215 +1,217 @@
-//! Reads the keys of a Redis database, with commands that block the server only briefly.
+//! Reads the keys of a Redis database, with commands that block the server only briefly and need little of its memory.
 //!
-//! Each page of `SCAN` costs two more round trips: one for the types, and one for the TTLs and the first page of each
-//! value. Only a key that has further pages, or has changed its type meanwhile, is then read on its own.
+//! Each page of `SCAN` costs one round trip for the types and one for the sizes. Small values are then read together,
+//! as many as fit the [`Budget`]. A value that is large, of unknown size or changing is read on its own, in parts.
 
-use bytes::Bytes;
-use kv::client::Contents;
-use redis::{Cmd, cmd};
+use std::time::{Duration, Instant};
 
+use redis::cmd;
+
+use super::budget::{Budget, PAGE_ELEMENTS_MAX, Pager, Size};
+use super::info::Info;
 use super::server::{Error, Server, reply};
-use crate::import::entry::{Data, Value, now_ms};
+use super::types::{Found, KEY_BYTES_MAX, Page, Type, command, size, too_large};
 
-const SCAN_KEYS: usize = 250;
-const PAGE_ELEMENTS: usize = 500;
-/// A larger key is not sent to the cluster, which applies its own limits to the others. A node closes the connection on
-/// a request above `limits.message_bytes_max`.
-const KEY_BYTES_MAX: usize = 128 << 20;
-/// Roughly what an element costs in a request, besides its bytes.
-const ELEMENT_BYTES: usize = 16;
-/// Attempts to read a key that keeps changing its type.
+/// Attempts to read a key that keeps changing.
 const ATTEMPTS_MAX: usize = 3;
+/// The elements from which the server estimates the memory of a large collection.
+const SAMPLES: usize = 10_000;
+/// The most that a reply needs for an element beyond its memory, and for a key's TTL.
+const FRAMING_BYTES: usize = 48;
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-pub enum Found {
-    /// With its approximate size.
-    Value(Value, usize),
-    /// It was deleted, or has expired, since the scan.
-    Gone,
-    Skipped(String),
+/// Takes a key, and returns whether to continue.
+type Emit<'a> = &'a mut dyn FnMut(Vec<u8>, Found) -> bool;
+
+pub struct Reader {
+    pub server: Server,
+    /// The server's state before the import.
+    initial: Info,
+    checked: Instant,
+    budget: Budget,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Type {
-    String,
-    Hash,
-    Set,
-    SortedSet,
-    List,
-}
-
-/// Elements as Redis sends them: a field or member is followed by its value or score.
-struct Page {
-    items: Vec<Vec<u8>>,
-    /// The cursor or index of the next page.
-    next: Option<u64>,
-}
-
-/// Passes each key of the selected database to `emit`, until that returns `false`. Returns whether it got all of them.
-pub fn read_all(server: &mut Server, mut emit: impl FnMut(Vec<u8>, Found) -> bool) -> Result<bool, Error> {
-    let mut cursor = 0;
-    loop {
-        let (next, keys): (u64, Vec<Vec<u8>>) =
-            server.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(SCAN_KEYS).take())?;
-        if !read_batch(server, keys, &mut emit)? {
-            return Ok(false);
-        }
-        if next == 0 {
-            return Ok(true);
-        }
-        cursor = next;
+impl Reader {
+    pub fn new(server: Server, initial: Info) -> Reader {
+        Reader { server, budget: Budget::of(&initial), initial, checked: Instant::now() }
     }
-}
 
-fn read_batch(
-    server: &mut Server,
-    keys: Vec<Vec<u8>>,
-    emit: &mut impl FnMut(Vec<u8>, Found) -> bool,
-) -> Result<bool, Error> {
-    let (mut typed, mut alone) = (vec![], vec![]);
-    server.send(keys.iter().map(|key| command("TYPE", key)))?;
-    for key in keys {
-        match reply(server.receive::<String>())?.map(|name| Type::parse(&name)) {
-            Ok(Ok(kind)) => typed.push((key, kind)),
-            _ => alone.push(key),
+    /// Passes each key of the selected database to `emit`. Returns whether that took all of them.
+    pub fn read_all(&mut self, emit: Emit) -> Result<bool, Error> {
+        // If the server does not report evictions, only a decrease in its keys can show them.
+        let count_keys = |reader: &mut Reader| match reader.initial.evicted_keys() {
+            Some(_) => Ok(0),
+            None => reader.server.query::<u64>(cmd("DBSIZE")),
+        };
+        let keys_before = count_keys(self)?;
+        let (mut pager, mut position) = (Pager::default(), Some(0));
+        while let Some(cursor) = position {
+            let count = pager.next_count(self.budget()?);
+            let (next, keys): (u64, Vec<Vec<u8>>) =
+                self.server.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(count).take())?;
+            pager.record(keys.len(), size(&keys));
+            if !self.read_scanned(keys, emit)? {
+                return Ok(false);
+            }
+            position = (next != 0).then_some(next);
+        }
+        self.check()?;
+        match keys_before.saturating_sub(count_keys(self)?) {
+            0 => Ok(true),
+            lost => Err(Error::Unusable {
+                reason: format!("it lost {lost} of its keys during the import, and may have evicted them"),
+                advice: "Only INFO can tell eviction from expiry: allow it (the ACL rule +info), and run the same \
+                         command again."
+                    .into(),
+            }),
         }
     }
-    server.send(typed.iter().flat_map(|(key, kind)| [kind.page(key, 0), command("PTTL", key)]))?;
-    for (key, kind) in typed {
-        match (reply(kind.receive(server, 0))?, reply(server.receive())?) {
-            (Ok(Page { items, next: None }), Ok(ttl_ms)) => {
-                if !emit(key, kind.found(items, ttl_ms)) {
-                    return Ok(false);
+
+    /// Fails if the server has lost keys or is no longer usable.
+    fn check(&mut self) -> Result<(), Error> {
+        let info = Info::read(&mut self.server)?;
+        if let (Some(refusal), None) = (&info.refusal, &self.initial.refusal) {
+            let advice = "Fix the cause and run the same command again.".into();
+            return Err(Error::Unusable { reason: format!("it no longer answers INFO: {refusal}"), advice });
+        }
+        (self.budget, self.checked) = (Budget::of(&info), Instant::now());
+        info.check_since(&self.initial)
+    }
+
+    /// The budget of the next request. No reply may be outstanding.
+    fn budget(&mut self) -> Result<Budget, Error> {
+        if self.initial.refusal.is_none() && self.checked.elapsed() >= CHECK_INTERVAL {
+            self.check()?;
+        }
+        Ok(self.budget)
+    }
+
+    fn read_scanned(&mut self, keys: Vec<Vec<u8>>, emit: Emit) -> Result<bool, Error> {
+        let (mut typed, mut small, mut alone) = (vec![], vec![], vec![]);
+        self.server.send(keys.iter().map(|key| command("TYPE", key)))?;
+        for key in keys {
+            match reply(self.server.receive::<String>())?.map(|name| Type::parse(&name)) {
+                Ok(Ok(kind)) => typed.push((key, kind)),
+                _ => alone.push(key),
+            }
+        }
+        self.server.send(typed.iter().flat_map(|(key, kind)| kind.measure(key, PAGE_ELEMENTS_MAX)))?;
+        for (key, kind) in typed {
+            let Size { elements, bytes } = kind.receive_size(&mut self.server)?;
+            let one_page = elements.filter(|elements| *elements <= PAGE_ELEMENTS_MAX).zip(bytes);
+            match one_page.map(|(elements, bytes)| bytes + (elements + 1) * FRAMING_BYTES) {
+                Some(bytes) if bytes <= self.budget.reply_bytes => small.push((key, kind, bytes)),
+                _ => alone.push(key),
+            }
+        }
+        while !small.is_empty() {
+            let mut room = self.budget()?.reply_bytes;
+            let fitting =
+                small.iter().take_while(|(.., bytes)| room.checked_sub(*bytes).map(|left| room = left).is_some());
+            let batch: Vec<_> = small.drain(..fitting.count().max(1)).collect();
+            let read =
+                |(key, kind, _): &(Vec<u8>, Type, _)| [kind.page(key, 0, PAGE_ELEMENTS_MAX), command("PTTL", key)];
+            self.server.send(batch.iter().flat_map(read))?;
+            // `emit` may block, and the server would hold the remaining replies meanwhile.
+            let mut found = vec![];
+            for (key, kind, _) in batch {
+                match (reply(kind.receive(&mut self.server, 0, PAGE_ELEMENTS_MAX))?, reply(self.server.receive())?) {
+                    (Ok(Page { items, next: None }), Ok(ttl_ms)) => found.push((key, kind.found(items, ttl_ms))),
+                    _ => alone.push(key),
                 }
             }
-            _ => alone.push(key),
-        }
-    }
-    for key in alone {
-        let mut found = reply(read_key(server, &key))?;
-        for _ in 1..ATTEMPTS_MAX {
-            if found.as_ref().is_err_and(|reason| reason.starts_with("WRONGTYPE")) {
-                found = reply(read_key(server, &key))?;
+            if !found.into_iter().all(|(key, found)| emit(key, found)) {
+                return Ok(false);
             }
         }
-        if !emit(key, found.unwrap_or_else(|reason| Found::Skipped(format!("Redis refused to read it: {reason}")))) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn read_key(server: &mut Server, key: &[u8]) -> Result<Found, Error> {
-    let kind = match Type::parse(&server.query::<String>(command("TYPE", key))?) {
-        Ok(kind) => kind,
-        Err(found) => return Ok(found),
-    };
-    let (mut items, mut bytes, mut next) = (Vec::<Vec<u8>>::new(), 0, Some(0));
-    while let Some(position) = next {
-        server.send([kind.page(key, position)])?;
-        let page = kind.receive(server, position)?;
-        // The pages of a list overlap by one element. If that differs, the list has shifted, and further pages would
-        // skip or repeat elements.
-        if kind == Type::List && position > 0 && items.pop().as_ref() != page.items.first() {
-            let length: usize = server.query(command("LLEN", key))?;
-            if length.saturating_mul(bytes / (items.len() + 1)) > KEY_BYTES_MAX {
-                return Ok(too_large());
+        for key in alone {
+            let found = self.read_alone(&key)?;
+            if !emit(key, found) {
+                return Ok(false);
             }
-            items = server.query(command("LRANGE", key).arg(0).arg(-1).take())?;
-            break;
         }
-        bytes += size(&page.items);
-        if bytes > KEY_BYTES_MAX {
-            return Ok(too_large());
-        }
-        items.extend(page.items);
-        next = page.next;
-    }
-    Ok(kind.found(items, server.query(command("PTTL", key))?))
-}
-
-impl Type {
-    /// Parses the reply of `TYPE`. The error is the result for a key that cannot be read.
-    fn parse(name: &str) -> Result<Type, Found> {
-        Ok(match name {
-            "string" => Type::String,
-            "hash" => Type::Hash,
-            "set" => Type::Set,
-            "zset" => Type::SortedSet,
-            "list" => Type::List,
-            "none" => return Err(Found::Gone),
-            other => return Err(Found::Skipped(format!("KV does not support the type {other}"))),
-        })
+        Ok(true)
     }
 
-    fn page(self, key: &[u8], position: u64) -> Cmd {
-        let scan = |name| command(name, key).arg(position).arg("COUNT").arg(PAGE_ELEMENTS).take();
-        match self {
-            Type::String => command("GET", key),
-            Type::Hash => scan("HSCAN"),
-            Type::Set => scan("SSCAN"),
-            Type::SortedSet => scan("ZSCAN"),
-            Type::List => command("LRANGE", key).arg(position).arg(position + PAGE_ELEMENTS as u64).take(),
-        }
-    }
-
-    /// Receives the reply to [`Type::page`].
-    fn receive(self, server: &mut Server, position: u64) -> Result<Page, Error> {
-        Ok(match self {
-            Type::String => Page { items: server.receive::<Option<Vec<u8>>>()?.into_iter().collect(), next: None },
-            Type::List => {
-                let items: Vec<Vec<u8>> = server.receive()?;
-                Page { next: (items.len() > PAGE_ELEMENTS).then_some(position + PAGE_ELEMENTS as u64), items }
+    fn read_alone(&mut self, key: &[u8]) -> Result<Found, Error> {
+        for attempt in 0..ATTEMPTS_MAX {
+            match reply(self.read_key(key, attempt > 0))? {
+                Ok(Some(found)) => return Ok(found),
+                Err(reason) if !reason.starts_with("WRONGTYPE") => {
+                    return Ok(Found::Skipped(format!("Redis refused to read it: {reason}")));
+                }
+                _ => {}
             }
-            _ => {
-                let (cursor, items) = server.receive()?;
-                Page { items, next: (cursor != 0).then_some(cursor) }
-            }
-        })
+        }
+        Ok(Found::Skipped("it kept changing while it was read; stop its writers and import again".into()))
     }
 
-    /// `ttl_ms` is the reply of `PTTL`. A scan may have repeated elements, which storing the collection removes.
-    fn found(self, items: Vec<Vec<u8>>, ttl_ms: i64) -> Found {
-        const NO_KEY: i64 = -2;
-        let bytes = size(&items);
-        if items.is_empty() || ttl_ms == NO_KEY {
-            return Found::Gone;
-        }
-        if bytes > KEY_BYTES_MAX {
-            return too_large();
-        }
-        let mut items = items.into_iter().map(Bytes::from);
-        let data = match self {
-            Type::String => Data::String { bytes: items.next().unwrap_or_default(), metadata: None },
-            Type::Hash => Data::Collection(Contents::Hash(pairs(items).collect())),
-            Type::Set => Data::Collection(Contents::Set(items.collect())),
-            Type::List => Data::Collection(Contents::List(items.collect())),
-            Type::SortedSet => {
-                let scored =
-                    |(member, score): (Bytes, Bytes)| Some((member, str::from_utf8(&score).ok()?.parse().ok()?));
-                let Some(mut members) = pairs(items).map(scored).collect::<Option<Vec<(Bytes, f64)>>>() else {
-                    return Found::Skipped("Redis sent a score that is not a number".into());
-                };
-                members.sort_by(|a, b| a.1.total_cmp(&b.1));
-                Data::Collection(Contents::SortedSet(members))
+    /// Returns `None` if the key changed between two parts. A retry avoids parts if the server can afford that.
+    fn read_key(&mut self, key: &[u8], is_retry: bool) -> Result<Option<Found>, Error> {
+        let budget = self.budget()?;
+        let kind = match Type::parse(&self.server.query::<String>(command("TYPE", key))?) {
+            Ok(kind) => kind,
+            Err(found) => return Ok(Some(found)),
+        };
+        self.server.send(kind.measure(key, SAMPLES))?;
+        let measured = kind.receive_size(&mut self.server)?;
+        let (elements, bytes) = (measured.elements.unwrap_or(usize::MAX).max(1), measured.bytes.unwrap_or(0));
+        let is_whole = is_retry
+            && measured.bytes.is_some()
+            && bytes.saturating_add(elements.saturating_mul(FRAMING_BYTES)) <= budget.burst_bytes;
+        let items = match kind {
+            Type::String if bytes > KEY_BYTES_MAX => return Ok(Some(too_large())),
+            Type::String if bytes > budget.reply_bytes && !is_whole => self.read_string(key, bytes)?,
+            Type::String => Some(Vec::from_iter(self.server.query::<Option<Vec<u8>>>(command("GET", key))?)),
+            _ if bytes / elements > budget.element_bytes_max => {
+                let reason = "reading its elements would make Redis evict keys; raise its maxmemory and import again";
+                return Ok(Some(Found::Skipped(reason.into())));
+            }
+            Type::List if is_whole => Some(self.server.query(command("LRANGE", key).arg(0).arg(-1).take())?),
+            _ => self.read_pages(key, kind, measured)?,
+        };
+        items.map(|items| Ok(kind.found(items, self.server.query(command("PTTL", key))?))).transpose()
+    }
+
+    /// Reads the string twice, because its parts could otherwise belong to different values.
+    fn read_string(&mut self, key: &[u8], length: usize) -> Result<Option<Vec<Vec<u8>>>, Error> {
+        let mut read = || -> Result<Vec<u8>, Error> {
+            let mut value = Vec::with_capacity(length);
+            loop {
+                let (start, count) = (value.len(), self.budget()?.reply_bytes);
+                let part: Vec<u8> =
+                    self.server.query(command("GETRANGE", key).arg(start).arg(start + count - 1).take())?;
+                value.extend(&part);
+                if part.len() < count || value.len() > length {
+                    return Ok(value);
+                }
             }
         };
-        let expires_ms = u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms().saturating_add(ttl_ms));
-        Found::Value(Value { data, expires_ms }, bytes)
+        let value = read()?;
+        Ok((value.len() == length && value == read()?).then(|| vec![value]))
     }
-}
 
-fn pairs(mut items: impl Iterator<Item = Bytes>) -> impl Iterator<Item = (Bytes, Bytes)> {
-    std::iter::from_fn(move || Some((items.next()?, items.next()?)))
-}
-
-fn command(name: &str, key: &[u8]) -> Cmd {
-    cmd(name).arg(key).take()
-}
-
-fn size(items: &[Vec<u8>]) -> usize {
-    items.iter().map(|item| item.len() + ELEMENT_BYTES).sum()
-}
-
-fn too_large() -> Found {
-    Found::Skipped(format!("it is too large: more than {} MiB", KEY_BYTES_MAX >> 20))
+    /// Stops early once the collection is above [`KEY_BYTES_MAX`].
+    fn read_pages(&mut self, key: &[u8], kind: Type, measured: Size) -> Result<Option<Vec<Vec<u8>>>, Error> {
+        let mut pager = Pager::new(measured, kind.overhead_bytes());
+        let (mut items, mut bytes, mut next) = (Vec::<Vec<u8>>::new(), 0, Some(0));
+        while let Some(position) = next.filter(|_| bytes <= KEY_BYTES_MAX) {
+            let count = pager.next_count(self.budget()?);
+            self.server.send([kind.page(key, position, count)])?;
+            let mut page = kind.receive(&mut self.server, position, count)?;
+            // The pages of a list overlap by one element. If that differs, the list has shifted, and further pages
+            // would skip or repeat elements.
+            if kind == Type::List && position > 0 {
+                if items.last() != page.items.first() {
+                    return Ok(None);
+                }
+                page.items.remove(0);
+            }
+            pager.record(kind.elements(&page), size(&page.items));
+            bytes += size(&page.items);
+            items.extend(page.items);
+            next = page.next;
+        }
+        Ok(Some(items))
+    }
 }

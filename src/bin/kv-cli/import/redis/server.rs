@@ -46,6 +46,11 @@ pub enum Error {
     /// The reply is an error or has an unexpected form. The connection is still usable.
     Reply(String),
     Connection(RedisError),
+    /// The server answers, but importing from it would miss keys or harm it.
+    Unusable {
+        reason: String,
+        advice: String,
+    },
 }
 
 pub fn is_url(source: &str) -> bool {
@@ -141,6 +146,10 @@ impl Error {
     /// The error that ends the import.
     pub fn fatal(self, address: &str) -> CliError {
         let (is_denied, is_unreachable, reason) = match self {
+            Error::Unusable { reason, advice } => {
+                let message = format!("Redis at {address}: {reason}\n{advice}");
+                return CliError::Redis { message, exit: Exit::Usage };
+            }
             Error::Reply(reply) => (reply.starts_with("NOAUTH") || reply.starts_with("NOPERM"), false, reply),
             Error::Connection(error) => {
                 let is_denied =

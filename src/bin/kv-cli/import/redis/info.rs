@@ -1,0 +1,188 @@
+//! What a Redis server reports about itself, and whether that makes it a usable source.
+
+use std::collections::BTreeMap;
+
+use redis::{Value, cmd};
+
+use super::server::{Error, Server, reply};
+
+/// Reading needs buffers, and Redis allocates statistics for each command that it runs for the first time.
+const HEADROOM_BYTES_MIN: u64 = 512 << 10;
+const AGAIN: &str = "and run the same command again.";
+
+/// The fields of `INFO`. Managed services and proxies omit some, and ACL rules may deny all of them.
+#[derive(Default)]
+pub struct Info {
+    fields: BTreeMap<String, String>,
+    /// Whether it lists the databases.
+    pub has_keyspace: bool,
+    /// The reply, if the server refused `INFO`.
+    pub refusal: Option<String>,
+}
+
+impl Info {
+    pub fn read(server: &mut Server) -> Result<Info, Error> {
+        server.send([cmd("INFO"), cmd("INFO").arg("commandstats").take()])?;
+        let refusal = match (reply(server.receive::<String>())?, reply(server.receive::<String>())?) {
+            (Ok(text), commands) => return Ok(Info::parse(&format!("{text}\n{}", commands.unwrap_or_default()))),
+            (Err(refusal), _) => refusal,
+        };
+        // Every user may send `HELLO`, whose reply has the mode and the role.
+        let hello = reply(server.query::<Vec<Value>>(cmd("HELLO").arg(2).take()))?.unwrap_or_default();
+        let text = |value| redis::from_redis_value_ref::<String>(value).ok();
+        let fields = hello.chunks_exact(2).filter_map(|pair| Some((text(&pair[0])?, text(&pair[1])?)));
+        Ok(Info { fields: fields.collect(), has_keyspace: false, refusal: Some(refusal) })
+    }
+
+    pub fn parse(text: &str) -> Info {
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        let fields = fields.map(|(name, value)| (name.into(), value.into())).collect();
+        Info { fields, has_keyspace: text.contains("# Keyspace"), refusal: None }
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.fields.get(name).map(String::as_str)
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        self.get(name)?.parse().ok()
+    }
+
+    /// The fields whose name is `prefix` and a number, with that number. Their values are lists for [`item`].
+    pub fn numbered<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (u32, &'a str)> {
+        self.fields.iter().filter_map(move |(name, list)| Some((name.strip_prefix(prefix)?.parse().ok()?, &**list)))
+    }
+
+    fn has_mode(&self, mode: &str) -> bool {
+        ["redis_mode", "server_mode", "mode"].into_iter().any(|name| self.get(name) == Some(mode))
+    }
+
+    pub fn is_cluster_node(&self) -> bool {
+        self.has_mode("cluster") || self.get("cluster_enabled") == Some("1")
+    }
+
+    fn is_replica(&self) -> bool {
+        matches!(self.get("role"), Some("slave" | "replica"))
+    }
+
+    pub fn evicted_keys(&self) -> Option<u64> {
+        self.number("evicted_keys")
+    }
+
+    /// Whether the server is known to have no `maxmemory`.
+    pub fn is_unlimited(&self) -> bool {
+        self.number("maxmemory") == Some(0)
+    }
+
+    /// The bytes left below `maxmemory`, if it is set.
+    pub fn headroom(&self) -> Option<u64> {
+        let used = self.number("used_memory")?.saturating_sub(self.number("mem_not_counted_for_evict").unwrap_or(0));
+        Some(self.number("maxmemory").filter(|limit| *limit > 0)?.saturating_sub(used))
+    }
+
+    /// Whether the server deletes keys at `maxmemory`. A replica leaves that to its primary.
+    pub fn evicts(&self) -> bool {
+        let has_ttls = || self.numbered("db").any(|(_, counts)| item(counts, "expires") != Some("0"));
+        let policy = self.get("maxmemory_policy").unwrap_or_default();
+        !self.is_replica() && (policy.starts_with("allkeys") || policy.starts_with("volatile") && has_ttls())
+    }
+
+    /// Fails unless the server has a current copy of the data, and can be read without harm.
+    pub fn check(&self) -> Result<(), Error> {
+        let is_set = |name| self.get(name) == Some("1");
+        let (reason, advice) = if self.has_mode("sentinel") {
+            let primaries: Vec<_> = self.numbered("master").filter_map(|(_, list)| item(list, "address")).collect();
+            let list = if primaries.is_empty() { String::new() } else { format!(": {}", primaries.join(", ")) };
+            ("it is a Sentinel, which has no keys", format!("Import from the primary that it monitors{list}."))
+        } else if is_set("loading") || is_set("async_loading") {
+            ("it is still loading its data", format!("Wait until it has finished, {AGAIN}"))
+        } else if self.is_replica() && self.refusal.is_some() {
+            let advice = "Import from the primary, or allow INFO (the ACL rule +info).";
+            ("it is a replica, and only INFO can show that it is in sync", advice.into())
+        } else if self.is_replica()
+            && (is_set("master_sync_in_progress") || self.get("master_link_status").is_some_and(|link| link != "up"))
+        {
+            let advice = "Import from the primary, or wait until the replica is in sync. If the primary is lost, send \
+                          the replica REPLICAOF NO ONE first.";
+            ("it is a replica that is not in sync with its primary, so it may lack keys", advice.into())
+        } else if self.evicts() && self.headroom().is_some_and(|bytes| bytes < HEADROOM_BYTES_MIN) {
+            ("it is at its maxmemory, so reading it would make it evict keys", make_room())
+        } else {
+            return Ok(());
+        };
+        Err(Error::Unusable { reason: reason.into(), advice })
+    }
+
+    /// Fails if a scan that began at `earlier` may have missed keys.
+    pub fn check_since(&self, earlier: &Info) -> Result<(), Error> {
+        let differs = |name| self.get(name).zip(earlier.get(name)).is_some_and(|(now, before)| now != before);
+        let calls = |info: &Info, name| item(info.get(name)?, "calls")?.parse::<u64>().ok();
+        let was_called = |name| calls(self, name) > calls(earlier, name);
+        let evicted = self.evicted_keys().zip(earlier.evicted_keys()).map(|(now, before)| now.saturating_sub(before));
+        let (reason, advice) = if let Some(evicted @ 1..) = evicted {
+            (format!("it evicted {evicted} of its keys during the import"), make_room())
+        } else if differs("run_id") || differs("role") || self.is_replica() && differs("master_replid") {
+            ("it restarted or failed over during the import".into(), format!("Find the current primary, {AGAIN}"))
+        } else if ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb"].into_iter().any(was_called) {
+            ("a database was flushed or swapped during the import".into(), format!("Stop its writers, {AGAIN}"))
+        } else {
+            return self.check();
+        };
+        Err(Error::Unusable { reason, advice })
+    }
+}
+
+fn make_room() -> String {
+    format!("Raise its maxmemory or set its maxmemory-policy to noeviction, {AGAIN}")
+}
+
+/// A value from a list such as `keys=5,expires=0`.
+pub fn item<'a>(list: &'a str, name: &str) -> Option<&'a str> {
+    list.split(',').find_map(|item| item.strip_prefix(name)?.strip_prefix('='))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(before: &str, now: &str) -> String {
+        let [before, now] = [before, now].map(|fields| Info::parse(&fields.replace(' ', "\r\n")));
+        match now.check_since(&before) {
+            Err(Error::Unusable { reason, advice }) => format!("{reason}. {advice}"),
+            _ => String::new(),
+        }
+    }
+
+    #[test]
+    fn only_a_complete_and_current_copy_is_usable() {
+        let full = "maxmemory:9000000 used_memory:8900000 db0:keys=5,expires=0 maxmemory_policy";
+        for (info, reason) in [
+            ("server_mode:sentinel master0:name=m,address=db:1,slaves=0", "monitors: db:1."),
+            ("loading:1", "loading"),
+            ("role:slave master_link_status:down", "not in sync"),
+            ("role:slave master_link_status:up master_sync_in_progress:1", "not in sync"),
+            (&format!("{full}:allkeys-lru"), "would make it evict"),
+        ] {
+            assert!(refusal(info, info).contains(reason), "{info}");
+        }
+        for info in [":noeviction", ":volatile-lru", ":allkeys-lru role:slave master_link_status:up"] {
+            assert_eq!(refusal("", &format!("{full}{info}")), "");
+        }
+    }
+
+    #[test]
+    fn changes_that_hide_keys_from_a_scan_are_noticed() {
+        for (before, now, reason) in [
+            ("evicted_keys:5", "evicted_keys:7", "evicted 2 "),
+            ("run_id:a", "run_id:b", "restarted"),
+            ("role:master", "role:slave", "failed over"),
+            ("role:slave master_replid:a", "role:slave master_replid:b", "failed over"),
+            ("", "cmdstat_flushdb:calls=1,usec=2", "flushed"),
+        ] {
+            assert!(refusal(before, now).contains(reason), "{now}");
+            assert_eq!(refusal(now, now), "");
+        }
+        // A primary changes its replication ID when its first replica connects.
+        assert_eq!(refusal("role:master master_replid:a", "role:master master_replid:b"), "");
+    }
+}

@@ -1,0 +1,158 @@
+//! The commands that read each Redis type, and the conversion of their replies.
+
+use bytes::Bytes;
+use kv::client::Contents;
+use redis::{Cmd, cmd};
+
+use super::budget::Size;
+use super::server::{Error, Server, reply};
+use crate::import::entry::{Data, Value, now_ms};
+
+/// A larger key is not sent to the cluster, which applies its own limits to the others. A node closes the connection on
+/// a request above `limits.message_bytes_max`.
+pub const KEY_BYTES_MAX: usize = 128 << 20;
+/// Roughly what an element costs in a request, besides its bytes.
+const ELEMENT_BYTES: usize = 16;
+
+pub enum Found {
+    /// With its approximate size.
+    Value(Value, usize),
+    /// It was deleted, or has expired, since the scan.
+    Gone,
+    Skipped(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Type {
+    String,
+    Hash,
+    Set,
+    SortedSet,
+    List,
+}
+
+/// Elements as Redis sends them: a field or member is followed by its value or score.
+pub struct Page {
+    pub items: Vec<Vec<u8>>,
+    /// The cursor or index of the next page.
+    pub next: Option<u64>,
+}
+
+impl Type {
+    /// Parses the reply of `TYPE`. The error is the result for a key that cannot be read.
+    pub fn parse(name: &str) -> Result<Type, Found> {
+        Ok(match name {
+            "string" => Type::String,
+            "hash" => Type::Hash,
+            "set" => Type::Set,
+            "zset" => Type::SortedSet,
+            "list" => Type::List,
+            "none" => return Err(Found::Gone),
+            other => return Err(Found::Skipped(format!("KV does not support the type {other}"))),
+        })
+    }
+
+    /// The commands that measure a value. The server estimates a collection's memory from `samples` elements.
+    pub fn measure(self, key: &[u8], samples: usize) -> Vec<Cmd> {
+        let length = match self {
+            Type::String => return vec![command("STRLEN", key)],
+            Type::Hash => "HLEN",
+            Type::Set => "SCARD",
+            Type::SortedSet => "ZCARD",
+            Type::List => "LLEN",
+        };
+        vec![command(length, key), cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").arg(samples).take()]
+    }
+
+    /// Receives the replies to [`Type::measure`].
+    pub fn receive_size(self, server: &mut Server) -> Result<Size, Error> {
+        let mut number = || reply(server.receive::<usize>()).map(Result::ok);
+        Ok(Size { elements: if self == Type::String { Some(1) } else { number()? }, bytes: number()? })
+    }
+
+    /// The most memory that Redis needs for an element, besides its bytes.
+    pub fn overhead_bytes(self) -> usize {
+        match self {
+            Type::String | Type::List => 0,
+            Type::Hash | Type::Set => 80,
+            Type::SortedSet => 128,
+        }
+    }
+
+    pub fn elements(self, page: &Page) -> usize {
+        page.items.len() / if matches!(self, Type::Hash | Type::SortedSet) { 2 } else { 1 }
+    }
+
+    /// Requests about `count` elements, or a whole string.
+    pub fn page(self, key: &[u8], position: u64, count: usize) -> Cmd {
+        let scan = |name| command(name, key).arg(position).arg("COUNT").arg(count).take();
+        match self {
+            Type::String => command("GET", key),
+            Type::Hash => scan("HSCAN"),
+            Type::Set => scan("SSCAN"),
+            Type::SortedSet => scan("ZSCAN"),
+            Type::List => command("LRANGE", key).arg(position).arg(position + count as u64).take(),
+        }
+    }
+
+    /// Receives the reply to [`Type::page`].
+    pub fn receive(self, server: &mut Server, position: u64, count: usize) -> Result<Page, Error> {
+        Ok(match self {
+            Type::String => Page { items: server.receive::<Option<Vec<u8>>>()?.into_iter().collect(), next: None },
+            Type::List => {
+                let items: Vec<Vec<u8>> = server.receive()?;
+                Page { next: (items.len() > count).then_some(position + count as u64), items }
+            }
+            _ => {
+                let (cursor, items) = server.receive()?;
+                Page { items, next: (cursor != 0).then_some(cursor) }
+            }
+        })
+    }
+
+    /// `ttl_ms` is the reply of `PTTL`. A scan may have repeated elements, which storing the collection removes.
+    pub fn found(self, items: Vec<Vec<u8>>, ttl_ms: i64) -> Found {
+        const NO_KEY: i64 = -2;
+        let bytes = size(&items);
+        if items.is_empty() || ttl_ms == NO_KEY {
+            return Found::Gone;
+        }
+        if bytes > KEY_BYTES_MAX {
+            return too_large();
+        }
+        let mut items = items.into_iter().map(Bytes::from);
+        let data = match self {
+            Type::String => Data::String { bytes: items.next().unwrap_or_default(), metadata: None },
+            Type::Hash => Data::Collection(Contents::Hash(pairs(items).collect())),
+            Type::Set => Data::Collection(Contents::Set(items.collect())),
+            Type::List => Data::Collection(Contents::List(items.collect())),
+            Type::SortedSet => {
+                let scored =
+                    |(member, score): (Bytes, Bytes)| Some((member, str::from_utf8(&score).ok()?.parse().ok()?));
+                let Some(mut members) = pairs(items).map(scored).collect::<Option<Vec<(Bytes, f64)>>>() else {
+                    return Found::Skipped("Redis sent a score that is not a number".into());
+                };
+                members.sort_by(|a, b| a.1.total_cmp(&b.1));
+                Data::Collection(Contents::SortedSet(members))
+            }
+        };
+        let expires_ms = u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms().saturating_add(ttl_ms));
+        Found::Value(Value { data, expires_ms }, bytes)
+    }
+}
+
+fn pairs(mut items: impl Iterator<Item = Bytes>) -> impl Iterator<Item = (Bytes, Bytes)> {
+    std::iter::from_fn(move || Some((items.next()?, items.next()?)))
+}
+
+pub fn command(name: &str, key: &[u8]) -> Cmd {
+    cmd(name).arg(key).take()
+}
+
+pub fn size(items: &[Vec<u8>]) -> usize {
+    items.iter().map(|item| item.len() + ELEMENT_BYTES).sum()
+}
+
+pub fn too_large() -> Found {
+    Found::Skipped(format!("it is too large: more than {} MiB", KEY_BYTES_MAX >> 20))
+}
