@@ -24,6 +24,7 @@ pub fn parse_end(arguments: &mut Arguments) -> CommandResult<End> {
 
 pub fn push(arguments: &mut Arguments, entry: &mut Entry, end: End) -> CommandResult {
     entry.check_elements(arguments.rest())?;
+    entry.check_additions(List, arguments.rest().iter().map(|element| (&element[..], 0)))?;
     entry.update(List, |list| {
         arguments.rest().iter().try_for_each(|element| list.push(end, element))?;
         Ok(Reply::count(list.len()))

@@ -11,6 +11,7 @@ use crate::core::collection::Kind::Set;
 
 pub fn sadd(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.check_elements(arguments.rest())?;
+    entry.check_additions(Set, arguments.rest().iter().map(|member| (&member[..], 0)))?;
     entry.update(Set, |set| {
         let len = set.len();
         arguments.rest().iter().try_for_each(|member| set.add_member(member).map(drop))?;

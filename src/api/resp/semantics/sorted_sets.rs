@@ -81,6 +81,9 @@ fn add(arguments: &mut Arguments, entry: &mut Entry, defaults: AddOptions) -> Co
     let pairs = arguments.rest().as_chunks().0.iter().map(|[score, member]| Ok((scores::parse(score)?, member)));
     let pairs = pairs.collect::<CommandResult<Vec<_>>>()?;
     entry.check_elements(pairs.iter().map(|(_, member)| member))?;
+    if !options.xx {
+        entry.check_additions(SortedSet, pairs.iter().map(|(_, member)| (&member[..], size_of::<f64>())))?;
+    }
     entry.update(SortedSet, |set| {
         let (mut count, mut last) = (0, None);
         for (given, member) in pairs {

@@ -3,6 +3,8 @@
 //! A missing key counts as an empty collection. Commands work on a copy-on-write clone, which replaces the stored
 //! collection only if they succeed.
 
+use std::collections::HashSet;
+
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -13,6 +15,8 @@ use crate::core::request::Failure;
 
 /// Adding or removing an element costs about as much as copying this many bytes.
 const CHANGE_WORK_BYTES: usize = 512;
+/// The least that an element counts towards the size limit besides its content.
+const ELEMENT_OVERHEAD_MIN: usize = 2;
 
 impl Entry<'_> {
     /// The stored collection, of any kind.
@@ -45,7 +49,7 @@ impl Entry<'_> {
                 self.check_may_create()?;
             }
             if draft.bytes() > bytes {
-                self.check_size(&draft)?;
+                self.check_size(kind, draft.bytes(), "")?;
             }
             self.store(draft);
         }
@@ -58,14 +62,24 @@ impl Entry<'_> {
             return self.remove().map(drop);
         }
         self.check_may_create()?;
+        let kind = contents.kind();
         match contents {
-            Contents::Hash(fields) => self.check_elements(fields.iter().flat_map(|(field, value)| [field, value]))?,
-            Contents::SortedSet(members) => self.check_elements(members.iter().map(|(member, _)| member))?,
-            Contents::Set(elements) | Contents::List(elements) => self.check_elements(elements)?,
+            Contents::Hash(fields) => {
+                self.check_elements(fields.iter().flat_map(|(field, value)| [field, value]))?;
+                self.check_total(kind, fields.iter().rev().map(|(field, value)| (&field[..], value.len())))?;
+            }
+            Contents::SortedSet(members) => {
+                self.check_elements(members.iter().map(|(member, _)| member))?;
+                self.check_total(kind, members.iter().map(|(member, _)| (&member[..], size_of::<f64>())))?;
+            }
+            Contents::Set(elements) | Contents::List(elements) => {
+                self.check_elements(elements)?;
+                self.check_total(kind, elements.iter().map(|element| (&element[..], 0)))?;
+            }
         }
         let collection = self.adopt(Collection::from_contents(contents))?;
         self.charge(CHANGE_WORK_BYTES * contents.len());
-        self.check_size(&collection)?;
+        self.check_size(kind, collection.bytes(), "")?;
         self.state = State::Absent;
         self.store(collection);
         self.set_expiry(expires_ms);
@@ -94,6 +108,37 @@ impl Entry<'_> {
                 "an element has {bytes} bytes, the limit is {limit} (limits.value_bytes_max); nothing was written"
             ))),
         }
+    }
+
+    /// Refuses elements that alone exceed the size limit, before the work of adding them. Each is a name and the size
+    /// of its value; of equal names the first counts.
+    pub fn check_additions<'e>(
+        &self,
+        kind: Kind,
+        elements: impl Iterator<Item = (&'e [u8], usize)> + Clone,
+    ) -> CommandResult<()> {
+        match self.any_collection()? {
+            Some(stored) if stored.kind() != kind => Err(CommandError::WrongType),
+            // It may have them all, and a command that does not grow a collection always works.
+            Some(stored) if kind != Kind::List && stored.bytes() > self.collection_bytes_max() => Ok(()),
+            _ => self.check_total(kind, elements),
+        }
+    }
+
+    fn check_total<'e>(
+        &self,
+        kind: Kind,
+        elements: impl Iterator<Item = (&'e [u8], usize)> + Clone,
+    ) -> CommandResult<()> {
+        let size = |(name, value_bytes): (&[u8], usize)| ELEMENT_OVERHEAD_MIN + name.len() + value_bytes;
+        if elements.clone().map(size).sum::<usize>() <= self.collection_bytes_max() {
+            return Ok(());
+        }
+        let (mut names, mut bytes) = (HashSet::new(), 0);
+        elements.filter(|(name, _)| kind == Kind::List || names.insert(*name)).try_for_each(|element| {
+            bytes += size(element);
+            self.check_size(kind, bytes, "at least ")
+        })
     }
 
     pub fn collection_bytes_max(&self) -> usize {
@@ -150,17 +195,17 @@ impl Entry<'_> {
         if may_create { Ok(()) } else { Err(CommandError::NeedsUpgrade) }
     }
 
-    fn check_size(&self, collection: &Collection) -> CommandResult<()> {
-        let (bytes, limit) = (collection.bytes(), self.collection_bytes_max());
+    fn check_size(&self, kind: Kind, bytes: usize, qualifier: &str) -> CommandResult<()> {
+        let limit = self.collection_bytes_max();
         if bytes <= limit {
             return Ok(());
         }
         let is_configured = limit == self.setting.limits.object_bytes_max as usize;
         let setting = if is_configured { "limits.object_bytes_max" } else { "a quarter of limits.message_bytes_max" };
         Err(CommandError::other(format!(
-            "the {} would have {bytes} bytes, the limit is {limit} ({setting}); nothing was written. \
+            "the {} would have {qualifier}{bytes} bytes, the limit is {limit} ({setting}); nothing was written. \
              Remove elements or use several keys",
-            collection.kind().name()
+            kind.name()
         )))
     }
 }
