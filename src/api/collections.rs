@@ -86,29 +86,18 @@ impl AnyRead<'_> {
     async fn render(&self, root: &Value, render: Render) -> Result<Option<Value>, Failure> {
         let (Environment { pages, .. }, key) = (self.node.collection_environment(), self.key.clone());
         let stored = Collection::decode(&root.bytes, || Some((pages, key)));
-        let is_large = stored.as_ref().is_ok_and(Collection::is_paged);
+        let cost = if stored.as_ref().is_ok_and(Collection::is_paged) { usize::MAX } else { root.bytes.len() };
+        let workers = self.node.env.workers();
         let local = move || Contents::with_reserved(&stored?).map(|contents| render(&contents));
-        if let Ok(bytes) = self.compute(is_large, local).await? {
+        if let Ok(bytes) = workers.compute(cost, local).await {
             return Ok(Some(Value { bytes, ..root.clone() }));
         }
         // This node lacks the pages of that version.
         let AnyRead { node, caller, arbiter, key, options } = self;
         let found = read_collection(node, caller, *arbiter, key.clone(), options.clone()).await?;
         let Some((contents, expires_ms)) = found else { return Ok(None) };
-        let bytes = self.compute(true, move || render(&contents)).await?;
+        let bytes = workers.run(move || render(&contents)).await;
         Ok(Some(Value { bytes, expires_ms, ..root.clone() }))
-    }
-
-    /// Keeps large amounts of work off the event loop.
-    async fn compute<T: Send + 'static>(
-        &self,
-        is_large: bool,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Failure> {
-        match is_large && self.node.env.has_threads() {
-            true => tokio::task::spawn_blocking(work).await.map_err(|_| Failure::ShuttingDown),
-            false => Ok(work()),
-        }
     }
 }
 

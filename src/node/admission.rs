@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
+use super::watchdog::ProgressMonitor;
 use crate::config::NodeLimits;
 use crate::core::request::{Failure, Request};
 
@@ -15,6 +17,10 @@ const RETRY_AFTER_MS: u32 = 100;
 const OVERHEAD_BYTES: u64 = 512;
 /// The window of the moving average of read sizes.
 const READS: u64 = 64;
+/// A write may take a second longer than the request timeout for each such amount of data.
+const SLOWEST_BYTES_PER_S: f64 = (1 << 20) as f64;
+/// The most that its size adds to the timeout of a write.
+pub(crate) const EXTRA_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub struct Admission {
@@ -24,6 +30,7 @@ pub struct Admission {
     bytes: AtomicU64,
     /// The moving average of read sizes.
     read_bytes: AtomicU64,
+    pub(crate) progress: Arc<ProgressMonitor>,
 }
 
 /// Held by one request until it is answered.
@@ -34,7 +41,11 @@ pub struct Permit {
 }
 
 #[derive(Debug)]
-struct Slot(Arc<Admission>);
+struct Slot {
+    of: Arc<Admission>,
+    /// Set if the watchdog expects the request to end in time.
+    generation: Option<usize>,
+}
 
 /// A request's memory reservation. It outlives the answer if the operation continues in the background.
 #[derive(Debug)]
@@ -56,7 +67,7 @@ impl Admission {
 
     fn of(limit: u32, bytes_max: u64) -> Arc<Admission> {
         let (taken, bytes, read_bytes) = (AtomicU32::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        Arc::new(Admission { limit, taken, bytes_max, bytes, read_bytes })
+        Arc::new(Admission { limit, taken, bytes_max, bytes, read_bytes, progress: Arc::default() })
     }
 
     pub fn admit(self: &Arc<Self>) -> Option<Permit> {
@@ -67,8 +78,10 @@ impl Admission {
     pub fn admit_call(self: &Arc<Self>, request: &Request) -> Result<Permit, Failure> {
         let room = self.room(self.expected_bytes(request));
         let room = room.ok_or_else(|| overloaded("limits.calls_bytes_max"))?;
-        let _slot = self.slot().ok_or_else(|| overloaded("limits.calls_in_flight_max"))?;
-        Ok(Permit { _slot, room })
+        let mut slot = self.slot().ok_or_else(|| overloaded("limits.calls_in_flight_max"))?;
+        // A request's own timeout may be of any length.
+        slot.generation = request.options.timeout_ms.is_none().then(|| self.progress.begin());
+        Ok(Permit { _slot: slot, room })
     }
 
     /// The memory that a request is charged for, including the likely size of its answer.
@@ -96,7 +109,7 @@ impl Admission {
     fn slot(self: &Arc<Self>) -> Option<Slot> {
         let one_more = |taken: u32| (taken < self.limit).then_some(taken + 1);
         let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
-        taken.is_ok().then(|| Slot(self.clone()))
+        taken.is_ok().then(|| Slot { of: self.clone(), generation: None })
     }
 
     /// One call always fits: an object may be larger than the limit.
@@ -122,13 +135,23 @@ impl Room {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.0.taken.fetch_sub(1, Ordering::Relaxed);
+        self.of.taken.fetch_sub(1, Ordering::Relaxed);
+        self.generation.inspect(|generation| self.of.progress.end(*generation));
     }
 }
 
 impl Drop for Room {
     fn drop(&mut self) {
         self.of.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// What a request adds to its timeout, for transferring and applying its data.
+pub(crate) fn extra_time(request: &Request) -> Duration {
+    const NEGLIGIBLE_BYTES: usize = 64 << 10;
+    match request.weight() {
+        ..NEGLIGIBLE_BYTES => Duration::ZERO,
+        bytes => Duration::from_secs_f64(bytes as f64 / SLOWEST_BYTES_PER_S).min(EXTRA_TIME_MAX),
     }
 }
 

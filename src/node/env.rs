@@ -15,6 +15,7 @@ use rand::{RngCore, SeedableRng, TryRngCore};
 
 use super::clocks::Clocks;
 use super::watchdog::Watchdog;
+use super::workers::Workers;
 use crate::coordination::clock;
 use crate::core::id::StoreId;
 use crate::core::key::Key;
@@ -113,6 +114,7 @@ pub struct Env {
     made: Moment,
     hybrid: Arc<HybridClock>,
     watchdog: Arc<Watchdog>,
+    workers: Workers,
 }
 
 /// The parameters that a simulation controls.
@@ -138,6 +140,9 @@ impl Env {
         for (index, handle) in handles.iter().enumerate() {
             handle.spawn(watchdog.heartbeat(format!("arbiter {index}")));
         }
+        handles[0].spawn(watchdog.check_stages());
+        let computations = Arc::default();
+        watchdog.watch("computations", &computations, Duration::ZERO);
         Env {
             placement: Placement::Arbiters(Arc::new(handles), Arc::new(Mutex::new(started))),
             seed,
@@ -147,6 +152,7 @@ impl Env {
             made: now(),
             hybrid: Arc::default(),
             watchdog,
+            workers: Workers::with_threads(arbiters, computations),
         }
     }
 
@@ -163,6 +169,7 @@ impl Env {
             made: now(),
             hybrid: Arc::default(),
             watchdog: Arc::default(),
+            workers: Workers::simulated(),
         }
     }
 
@@ -177,6 +184,10 @@ impl Env {
 
     pub(crate) fn watchdog(&self) -> &Watchdog {
         &self.watchdog
+    }
+
+    pub(crate) fn workers(&self) -> &Workers {
+        &self.workers
     }
 
     /// A random stream determined by the seed, `place` and `purpose`.

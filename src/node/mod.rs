@@ -14,7 +14,7 @@
 //! [`replica`] for the partitions pinned to it. Only a key pinned to another arbiter costs a thread hop. [`stores`]
 //! routes messages to local and remote replicas, and [`disk`] queues writes for the storage thread. [`view`] has the
 //! snapshots that actors read without a message, and [`lease`] guards strict requests. [`mod@env`] abstracts time,
-//! randomness and threads, and [`clocks`] detects clock skew.
+//! randomness and threads, `workers` runs long computations, and [`clocks`] detects clock skew.
 //!
 //! **Background work.** `driver` advances rebalances, and [`transfer`] and [`drain`] move the data. [`handoff`]
 //! delivers hints, [`anti_entropy`] repairs replicas, and [`reap`] purges tombstones. [`work`] executes the steps of
@@ -66,6 +66,7 @@ pub mod transfer;
 pub mod view;
 pub(crate) mod watchdog;
 pub mod work;
+pub(crate) mod workers;
 
 use std::sync::Arc;
 

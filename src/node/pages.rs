@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::{BufMut, Bytes};
 
 use super::disk::Ticket;
+use super::workers;
 use crate::core::collection::{self, PageError, PageResult, PageSource, patch};
 use crate::core::key::Key;
 use crate::core::version::Object;
@@ -18,6 +19,8 @@ use crate::storage::{Engine, Ranges, Space, StorageError};
 const PREFIX: &[u8] = b"pages/";
 /// Pages per engine scan.
 const SCAN_STEP: usize = 64;
+/// The work units of reading a page. Each of its bytes adds one, for what commands do with the elements.
+const READ_COST: usize = 512;
 
 pub(crate) struct PageStore {
     engine: Arc<dyn Engine>,
@@ -90,10 +93,9 @@ impl PageStore {
 impl PageSource for PageStore {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let stored = stored_key(key, slot);
-        if let Some((_, page)) = self.lock().get(&stored[..]) {
-            return Ok(page.clone());
-        }
-        self.engine.get(Space::Meta, &stored).map_err(page_error)
+        let staged = self.lock().get(&stored[..]).map(|(_, page)| page.clone());
+        let page = staged.map_or_else(|| self.engine.get(Space::Meta, &stored).map_err(page_error), Ok)?;
+        workers::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
     }
 }
 

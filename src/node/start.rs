@@ -7,7 +7,7 @@ use actix::prelude::*;
 
 use super::NodeHandle;
 use super::access::Guard;
-use super::admission::Admission;
+use super::admission::{Admission, EXTRA_TIME_MAX};
 use super::anti_entropy::{AntiEntropy, AntiEntropyParts};
 use super::archivist::{Archivist, ArchivistParts};
 use super::bootstrap::{ClusterMember, Ending, Reception, SharedHome, lock};
@@ -189,6 +189,7 @@ impl Node {
         };
         let reaper = env.start(0, move |_| Reaper::new(reaper));
         let admission = Admission::of_calls(&config.node.limits);
+        env.watchdog().watch("requests", &admission.progress, config.node.timing.request_timeout() + EXTRA_TIME_MAX);
         let anti_entropy = AntiEntropyParts {
             own: start.store,
             config: config.clone(),

@@ -13,7 +13,7 @@ use crate::node::NodeHandle;
 pub async fn live(backend: web::Data<Backend>) -> HttpResponse {
     // A starting node may block its first event loop while it reads its data directory.
     if let Ok(env) = backend.with_node(|node| node.env.clone()) {
-        let stuck = env.watchdog().stuck_loops().await;
+        let stuck = env.watchdog().stuck().await;
         if !stuck.is_empty() {
             return HttpResponse::ServiceUnavailable().json(json!({ "live": false, "stuck": stuck }));
         }

@@ -17,7 +17,7 @@ use super::store::{Channel, Shared};
 use crate::api::frontend::Frontend;
 use crate::config::{ListenError, Port};
 use crate::node::access::Caller;
-use crate::node::admission::Admission;
+use crate::node::admission::{Admission, EXTRA_TIME_MAX};
 use crate::node::stats::Counter;
 use crate::wire::net::{self, Listener, Socket, Stream};
 
@@ -40,7 +40,9 @@ pub async fn listen(address: Option<&String>) -> Result<Option<Listener>, Listen
 /// `stop` until it has answered its commands.
 pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>) {
     let permits = Admission::new(frontend.config.limits.connections_max);
-    let (shared, mut id) = (Arc::new(Shared::new(&frontend.config.limits, frontend.env.arbiters())), 0);
+    let (shared, mut id) = (Arc::new(Shared::new(&frontend.config.limits)), 0);
+    let timeout = frontend.config.timing.request_timeout() + EXTRA_TIME_MAX;
+    frontend.env.watchdog().watch("Redis commands", &shared.progress, timeout);
     frontend.open(NAME, listener, stop.clone(), move |frontend, stream, from| {
         id += 1;
         let incoming = Incoming {

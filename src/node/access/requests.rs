@@ -15,6 +15,7 @@ use crate::core::id::{NodeId, Partition};
 use crate::core::listing::Cursor;
 use crate::core::request::{Failure, Operation, Request};
 use crate::node::NodeHandle;
+use crate::node::admission::extra_time;
 use crate::node::admission::overloaded;
 use crate::node::coordinator::messages::{Answers, Call};
 use crate::node::env::{Moment, now};
@@ -78,8 +79,10 @@ impl NodeHandle {
             self.stats.traffic.count_error();
         })?;
         let arrived = now();
-        let timeout_ms = request.options.timeout_ms.map_or(self.config.node.timing.request_timeout_ms, u64::from);
-        let deadline = arrived + Duration::from_millis(timeout_ms);
+        let deadline = match request.options.timeout_ms {
+            Some(timeout_ms) => arrived + Duration::from_millis(timeout_ms.into()),
+            None => arrived + self.config.node.timing.request_timeout() + extra_time(&request),
+        };
         Ok(Call { id, request, caller: answers, permit, arrived, deadline, forwarded: None })
     }
 

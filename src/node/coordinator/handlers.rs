@@ -4,6 +4,7 @@ use actix::prelude::*;
 
 use super::Coordinator;
 use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, ReportLatencies};
+use super::ordering::executor::Executed;
 use crate::mutant;
 use crate::node::connection_pool::messages::PeerConnected;
 use crate::node::ring_manager::RingChanged;
@@ -28,6 +29,14 @@ impl Handler<OrderedCalls> for Coordinator {
         self.turn(ctx, |this| {
             calls.0.into_iter().for_each(|OrderedCall { call, expires_ms }| this.admit(call, true, expires_ms));
         });
+    }
+}
+
+impl Handler<Executed> for Coordinator {
+    type Result = ();
+
+    fn handle(&mut self, executed: Executed, ctx: &mut Context<Self>) {
+        self.turn(ctx, |this| this.sequencer.on_executed(&mut this.ops, executed));
     }
 }
 

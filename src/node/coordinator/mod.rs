@@ -91,8 +91,8 @@ impl Coordinator {
         own: Addr<Coordinator>,
     ) -> Coordinator {
         let mut stores = Stores::new(Origin::Coordinator, parts.store, replicas);
-        stores.connect(pool.recipient(), own.recipient());
-        let sequencer = Sequencer::new(parts.interpret);
+        stores.connect(pool.recipient(), own.clone().recipient());
+        let sequencer = Sequencer::new(&parts, own.recipient());
         let shedder = LoadShedder::new(&parts.config.node.limits, parts.admission.clone());
         let ops = Operations::new(ClusterView::new(parts), stores);
         Coordinator { ops, sequencer, shedder, timer: None, is_stopping: false, drained: None }
@@ -112,7 +112,6 @@ impl Coordinator {
         }
         work(self);
         self.run_continuations();
-        self.arm_refill_timer(ctx);
         if !is_flush_queued && !self.ops.stores.is_empty() {
             ctx.notify(Flush);
         }
@@ -156,15 +155,6 @@ impl Coordinator {
             this.turn(ctx, |_| {});
         });
         self.timer = Some((next, handle));
-    }
-
-    /// Refills the execution budget from a timer, which fires only after the event loop has polled its sockets.
-    fn arm_refill_timer(&mut self, ctx: &mut Context<Self>) {
-        let Some(pause) = self.sequencer.executor().schedule_refill() else { return };
-        ctx.run_later(pause, |this, ctx| {
-            this.sequencer.executor().refill();
-            this.turn(ctx, |this| this.sequencer.resume_deferred(&mut this.ops));
-        });
     }
 
     fn arm_delay_probe(&mut self, ctx: &mut Context<Self>) {

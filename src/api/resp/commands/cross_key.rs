@@ -142,7 +142,7 @@ async fn write_copy(client: &Client, key: &Key, value: &Stored, existing: Existi
     match value {
         Stored::String(value) => Ok(write_string(client, key, value, existing).await?),
         Stored::Collection(Dump { contents, expires_ms }) => {
-            let arguments = restore_arguments(contents.encode(), *expires_ms, existing == Existing::Replace);
+            let arguments = restore_arguments(contents.clone(), *expires_ms, existing == Existing::Replace);
             Ok(client.write_part(key, "kv.restore", arguments).await? == Reply::Integer(1))
         }
     }

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -24,13 +26,12 @@ use crate::core::id::Partition;
 use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
 use crate::core::request::Failure;
 use crate::node::env::Purpose;
+use crate::node::workers::BYTES_PER_WORK_UNIT;
 
 /// Used even for a smaller `COUNT`, so that most partitions take one page.
 const PAGE_KEYS_MIN: u32 = 100;
 /// Makes one `SCAN` of a sparse database return promptly.
 const SCAN_PAGES_MAX: usize = 64;
-/// About a millisecond of pattern matching.
-const MATCH_COST_PER_TURN: usize = 1 << 20;
 const FLUSH_PAGE_KEYS: u32 = 256;
 const FLUSH_ATTEMPTS: u32 = 50;
 const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -118,29 +119,24 @@ fn authorize_listing(client: &Client, pattern: &[u8]) -> CommandResult<()> {
 
 /// Collects the names that match a pattern, within the reply limit.
 struct Matches {
-    pattern: Pattern,
+    pattern: Arc<Pattern>,
     names: Vec<Bytes>,
     bytes: usize,
 }
 
 impl Matches {
     fn new(pattern: &[u8]) -> Matches {
-        Matches { pattern: Pattern::new(pattern), names: vec![], bytes: 0 }
+        Matches { pattern: Pattern::new(pattern).into(), names: vec![], bytes: 0 }
     }
 
     async fn extend(&mut self, client: &Client, page: Vec<Bytes>) -> CommandResult<()> {
-        let mut cost = 0;
-        for name in page {
-            cost += self.pattern.cost(&name);
-            if cost > MATCH_COST_PER_TURN {
-                cost = 0;
-                client.channel.cpu_turn().await;
-            }
-            if self.pattern.matches(&name) {
-                self.bytes += size_of::<Reply>() + name.len();
-                // The name may be a slice of a whole page.
-                self.names.push(Bytes::copy_from_slice(&name));
-            }
+        let cost = page.iter().map(|name| self.pattern.cost(name)).sum::<usize>() / BYTES_PER_WORK_UNIT;
+        let pattern = self.pattern.clone();
+        let matching = move || Vec::from_iter(page.into_iter().filter(|name| pattern.matches(name)));
+        for name in client.workers().compute(cost, matching).await {
+            self.bytes += size_of::<Reply>() + name.len();
+            // The name may be a slice of a whole page.
+            self.names.push(Bytes::copy_from_slice(&name));
         }
         if self.bytes > client.reply_bytes_max() { Err(CommandError::ReplyTooLarge) } else { Ok(()) }
     }

@@ -10,8 +10,7 @@ use crate::api::resp::session::Session;
 
 /// The limit on the product of the two lengths. Each cell takes one bit.
 const CELLS_MAX: usize = 16 << 20;
-/// About a millisecond of work.
-const CELLS_PER_TURN: usize = 256 << 10;
+const CELLS_PER_WORK_UNIT: usize = 8;
 
 pub fn lcs(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
@@ -32,7 +31,8 @@ pub fn lcs(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
             let message = format!("the values are too long for LCS: the product of their lengths exceeds {CELLS_MAX}");
             return Err(CommandError::other(message));
         }
-        Ok(format.reply(&a, &find_matches(&a, &b, async || client.channel.cpu_turn().await).await))
+        let cost = a.len() * b.len() / CELLS_PER_WORK_UNIT;
+        Ok(client.workers().compute(cost, move || format.reply(&a, &find_matches(&a, &b))).await)
     }))
 }
 
@@ -43,7 +43,7 @@ struct Match {
 }
 
 /// The runs of the subsequence that Redis would choose, last first.
-async fn find_matches(a: &[u8], b: &[u8], pause: impl AsyncFn()) -> Vec<Match> {
+fn find_matches(a: &[u8], b: &[u8]) -> Vec<Match> {
     // One row of the usual table of lengths, and for every cell whether the best path drops a byte of `a`.
     let mut row = vec![0_u32; b.len() + 1];
     let mut drops_a = vec![0_u8; (a.len() * b.len()).div_ceil(8)];
@@ -51,9 +51,6 @@ async fn find_matches(a: &[u8], b: &[u8], pause: impl AsyncFn()) -> Vec<Match> {
         let mut diagonal = 0;
         for (j, byte_b) in b.iter().enumerate() {
             let (cell, left, above) = (i * b.len() + j, row[j], row[j + 1]);
-            if cell.is_multiple_of(CELLS_PER_TURN) {
-                pause().await;
-            }
             drops_a[cell / 8] |= u8::from(above > left) << (cell % 8);
             row[j + 1] = if byte_a == byte_b { diagonal + 1 } else { above.max(left) };
             diagonal = above;
@@ -121,14 +118,12 @@ impl Format {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-
     use super::*;
     use crate::api::resp::arguments::split;
 
     fn answer(options: &str) -> String {
         let format = Format::parse(&mut Arguments::new("lcs", &split(options))).unwrap();
-        let matches = find_matches(b"ohmytext", b"mynewtext", async || ()).now_or_never().unwrap();
+        let matches = find_matches(b"ohmytext", b"mynewtext");
         let mut written = bytes::BytesMut::new();
         format.reply(b"ohmytext", &matches).encode(Default::default(), &mut written);
         String::from_utf8(written.to_vec()).unwrap().replace("\r\n", " ")

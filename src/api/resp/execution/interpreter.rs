@@ -1,4 +1,5 @@
-//! Evaluates steps on an entry. Evaluation never yields, so its work and its replies are bounded.
+//! Evaluates steps on an entry. Evaluation never yields, so its work and its replies are bounded. On an event loop it
+//! also ends when it has spent its [allowance](crate::node::workers).
 
 use bytes::Bytes;
 
@@ -14,6 +15,7 @@ use crate::api::resp::store::program::{Mode, Program, Script, ScriptCall, WireSt
 use crate::api::resp::table::{self, Access, Flag, Handler};
 use crate::core::request::{Failure, KeyState, Setting};
 use crate::mutant;
+use crate::node::workers::{self, BYTES_PER_WORK_UNIT};
 use crate::wire::redis::TopicKind;
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
@@ -21,12 +23,15 @@ const WORK_BYTES_MAX: usize = 256 << 20;
 /// A pipeline stops after this much work, or this many reply bytes from a primary, and continues in a new request.
 const PREFIX_BYTES_MAX: usize = 4 << 20;
 const PUBLISHED_BYTES_MAX: usize = 4 << 20;
+/// The work units of a step besides its arguments and pages.
+const STEP_COST: usize = 64;
 
 /// Runs a program on a key's primary and returns its encoded replies.
 ///
 /// # Errors
 /// If the program is malformed or exceeds a limit. The key is then unchanged.
 pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Result<Bytes, Failure> {
+    spend(program.len())?;
     let program = Program::decode(program)?;
     let is_legacy_script = matches!(program, Program::Script(_));
     let (key, mode, steps) = match program {
@@ -53,6 +58,10 @@ pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Re
     Ok(replies)
 }
 
+fn spend(cost: usize) -> Result<(), Failure> {
+    workers::spend(cost).map_err(|error| Failure::Invalid(error.to_string()))
+}
+
 /// As in Redis, a step that replies an error does not stop the others. After a failure the caller discards `entry`.
 pub fn evaluate<'a>(
     steps: impl Iterator<Item = &'a Step>,
@@ -62,7 +71,10 @@ pub fn evaluate<'a>(
 ) -> Result<Vec<Reply>, Failure> {
     let work_bytes_max = if mode == Mode::Atomic { WORK_BYTES_MAX } else { PREFIX_BYTES_MAX };
     let (mut replies, mut reply_bytes, mut budget) = (vec![], 0, None);
+    let mut spent_bytes = 0;
     for step in steps {
+        spend(STEP_COST + (entry.work_bytes() - spent_bytes) / BYTES_PER_WORK_UNIT)?;
+        spent_bytes = entry.work_bytes();
         let within_limits = check_limit("bytes of replies", reply_bytes, reply_bytes_max).and(check_limit(
             "bytes scanned or copied",
             entry.work_bytes(),
@@ -75,7 +87,8 @@ pub fn evaluate<'a>(
         let is_budget_shared = budget.is_some();
         let reply = match step {
             Step::Command(call) => call.apply(entry).unwrap_or_else(Reply::from),
-            Step::Script(call) => match run_script(call, entry, budget.get_or_insert_default()) {
+            Step::Script(call) => match run_script(call, entry, budget.get_or_insert_with(script_budget)) {
+                Err(_) if let Err(failure) = spend(0) => return Err(failure),
                 // Earlier scripts may have used up the budget. The next request gives this one its own.
                 Err(_) if mode == Mode::Prefix && is_budget_shared && entry.page_error().is_none() => break,
                 Ok(reply) | Err(reply) => reply,
@@ -97,6 +110,11 @@ pub fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), Failure>
     )))
 }
 
+/// The budget of the scripts of one request.
+pub fn script_budget() -> Budget {
+    if workers::is_inline() { Budget::brief() } else { Budget::default() }
+}
+
 /// A script that fails leaves `entry` as it was.
 pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> Result<Reply, Reply> {
     let Script { source, key, arguments, .. } = &call.script;
@@ -106,6 +124,10 @@ pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> 
     let mut redis_call =
         |words: &[Bytes]| call_from_script(words, &call.script, &mut draft, &mut published).unwrap_or_else(Reply::from);
     let result = lua::execute(invocation, budget, &mut redis_call);
+    if result.is_err() && budget.is_spent() {
+        // On an event loop, only the brief budget is spent, and a worker will run the script again.
+        let _ = workers::spend(usize::MAX);
+    }
     if result.is_ok() || mutant!(KeepWhatFailed) {
         *entry = draft;
     } else if let Some(error) = draft.page_error() {

@@ -17,6 +17,7 @@ use crate::api::resp::session::Session;
 use crate::api::resp::store::program::{Mode, is_unsupported};
 use crate::api::resp::store::{Client, only_reply};
 use crate::api::resp::table::Call;
+use crate::node::workers::Workers;
 
 /// `call` must have been authorized.
 pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task {
@@ -46,8 +47,8 @@ impl Keyspace for Cluster {
         })
     }
 
-    fn cpu_turn(&self) -> LocalBoxFuture<'_, ()> {
-        self.client.channel.cpu_turn().boxed_local()
+    fn workers(&self) -> Option<&Workers> {
+        Some(self.client.workers())
     }
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()> {

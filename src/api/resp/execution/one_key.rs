@@ -13,6 +13,7 @@ use crate::api::resp::commands::multi::{Keyspace, MultiFunction};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::table::{self, Command, Handler};
+use crate::node::workers::Workers;
 
 /// Every key among the arguments refers to `entry`.
 pub fn apply(function: MultiFunction, arguments: Arguments, entry: &mut Entry) -> CommandResult {
@@ -31,8 +32,8 @@ impl Keyspace for OneKey<'_, '_> {
         ready(function(&mut Arguments::new(command, &arguments), &mut self.0.borrow_mut())).boxed_local()
     }
 
-    fn cpu_turn(&self) -> LocalBoxFuture<'_, ()> {
-        ready(()).boxed_local()
+    fn workers(&self) -> Option<&Workers> {
+        None
     }
 
     /// Time stands still for an entry.

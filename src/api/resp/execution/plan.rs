@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rand::Rng;
 
-use super::interpreter::run_script;
+use super::interpreter::{run_script, script_budget};
 use super::many_keys;
 use super::scripts::StagedScripts;
 use super::step::{Decomposed, Split, Step, decompose};
@@ -11,10 +11,10 @@ use crate::api::resp::arguments::Arguments;
 use crate::api::resp::commands::pubsub::publish_from_script;
 use crate::api::resp::commands::{Scope, Task};
 use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::lua::Budget;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::session::Session;
+use crate::api::resp::store::Client;
 use crate::api::resp::store::program::{Script, ScriptCall};
 use crate::api::resp::table::{Access, Call, Flag, Handler, Scripting, introspect};
 use crate::core::access::{Denied, Need, Right};
@@ -110,9 +110,17 @@ fn plan_script(script: Script, session: &mut Session) -> Plan {
     }
     let client = session.client.clone();
     Plan::Task(Task::new(Scope::Keys(vec![]), async move {
-        client.channel.cpu_turn().await;
-        let mut entry = Entry::unloaded(b"", client.setting(0));
-        let reply = run_script(&call, &mut entry, &mut Budget::default()).unwrap_or_else(|error| error);
+        let run = |client: &Client, call: &ScriptCall| {
+            let mut entry = Entry::unloaded(b"", client.setting(0));
+            run_script(call, &mut entry, &mut script_budget()).unwrap_or_else(|error| error)
+        };
+        let reply = match client.workers().try_inline(|| run(&client, &call)) {
+            Some(reply) => reply,
+            None => {
+                let owned = client.clone();
+                client.workers().run(move || run(&owned, &call)).await
+            }
+        };
         Ok(publish_from_script(&client, reply).await)
     }))
 }

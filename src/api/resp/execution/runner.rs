@@ -14,20 +14,18 @@ use super::step::Step;
 use crate::api::resp::error::CommandError;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::{Entry, Primitive, Record, Value};
-use crate::api::resp::store::program::{Mode, Program, decode_replies, is_unsupported, malformed};
+use crate::api::resp::store::program::{Mode, Program, is_unsupported, malformed};
 use crate::api::resp::store::{Backoff, Client, Snapshot, unexpected_answer};
 use crate::api::resp::table::Access;
 use crate::core::access::{Need, Right};
-use crate::core::collection::{Collection, PageError};
+use crate::core::collection::PageError;
 use crate::core::key::Key;
-use crate::core::request::{Change, Condition, Failure};
+use crate::core::request::{Change, Condition, Failure, KeyState};
 use crate::node::admission::overloaded;
 
-/// Local evaluation that may touch more bytes than this has to share the event loop explicitly.
+/// Steps on a string that touch at most this many bytes, and have at most this many arguments each, are not metered.
 const LIGHT_WORK_BYTES: usize = 256 << 10;
-
-/// Listing a collection costs about this many times as much as copying its bytes.
-const LINEAR_WORK_FACTOR: usize = 8;
+const LIGHT_ARGUMENTS_MAX: usize = 64;
 
 /// The commands that every node with frame version 2 accepts in [`Program::Commands`], sorted. Never extend this list.
 #[rustfmt::skip]
@@ -46,14 +44,11 @@ pub async fn run(
 ) -> Result<Vec<Reply>, Failure> {
     if steps.clone().all(Step::is_read_only) {
         let snapshot = client.get(key).await?;
-        if snapshot.is_collection() {
-            return Box::pin(read_collection(client, key, snapshot, &Vec::from_iter(steps), mode)).await;
+        let work_bytes = snapshot.values.first().map_or(0, |value| value.bytes.len()) * steps.clone().count();
+        if snapshot.is_collection() || work_bytes > LIGHT_WORK_BYTES || !steps.clone().all(is_light) {
+            return Box::pin(read_metered(client, key, snapshot, &Vec::from_iter(steps), mode)).await;
         }
         let values = snapshot.values;
-        let work_bytes = values.first().map_or(0, |value| value.bytes.len()) * steps.clone().count();
-        if work_bytes > LIGHT_WORK_BYTES || steps.clone().any(Step::is_script) {
-            client.channel.cpu_turn().await;
-        }
         let setting = client.setting(values.len());
         return evaluate(steps, &mut Entry::from_values(&key.name, values, setting), mode, client.reply_bytes_max());
     }
@@ -73,36 +68,48 @@ pub async fn run(
     }
 }
 
-/// Tries this node's pages first. Steps that need only the root succeed on any node.
-async fn read_collection(
+fn is_light(step: &Step) -> bool {
+    matches!(step, Step::Command(call) if call.argument_count() <= LIGHT_ARGUMENTS_MAX)
+}
+
+/// Tries this node's pages first. Steps that need only the root of a collection succeed on any node.
+async fn read_metered(
     client: &Client,
     key: &Key,
     snapshot: Snapshot,
     steps: &[&Step],
     mode: Mode,
 ) -> Result<Vec<Reply>, Failure> {
-    let state = client.local_state(key, &snapshot);
-    let mut entry = match Entry::from_state(&key.name, &state, client.setting(snapshot.values.len())) {
-        // The replicas have concurrent versions, which one of them must join.
-        Err(failure) if PageError::of(&failure).is_some() => {
-            return client.query(key, snapshot, to_program(key, steps, mode)).await;
-        }
-        entry => entry?,
+    let (state, siblings) = (client.local_state(key, &snapshot), snapshot.values.len());
+    let read = move |client: &Client, key: &Key, state: &KeyState, steps: &[&Step]| {
+        let mut entry = match Entry::from_state(&key.name, state, client.setting(siblings)) {
+            Ok(entry) => entry,
+            // The replicas may have concurrent versions, which one of them must join.
+            Err(failure) => return PageError::of(&failure).map_or(Ok(Err(failure)), Err),
+        };
+        let result = evaluate(steps.iter().copied(), &mut entry, mode, client.reply_bytes_max());
+        entry.page_error().cloned().map_or(Ok(result), Err)
     };
-    let bytes = entry.any_collection().ok().flatten().map_or(0, Collection::bytes);
-    let work_bytes = LINEAR_WORK_FACTOR * bytes * steps.iter().filter(|step| step.is_linear()).count();
-    if work_bytes > LIGHT_WORK_BYTES || steps.iter().any(|step| step.is_script()) {
-        client.channel.cpu_turn().await;
-    }
-    match evaluate(steps.iter().copied(), &mut entry, mode, client.reply_bytes_max()) {
-        Err(_) if let Some(error) = entry.page_error() => {
-            if *error == PageError::Corrupt {
+    let result = match client.workers().try_inline(|| read(client, key, &state, steps)) {
+        Some(result) => result,
+        None => {
+            let (owned, key, steps) = (client.clone(), key.clone(), to_owned(steps));
+            client.workers().run(move || read(&owned, &key, &state, &Vec::from_iter(&steps))).await
+        }
+    };
+    match result {
+        Ok(result) => result,
+        Err(error) => {
+            if error == PageError::Corrupt {
                 client.node().verify_collection(key);
             }
             client.query(key, snapshot, to_program(key, steps, mode)).await
         }
-        result => result,
     }
+}
+
+fn to_owned(steps: &[&Step]) -> Vec<Step> {
+    steps.iter().copied().cloned().collect()
 }
 
 /// The variants with replies are valid whatever the key holds.
@@ -122,6 +129,9 @@ fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a 
     let mut replies = vec![];
     for step in steps {
         let Step::Command(call) = step else { return Write::Program };
+        if !is_light(step) && step.access() == Access::Update {
+            return Write::Program;
+        }
         // An update needs a majority even after a `SET`. As part of a `Put` it could succeed on a sloppy quorum.
         if count > 1 && may_read && step.access() == Access::Update {
             return Write::Program;
@@ -158,8 +168,7 @@ pub async fn run_program(
         client.node().await_collections().await;
     }
     if client.merges(key) && *condition == Condition::Always && steps.iter().all(|step| step.is_mergeable()) {
-        let edited = client.edit(key, condition, &to_program(key, steps, mode).into_mergeable().to_change()?).await?;
-        return edited.before.map(|replies| decode_replies(&replies)).transpose();
+        return client.run(key, condition, to_program(key, steps, mode).into_mergeable()).await;
     }
     let is_batch = mode == Mode::Prefix && steps.len() > 1;
     // The legacy formats lack `Mode::Prefix` and a script's protocol and seed. Otherwise they are as good, and older
@@ -169,9 +178,9 @@ pub async fn run_program(
         formats.reverse();
     }
     for program in formats.iter().filter_map(|format| format(key, steps, mode)) {
-        match client.edit(key, condition, &program.to_change()?).await {
+        match client.run(key, condition, program).await {
             Err(failure) if is_unsupported(&failure) => {}
-            result => return result?.before.map(|replies| decode_replies(&replies)).transpose(),
+            result => return result,
         }
     }
     if is_batch {
@@ -224,12 +233,16 @@ async fn compare_and_swap(
         if matches!(condition, Condition::Unchanged { since } if *since != context) {
             return Ok(None);
         }
-        client.channel.cpu_turn().await;
-        let setting = client.setting(values.len());
-        let mut entry = Entry::from_values(&key.name, values, setting);
-        let replies = evaluate(steps.iter().copied(), &mut entry, Mode::Atomic, client.reply_bytes_max())?;
-        let condition = Condition::Unchanged { since: context };
-        if !entry.is_modified() || client.edit(key, &condition, &entry.into_change()).await?.done {
+        let (owned, name, steps) = (client.clone(), key.name.clone(), to_owned(steps));
+        let apply = move || {
+            let setting = owned.setting(values.len());
+            let mut entry = Entry::from_values(&name, values, setting);
+            let replies = evaluate(steps.iter(), &mut entry, Mode::Atomic, owned.reply_bytes_max())?;
+            Ok::<_, Failure>((replies, entry.is_modified().then(|| entry.into_change())))
+        };
+        let (replies, change) = client.workers().run(apply).await?;
+        let Some(change) = change else { return Ok(Some(replies)) };
+        if client.edit(key, &Condition::Unchanged { since: context }, &change).await?.done {
             return Ok(Some(replies));
         }
         if !backoff.wait().await {

@@ -9,13 +9,19 @@ use crate::api::resp::semantics::{Entry, sorted_sets};
 use crate::api::resp::store::program::{ScriptCall, WireStep, malformed};
 use crate::api::resp::table::{self, Access, Call, Command, Flag, Handler, Join};
 use crate::core::request::Failure;
+use crate::node::workers;
 
+/// The work units of each argument, which may be an element to add.
+const ARGUMENT_COST: usize = 128;
+
+#[derive(Clone)]
 pub enum Step {
     Command(KeyCall),
     Script(Box<ScriptCall>),
 }
 
 /// A single-key command without its key, or a command whose keys are all the same with all its arguments.
+#[derive(Clone)]
 pub struct KeyCall {
     pub command: &'static Command,
     arguments: Vec<Bytes>,
@@ -35,6 +41,7 @@ impl KeyCall {
     pub fn apply(&self, entry: &mut Entry) -> CommandResult {
         let mut arguments = Arguments::new(self.command.name, &self.arguments);
         let result = match self.command.handler {
+            _ if let Err(error) = workers::spend(ARGUMENT_COST * self.arguments.len()) => Err(error.into()),
             Handler::Key(function) => function(&mut arguments, entry),
             Handler::Multi(function) => one_key::apply(function, arguments, entry),
             _ => unreachable!("no other handler becomes a step"),
@@ -43,6 +50,10 @@ impl KeyCall {
             entry.set_page_error(error);
         }
         result
+    }
+
+    pub fn argument_count(&self) -> usize {
+        self.arguments.len()
     }
 
     pub fn to_wire(&self) -> Vec<Bytes> {
@@ -97,11 +108,6 @@ impl Step {
 
     pub fn is_script(&self) -> bool {
         matches!(self, Step::Script(_))
-    }
-
-    /// Whether a read may visit a whole collection.
-    pub fn is_linear(&self) -> bool {
-        matches!(self, Step::Command(call) if call.command.has(Flag::Linear))
     }
 
     /// Whether the step may bring the key's value to this node.

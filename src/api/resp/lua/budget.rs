@@ -56,6 +56,15 @@ impl Default for Budget {
 }
 
 impl Budget {
+    /// For a first attempt on an event loop.
+    pub(crate) fn brief() -> Budget {
+        Budget { steps: STEPS_MAX / 50, cpu_time: CPU_TIME_MAX / 30, ..Budget::default() }
+    }
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.check().is_err()
+    }
+
     /// Fails if earlier scripts have used the budget up.
     pub(super) fn check(&self) -> Result<(), Limit> {
         match self {

@@ -1,7 +1,7 @@
 //! The sandbox for Redis scripts.
 //!
 //! [`execute`] parses the `shebang`, compiles the source or finds it compiled, and runs it in this thread's
-//! `interpreter`. Scripts run on an event loop, so all their work is charged to a `budget`: VM instructions,
+//! `interpreter`. Scripts cannot be preempted, so all their work is charged to a `budget`: VM instructions,
 //! allocations, `library` functions, commands and the conversion of the result (`convert`). A script cannot catch an
 //! exceeded limit. Globals and libraries are read-only (`sandbox.lua`), and all other state is reset for each run.
 //! `vm` wraps Lua's C API and contains all unsafe code.

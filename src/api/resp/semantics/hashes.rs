@@ -7,10 +7,12 @@ use crate::api::resp::arguments::{Arguments, parse_integer};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::core::collection::Kind::Hash;
+use crate::node::workers::{self, BYTES_PER_WORK_UNIT};
 
 pub fn hset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (pairs, []) = arguments.rest().as_chunks() else { return Err(CommandError::Arity(arguments.command())) };
     entry.check_elements(arguments.rest())?;
+    entry.check_additions(Hash, pairs.iter().rev().map(|[field, value]| (&field[..], value.len())))?;
     entry.update(Hash, |hash| {
         let len = hash.len();
         pairs.iter().try_for_each(|[field, value]| hash.set_field(field, value).map(drop))?;
@@ -39,11 +41,13 @@ pub fn hmget(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.read(Hash, |hash| {
         let values = arguments.rest().iter().map(|field| hash.field(field)).collect::<Result<Vec<_>, _>>()?;
         // Only repeated fields can get this far.
-        if values.iter().flatten().map(|value| value.len()).sum::<usize>() > bytes_max {
+        let bytes = values.iter().flatten().map(|value| value.len()).sum::<usize>();
+        if bytes > bytes_max {
             return Err(CommandError::other(
                 "the reply would exceed twice limits.object_bytes_max; request fewer fields",
             ));
         }
+        workers::spend(bytes / BYTES_PER_WORK_UNIT)?;
         Ok(Reply::Array(values.into_iter().map(|value| value.map_or(Reply::Null, bulk)).collect()))
     })
 }

@@ -10,36 +10,35 @@ use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::core::collection::{Contents, End, Kind, Reservation};
+use crate::node::workers;
 
 /// How long a reserved element stays invisible unless its reservation is renewed.
 pub const RESERVATION_MS: u64 = 10_000;
 /// Encoding and decoding an element costs about as much as copying this many bytes.
 const DUMP_WORK_BYTES: usize = 128;
+/// In work units, for the smallest elements.
+const RESTORE_COST_PER_BYTE: usize = 8;
 
 /// A collection apart from its key.
 pub struct Dump {
-    pub contents: Contents,
+    /// Encoded [`Contents`].
+    pub contents: Bytes,
     pub expires_ms: Option<u64>,
 }
 
 impl Dump {
-    /// Decodes the reply of [`dump`], unless that is null.
+    /// From the reply of [`dump`], unless that is null.
     pub fn from_reply(reply: &Reply) -> Option<Dump> {
         let Reply::Array(parts) = reply else { return None };
         let [Reply::Bulk(contents), Reply::Integer(expires_ms)] = &parts[..] else { return None };
-        let expires_ms = u64::try_from(*expires_ms).ok().filter(|at| *at > 0);
-        Some(Dump { contents: Contents::decode(contents).ok()?, expires_ms })
+        Some(Dump { contents: contents.clone(), expires_ms: u64::try_from(*expires_ms).ok().filter(|at| *at > 0) })
     }
 
     /// The arguments of a [`restore`] that replaces `previous` and nothing else.
     pub fn arguments_to_replace(&self, previous: &Dump) -> Vec<Bytes> {
-        let mut arguments = restore_arguments(self.contents.encode(), self.expires_ms, true);
-        arguments.push(previous.checksum());
+        let mut arguments = restore_arguments(self.contents.clone(), self.expires_ms, true);
+        arguments.push(format!("{:x} {}", xxh3_128(&previous.contents), previous.expires_ms.unwrap_or(0)).into());
         arguments
-    }
-
-    fn checksum(&self) -> Bytes {
-        format!("{:x} {}", xxh3_128(&self.contents.encode()), self.expires_ms.unwrap_or(0)).into()
     }
 }
 
@@ -68,7 +67,7 @@ pub fn dump(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 }
 
 /// `kv.restore contents expires-ms REPLACE [checksum]|NX` replies whether it replaced the key. Empty contents delete
-/// it. With a checksum, the key must hold exactly that collection.
+/// it. With a checksum, which only nodes of protocol version 4 send, the key must hold exactly that collection.
 pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let contents = arguments.bytes()?;
     let expires_ms = u64::try_from(arguments.integer()?).map_err(|_| CommandError::ExpireTime(arguments.command()))?;
@@ -82,6 +81,7 @@ pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     if entry.exists()? && !replaces {
         return Ok(Reply::Integer(0));
     }
+    workers::spend(RESTORE_COST_PER_BYTE * contents.len())?;
     let contents = Contents::decode(contents).map_err(|_| CommandError::other("the contents are malformed"))?;
     entry.set_contents(&contents, Some(expires_ms).filter(|at| *at > 0))?;
     Ok(Reply::Integer(1))
@@ -95,7 +95,7 @@ fn has_checksum(entry: &mut Entry, checksum: &Bytes) -> CommandResult<bool> {
     };
     entry.charge(DUMP_WORK_BYTES * contents.len());
     let expires_ms = entry.record()?.and_then(|record| record.expires_ms);
-    Ok(Dump { contents, expires_ms }.checksum() == checksum)
+    Ok(format!("{:x} {}", xxh3_128(&contents.encode()), expires_ms.unwrap_or(0)).as_bytes() == checksum)
 }
 
 /// `kv.rotate from to` is `LMOVE` within one list.

@@ -9,7 +9,6 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::cursors::CursorCache;
@@ -20,6 +19,7 @@ use crate::core::request::{Answer, Failure, Request};
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
 use crate::node::coordinator::messages::{Answers, Call, OrderedCall};
+use crate::node::watchdog::ProgressMonitor;
 
 /// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
 const WINDOW_SLOTS_MAX: u32 = 2048;
@@ -35,19 +35,19 @@ pub struct Shared {
     pub cursors: CursorCache,
     window: Semaphore,
     window_slots: u32,
-    /// One for each event loop.
-    cpu_turns: Vec<tokio::sync::Mutex<()>>,
+    /// The requests in the window, until their commands have taken the answers.
+    pub progress: Arc<ProgressMonitor>,
 }
 
 impl Shared {
-    pub fn new(limits: &NodeLimits, arbiters: usize) -> Shared {
+    pub fn new(limits: &NodeLimits) -> Shared {
         // The rest is left for the other APIs and for requests that peers forward.
         let window_slots = (limits.calls_in_flight_max / 4).clamp(1, WINDOW_SLOTS_MAX);
         Shared {
             cursors: CursorCache::default(),
             window: Semaphore::new(window_slots as usize),
             window_slots,
-            cpu_turns: (0..arbiters).map(|_| tokio::sync::Mutex::default()).collect(),
+            progress: Arc::default(),
         }
     }
 
@@ -94,12 +94,13 @@ impl Channel {
         loop {
             let request = request();
             let permit = self.shared.enter_window(self.node.admission.expected_bytes(&request)).await?;
+            let tracked = self.shared.progress.track();
             let result = match self.enqueue(caller, route, request) {
                 Ok(slot) => poll_fn(|cx| slot.poll(cx.waker())).await,
                 Err(failure) => Err(failure),
             };
             // One overloaded primary must not occupy the window that requests for other primaries need.
-            drop(permit);
+            drop((permit, tracked));
             if !matches!(result, Err(Failure::Overloaded { .. })) || !backoff.wait().await {
                 return result;
             }
@@ -130,13 +131,6 @@ impl Channel {
         if !causal.is_empty() {
             self.node.hand_over(self.arbiter, causal);
         }
-    }
-
-    /// Call this before work that may take milliseconds. Only one caller proceeds per iteration of the event loop,
-    /// however many connections and commands are waiting, so heartbeats and other requests are served in between.
-    pub async fn cpu_turn(&self) {
-        let _turn = self.shared.cpu_turns[self.arbiter].lock().await;
-        yield_now().await;
     }
 }
 

@@ -18,6 +18,7 @@ use crate::core::request::{
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
 use crate::node::env::{Moment, now};
+use crate::node::workers::Workers;
 use crate::wire::list::ListRequest;
 
 /// The user, database and quorums of a command, captured when it is parsed. A later `AUTH`, `SELECT` or `KV.QUORUM`
@@ -80,6 +81,10 @@ pub fn unexpected_answer() -> Failure {
 impl Client {
     pub fn node(&self) -> &NodeHandle {
         &self.channel.node
+    }
+
+    pub fn workers(&self) -> &Workers {
+        self.node().env.workers()
     }
 
     pub fn limits(&self) -> &NodeLimits {

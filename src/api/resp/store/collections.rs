@@ -15,7 +15,7 @@ use crate::api::resp::semantics::transfer::Dump;
 use crate::core::access::Right;
 use crate::core::collection::{Contents, PageError, is_marker, merge};
 use crate::core::key::Key;
-use crate::core::request::{Condition, Failure, KeyState, Options, Value};
+use crate::core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use crate::node::NodeHandle;
 use crate::node::access::Caller;
 
@@ -33,7 +33,7 @@ pub(crate) async fn read_collection(
     key: Key,
     options: Options,
 ) -> Result<Option<(Contents, Option<u64>)>, Failure> {
-    let shared = Arc::new(Shared::new(&node.config.node.limits, node.env.arbiters()));
+    let shared = Arc::new(Shared::new(&node.config.node.limits));
     let channel = Arc::new(Channel::new(node.clone(), shared, arbiter));
     let client = Client { channel, caller: caller.clone(), bucket: key.bucket.clone(), options };
     let mut read = pin!(async { client.dump(&key, client.get(&key).await?).await });
@@ -42,7 +42,9 @@ pub(crate) async fn read_collection(
         client.channel.flush();
         result
     });
-    Ok(dump.await?.map(|dump| (dump.contents, dump.expires_ms)))
+    let Some(Dump { contents, expires_ms }) = dump.await? else { return Ok(None) };
+    let contents = client.workers().compute(contents.len(), move || Contents::decode(&contents)).await;
+    Ok(Some((contents.map_err(|_| unexpected_answer())?, expires_ms)))
 }
 
 impl Client {
@@ -59,15 +61,16 @@ impl Client {
         let merges = self.merges(key) || values.iter().any(is_mergeable);
         // If this node has answered the read, a write has replaced the pages since, probably on all replicas.
         if !replicas.contains(&node.config.node.id) {
-            match node.query(self.channel.arbiter, key.clone(), values, &replicas, program.encode()?).await {
+            let program = self.encode(program.clone()).await?;
+            match node.query(self.channel.arbiter, key.clone(), values, &replicas, program).await {
                 Err(failure) if PageError::of(&failure).is_some() => {}
-                result => return decode_replies(&result?),
+                result => return self.decode(result?).await,
             }
         }
         // The key's queue treats every program as a write, but this one is safe to repeat.
         let program = if merges { program.into_mergeable() } else { program };
         for _ in 0..QUERY_ATTEMPTS {
-            match self.run_with(Right::Read, key, &program).await {
+            match self.run_with(Right::Read, key, program.clone()).await {
                 Err(failure) if failure.outcome_unknown() => {}
                 result => return result,
             }
@@ -82,10 +85,9 @@ impl Client {
         match state.collection() {
             Ok(None) => return Ok(None),
             Ok(Some(collection)) => {
-                if collection.is_paged() {
-                    self.channel.cpu_turn().await;
-                }
-                if let Ok(contents) = Contents::with_reserved(&collection) {
+                let cost = if collection.is_paged() { usize::MAX } else { collection.bytes() };
+                let read = move || Contents::with_reserved(&collection).map(|contents| contents.encode());
+                if let Ok(contents) = self.workers().compute(cost, read).await {
                     return Ok(Some(Dump { contents, expires_ms: state.expires_ms() }));
                 }
             }
@@ -99,12 +101,30 @@ impl Client {
     /// Runs part of a command that has been authorized as a whole. A destination needs only the write permission.
     pub async fn write_part(&self, key: &Key, command: &'static str, arguments: Vec<Bytes>) -> CommandResult {
         self.node().await_collections().await;
-        only_reply(self.run_with(Right::Write, key, &one_command(key, command, arguments)).await?)
+        only_reply(self.run_with(Right::Write, key, one_command(key, command, arguments)).await?)
     }
 
-    async fn run_with(&self, right: Right, key: &Key, program: &Program) -> Result<Vec<Reply>, Failure> {
-        let edited = self.edit_via(Route::OrderedWith(right), key, &Condition::Always, &program.to_change()?).await?;
-        decode_replies(&edited.before.ok_or_else(unexpected_answer)?)
+    async fn run_with(&self, right: Right, key: &Key, program: Program) -> Result<Vec<Reply>, Failure> {
+        let change = Change::Run { program: self.encode(program).await? };
+        let edited = self.edit_via(Route::OrderedWith(right), key, &Condition::Always, &change).await?;
+        self.decode(edited.before.ok_or_else(unexpected_answer)?).await
+    }
+
+    /// Returns `None` if `condition` does not hold.
+    pub async fn run(&self, key: &Key, condition: &Condition, program: Program) -> Result<Option<Vec<Reply>>, Failure> {
+        let change = Change::Run { program: self.encode(program).await? };
+        match self.edit(key, condition, &change).await?.before {
+            Some(replies) => self.decode(replies).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    async fn encode(&self, program: Program) -> Result<Bytes, Failure> {
+        self.workers().compute(program.encoding_cost(), move || program.encode()).await
+    }
+
+    async fn decode(&self, replies: Bytes) -> Result<Vec<Reply>, Failure> {
+        self.workers().compute(replies.len(), move || decode_replies(&replies)).await
     }
 }
 

@@ -10,6 +10,7 @@ use super::client::unexpected_answer;
 use crate::api::resp::protocol::{Protocol, Reply};
 use crate::core::msgpack;
 use crate::core::request::{Change, Failure};
+use crate::node::workers::BYTES_PER_WORK_UNIT;
 use crate::wire::message::ReplicaError;
 
 /// Every release starts its refusal of a program that it does not understand with this text.
@@ -63,6 +64,20 @@ impl Program {
         match self {
             Program::Steps { key, mode, steps } => Program::Mergeable { key, mode, steps },
             other => other,
+        }
+    }
+
+    /// In [work units](crate::node::workers).
+    pub fn encoding_cost(&self) -> usize {
+        let cost = |words: &[Bytes]| words.iter().map(|word| 4 + word.len() / BYTES_PER_WORK_UNIT).sum::<usize>();
+        let step_cost = |step: &WireStep| match step {
+            WireStep::Command(words) => cost(words),
+            WireStep::Script(call) => cost(&call.script.arguments),
+        };
+        match self {
+            Program::Commands(commands) => commands.iter().map(|words| cost(words)).sum(),
+            Program::Script(script) => cost(&script.arguments),
+            Program::Steps { steps, .. } | Program::Mergeable { steps, .. } => steps.iter().map(step_cost).sum(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The commands of hashes, sets, sorted sets and lists.
 
 use super::command::Access::{Read, Update};
-use super::command::Flag::{Blocks, Linear, Merges, Moves, ReturnsValue, Stores};
+use super::command::Flag::{Blocks, Merges, Moves, ReturnsValue, Stores};
 use super::command::Handler::{Key, Multi};
 use super::command::{Command, Flag, Handler};
 use crate::api::resp::commands::multi::algebra::Operation::{Difference, Intersection, Union};
@@ -46,11 +46,11 @@ pub const HASHES: &[Command] = &[
     Command::new("hexists", 3, Read, "key field", key!(elements::contains, Hash)),
     Command::new("hstrlen", 3, Read, "key field", Key(hashes::hstrlen)),
     Command::new("hlen", 2, Read, "key", Key(|_, entry| elements::len(entry, Hash))),
-    Command::new("hgetall", 2, Read, "key", Key(hashes::hgetall)).flags(&[Linear]),
-    Command::new("hkeys", 2, Read, "key", Key(hashes::hkeys)).flags(&[Linear]),
-    Command::new("hvals", 2, Read, "key", Key(hashes::hvals)).flags(&[Linear]),
-    Command::new("hrandfield", -2, Read, "key [count [WITHVALUES]]", key!(elements::random, Hash)).flags(&[Linear]),
-    Command::new("hscan", -3, Read, SCAN_USAGE, key!(elements::scan, Hash)).flags(&[Linear]),
+    Command::new("hgetall", 2, Read, "key", Key(hashes::hgetall)),
+    Command::new("hkeys", 2, Read, "key", Key(hashes::hkeys)),
+    Command::new("hvals", 2, Read, "key", Key(hashes::hvals)),
+    Command::new("hrandfield", -2, Read, "key [count [WITHVALUES]]", key!(elements::random, Hash)),
+    Command::new("hscan", -3, Read, SCAN_USAGE, key!(elements::scan, Hash)),
 ];
 
 pub const SETS: &[Command] = &[
@@ -60,9 +60,9 @@ pub const SETS: &[Command] = &[
     Command::new("sismember", 3, Read, "key member", key!(elements::contains, Set)),
     Command::new("smismember", -3, Read, "key member [member ...]", Key(sets::smismember)),
     Command::new("scard", 2, Read, "key", Key(|_, entry| elements::len(entry, Set))),
-    Command::new("smembers", 2, Read, "key", Key(sets::smembers)).flags(&[Linear]),
-    Command::new("srandmember", -2, Read, "key [count]", key!(elements::random, Set)).flags(&[Linear]),
-    Command::new("sscan", -3, Read, SCAN_USAGE, key!(elements::scan, Set)).flags(&[Linear]),
+    Command::new("smembers", 2, Read, "key", Key(sets::smembers)),
+    Command::new("srandmember", -2, Read, "key [count]", key!(elements::random, Set)),
+    Command::new("sscan", -3, Read, SCAN_USAGE, key!(elements::scan, Set)),
     Command::new("smove", 4, Update, "source destination member", multi!(moves::smove))
         .keys(1, 2, 1)
         .flags(&[Moves])
@@ -118,9 +118,8 @@ pub const SORTED_SETS: &[Command] = &[
     ),
     range("zrangebylex", "key min max [LIMIT offset count]", key!(ranges::range, Some((By::Lex, Front)))),
     range("zrevrangebylex", "key max min [LIMIT offset count]", key!(ranges::range, Some((By::Lex, Back)))),
-    Command::new("zrandmember", -2, Read, "key [count [WITHSCORES]]", key!(elements::random, SortedSet))
-        .flags(&[Linear]),
-    Command::new("zscan", -3, Read, SCAN_USAGE, key!(elements::scan, SortedSet)).flags(&[Linear]),
+    Command::new("zrandmember", -2, Read, "key [count [WITHSCORES]]", key!(elements::random, SortedSet)),
+    Command::new("zscan", -3, Read, SCAN_USAGE, key!(elements::scan, SortedSet)),
     counted_reply("zunion", WEIGHTED_REPLY_USAGE, multi!(algebra::sorted_sets, Union, Reply)),
     counted_reply("zinter", WEIGHTED_REPLY_USAGE, multi!(algebra::sorted_sets, Intersection, Reply)),
     counted_reply("zdiff", "numkeys key [key ...] [WITHSCORES]", multi!(algebra::sorted_sets, Difference, Reply)),
@@ -169,9 +168,8 @@ pub const LISTS: &[Command] = &[
     Command::new("ltrim", 4, Update, "key start stop", Key(lists::ltrim)),
     Command::new("llen", 2, Read, "key", Key(|_, entry| elements::len(entry, List))),
     Command::new("lindex", 3, Read, "key index", Key(lists::lindex)),
-    Command::new("lrange", 4, Read, "key start stop", Key(lists::lrange)).flags(&[Linear]),
-    Command::new("lpos", -3, Read, "key element [RANK rank] [COUNT count] [MAXLEN length]", Key(lists::lpos))
-        .flags(&[Linear]),
+    Command::new("lrange", 4, Read, "key start stop", Key(lists::lrange)),
+    Command::new("lpos", -3, Read, "key element [RANK rank] [COUNT count] [MAXLEN length]", Key(lists::lpos)),
     list_move("lmove", 5, "source destination LEFT | RIGHT LEFT | RIGHT").flags(&[Moves, ReturnsValue]),
     list_move("rpoplpush", 3, "source destination").flags(&[Moves, ReturnsValue]),
     list_move("blmove", 6, "source destination LEFT | RIGHT LEFT | RIGHT timeout").flags(&[
@@ -192,8 +190,8 @@ pub const LISTS: &[Command] = &[
 
 /// Parts of other commands. They are valid only in programs.
 pub const INTERNAL: &[Command] = &[
-    Command::new("kv.dump", -2, Read, "key [RESERVED]", Key(transfer::dump)).flags(&[Linear]),
-    Command::new("kv.zdump", -4, Read, "key start stop [option ...]", Key(ranges::dump)).flags(&[Linear]),
+    Command::new("kv.dump", -2, Read, "key [RESERVED]", Key(transfer::dump)),
+    Command::new("kv.zdump", -4, Read, "key start stop [option ...]", Key(ranges::dump)),
     Command::new("kv.restore", -5, Update, "key contents expires-ms REPLACE [checksum] | NX", Key(transfer::restore)),
     Command::new("kv.remove", -5, Update, "key HASH | SET context name [name ...]", Key(elements::remove_observed))
         .flags(&[Merges]),
@@ -204,7 +202,7 @@ pub const INTERNAL: &[Command] = &[
 ];
 
 const fn set_reply(name: &'static str, handler: Handler) -> Command {
-    Command::new(name, -2, Read, "key [key ...]", handler).keys(1, -1, 1).flags(&[Linear]).note(READS_NOTE)
+    Command::new(name, -2, Read, "key [key ...]", handler).keys(1, -1, 1).note(READS_NOTE)
 }
 
 const fn set_store(name: &'static str, handler: Handler) -> Command {
@@ -215,7 +213,7 @@ const fn set_store(name: &'static str, handler: Handler) -> Command {
 }
 
 const fn counted_reply(name: &'static str, usage: &'static str, handler: Handler) -> Command {
-    Command::new(name, -3, Read, usage, handler).flags(&[Flag::KeyCountAt(1), Linear]).note(READS_NOTE)
+    Command::new(name, -3, Read, usage, handler).flags(&[Flag::KeyCountAt(1)]).note(READS_NOTE)
 }
 
 const fn counted_store(name: &'static str, usage: &'static str, handler: Handler) -> Command {
@@ -223,7 +221,7 @@ const fn counted_store(name: &'static str, usage: &'static str, handler: Handler
 }
 
 const fn range(name: &'static str, usage: &'static str, handler: Handler) -> Command {
-    Command::new(name, -4, Read, usage, handler).flags(&[Linear])
+    Command::new(name, -4, Read, usage, handler)
 }
 
 const fn list_move(name: &'static str, arity: i64, usage: &'static str) -> Command {

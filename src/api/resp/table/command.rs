@@ -43,8 +43,6 @@ pub enum Flag {
     Publishes(TopicKind),
     /// If all keys are the same, the last one runs as this single-key command, which can be part of a program.
     SingleKeyForm(&'static str),
-    /// A read whose cost may grow with the collection.
-    Linear,
     /// The word at this position is the number of keys that follow it.
     KeyCountAt(usize),
     /// Only writes the first key and only reads the others.

@@ -1,88 +1,130 @@
-//! Executes a round's requests, within a time budget so that scripts and large values cannot block the event loop.
+//! Executes a round's requests: on the event loop while they are short, and otherwise on a [worker](crate::node::workers).
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::base::Base;
-use super::round::Round;
+use actix::{Message, Recipient};
+
+use super::base::{Base, Confirmation};
 use crate::core::bucket::OnSiblings;
+use crate::core::collection::Kind;
+use crate::core::collection::merge::{Counter, Writer};
+use crate::core::key::Key;
 use crate::core::limits::Limits;
 use crate::core::request::{Answer, Change, Condition, Edit, Failure, Interpret, KeyState, Lifetime, Operation};
 use crate::node::coordinator::request::{Job, Outcome};
 use crate::node::env::now;
+use crate::node::workers::Workers;
 
-/// How long rounds may execute requests before the event loop polls its sockets again.
-const EXECUTION_SLICE: Duration = Duration::from_millis(10);
+/// After this long, a worker leaves the rest of a batch to the next round.
+const WORKER_SLICE: Duration = Duration::from_millis(100);
 
-pub struct Executor {
+pub(super) struct Executor {
     interpret: Interpret,
-    spent: Duration,
-    is_refill_scheduled: bool,
-    /// Rounds that are ready to execute and wait for the next refill.
-    deferred: VecDeque<(Box<Round>, Base)>,
+    limits: Limits,
+    workers: Workers,
+    coordinator: Recipient<Executed>,
+}
+
+/// A batch in execution.
+pub(super) struct Execution {
+    pub base: Base,
+    pub state: KeyState,
+    pub now_ms: u64,
+}
+
+/// The results of a prefix of a round's batch.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Executed {
+    pub(super) key: Key,
+    pub(super) base: Base,
+    pub(super) results: Vec<Outcome>,
+    /// `None` if the round need not write.
+    pub(super) write: Option<NewValue>,
+    pub(super) now_ms: u64,
+}
+
+/// The encoded state after a batch.
+pub(super) struct NewValue {
+    pub operation: Operation,
+    pub counter: Option<Counter>,
+    pub writer: Option<Writer>,
+    pub expires_ms: Option<u64>,
+    pub is_mergeable: bool,
+    /// The type whose waiters must be woken.
+    pub wakes: Option<Kind>,
 }
 
 impl Executor {
-    pub(super) fn new(interpret: Interpret) -> Executor {
-        Executor { interpret, spent: Duration::ZERO, is_refill_scheduled: false, deferred: VecDeque::new() }
+    pub fn new(interpret: Interpret, limits: Limits, workers: Workers, coordinator: Recipient<Executed>) -> Executor {
+        Executor { interpret, limits, workers, coordinator }
     }
 
-    pub(super) fn is_exhausted(&self) -> bool {
-        self.spent >= EXECUTION_SLICE
-    }
-
-    pub(super) fn defer(&mut self, round: Box<Round>, base: Base) {
-        self.deferred.push_back((round, base));
-    }
-
-    pub(super) fn next_deferred(&mut self) -> Option<(Box<Round>, Base)> {
-        if self.is_exhausted() { None } else { self.deferred.pop_front() }
-    }
-
-    /// If a refill is needed, returns the pause after which the caller must call [`Self::refill`].
-    pub fn schedule_refill(&mut self) -> Option<Duration> {
-        if self.is_refill_scheduled || self.spent < EXECUTION_SLICE / 4 {
-            return None;
+    /// Executes the short requests at the start of `jobs`. If the first one is long, returns `None` and later sends the
+    /// result to the Coordinator.
+    pub fn execute<'a>(
+        &self,
+        key: Key,
+        mut execution: Execution,
+        jobs: impl Iterator<Item = &'a Job> + Clone,
+    ) -> Option<Executed> {
+        let inline = |job: &Job| {
+            let mut apply = || execution.apply(&job.request.operation, job.expires_ms, self.interpret, &self.limits);
+            // A program that exceeds its allowance fails, and so changes nothing.
+            if job.request.operation.is_program() { self.workers.try_inline(apply) } else { Some(apply()) }
+        };
+        let results = Vec::from_iter(jobs.clone().map_while(inline));
+        if !results.is_empty() || jobs.clone().next().is_none() {
+            return Some(execution.finish(key, results));
         }
-        self.is_refill_scheduled = true;
-        Some(self.spent / 4)
+        let requests = Vec::from_iter(jobs.map(|job| (job.request.operation.clone(), job.expires_ms)));
+        let (interpret, limits, coordinator) = (self.interpret, self.limits.clone(), self.coordinator.clone());
+        let executed = self.workers.run(move || {
+            let (started, mut results) = (now(), vec![]);
+            for (operation, expires_ms) in requests {
+                results.push(execution.apply(&operation, expires_ms, interpret, &limits));
+                if started.elapsed() >= WORKER_SLICE {
+                    break;
+                }
+            }
+            execution.finish(key, results)
+        });
+        actix_rt::spawn(async move { coordinator.do_send(executed.await) });
+        None
     }
+}
 
-    pub fn refill(&mut self) {
-        (self.spent, self.is_refill_scheduled) = (Duration::ZERO, false);
-    }
-
-    /// Applies one request to `state`, which started as `base`. `None` if the budget is exhausted.
-    pub(super) fn execute(
-        &mut self,
-        job: &Job,
-        base: &Base,
-        state: &mut KeyState,
-        limits: &Limits,
-        now_ms: u64,
-    ) -> Option<Outcome> {
-        if self.is_exhausted() {
-            return None;
-        }
-        let started = now();
+impl Execution {
+    fn apply(&mut self, request: &Operation, expires_ms: Option<u64>, run: Interpret, limits: &Limits) -> Outcome {
+        let Execution { base, state, now_ms } = self;
         let mut apply = |change| {
             let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Newest };
-            state.apply(&edit, limits, now_ms).map(Answer::Edited)
+            state.apply(&edit, limits, *now_ms).map(Answer::Edited)
         };
-        let result = match &job.request.operation {
+        match request {
             Operation::Put { value, metadata, .. } => {
-                let lifetime = job.expires_ms.map_or(Lifetime::Unlimited, |at| Lifetime::Ms(at.saturating_sub(now_ms)));
+                let lifetime = expires_ms.map_or(Lifetime::Unlimited, |at| Lifetime::Ms(at.saturating_sub(*now_ms)));
                 apply(Change::Put { value: value.clone(), metadata: metadata.clone(), lifetime })
             }
             Operation::Delete { .. } => apply(Change::Delete),
-            Operation::Edit { edit, .. } => state.execute(edit, self.interpret, limits, now_ms).map(Answer::Edited),
+            Operation::Edit { edit, .. } => state.execute(edit, run, limits, *now_ms).map(Answer::Edited),
             // The requests of a batch are concurrent, so its reads may be ordered before its writes.
             Operation::Get { .. } => {
                 Ok(Answer::Read { values: base.values.clone(), context: base.context.clone(), replicas: vec![] })
             }
             Operation::Merge { .. } => Err(Failure::Invalid("a merge cannot be queued".into())),
-        };
-        self.spent += started.elapsed();
-        Some(result)
+        }
+    }
+
+    fn finish(self, key: Key, results: Vec<Outcome>) -> Executed {
+        let Execution { base, state, now_ms } = self;
+        let write = (state.is_changed() || matches!(base.confirmation, Confirmation::Rewrite)).then(|| {
+            let (writer, expires_ms) =
+                (state.environment().and_then(|environment| environment.writer), state.expires_ms());
+            let (is_mergeable, wakes) = (state.is_mergeable(), state.kind_to_wake());
+            let (operation, counter) = state.into_write(now_ms);
+            NewValue { operation, counter, writer, expires_ms, is_mergeable, wakes }
+        });
+        Executed { key, base, results, write, now_ms }
     }
 }

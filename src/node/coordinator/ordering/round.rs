@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};
+use super::executor::NewValue;
 use crate::core::bucket::QuorumSize;
 use crate::core::collection::merge::{self, Stamp, Writer};
 use crate::core::collection::{self, PageError, patch};
@@ -15,7 +16,7 @@ use crate::core::key::Key;
 use crate::core::quorum::age::Reading;
 use crate::core::quorum::claim::ClaimMachine;
 use crate::core::quorum::write_back::WriteBack;
-use crate::core::request::{Answer, Condition, Edited, Failure, KeyState, Kind, Operation, Options, Request, Value};
+use crate::core::request::{Answer, Condition, Edited, Failure, Kind, Operation, Options, Request, Value};
 use crate::core::ring::Route;
 use crate::core::version::fence::Ballot;
 use crate::core::version::mint::Time;
@@ -119,8 +120,12 @@ impl Round {
 
     /// The header of an operation that the round starts. Its deadline is independent of those of the batch.
     pub fn header(&self, cluster: &ClusterView) -> Header {
+        self.extended_header(cluster, Duration::ZERO)
+    }
+
+    pub fn extended_header(&self, cluster: &ClusterView, extra_time: Duration) -> Header {
         let (config, started) = (cluster.config(), now());
-        let timeout = config.timing.request_timeout().min(config.reap.grace().version_age_max());
+        let timeout = (config.timing.request_timeout() + extra_time).min(config.reap.grace().version_age_max());
         Header::new(self.key.clone(), self.route.clone(), started, started + timeout)
     }
 
@@ -153,7 +158,7 @@ impl Round {
     }
 
     /// The requests of the batch that have not timed out.
-    fn jobs<'a>(&'a self, table: &'a Table) -> impl DoubleEndedIterator<Item = &'a Job> {
+    pub fn jobs<'a>(&'a self, table: &'a Table) -> impl DoubleEndedIterator<Item = &'a Job> + Clone {
         self.batch.iter().filter_map(|id| table.queued(*id)).map(|queued| &*queued.job)
     }
 
@@ -329,11 +334,14 @@ impl Round {
         Some(Writer { stamp: Stamp::after(now.max(time), dot), creates: self.bucket_merges })
     }
 
-    /// Executes the batch in order until `execute` returns `None`. Removes and returns the remaining requests.
-    pub fn execute(&mut self, table: &Table, mut execute: impl FnMut(&Job) -> Option<Outcome>) -> Vec<u64> {
+    /// Forgets the requests that have ended.
+    pub fn drop_ended(&mut self, table: &Table) {
         self.batch.retain(|id| table.queued(*id).is_some());
-        self.results.clear();
-        self.results.extend(self.batch.iter().map_while(|id| execute(&table.queued(*id)?.job)));
+    }
+
+    /// Takes the results of the first requests. Removes and returns the others.
+    pub fn on_executed(&mut self, results: Vec<Outcome>) -> Vec<u64> {
+        self.results = results;
         self.batch.split_off(self.results.len())
     }
 
@@ -356,27 +364,26 @@ impl Round {
         self.committed = context.map(|context| Committed { context, retained, local: None });
     }
 
-    /// The write that stores `state`. `None` if it needs a claim that the round does not have.
+    /// The write that stores `new`. `None` if it needs a claim that the round does not have.
     pub fn proposal(
         &mut self,
         table: &Table,
         own: StoreId,
-        state: KeyState,
+        new: NewValue,
         base: Base,
         now_ms: u64,
     ) -> Option<Box<Job>> {
-        let (writer, expires_ms) = (state.environment().and_then(|environment| environment.writer), state.expires_ms());
+        let NewValue { operation, counter, writer, expires_ms, is_mergeable, wakes } = new;
         let was_mergeable = base.local.as_ref().is_some_and(|local| local.is_mergeable);
-        let is_mergeable = state.is_mergeable();
-        let is_stamped = is_mergeable || state.is_absent() && (was_mergeable || self.needs.merge.is_some());
+        let is_absent = matches!(operation, Operation::Delete { .. });
+        let is_stamped = is_mergeable || is_absent && (was_mergeable || self.needs.merge.is_some());
         let stamp = writer.map(|writer| writer.stamp).filter(|_| is_stamped);
         let ballot = self.claim.map(|claim| Ballot { time: claim.ballot, is_retained: !self.is_locked });
         let time = match stamp {
             Some(stamp) => Time::Stamped(stamp, ballot),
             None => Time::Claimed(ballot?.time),
         };
-        (self.wakes, self.committed) = (state.kind_to_wake(), None);
-        let (operation, counter) = state.into_write(now_ms);
+        (self.wakes, self.committed) = (wakes, None);
         let mut job = Job::new(Request { operation, options: Options::default() });
         (job.time, job.expires_ms) = (Some(time), expires_ms);
         // `SET` and `DEL` must succeed on their own quorum even if a primary fails after the claim.

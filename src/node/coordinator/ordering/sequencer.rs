@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
+use actix::Recipient;
+
 use super::base::{Base, Confirmation};
 use super::cache::VersionCache;
-use super::executor::Executor;
+use super::executor::{Executed, Execution, Executor};
 use super::queue::Queues;
 use super::round::Round;
 use crate::core::collection::Environment;
 use crate::core::key::Key;
 use crate::core::quorum::claim::{ClaimMachine, ClaimOutcome};
-use crate::core::request::{Answer, Failure, Interpret, KeyState};
+use crate::core::request::{Answer, Failure, KeyState};
 use crate::core::version::{Timestamp, next_edit};
 use crate::mutant;
+use crate::node::admission::extra_time;
+use crate::node::coordinator::CoordinatorParts;
 use crate::node::coordinator::operations::Operations;
 use crate::node::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo, changed};
 use crate::node::coordinator::router::Router;
@@ -31,17 +35,15 @@ pub struct Sequencer {
 }
 
 impl Sequencer {
-    pub fn new(interpret: Interpret) -> Sequencer {
-        Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor: Executor::new(interpret) }
+    pub fn new(parts: &CoordinatorParts, coordinator: Recipient<Executed>) -> Sequencer {
+        let (limits, workers) = (parts.config.node.limits.object.clone(), parts.env.workers().clone());
+        let executor = Executor::new(parts.interpret, limits, workers, coordinator);
+        Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor }
     }
 
     /// A router that appends to this sequencer's queues.
     pub fn router<'a>(&'a mut self, ops: &'a mut Operations) -> Router<'a> {
         Router::new(ops, &mut self.queues)
-    }
-
-    pub fn executor(&mut self) -> &mut Executor {
-        &mut self.executor
     }
 
     pub fn has_queue(&self, key: &Key) -> bool {
@@ -137,19 +139,9 @@ impl Sequencer {
         }
     }
 
-    /// Executes the rounds that waited for the executor's budget.
-    pub fn resume_deferred(&mut self, ops: &mut Operations) {
-        while let Some((round, base)) = self.executor.next_deferred() {
-            self.execute(ops, round, base);
-        }
-    }
-
-    /// Applies the batch to `base`, then writes the result or confirms that the base is current.
+    /// Applies the batch to `base`.
     pub(super) fn execute(&mut self, ops: &mut Operations, mut round: Box<Round>, mut base: Base) {
-        if self.executor.is_exhausted() {
-            return self.executor.defer(round, base);
-        }
-        let (limits, now_ms) = (&ops.cluster.config().limits.object, ops.cluster.env().wall_ms());
+        let now_ms = ops.cluster.env().wall_ms();
         base.drop_expired(now_ms);
         if !round.has_claim() && base.has_atomic_collection() {
             return self.require_majority(ops, *round);
@@ -160,15 +152,35 @@ impl Sequencer {
             state = state.with_environment(Environment { writer: round.writer(&ops.cluster, &base), ..environment });
             state.set_counter(base.counter());
         }
-        let postponed = round.execute(&ops.table, |job| self.executor.execute(job, &base, &mut state, limits, now_ms));
+        round.drop_ended(&ops.table);
+        match self.executor.execute(round.key().clone(), Execution { base, state, now_ms }, round.jobs(&ops.table)) {
+            Some(executed) => self.commit(ops, round, executed),
+            None => self.queues.suspend(round),
+        }
+    }
+
+    /// A worker has executed a round's batch.
+    pub fn on_executed(&mut self, ops: &mut Operations, executed: Executed) {
+        let Some(round) = self.queues.resume(&executed.key) else { return };
+        // A request that has timed out meanwhile was told that it had no effect.
+        if round.batch().iter().take(executed.results.len()).any(|id| ops.table.queued(*id).is_none()) {
+            return self.retry(ops, *round, 0);
+        }
+        self.commit(ops, round, executed);
+    }
+
+    /// Writes the result of a batch, or confirms that its base is current.
+    fn commit(&mut self, ops: &mut Operations, mut round: Box<Round>, executed: Executed) {
+        let Executed { mut base, results, write, now_ms, .. } = executed;
+        let postponed = round.on_executed(results);
         if !postponed.is_empty() {
             self.queues.put_back(round.key(), &postponed);
         }
         if let Some(failure) = round.page_failure().cloned() {
             return self.on_missing_pages(ops, round, &base, &failure);
         }
-        if state.is_changed() || matches!(base.confirmation, Confirmation::Rewrite) {
-            return match round.proposal(&ops.table, ops.cluster.store(), state, base, now_ms) {
+        if let Some(new) = write {
+            return match round.proposal(&ops.table, ops.cluster.store(), new, base, now_ms) {
                 Some(job) => self.write(ops, round, job),
                 None => self.require_majority(ops, *round),
             };
@@ -219,7 +231,7 @@ impl Sequencer {
         }
         // Marked as forwarded, because this node must mint the write itself.
         (job.forwarded, job.is_of_round) = (Some(round.route().since), true);
-        let Header { key, arrived, deadline, .. } = round.header(&ops.cluster);
+        let Header { key, arrived, deadline, .. } = round.extended_header(&ops.cluster, extra_time(&job.request));
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::Round(key));
         self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });

@@ -5,12 +5,12 @@
 use std::cmp::Ordering;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
-use super::keyspace::Keyspace;
+use super::keyspace::{Keyspace, compute};
 use crate::api::resp::arguments::{Arguments, parse_integer};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
@@ -18,14 +18,15 @@ use crate::api::resp::semantics::scores;
 use crate::api::resp::semantics::transfer::{Dump, restore_arguments};
 use crate::api::resp::store::unexpected_answer;
 use crate::core::collection::{Contents, Kind, ORDERED_LEN_MAX};
+use crate::node::workers::BYTES_PER_WORK_UNIT;
 
 /// The memory that the sources of one command may occupy.
 const SOURCE_BYTES_MAX: usize = 256 << 20;
 /// What a member occupies besides its name.
 const MEMBER_OVERHEAD_BYTES: usize = 64;
 const CONCURRENT_READS: usize = 4;
-/// About a millisecond of work.
-const MEMBERS_PER_TURN: usize = 8192;
+/// The work units of combining a member, besides hashing its name.
+const MEMBER_COST: usize = 16;
 
 /// The members of a set have the score 1.
 type Members = Vec<(Bytes, f64)>;
@@ -67,9 +68,12 @@ fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
+#[derive(Clone)]
 struct Source {
-    members: Rc<Members>,
+    members: Arc<Members>,
     weight: f64,
+    /// In work units.
+    cost: usize,
 }
 
 /// `SUNION`, `SINTER`, `SDIFF` and their `STORE` forms.
@@ -81,15 +85,20 @@ pub async fn sets(
 ) -> CommandResult {
     let destination = (output == Output::Store).then(|| arguments.bytes()).transpose()?;
     let sources = read_sources(keyspace, arguments.rest(), Kind::Set).await?;
-    let members = combine(keyspace, sources, operation, Aggregate::Sum).await;
-    let mut members: Vec<_> = members.into_iter().map(|(member, _)| member).collect();
+    let names = |members: Members| Vec::from_iter(members.into_iter().map(|(member, _)| member));
     if let Some(destination) = destination {
-        return store(keyspace, destination, &Contents::Set(members)).await;
+        let contents = move |members| encode(Contents::Set(names(members)));
+        return store(keyspace, destination, evaluate(keyspace, sources, operation, Aggregate::Sum, contents).await?)
+            .await;
     }
-    if members.len() <= ORDERED_LEN_MAX {
-        members.sort_by_cached_key(|member| parse_integer(member).ok());
-    }
-    Ok(Reply::Set(members.into_iter().map(Reply::Bulk).collect()))
+    let reply = move |members| {
+        let mut members = names(members);
+        if members.len() <= ORDERED_LEN_MAX {
+            members.sort_by_cached_key(|member| parse_integer(member).ok());
+        }
+        Reply::Set(members.into_iter().map(Reply::Bulk).collect())
+    };
+    evaluate(keyspace, sources, operation, Aggregate::Sum, reply).await
 }
 
 pub async fn sintercard(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
@@ -98,7 +107,8 @@ pub async fn sintercard(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -
     let keys = keys.map_err(|_| CommandError::other("Number of keys can't be greater than number of args"))?;
     let limit = Options::parse(&mut arguments, &mut [], Operation::Intersection, Output::Count)?.limit;
     let sources = read_sources(keyspace, keys, Kind::Set).await?;
-    Ok(Reply::count(combine(keyspace, sources, Operation::Intersection, Aggregate::Sum).await.len().min(limit)))
+    let count = move |members: Members| Reply::count(members.len().min(limit));
+    evaluate(keyspace, sources, Operation::Intersection, Aggregate::Sum, count).await
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` forms and `ZINTERCARD`.
@@ -117,20 +127,27 @@ pub async fn sorted_sets(
     };
     // Redis checks the types before the options.
     let mut sources = read_sources(keyspace, arguments.take(count)?, Kind::SortedSet).await?;
-    let options = Options::parse(&mut arguments, &mut sources, operation, output)?;
-    let mut members = combine(keyspace, sources, operation, options.aggregate).await;
+    let Options { aggregate, with_scores, limit } = Options::parse(&mut arguments, &mut sources, operation, output)?;
     if output == Output::Count {
-        return Ok(Reply::count(members.len().min(options.limit)));
+        let count = move |members: Members| Reply::count(members.len().min(limit));
+        return evaluate(keyspace, sources, operation, aggregate, count).await;
     }
-    members.sort_unstable_by(|a, b| a.1.partial_cmp(&b.1).unwrap_or(Ordering::Equal).then_with(|| a.0.cmp(&b.0)));
+    let sorted = |mut members: Members| {
+        members.sort_unstable_by(|a, b| a.1.partial_cmp(&b.1).unwrap_or(Ordering::Equal).then_with(|| a.0.cmp(&b.0)));
+        members
+    };
     if let Some(destination) = destination {
-        return store(keyspace, destination, &Contents::SortedSet(members)).await;
+        let contents = move |members| encode(Contents::SortedSet(sorted(members)));
+        return store(keyspace, destination, evaluate(keyspace, sources, operation, aggregate, contents).await?).await;
     }
-    let members = members.into_iter();
-    Ok(match options.with_scores {
-        true => Reply::PairList(members.map(|(member, score)| (Reply::Bulk(member), scores::reply(score))).collect()),
-        false => Reply::Array(members.map(|(member, _)| Reply::Bulk(member)).collect()),
-    })
+    let reply = move |members| {
+        let members = sorted(members).into_iter().map(|(member, score)| (Reply::Bulk(member), score));
+        match with_scores {
+            true => Reply::PairList(members.map(|(member, score)| (member, scores::reply(score))).collect()),
+            false => Reply::Array(members.map(|(member, _)| member).collect()),
+        }
+    };
+    evaluate(keyspace, sources, operation, aggregate, reply).await
 }
 
 pub async fn zrangestore(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
@@ -196,12 +213,10 @@ async fn read_sources(keyspace: &dyn Keyspace, keys: &[Bytes], kind: Kind) -> Co
     let (mut read, mut bytes) = (BTreeMap::new(), 0);
     for (key, count) in &occurrences {
         let reply = dumps.next().await.unwrap_or(Ok(Reply::Null))?;
-        let members: Members = match Dump::from_reply(&reply).map(|dump| dump.contents) {
+        let members = match Dump::from_reply(&reply) {
             None if reply == Reply::Null => vec![],
             None => return Err(unexpected_answer().into()),
-            Some(Contents::Set(members)) => members.into_iter().map(|member| (member, 1.0)).collect(),
-            Some(Contents::SortedSet(members)) if kind == Kind::SortedSet => members,
-            Some(_) => return Err(CommandError::WrongType),
+            Some(Dump { contents, .. }) => compute(keyspace, contents.len(), move || decode(&contents, kind)).await??,
         };
         bytes += count * (reply.weight() + MEMBER_OVERHEAD_BYTES * members.len());
         if bytes > SOURCE_BYTES_MAX {
@@ -209,20 +224,33 @@ async fn read_sources(keyspace: &dyn Keyspace, keys: &[Bytes], kind: Kind) -> Co
                 format!("the sources exceed {SOURCE_BYTES_MAX} bytes in memory; combine fewer keys at a time");
             return Err(CommandError::other(message));
         }
-        if members.len() > MEMBERS_PER_TURN {
-            keyspace.cpu_turn().await;
-        }
-        read.insert(*key, Rc::new(members));
+        let cost = MEMBER_COST * members.len() + reply.weight() / BYTES_PER_WORK_UNIT;
+        read.insert(*key, Source { members: Arc::new(members), weight: 1.0, cost });
     }
-    Ok(keys.iter().map(|key| Source { members: read[key].clone(), weight: 1.0 }).collect())
+    Ok(keys.iter().map(|key| read[key].clone()).collect())
 }
 
-async fn combine(
+fn decode(contents: &[u8], kind: Kind) -> CommandResult<Members> {
+    match Contents::decode(contents).map_err(|_| unexpected_answer())? {
+        Contents::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).collect()),
+        Contents::SortedSet(members) if kind == Kind::SortedSet => Ok(members),
+        _ => Err(CommandError::WrongType),
+    }
+}
+
+/// Combines the sources, and passes the result to `finish` on the same thread.
+async fn evaluate<T: Send + 'static>(
     keyspace: &dyn Keyspace,
-    mut sources: Vec<Source>,
+    sources: Vec<Source>,
     operation: Operation,
     aggregate: Aggregate,
-) -> Members {
+    finish: impl FnOnce(Members) -> T + Send + 'static,
+) -> CommandResult<T> {
+    let cost = sources.iter().map(|source| source.cost).sum();
+    compute(keyspace, cost, move || finish(combine(sources, operation, aggregate))).await
+}
+
+fn combine(mut sources: Vec<Source>, operation: Operation, aggregate: Aggregate) -> Members {
     if operation != Operation::Difference {
         // Redis adds scores in this order, which affects rounding.
         sources.sort_by_key(|source| source.members.len());
@@ -232,10 +260,7 @@ async fn combine(
     let members = sources.iter().enumerate().flat_map(|(index, source)| {
         source.members.iter().map(move |(member, score)| (index, member, score * source.weight))
     });
-    for (visited, (source, member, score)) in (1_usize..).zip(members) {
-        if visited.is_multiple_of(MEMBERS_PER_TURN) {
-            keyspace.cpu_turn().await;
-        }
+    for (source, member, score) in members {
         let may_add = source == 0 || operation == Operation::Union;
         let score = if may_add { zero_if_nan(score) } else { score };
         match positions.entry(member) {
@@ -258,7 +283,12 @@ async fn combine(
     candidates.into_iter().map(|(member, score, _)| (member.clone(), score)).collect()
 }
 
-async fn store(keyspace: &dyn Keyspace, destination: &Bytes, contents: &Contents) -> CommandResult {
-    keyspace.run(destination, "kv.restore", restore_arguments(contents.encode(), None, true)).await?;
-    Ok(Reply::count(contents.len()))
+/// The number of elements, and their encoding.
+fn encode(contents: Contents) -> (usize, Bytes) {
+    (contents.len(), contents.encode())
+}
+
+async fn store(keyspace: &dyn Keyspace, destination: &Bytes, (len, contents): (usize, Bytes)) -> CommandResult {
+    keyspace.run(destination, "kv.restore", restore_arguments(contents, None, true)).await?;
+    Ok(Reply::count(len))
 }

@@ -7,6 +7,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::CommandResult;
+use crate::node::workers::{self, Workers};
 
 /// Gets all arguments, including the keys. It must not fail after a write if all keys are the same.
 pub type MultiFunction = for<'a> fn(Arguments<'a>, &'a dyn Keyspace) -> LocalBoxFuture<'a, CommandResult>;
@@ -15,8 +16,8 @@ pub trait Keyspace {
     /// Runs a single-key command, which may be an internal one. An error reply is an `Err`.
     fn run(&self, key: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult>;
 
-    /// Call this before work that may take milliseconds.
-    fn cpu_turn(&self) -> LocalBoxFuture<'_, ()>;
+    /// `None` if the command cannot wait, because it is a step of a program.
+    fn workers(&self) -> Option<&Workers>;
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()>;
 
@@ -24,4 +25,16 @@ pub trait Keyspace {
 
     /// A random number that identifies the call.
     fn call_id(&self) -> i64;
+}
+
+/// Runs `work`, which takes about `cost` work units, without blocking an event loop.
+pub async fn compute<T: Send + 'static>(
+    keyspace: &dyn Keyspace,
+    cost: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> CommandResult<T> {
+    match keyspace.workers() {
+        Some(workers) => Ok(workers.compute(cost, work).await),
+        None => Ok(workers::spend(cost).map(|()| work())?),
+    }
 }

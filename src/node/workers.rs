@@ -1,0 +1,156 @@
+//! Keeps long computations off the event loops.
+//!
+//! The cost of a command is rarely known in advance, and a thread hop costs more than most commands. A computation
+//! without side effects therefore starts on its event loop with a small allowance ([`Workers::try_inline`]). Page reads,
+//! commands and scripts [`spend`] that allowance and fail once it is gone. The caller then discards the result and
+//! repeats the computation on a worker thread, where it has no allowance to exceed.
+//!
+//! A future that waits for a worker holds nothing that another one needs, so it may safely go unpolled.
+//!
+//! Costs are in *work units* of about 30 ns.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+
+use super::env::{Moment, now};
+use super::watchdog::ProgressMonitor;
+use crate::core::collection::{PageError, PageResult};
+
+/// Bytes that are scanned, compared or copied in one work unit.
+pub(crate) const BYTES_PER_WORK_UNIT: usize = 32;
+/// The work units of one attempt on an event loop.
+const ALLOWANCE: usize = 256 << 10;
+/// An event loop computes for at most this long without a pause, and for at most half of its time.
+const BURST: Duration = Duration::from_millis(10);
+/// Small machines get more threads than cores, so that a few long computations do not delay all shorter ones.
+const THREADS_MIN: usize = 4;
+/// The virtual time that a computation takes in a simulation.
+const SIMULATED_DURATION: Duration = Duration::from_millis(20);
+
+thread_local! {
+    /// Set during an attempt on an event loop. Zero once the attempt has exceeded its allowance.
+    static ALLOWANCE_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
+    /// When this event loop will have paused for as long as it has computed.
+    static RESTED_AT: Cell<Option<Moment>> = const { Cell::new(None) };
+}
+
+#[derive(Clone)]
+pub(crate) struct Workers {
+    /// `None` in a simulation.
+    threads: Option<Arc<Semaphore>>,
+    running: Arc<ProgressMonitor>,
+}
+
+impl Workers {
+    pub fn with_threads(count: usize, running: Arc<ProgressMonitor>) -> Workers {
+        Workers { threads: Some(Arc::new(Semaphore::new(count.max(THREADS_MIN)))), running }
+    }
+
+    pub fn simulated() -> Workers {
+        Workers { threads: None, running: Arc::default() }
+    }
+
+    /// Runs `work` on this event loop. Returns `None` if it exceeds its allowance or the loop has no time to spare.
+    pub fn try_inline<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        let started = self.threads.as_ref().map(|_| now());
+        if started.zip(RESTED_AT.get()).is_some_and(|(started, rested_at)| rested_at > started + BURST) {
+            return None;
+        }
+        ALLOWANCE_LEFT.set(Some(ALLOWANCE));
+        let result = work();
+        if let Some(started) = started {
+            RESTED_AT.set(RESTED_AT.get().max(Some(started)).map(|at| at + 2 * started.elapsed()));
+        }
+        (ALLOWANCE_LEFT.take() != Some(0)).then_some(result)
+    }
+
+    /// Starts `work` on a worker thread as soon as one is free, whether or not the result is awaited.
+    pub fn run<T, F>(&self, work: F) -> impl Future<Output = T> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        let Workers { threads, running } = self.clone();
+        let task = tokio::spawn(async move {
+            let Some(threads) = threads else {
+                tokio::time::sleep(SIMULATED_DURATION).await;
+                return Ok(work());
+            };
+            let _thread = threads.acquire().await;
+            let _running = running.track();
+            tokio::task::spawn_blocking(work).await
+        });
+        async move {
+            match task.await.flatten().map_err(tokio::task::JoinError::try_into_panic) {
+                Ok(result) => result,
+                Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                // The runtime is shutting down, and will drop this future.
+                Err(Err(_)) => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Runs `work`, which takes about `cost` work units and spends none, on this event loop if it is short.
+    pub async fn compute<T: Send + 'static>(&self, cost: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
+        if cost < ALLOWANCE / 64 {
+            return work();
+        }
+        let mut work = Some(work);
+        let inline = (cost < ALLOWANCE).then(|| self.try_inline(|| work.take().map(|work| work())));
+        match inline.flatten().flatten() {
+            Some(result) => result,
+            None => self.run(work.expect("work that has not run is still there")).await,
+        }
+    }
+}
+
+/// Whether the caller runs within [`Workers::try_inline`].
+pub(crate) fn is_inline() -> bool {
+    ALLOWANCE_LEFT.get().is_some()
+}
+
+/// Accounts for work that the caller is about to do.
+///
+/// # Errors
+/// If an attempt on an event loop has exceeded its allowance. Like an unreadable page, that fails a whole program.
+pub(crate) fn spend(cost: usize) -> PageResult<()> {
+    let left = ALLOWANCE_LEFT.get().map(|left| left.saturating_sub(cost));
+    ALLOWANCE_LEFT.set(left);
+    if left == Some(0) { Err(PageError::Unreadable("the work is too long for an event loop".into())) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn workers() -> Workers {
+        Workers::with_threads(1, Arc::default())
+    }
+
+    #[tokio::test]
+    async fn only_an_attempt_on_the_event_loop_has_an_allowance() {
+        assert_eq!(Workers::simulated().try_inline(|| spend(ALLOWANCE / 2).is_ok()), Some(true));
+        assert_eq!(Workers::simulated().try_inline(|| [(); 2].map(|()| spend(ALLOWANCE / 2))), None);
+        assert_eq!(workers().run(|| spend(usize::MAX)).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn an_event_loop_pauses_after_a_burst() {
+        let workers = workers();
+        assert_eq!(workers.try_inline(|| std::thread::sleep(20 * BURST)), Some(()));
+        assert_eq!(workers.try_inline(|| ()), None);
+    }
+
+    #[tokio::test]
+    async fn unpolled_computations_do_not_block_others() {
+        let workers = workers();
+        let mut unpolled = Vec::from_iter((0..4 * THREADS_MIN).map(|_| Box::pin(workers.compute(usize::MAX, || ()))));
+        unpolled.iter_mut().for_each(|future| _ = future.now_or_never());
+        assert_eq!(workers.run(|| 7).await, 7);
+    }
+}
