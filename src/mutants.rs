@@ -99,6 +99,10 @@ pub enum Mutant {
     SkipStrictRewrite,
     /// A restarted replica forgets the ballots that it has granted.
     ForgetBallotCeiling,
+    /// A primary executes a forwarded write however late it is, even after its connection's next command.
+    IgnoreTimeLimits,
+    /// The command after a write with an unknown outcome does not outrank that write.
+    ForgetUnknownWrites,
     /// An ordered read counts a fallback in place of a primary that is only slow.
     HedgeToFallback,
     /// A replica applies a collection's changed pages without checking that it has the unchanged ones.

@@ -78,7 +78,7 @@ impl AnyRead<'_> {
         let (sender, answered) = ReplySender::channel();
         let request = Request { operation: Operation::Get { key: self.key.clone() }, options };
         let call = self.node.admit(self.caller, 0, request, sender)?;
-        self.node.submit_ordered(self.arbiter, vec![OrderedCall { call, expires_ms: None }]);
+        self.node.submit_ordered(self.arbiter, vec![OrderedCall::new(call)]);
         answered.await.unwrap_or(Err(Failure::ShuttingDown))
     }
 

@@ -25,14 +25,14 @@ use crate::core::collection::PageError;
 use crate::core::id::{Epoch, Partition, StoreId};
 use crate::core::request::{Answer, Failure, Request, Value};
 use crate::core::transfer::Versions;
-use crate::core::version::Clock;
+use crate::core::version::{Clock, Timestamp};
 use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
 use crate::wire::frame::{self, FrameReader};
 use crate::wire::handshake::{VERSION_OF_ORDERING, VERSIONS};
 use crate::wire::heartbeat;
 use crate::wire::message::{ToCoordinator, ToReplica};
 use crate::wire::net::Stream;
-use crate::wire::redis::{RedisRequest, RedisResponse};
+use crate::wire::redis::{ForwardedCommand, RedisRequest, RedisResponse};
 use crate::wire::sample::LATENCY_BOUNDS_US;
 
 #[doc(hidden)]
@@ -136,7 +136,14 @@ impl Inbound {
                         ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms } => {
                             let deadline = arrived + Duration::from_millis(deadline_ms.into());
                             let call = self.admit(id, epoch, request, arrived, deadline, &answers);
-                            ordered.extend(call.map(|call| OrderedCall { call, expires_ms }));
+                            ordered.extend(call.map(|call| OrderedCall { expires_ms, ..OrderedCall::new(call) }));
+                        }
+                        ToReplica::Redis { id, request: RedisRequest::Forward(command) } => {
+                            let ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints } =
+                                *command;
+                            let deadline = arrived + Duration::from_millis(deadline_ms.into());
+                            let call = self.admit(id, epoch, request, arrived, deadline, &answers);
+                            ordered.extend(call.map(|call| OrderedCall { call, expires_ms, is_ordered, constraints }));
                         }
                         ToReplica::Redis { id, request } => self.serve_redis(id, request),
                         ToReplica::Sample { id } => self.serve_sample(id),
@@ -265,6 +272,10 @@ struct LinkAnswers(Arc<Outbox<ToCoordinator>>);
 impl Answers for LinkAnswers {
     fn answer(&self, id: u64, _: Epoch, result: Result<Answer, Failure>) {
         let _ = self.0.push(ToCoordinator::Forwarded { id, result });
+    }
+
+    fn too_late(&self, id: u64, ballot: Timestamp) {
+        let _ = self.0.push(ToCoordinator::ClaimRefused { id, ballot });
     }
 }
 

@@ -148,12 +148,18 @@ impl NodeHandle {
     /// Submits calls that are linearizable per key. Calls in flight at the same time may take effect in any order.
     ///
     /// A `Get` is answered with `Read`, and an `Edit` or a `Delete` without a context with `Edited`.
-    pub(crate) fn submit_ordered(&self, arbiter: usize, calls: Vec<OrderedCall>) {
+    pub(crate) fn submit_ordered(&self, arbiter: usize, mut calls: Vec<OrderedCall>) {
+        for OrderedCall { call, constraints, .. } in &mut calls {
+            if call.forwarded.is_none() && constraints.hold_change().is_none() {
+                constraints.after = self.redis.unresolved.limit(|| call.request.operation.key().token());
+            }
+        }
         let view = self.ring.load();
-        let queue_of = |OrderedCall { call: Call { request, .. }, .. }: &OrderedCall| {
+        let queue_of = |OrderedCall { call: Call { request, .. }, constraints, .. }: &OrderedCall| {
             let (key, options) = (request.operation.key(), &request.options);
             let primaries = || options.pr.unwrap_or(view.buckets.get(&key.bucket).pr).of(view.ring.replication);
-            (request.operation.is_write() || options.strict || primaries() > 0).then(|| view.ring.partition_of(key))
+            let writes = request.operation.is_write() || constraints.after.is_some();
+            (writes || options.strict || primaries() > 0).then(|| view.ring.partition_of(key))
         };
         self.distribute(arbiter, calls, queue_of, |coordinator, calls| coordinator.do_send(OrderedCalls(calls)));
     }

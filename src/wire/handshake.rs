@@ -22,6 +22,9 @@ pub(crate) const VERSION_OF_ORDERING: u16 = 4;
 /// The first version whose nodes can store collections.
 pub(crate) const VERSION_OF_COLLECTIONS: u16 = 4;
 
+/// The first version whose forwarded commands carry [`super::redis::Constraints`].
+pub(crate) const VERSION_OF_CONSTRAINTS: u16 = 5;
+
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";
 

@@ -256,8 +256,8 @@ impl ToReplica {
     /// The first protocol version that has this message.
     pub fn version(&self) -> u16 {
         match self {
+            ToReplica::Redis { request, .. } => request.version(),
             ToReplica::Script { .. }
-            | ToReplica::Redis { .. }
             | ToReplica::Sample { .. }
             | ToReplica::CountBuckets { .. }
             | ToReplica::ScanValues { .. }
@@ -285,6 +285,7 @@ impl ToReplica {
             | ToReplica::Claim { deadline_ms, .. }
             | ToReplica::Propose { deadline_ms, .. }
             | ToReplica::Scan { deadline_ms, .. } => Some(*deadline_ms),
+            ToReplica::Redis { request: RedisRequest::Forward(command), .. } => Some(command.deadline_ms),
             _ => None,
         }
     }
@@ -395,7 +396,8 @@ pub enum ToCoordinator {
         /// `None` after a miss or a flush.
         source: Option<Bytes>,
     },
-    /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot.
+    /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot. Since version 5 also: a forwarded command was
+    /// not executed, because its write would get a higher timestamp than the sender allows.
     ClaimRefused {
         id: u64,
         /// The ballot that a retry must exceed.

@@ -1,11 +1,14 @@
-//! Requests between nodes that serve the Redis API and involve no replica actor. Since version 4.
+//! Requests between nodes that serve the Redis API. Since version 4.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::handshake::VERSION_OF_CONSTRAINTS;
 use crate::core::collection::Kind;
+use crate::core::id::Epoch;
 use crate::core::key::Key;
-use crate::core::request::{Failure, Value};
+use crate::core::request::{Failure, Request, Value};
+use crate::core::version::Timestamp;
 
 /// What a client subscribes to. Each kind has its own namespace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -16,6 +19,7 @@ pub enum TopicKind {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum RedisRequest {
     /// The sender knows that every member supports collections. Not answered, and repeated on each new link.
     EnableCollections,
@@ -32,6 +36,58 @@ pub enum RedisRequest {
     Publish { kind: TopicKind, channel: Bytes, payload: Bytes },
     /// Counts the receiver's subscribers of these topics, or of all topics of the kind. Answered by `Topics`.
     Topics { kind: TopicKind, names: Option<Vec<Bytes>> },
+    /// Like `ToReplica::ForwardOrdered`, with constraints. Answered by `ToCoordinator::Forwarded`, or by
+    /// `ToCoordinator::ClaimRefused` if the receiver could not meet [`Constraints::until`] and did nothing. Since version 5.
+    Forward(Box<ForwardedCommand>),
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ForwardedCommand {
+    pub epoch: Epoch,
+    pub deadline_ms: u32,
+    pub request: Request,
+    /// When the value of a `Put` expires, in milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+    /// Whether the request joins its key's queue.
+    pub is_ordered: bool,
+    pub constraints: Constraints,
+}
+
+/// How a command must be ordered among the others on its key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Constraints {
+    /// An earlier write with an unknown outcome has at most this timestamp. The command must outrank it.
+    pub after: Option<Timestamp>,
+    /// The highest timestamp that the command's write may get.
+    pub until: Option<Timestamp>,
+    pub hold: Option<Hold>,
+}
+
+/// While a key is held, its queue runs only the requests that have the holder's token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Hold {
+    pub token: u64,
+    pub action: HoldAction,
+}
+
+/// Only `Use` executes the request. A node of version 4 executes all, so the others come with an empty program.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum HoldAction {
+    Acquire,
+    Renew,
+    Use,
+    Release,
+}
+
+impl Constraints {
+    /// The request's hold, if the request only manages that.
+    pub fn hold_change(&self) -> Option<Hold> {
+        self.hold.filter(|hold| hold.action != HoldAction::Use)
+    }
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -43,6 +99,11 @@ pub enum RedisResponse {
 }
 
 impl RedisRequest {
+    /// The first protocol version that has this request.
+    pub fn version(&self) -> u16 {
+        if matches!(self, RedisRequest::Forward(_)) { VERSION_OF_CONSTRAINTS } else { 4 }
+    }
+
     /// The size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match self {
@@ -53,6 +114,7 @@ impl RedisRequest {
             }
             RedisRequest::Publish { channel, payload, .. } => channel.len() + payload.len(),
             RedisRequest::Topics { names, .. } => names.iter().flatten().map(Bytes::len).sum(),
+            RedisRequest::Forward(command) => command.request.weight(),
         }
     }
 }

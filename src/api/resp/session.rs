@@ -39,7 +39,8 @@ impl Session {
             other => (anonymous, other.and_then(Result::err)),
         };
         let rng = SmallRng::from_rng(&mut channel.node.env.rng(id, Purpose::Pick));
-        let client = Arc::new(Client { channel, caller, bucket: bucket_of(0), options: Options::default() });
+        let client =
+            Arc::new(Client { channel, caller, bucket: bucket_of(0), options: Options::default(), hold: None });
         Session { id, client, protocol: Protocol::default(), name: Bytes::new(), database: 0, rng, certificate_error }
     }
 

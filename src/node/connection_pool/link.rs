@@ -299,6 +299,8 @@ impl Weigh for ToReplica {
         | ToReplica::Scan { deadline_ms, .. } = self
         {
             *deadline_ms = deadline_ms.saturating_sub(waited_ms);
+        } else if let ToReplica::Redis { request: crate::wire::redis::RedisRequest::Forward(command), .. } = self {
+            command.deadline_ms = command.deadline_ms.saturating_sub(waited_ms);
         }
     }
 }

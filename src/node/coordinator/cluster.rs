@@ -1,6 +1,7 @@
 //! The Coordinator's view of its node and of the cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -13,6 +14,7 @@ use crate::core::key::Key;
 use crate::core::quorum::Shortfall;
 use crate::core::quorum::size::QuorumSizes;
 use crate::core::request::{Failure, Interpret, Kind};
+use crate::core::version::{Timestamp, wall_ms};
 use crate::node::admission::{Admission, overloaded};
 use crate::node::disk::Gate;
 use crate::node::env::Env;
@@ -66,6 +68,12 @@ impl ClusterView {
 
     pub fn env(&self) -> &Env {
         &self.parts.env
+    }
+
+    /// How long it takes the hybrid clock to pass `timestamp`.
+    pub fn time_until(&self, timestamp: Timestamp) -> Duration {
+        let ahead = timestamp.checked_sub(self.env().timestamp());
+        Duration::from_millis(ahead.map_or(0, |ahead| wall_ms(ahead) + 1))
     }
 
     pub fn stats(&self) -> &Stats {

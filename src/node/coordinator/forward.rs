@@ -1,5 +1,7 @@
 //! Chooses the node that coordinates a write, and forwards requests to it. A request is forwarded at most once.
 
+use std::time::Duration;
+
 use super::cluster::ClusterView;
 use super::peers::Peers;
 use super::request::{Header, Job};
@@ -7,8 +9,21 @@ use crate::core::id::{Epoch, StoreId};
 use crate::core::quorum::size::QuorumSizes;
 use crate::core::request::Failure;
 use crate::core::ring::Route;
+use crate::core::version::{Timestamp, from_wall_us};
+use crate::node::admission::extra_time;
 use crate::node::stores::{Stores, millis_left};
+use crate::wire::handshake::VERSION_OF_CONSTRAINTS;
 use crate::wire::message::ToReplica;
+use crate::wire::redis::{Constraints, ForwardedCommand, RedisRequest};
+
+/// The time in which a primary should begin a forwarded write, besides the time for the network. A shorter one returns
+/// more writes to their senders. A longer one delays the next command after an unknown outcome.
+const START_WITHIN: Duration = Duration::from_millis(250);
+/// The round trips that a write may spend in transit and behind the round before it.
+const START_ROUND_TRIPS: u32 = 4;
+/// The transfer of a large write is expected to take one part in this many of its extra time.
+const TRANSFER_DIVISOR: u32 = 8;
+const DOUBLINGS_MAX: u32 = 12;
 
 /// Where a write is coordinated.
 pub enum Placement {
@@ -60,12 +75,16 @@ pub struct ForwardOp {
     /// The stores to try next if the target does not execute the request.
     alternatives: Vec<StoreId>,
     job: Box<Job>,
+    /// The highest timestamp that the last target may give the write, or zero.
+    until: Timestamp,
+    /// How often a target has returned the write because it could not begin in time.
+    returns: u32,
 }
 
 impl ForwardOp {
     /// `targets` must not be empty.
     pub fn new(job: Box<Job>, mut targets: Vec<StoreId>) -> ForwardOp {
-        ForwardOp { target: targets.remove(0), alternatives: targets, job }
+        ForwardOp { target: targets.remove(0), alternatives: targets, job, until: 0, returns: 0 }
     }
 
     pub fn target(&self) -> StoreId {
@@ -80,14 +99,39 @@ impl ForwardOp {
         self.job
     }
 
-    pub fn send(&self, id: u64, header: &Header, peers: &Peers, stores: &mut Stores) {
+    pub fn until(&self) -> Timestamp {
+        self.until
+    }
+
+    pub fn send(&mut self, id: u64, header: &Header, cluster: &ClusterView, stores: &mut Stores) {
         let (epoch, deadline_ms, request) =
             (header.route.since, millis_left(header.deadline), self.job.request.clone());
-        let message = match self.job.is_ordered && !peers.is_legacy(self.target) {
-            true => ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms: self.job.expires_ms },
-            false => ToReplica::Forward { id, epoch, deadline_ms, request },
+        let Job { is_ordered, expires_ms, .. } = *self.job;
+        let message = if self.job.is_command && !cluster.peers.predates(self.target, VERSION_OF_CONSTRAINTS) {
+            let until = self.job.may_be_outranked().then(|| self.extend_limit(cluster));
+            let constraints = Constraints { until, ..self.job.constraints };
+            let command = ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints };
+            ToReplica::Redis { id, request: RedisRequest::Forward(Box::new(command)) }
+        } else if is_ordered && !cluster.peers.is_legacy(self.target) {
+            ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms }
+        } else {
+            ToReplica::Forward { id, epoch, deadline_ms, request }
         };
         stores.ask(self.target, header.route.partition, message);
+    }
+
+    /// The target has not executed the write, because it needs at least this timestamp.
+    pub fn on_returned(&mut self, needed: Timestamp) {
+        (self.until, self.returns) = (needed, self.returns + 1);
+    }
+
+    fn extend_limit(&mut self, cluster: &ClusterView) -> Timestamp {
+        let round_trip = Duration::from_micros(cluster.latencies.p50_us(self.target).into());
+        let time = START_WITHIN + START_ROUND_TRIPS * round_trip + extra_time(&self.job.request) / TRANSFER_DIVISOR;
+        let time = time * (1 << self.returns.min(DOUBLINGS_MAX));
+        let start = cluster.env().timestamp().max(self.until).max(self.job.constraints.after.unwrap_or(0));
+        self.until = start.saturating_add(from_wall_us(time.as_micros() as u64));
+        self.until
     }
 
     /// Switches to the next alternative. Returns false if there is none.

@@ -18,7 +18,9 @@ impl Handler<Calls> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, calls: Calls, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| calls.0.into_iter().for_each(|call| this.admit(call, false, None)));
+        self.turn(ctx, |this| {
+            calls.0.into_iter().for_each(|call| this.admit(OrderedCall { is_ordered: false, ..OrderedCall::new(call) }))
+        });
     }
 }
 
@@ -26,9 +28,7 @@ impl Handler<OrderedCalls> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, calls: OrderedCalls, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| {
-            calls.0.into_iter().for_each(|OrderedCall { call, expires_ms }| this.admit(call, true, expires_ms));
-        });
+        self.turn(ctx, |this| calls.0.into_iter().for_each(|call| this.admit(call)));
     }
 }
 

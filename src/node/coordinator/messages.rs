@@ -6,8 +6,10 @@ use actix::prelude::*;
 
 use crate::core::id::{Epoch, StoreId};
 use crate::core::request::{Answer, Failure, Request};
-use crate::node::admission::Permit;
+use crate::core::version::Timestamp;
+use crate::node::admission::{Permit, overloaded};
 use crate::node::env::Moment;
+use crate::wire::redis::Constraints;
 
 /// Calls that arrived together.
 #[derive(Message)]
@@ -38,12 +40,28 @@ pub(crate) struct OrderedCall {
     pub call: Call,
     /// For a `Put`: when the value expires, in Unix milliseconds. Unlike a TTL, this does not drift in a queue.
     pub expires_ms: Option<u64>,
+    /// False for a forwarded write that the first node could not order.
+    pub is_ordered: bool,
+    pub constraints: Constraints,
+}
+
+impl OrderedCall {
+    pub fn new(call: Call) -> OrderedCall {
+        OrderedCall { call, expires_ms: None, is_ordered: true, constraints: Constraints::default() }
+    }
 }
 
 /// Receives the results of calls. Implementations must not block.
 pub trait Answers: Send + Sync {
     /// `epoch` is that of this node's current ring.
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>);
+
+    /// A forwarded command was not executed, because its write would get the timestamp `needed`, which is above the
+    /// sender's limit.
+    #[doc(hidden)]
+    fn too_late(&self, id: u64, _needed: Timestamp) {
+        self.answer(id, Epoch::default(), Err(overloaded("the request's timeout")));
+    }
 }
 
 /// Sends the queued requests to replicas. The Coordinator posts this to itself, behind the messages in its mailbox.

@@ -49,8 +49,9 @@ use bytes::Bytes;
 
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
-use self::messages::{Call, Flush};
+use self::messages::{Call, Flush, OrderedCall};
 use self::operations::Operations;
+pub(crate) use self::ordering::holds::HOLD_TIMEOUT;
 use self::ordering::sequencer::Sequencer;
 use self::request::{Continuation, Job, PendingRequest, ReplyTo};
 use self::router::Router;
@@ -166,11 +167,13 @@ impl Coordinator {
     }
 
     /// Starts a call, or refuses it if it is invalid or the node is stopping or overloaded.
-    fn admit(&mut self, call: Call, is_ordered: bool, expires_ms: Option<u64>) {
+    fn admit(&mut self, OrderedCall { call, expires_ms, is_ordered, constraints }: OrderedCall) {
         let Call { id, request, caller, permit, arrived, deadline, forwarded } = call;
-        let reply_to = ReplyTo::Caller { id, answers: caller, permit, is_forwarded: forwarded.is_some() };
         let mut job = Job::new(request);
         (job.forwarded, job.is_ordered, job.expires_ms) = (forwarded, is_ordered, expires_ms);
+        (job.is_command, job.constraints) = (is_ordered && forwarded.is_none(), constraints);
+        let command_key = job.may_be_outranked().then(|| job.request.operation.key().token());
+        let reply_to = ReplyTo::Caller { id, answers: caller, permit, is_forwarded: forwarded.is_some(), command_key };
         let (kind, key) = (job.kind(), job.request.operation.key());
         while let Some(oldest) = self.ops.excess_lingering() {
             self.on_alarm(oldest, Alarm::Deadline);
@@ -187,7 +190,9 @@ impl Coordinator {
         } else {
             // Redis clients do not retry, so ordered calls are not shed. Their connections are slowed down instead.
             let checked = config.limits.object.check_key(key);
-            checked.and_then(|()| if is_ordered { Ok(()) } else { self.shedder.check(deadline) })
+            checked.and_then(|()| {
+                if is_ordered || constraints.until.is_some() { Ok(()) } else { self.shedder.check(deadline) }
+            })
         };
         if let Err(failure) = checked {
             return self.ops.reply(reply_to, kind, Err(failure));
@@ -245,7 +250,7 @@ impl Coordinator {
             (OperationKind::Pull | OperationKind::Resend { .. }, Alarm::Deadline) => _ = self.ops.table.remove(id),
             (OperationKind::CatchUp(_), Alarm::Deadline) => self.sequencer.abandon_catch_up(&mut self.ops, id, None),
             (OperationKind::Backoff, Alarm::Deadline) => {
-                self.sequencer.schedule(header.key.clone());
+                self.sequencer.wake(&header.key);
                 self.ops.table.remove(id);
             }
             (_, Alarm::Hedge | Alarm::Retry) => {}
@@ -283,6 +288,7 @@ impl Coordinator {
             // A drained peer may still refuse a request that has been sent elsewhere.
             ToCoordinator::Forwarded { .. } if self.ops.cluster.peers.is_drained(from) => {}
             ToCoordinator::Forwarded { id, result } => self.ops.finish(id, result),
+            ToCoordinator::ClaimRefused { id, ballot } if self.ops.forward_again(id, from, ballot) => {}
             ToCoordinator::ClaimRefused { id, ballot } => self.update_claim(id, |claim| claim.on_refused(from, ballot)),
             ToCoordinator::Superseded { id } => {
                 let Some((header, write)) = self.ops.table.write(id) else { return };
@@ -389,6 +395,7 @@ impl Coordinator {
                 self.ops.apply_write(id, actions);
             }
             Recovery::RetryRound => self.sequencer.on_conflict(&mut self.ops, id),
+            Recovery::ReturnToSender => self.ops.return_to_sender(id, self.ops.cluster.env().timestamp()),
             Recovery::Fail(failure) => self.ops.finish(id, Err(failure)),
         }
     }

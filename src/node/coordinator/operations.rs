@@ -23,6 +23,7 @@ use crate::core::quorum::size::write_sizes;
 use crate::core::quorum::write::{WriteAction, WriteMachine};
 use crate::core::request::{Failure, Kind};
 use crate::core::ring::Route;
+use crate::core::version::Timestamp;
 use crate::mutant;
 use crate::node::admission::Room;
 use crate::node::env::now;
@@ -128,8 +129,11 @@ impl Operations {
         let (id, mut write) = (self.table.next_id(), WriteOp::new(machine));
         match content {
             Content::New(new) => {
-                write.await_mint(job, &new);
-                let (key, epoch, expires) = (header.key.clone(), header.route.since, header.deadline);
+                // The replica takes the timestamp as a lower bound, so only the time can keep it within the sender's limit.
+                let limit = job.constraints.until.map(|until| now() + self.cluster.time_until(until));
+                let limit = limit.filter(|limit| *limit < header.deadline);
+                write.await_mint(job, &new, limit.is_some());
+                let (key, epoch, expires) = (header.key.clone(), header.route.since, limit.unwrap_or(header.deadline));
                 let mint = OwnQuestion::Mint { id, epoch, key, write: new, hint, expires };
                 self.stores.ask_own(header.route.partition, mint);
                 self.table.insert(id, Operation { header, kind: OperationKind::Write(write) });
@@ -284,12 +288,27 @@ impl Operations {
         self.apply_write(id, actions);
     }
 
-    pub fn forward(&mut self, header: Header, forward: ForwardOp) -> u64 {
+    pub fn forward(&mut self, header: Header, mut forward: ForwardOp) -> u64 {
         self.cluster.stats().count(Counter::Forwards);
         let id = self.table.next_id();
-        forward.send(id, &header, &self.cluster.peers, &mut self.stores);
+        forward.send(id, &header, &self.cluster, &mut self.stores);
         self.table.insert(id, Operation { header, kind: OperationKind::Forward(forward) });
         id
+    }
+
+    /// Sends request `id` again, with a limit above `needed`, if it was forwarded to `peer`. Returns whether it was.
+    pub fn forward_again(&mut self, id: u64, peer: StoreId, needed: Timestamp) -> bool {
+        let Some((header, forward)) = self.table.forwarded_to(id, peer) else { return false };
+        forward.on_returned(needed);
+        forward.send(id, header, &self.cluster, &mut self.stores);
+        true
+    }
+
+    /// Ends a forwarded command that has had no effect, because its write would get the timestamp `needed`.
+    pub fn return_to_sender(&mut self, id: u64, needed: Timestamp) {
+        if let Some(ReplyTo::Caller { id, answers, .. }) = self.table.remove(id).and_then(|op| op.header.reply_to) {
+            answers.too_late(id, needed);
+        }
     }
 
     /// Parks a request until its partition reaches epoch `until` in this node's ring.
@@ -343,7 +362,7 @@ impl Operations {
                 self.cluster.stats().traffic.record(kind, None, &result);
             }
         }
-        self.deliver(reply_to, result);
+        self.deliver(reply_to, result, 0);
     }
 
     /// The result of an internal operation. These are handled at the end of each turn.
@@ -362,17 +381,33 @@ impl Operations {
                 self.cluster.stats().traffic.record(kind.request_kind(), Some(took), &result);
             }
         }
-        let reservation = self.deliver(reply_to, result);
+        let (job, timestamp_max) = match kind {
+            OperationKind::Forward(forward) => (Some(forward.job()), forward.until()),
+            OperationKind::Queued(queued) => (Some(&*queued.job), queued.ballot),
+            _ => (None, 0),
+        };
+        if let Some(after) = job.filter(|job| job.is_command && job.is_ordered).and_then(|job| job.constraints.after)
+            && let (Some(redis), Ok(_)) = (&self.cluster.redis, &result)
+        {
+            redis.unresolved.resolve(header.key.token(), after);
+        }
+        let reservation = self.deliver(reply_to, result, timestamp_max);
         // An internal write has no permit, but it too keeps its object while it waits for a slow replica.
         if reservation.is_some() || is_write {
             self.table.linger(id, reservation);
         }
     }
 
-    /// Returns the memory reservation of the caller's permit, for an operation that continues in the background.
-    fn deliver(&mut self, reply_to: ReplyTo, result: Outcome) -> Option<Room> {
+    /// Returns the memory reservation of the caller's permit, for an operation that continues in the background. The
+    /// request's write has no timestamp above both `timestamp_max` and the clock.
+    fn deliver(&mut self, reply_to: ReplyTo, result: Outcome, timestamp_max: Timestamp) -> Option<Room> {
         match reply_to {
-            ReplyTo::Caller { id, answers, permit, .. } => {
+            ReplyTo::Caller { id, answers, permit, command_key, .. } => {
+                if let Some(key) = command_key.filter(|_| result.as_ref().is_err_and(Failure::outcome_unknown))
+                    && let Some(redis) = self.cluster.redis.as_ref().filter(|_| !mutant!(ForgetUnknownWrites))
+                {
+                    redis.unresolved.record(key, timestamp_max.max(self.cluster.env().timestamp()));
+                }
                 answers.answer(id, self.cluster.ring().load().ring.epoch, result);
                 Some(permit.answered())
             }

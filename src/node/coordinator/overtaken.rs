@@ -15,7 +15,7 @@ use crate::core::quorum::read::{Candidates, ReadAction, ReadMachine};
 use crate::core::quorum::size::QuorumSizes;
 use crate::core::quorum::write::WriteMachine;
 use crate::core::request::{Answer, Operation, Options, Request};
-use crate::core::version::{Object, Payload, Sibling};
+use crate::core::version::{Object, Payload, Sibling, Timestamp};
 use crate::mutant;
 
 /// The write to repeat, and the read of the newer version that precedes it.
@@ -26,13 +26,20 @@ pub struct Overtaken {
 }
 
 impl Overtaken {
-    /// `object` is what `write` stored, and replica `at` has the newer version.
-    pub fn new(header: &Header, write: &WriteMachine, object: &Bytes, at: StoreId, now_ms: u64) -> Option<Overtaken> {
+    /// `object` is what `write` stored, and replica `at` has the newer version. `until` limits the timestamp.
+    pub fn new(
+        header: &Header,
+        write: &WriteMachine,
+        object: &Bytes,
+        at: StoreId,
+        until: Option<Timestamp>,
+        now_ms: u64,
+    ) -> Option<Overtaken> {
         let object = Object::decode(object).ok()?;
         let written = object.latest_command().filter(|_| !mutant!(StayOvertaken))?;
         let mut job = Job::new(request_for(&header.key, written, write.sizes(), now_ms));
         (job.forwarded, job.expires_ms) = (Some(header.route.since), written.expires_ms);
-        job.is_of_round = write.prefers_primaries;
+        (job.is_of_round, job.constraints.until) = (write.prefers_primaries, until);
         let sizes = QuorumSizes { n: 1, needed: 1, primaries: 0, sloppy: false };
         let candidates = Candidates { live: vec![at], ..Candidates::default() };
         let (read, actions) = ReadMachine::start(sizes, Default::default(), candidates).ok()?;

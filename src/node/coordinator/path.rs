@@ -1,5 +1,7 @@
 //! Decides whether a request runs directly or in its key's queue, and on which primary.
 
+use std::time::Duration;
+
 use super::cluster::ClusterView;
 use super::request::{Job, MergeQuorums, Requirements};
 use crate::core::bucket::{BlindWrite, QuorumSize};
@@ -10,13 +12,17 @@ use crate::core::ring::Route;
 use crate::mutant;
 use crate::node::view::RingView;
 
+/// How often a request checks whether a starting node's links are up.
+const LINK_POLL: Duration = Duration::from_millis(10);
+
 pub enum Path {
     /// An ordinary quorum read or write.
     Direct,
     /// A `SET` or `DEL` that cannot be ordered.
     Sloppy,
-    /// This node has just started and cannot tell yet which primaries are up.
-    AwaitLinks,
+    /// Choose again after this pause. Either this node has just started and cannot tell yet which primaries are up, or an
+    /// earlier write with an unknown outcome may still begin.
+    Wait(Duration),
     Queue {
         primary: StoreId,
         needs: Requirements,
@@ -34,7 +40,8 @@ fn requirements(cluster: &ClusterView, view: &RingView, job: &Job) -> Result<Opt
     Ok(match operation {
         Get { .. } => {
             let sizes = read_sizes(options, bucket, replication)?;
-            (sizes.primaries >= majority).then_some(Requirements { r: sizes.needed, is_strict: true, ..needs })
+            let (r, is_strict) = (sizes.needed.max(majority), sizes.primaries >= majority);
+            (is_strict || job.constraints.after.is_some()).then_some(Requirements { r, is_strict, ..needs })
         }
         Put { .. } if bucket.blind_write == BlindWrite::Sibling || mutant!(SetBypassesQueue) => None,
         Put { context: None, .. } | Delete { context: None, .. } => {
@@ -69,6 +76,13 @@ impl Path {
         if !job.may_queue() {
             return Ok(Path::Direct);
         }
+        if let Some(after) = job.constraints.after.filter(|_| job.is_command) {
+            // A limit that is further ahead is rare. The command's higher timestamp then has to suffice.
+            let pause = cluster.time_until(after);
+            if !pause.is_zero() && pause <= cluster.config().timing.request_timeout() / 2 {
+                return Ok(Path::Wait(pause));
+            }
+        }
         let unordered = if job.is_plain_write() { Path::Sloppy } else { Path::Direct };
         let Some(needs) = requirements(cluster, view, job)? else { return Ok(unordered) };
         if let request::Operation::Put { value, metadata, .. } = &job.request.operation {
@@ -82,7 +96,7 @@ impl Path {
         let live = || primaries.iter().copied().filter(|store| is_live(*store));
         let live_count = live().count();
         if live_count < primaries.len() && cluster.peers.is_starting() {
-            return Ok(Path::AwaitLinks);
+            return Ok(Path::Wait(LINK_POLL));
         }
         let is_edit = matches!(job.request.operation, request::Operation::Edit { .. });
         if !is_edit && live().any(|store| cluster.peers.is_legacy(store)) {
@@ -94,8 +108,8 @@ impl Path {
             needs.merge.filter(|merge| merge.write.sloppy).into_iter().flat_map(|_| route.fallbacks(needs.n));
         let mut candidates = live().chain(fallbacks.filter(|store| is_live(*store)));
         let primary = candidates.find(|store| !has_declined(*store) && !cluster.peers.is_drained(*store));
-        if job.may_fall_back(needs) && (primary.is_none() || live_count < usize::from(needs.r)) {
-            return Ok(Path::Sloppy);
+        if !is_edit && !needs.is_strict && (primary.is_none() || live_count < usize::from(needs.r)) {
+            return Ok(unordered);
         }
         primary.map(|primary| Path::Queue { primary, needs }).ok_or_else(|| {
             let own = job.declined.iter().find(|(by, _)| *by == cluster.store());

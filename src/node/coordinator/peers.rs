@@ -1,6 +1,6 @@
 //! What the Coordinator needs to know about its peers, beyond which are reachable.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::core::id::StoreId;
@@ -15,26 +15,24 @@ const STARTUP_TIME: Duration = Duration::from_millis(500);
 pub struct Peers {
     started: Moment,
     disturbed: Moment,
-    /// Peers whose protocol version predates the ordering protocol.
-    legacy: BTreeSet<StoreId>,
+    /// The protocol version of each connected peer.
+    versions: BTreeMap<StoreId, u16>,
     /// Peers that are stopping. They still serve as replicas but coordinate nothing.
     drained: BTreeSet<StoreId>,
 }
 
 impl Peers {
     pub fn new() -> Peers {
-        Peers { started: now(), disturbed: now(), legacy: BTreeSet::new(), drained: BTreeSet::new() }
+        Peers { started: now(), disturbed: now(), versions: BTreeMap::new(), drained: BTreeSet::new() }
     }
 
     pub fn on_connected(&mut self, store: StoreId, version: u16) {
         self.on_lost(store);
-        if version < VERSION_OF_ORDERING {
-            self.legacy.insert(store);
-        }
+        self.versions.insert(store, version);
     }
 
     pub fn on_lost(&mut self, store: StoreId) {
-        self.legacy.remove(&store);
+        self.versions.remove(&store);
         self.drained.remove(&store);
         self.disturb();
     }
@@ -58,8 +56,13 @@ impl Peers {
         self.started.elapsed() < STARTUP_TIME
     }
 
+    /// Whether a peer's protocol version predates the ordering protocol.
     pub fn is_legacy(&self, store: StoreId) -> bool {
-        self.legacy.contains(&store)
+        self.predates(store, VERSION_OF_ORDERING)
+    }
+
+    pub fn predates(&self, store: StoreId, version: u16) -> bool {
+        self.versions.get(&store).is_some_and(|theirs| *theirs < version)
     }
 
     pub fn is_drained(&self, store: StoreId) -> bool {

@@ -7,17 +7,19 @@ use bytes::Bytes;
 
 use super::messages::Answers;
 use crate::core::id::{Epoch, NodeId, StoreId};
-use crate::core::key::Key;
+use crate::core::key::{Key, Token};
 use crate::core::quorum::age::Reading;
 use crate::core::quorum::size::QuorumSizes;
 use crate::core::request::{Answer, Edited, Failure, Kind, Operation, Request};
 use crate::core::ring::Route;
+use crate::core::version::Timestamp;
 use crate::core::version::fence::Ballot;
 use crate::core::version::mint::Time;
 use crate::node::admission::{Permit, Room};
 use crate::node::env::{Moment, now};
 use crate::node::stores::millis_left;
 use crate::wire::message::ToReplica;
+use crate::wire::redis::Constraints;
 
 /// A request with its routing state.
 pub struct Job {
@@ -30,6 +32,9 @@ pub struct Job {
     pub ballot: Option<Ballot>,
     /// Whether the request takes part in its key's total order.
     pub is_ordered: bool,
+    /// Whether a Redis connection of this node sent the request. Unlike `is_ordered`, it outlasts a sloppy fallback.
+    pub is_command: bool,
+    pub constraints: Constraints,
     /// Whether this is the write of a round, which carries the effects of ordered requests.
     pub is_of_round: bool,
     /// Overrides the TTL of a `Put` with an expiry time in Unix milliseconds.
@@ -40,8 +45,28 @@ pub struct Job {
 
 impl Job {
     pub fn new(request: Request) -> Box<Job> {
-        let (forwarded, time, ballot, expires_ms, declined) = (None, None, None, None, vec![]);
-        Box::new(Job { request, forwarded, time, ballot, is_ordered: false, is_of_round: false, expires_ms, declined })
+        Box::new(Job {
+            request,
+            forwarded: None,
+            time: None,
+            ballot: None,
+            is_ordered: false,
+            is_command: false,
+            constraints: Constraints::default(),
+            is_of_round: false,
+            expires_ms: None,
+            declined: vec![],
+        })
+    }
+
+    /// Whether the key's next command must outrank this request if its outcome is unknown.
+    pub fn may_be_outranked(&self) -> bool {
+        self.is_command && self.request.operation.is_write() && self.constraints.hold_change().is_none()
+    }
+
+    /// Whether the sender forbids a write with this timestamp.
+    pub fn is_too_late(&self, time: Timestamp) -> bool {
+        self.constraints.until.is_some_and(|until| time > until)
     }
 
     pub fn kind(&self) -> Kind {
@@ -83,6 +108,8 @@ pub enum ReplyTo {
         answers: Arc<dyn Answers>,
         permit: Permit,
         is_forwarded: bool,
+        /// Set if [`Job::may_be_outranked`].
+        command_key: Option<Token>,
     },
     Internal(Continuation),
 }
@@ -178,6 +205,8 @@ pub struct Queued {
     pub needs: Requirements,
     /// Whether a write that contains its effect has been started.
     pub is_written: bool,
+    /// The ballot of that write, or zero.
+    pub ballot: Timestamp,
 }
 
 impl Queued {

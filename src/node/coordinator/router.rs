@@ -13,8 +13,6 @@
 //! If a replica names a ring that this node does not have yet, the operation waits for that ring until its deadline.
 //! A node without a lease may never get it, so there the replica counts as failed and the operation continues.
 
-use std::time::Duration;
-
 use super::forward::ForwardOp;
 use super::operations::Operations;
 use super::ordering::queue::Queues;
@@ -30,9 +28,6 @@ use crate::mutant;
 use crate::node::env::now;
 use crate::node::stats::Counter;
 use crate::wire::message::ReplicaError;
-
-/// How often a request checks whether a starting node's links are up.
-const LINK_POLL: Duration = Duration::from_millis(10);
 
 /// Borrows the two places in which a request can end up. It has no state of its own.
 pub struct Router<'a> {
@@ -60,9 +55,9 @@ impl<'a> Router<'a> {
             }
             Ok(Path::Direct) => self.ops.start_write(&view, term, header, job),
             Ok(Path::Queue { primary, needs }) => Ok(self.send_to_queue(header, job, primary, needs)),
-            Ok(Path::AwaitLinks) => {
+            Ok(Path::Wait(pause)) => {
                 let id = self.ops.table.add(header, OperationKind::Waiting { until: Epoch::default(), job });
-                self.ops.table.set_alarm(now() + LINK_POLL, id, Alarm::Retry);
+                self.ops.table.set_alarm(now() + pause, id, Alarm::Retry);
                 Ok(id)
             }
             Ok(Path::Sloppy) => return self.write_sloppy(PendingRequest { reply_to, job, arrived, deadline }),
@@ -88,7 +83,11 @@ impl<'a> Router<'a> {
             }
             _ => {
                 let key = header.key.clone();
-                let id = self.ops.table.add(header, OperationKind::Queued(Queued { job, needs, is_written: false }));
+                if job.constraints.hold.is_some() {
+                    self.queues.wake(&key);
+                }
+                let queued = Queued { job, needs, is_written: false, ballot: 0 };
+                let id = self.ops.table.add(header, OperationKind::Queued(queued));
                 self.queues.push(key, id);
                 id
             }
@@ -124,7 +123,7 @@ impl<'a> Router<'a> {
         if forward.job().may_queue() && !matches!(refusal, Failure::Overloaded { .. }) {
             self.decline(id, by, refusal);
         } else if forward.advance(&self.ops.cluster.peers) {
-            forward.send(id, header, &self.ops.cluster.peers, &mut self.ops.stores);
+            forward.send(id, header, &self.ops.cluster, &mut self.ops.stores);
         } else {
             self.ops.finish(id, Err(refusal));
         }

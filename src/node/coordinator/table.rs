@@ -34,7 +34,7 @@ pub enum OperationKind {
     Write(WriteOp),
     Forward(ForwardOp),
     WriteBack(WriteBackOp),
-    /// A request that starts once its partition reaches epoch `until`, or once a starting node's links are up.
+    /// A request that starts once its partition reaches epoch `until`, or after a pause.
     Waiting {
         until: Epoch,
         job: Box<Job>,
@@ -42,7 +42,7 @@ pub enum OperationKind {
     Queued(Queued),
     /// A round's claim.
     Claim(ClaimMachine),
-    /// The pause before a round is retried. It ends at the deadline.
+    /// The pause before a round is retried, or while its key is held. It ends at the deadline.
     Backoff,
     /// The copy of a whole collection to the local store.
     Pull,

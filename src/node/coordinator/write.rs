@@ -22,7 +22,7 @@ use crate::core::request::{Answer, Failure, Kind, Operation};
 use crate::core::ring::Route;
 use crate::core::version::fence::Ballot;
 use crate::core::version::mint::{Time, Write};
-use crate::core::version::{Context, Object, Payload};
+use crate::core::version::{Context, Object, Payload, Timestamp};
 use crate::mutant;
 use crate::node::env::{Moment, now};
 use crate::node::stores::millis_left;
@@ -50,7 +50,8 @@ impl Content {
             return Content::restored(cluster, key, object, *held_ms);
         }
         let now_ms = cluster.env().wall_ms();
-        let time = job.time.unwrap_or_else(|| Time::Now(cluster.env().timestamp()));
+        let earliest = job.constraints.after.map_or(0, |after| after.saturating_add(1));
+        let time = job.time.unwrap_or_else(|| Time::Now(cluster.env().timestamp().max(earliest)));
         let (payload, metadata, context, blind, expires_ms) = match &job.request.operation {
             Operation::Put { value, metadata, context, ttl_ms, blind, .. } => {
                 if !collection::is_marker(metadata.as_ref()) {
@@ -110,6 +111,8 @@ pub enum Recovery {
     Continue { actions: Vec<WriteAction>, resend_at: Option<Moment> },
     /// It lost to another write and can never take effect, so its round may run again.
     RetryRound,
+    /// It could not be minted within its sender's time limit.
+    ReturnToSender,
     /// The local replica could not mint it, so the caller may safely try another node.
     Fail(Failure),
 }
@@ -119,6 +122,8 @@ pub struct WriteOp {
     /// The request, kept until it is minted in case it has to restart.
     job: Option<Box<Job>>,
     minted: Option<Minted>,
+    /// The sender's limit on the timestamp, if that ends before the deadline.
+    until: Option<Timestamp>,
     /// A replica that had a version which the write does not cover.
     conflict_at: Option<StoreId>,
     /// Whether such a conflict makes the outcome unknown (`Options::alone`).
@@ -149,6 +154,7 @@ impl WriteOp {
             machine,
             job: None,
             minted: None,
+            until: None,
             conflict_at: None,
             fails_on_conflict: false,
             repeats_on_conflict: false,
@@ -162,7 +168,8 @@ impl WriteOp {
     }
 
     /// Keeps `job` while the local replica mints its `write`.
-    pub fn await_mint(&mut self, job: Box<Job>, write: &Write) {
+    pub fn await_mint(&mut self, job: Box<Job>, write: &Write, has_time_limit: bool) {
+        self.until = job.constraints.until.filter(|_| has_time_limit);
         self.fails_on_conflict = job.request.options.alone;
         self.repeats_on_conflict =
             write.context.is_none() && write.blind == BlindWrite::Supersede && job.time.is_none();
@@ -250,6 +257,10 @@ impl WriteOp {
 
     pub fn on_failed(&mut self, header: &Header, cluster: &ClusterView, by: StoreId, error: &ReplicaError) -> Recovery {
         if by == cluster.store() && !self.is_minted() {
+            // The replica reports overload if its disk would finish after the limit.
+            if self.until.is_some() && matches!(error, ReplicaError::Late | ReplicaError::Overloaded(_)) {
+                return if self.machine.prefers_primaries { Recovery::RetryRound } else { Recovery::ReturnToSender };
+            }
             let has_lost_claim = *error == ReplicaError::Late && self.job.as_ref().is_some_and(|job| job.is_claimed());
             return if has_lost_claim { Recovery::RetryRound } else { Recovery::Fail(cluster.refusal(by, error)) };
         }
@@ -323,6 +334,6 @@ impl WriteOp {
     /// `Some` if a successful write must be repeated before it is answered.
     pub fn overtaken(&self, header: &Header, now_ms: u64) -> Option<Overtaken> {
         let at = self.conflict_at.filter(|_| self.repeats_on_conflict)?;
-        Overtaken::new(header, &self.machine, &self.minted.as_ref()?.object, at, now_ms)
+        Overtaken::new(header, &self.machine, &self.minted.as_ref()?.object, at, self.until, now_ms)
     }
 }

@@ -5,17 +5,20 @@
 //! | `gate` | whether every member supports collections |
 //! | `waiters` | the clients that are blocked on a key |
 //! | `broker` | this node's pub/sub subscriptions |
+//! | `unresolved` | the keys whose last write had an unknown outcome |
 //! | `requests` | both ends of the [requests](crate::wire::redis) between nodes |
 
 pub(crate) mod broker;
 mod gate;
 mod requests;
+mod unresolved;
 pub(crate) mod waiters;
 
 use std::sync::Arc;
 
 use self::broker::Broker;
 pub(crate) use self::gate::FeatureGate;
+use self::unresolved::UnresolvedWrites;
 use self::waiters::Waiters;
 use super::pages::PageStore;
 use crate::config::NodeConfig;
@@ -27,13 +30,15 @@ pub(crate) struct RedisState {
     pub gate: FeatureGate,
     pub waiters: Waiters,
     pub broker: Broker,
+    pub unresolved: UnresolvedWrites,
 }
 
 impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
         let gate = FeatureGate::load(&*engine)?;
         let pages = Arc::new(PageStore::new(engine));
-        Ok(RedisState { pages, gate, waiters: Waiters::default(), broker: Broker::default() })
+        let (waiters, broker, unresolved) = Default::default();
+        Ok(RedisState { pages, gate, waiters, broker, unresolved })
     }
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {

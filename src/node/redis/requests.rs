@@ -119,6 +119,8 @@ impl NodeHandle {
         let redis = &self.redis;
         match request {
             RedisRequest::EnableCollections => _ = redis.gate.enable(),
+            // The link passes it to a Coordinator.
+            RedisRequest::Forward(_) => {}
             RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             RedisRequest::Query { key, values, program } => {
                 let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;

@@ -31,7 +31,8 @@ enum Stored {
     Collection(Dump),
 }
 
-/// Writes the destination first, so that no failure loses the value.
+/// Holds the source, so that no write falls between the copy and the delete. Writes the destination first, so that no
+/// failure loses the value.
 pub fn rename(arguments: &mut Arguments, session: &Session, existing: Existing) -> CommandResult<Task> {
     let client = session.client.clone();
     let [source, destination] = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
@@ -40,7 +41,10 @@ pub fn rename(arguments: &mut Arguments, session: &Session, existing: Existing) 
         let is_moved = if source == destination {
             client.get(&source).await?.single(client.on_siblings())?.map(|_| false)
         } else {
-            move_value(&client, &source, &destination, existing).await?
+            let held_move = async |client: &Client| {
+                client.holding(&source, async |client| move_value(client, &source, &destination, existing).await).await
+            };
+            if source < destination { held_move(&client).await } else { client.holding(&destination, held_move).await }?
         };
         let is_moved = is_moved.ok_or(CommandError::other("no such key"))?;
         Ok(if existing == Existing::Keep { Reply::Integer(is_moved.into()) } else { Reply::OK })
@@ -54,43 +58,23 @@ async fn move_value(
     destination: &Key,
     existing: Existing,
 ) -> CommandResult<Option<bool>> {
-    let Some((value, context)) = read_whole(client, source).await? else { return Ok(None) };
-    let is_moved = write_copy(client, destination, &value, existing).await?;
-    if is_moved {
-        remove_source(client, source, destination, value, context).await.map_err(|error| {
-            let cause = error.to_string();
-            let cause = cause.split_once(' ').map_or(&cause[..], |(_code, cause)| cause);
-            Failure::OutcomeUnknown(format!("the new key was written, but deleting the old key failed: {cause}"))
-        })?;
-    }
-    Ok(Some(is_moved))
-}
-
-/// A string that was written meanwhile stays, as if the write had followed the rename. A collection that has changed
-/// still has the copied elements, so it is copied again, unless that would overwrite a change to the first copy.
-async fn remove_source(
-    client: &Client,
-    source: &Key,
-    destination: &Key,
-    value: Stored,
-    mut context: Option<Bytes>,
-) -> CommandResult<()> {
-    let Stored::Collection(mut copied) = value else {
-        return Ok(delete_if_unchanged(client, source, context).await.map(drop)?);
+    let read = match read_whole(&client.with_majority_reads(), source).await {
+        Err(CommandError::Store(Failure::QuorumNotMet { .. })) => read_whole(client, source).await,
+        read => read,
     };
-    let mut backoff = Backoff::default();
-    while !delete_if_unchanged(client, source, context).await? {
-        if !backoff.wait().await {
-            return Err(CommandError::other("other clients keep changing it"));
-        }
-        let Some((Stored::Collection(newer), newer_context)) = read_whole(client, source).await? else { break };
-        if client.write_part(destination, "kv.restore", newer.arguments_to_replace(&copied)).await? != Reply::Integer(1)
-        {
-            return Err(CommandError::other("other clients have changed both keys, so both remain"));
-        }
-        (copied, context) = (newer, newer_context);
+    let Some((value, context)) = read? else { return Ok(None) };
+    if !write_copy(client, destination, &value, existing).await? {
+        return Ok(Some(false));
     }
-    Ok(())
+    let (Stored::String(Value { expires_ms, .. }) | Stored::Collection(Dump { expires_ms, .. })) = value;
+    let cause = match delete_if_unchanged(client, source, context).await {
+        Ok(true) => return Ok(Some(true)),
+        // The copy has expired too.
+        Ok(false) if expires_ms.is_some_and(|at| at <= client.now_ms()) => return Ok(Some(true)),
+        Ok(false) => "another client changed it meanwhile".into(),
+        Err(failure) => failure.to_string(),
+    };
+    Err(Failure::OutcomeUnknown(format!("the new key was written, but deleting the old key failed: {cause}")).into())
 }
 
 pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {

@@ -1,6 +1,5 @@
 //! Runs a command over different keys as a sequence of requests.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,22 +15,31 @@ use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::session::Session;
 use crate::api::resp::store::program::{Mode, is_unsupported};
 use crate::api::resp::store::{Client, only_reply};
-use crate::api::resp::table::Call;
+use crate::api::resp::table::{Call, Flag};
 use crate::node::workers::Workers;
 
 /// `call` must have been authorized.
 pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task {
-    let cluster = Cluster { client: session.client.clone(), call_id: session.rng.random() };
-    let scope = Scope::Keys(call.keys().map(|name| cluster.client.key(name.clone())).collect());
-    Task::new(scope, async move { function(call.arguments(), &cluster).await })
+    let (client, call_id) = (session.client.clone(), session.rng.random());
+    let keys = Vec::from_iter(call.keys().map(|name| client.key(name.clone())));
+    // Replacing a destination that is also a source would discard the writes made since it was read.
+    let stored = keys.split_first().filter(|_| call.command.has(Flag::Stores));
+    let held = stored.and_then(|(destination, sources)| sources.contains(destination).then(|| destination.clone()));
+    Task::new(Scope::Keys(keys), async move {
+        let run = async |client: &Client| function(call.arguments(), &Cluster { client, call_id }).await;
+        match held {
+            Some(key) => client.holding(&key, run).await,
+            None => run(&client).await,
+        }
+    })
 }
 
-struct Cluster {
-    client: Arc<Client>,
+struct Cluster<'a> {
+    client: &'a Client,
     call_id: i64,
 }
 
-impl Keyspace for Cluster {
+impl Keyspace for Cluster<'_> {
     fn run(&self, name: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult> {
         let key = self.client.key(name.clone());
         Box::pin(async move {
@@ -43,7 +51,7 @@ impl Keyspace for Cluster {
                     result => return result,
                 }
             }
-            only_reply(run(&self.client, &key, std::iter::once(&step), Mode::Atomic).await?)
+            only_reply(run(self.client, &key, std::iter::once(&step), Mode::Atomic).await?)
         })
     }
 

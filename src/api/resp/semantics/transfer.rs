@@ -33,13 +33,6 @@ impl Dump {
         let [Reply::Bulk(contents), Reply::Integer(expires_ms)] = &parts[..] else { return None };
         Some(Dump { contents: contents.clone(), expires_ms: u64::try_from(*expires_ms).ok().filter(|at| *at > 0) })
     }
-
-    /// The arguments of a [`restore`] that replaces `previous` and nothing else.
-    pub fn arguments_to_replace(&self, previous: &Dump) -> Vec<Bytes> {
-        let mut arguments = restore_arguments(self.contents.clone(), self.expires_ms, true);
-        arguments.push(format!("{:x} {}", xxh3_128(&previous.contents), previous.expires_ms.unwrap_or(0)).into());
-        arguments
-    }
 }
 
 /// The arguments of [`restore`].

@@ -4,6 +4,7 @@
 //! a FIFO window of requests in flight. A request's timeout starts only when it enters that window.
 
 use std::future::poll_fn;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::node::NodeHandle;
 use crate::node::access::Caller;
 use crate::node::coordinator::messages::{Answers, Call, OrderedCall};
 use crate::node::watchdog::ProgressMonitor;
+use crate::wire::redis::{Constraints, Hold};
 
 /// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
 const WINDOW_SLOTS_MAX: u32 = 2048;
@@ -33,6 +35,8 @@ const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
 /// State that all Redis connections of a node share.
 pub struct Shared {
     pub cursors: CursorCache,
+    /// The number of hold tokens issued.
+    pub(super) hold_tokens: AtomicU64,
     window: Semaphore,
     window_slots: u32,
     /// The requests in the window, until their commands have taken the answers.
@@ -45,6 +49,7 @@ impl Shared {
         let window_slots = (limits.calls_in_flight_max / 4).clamp(1, WINDOW_SLOTS_MAX);
         Shared {
             cursors: CursorCache::default(),
+            hold_tokens: AtomicU64::new(0),
             window: Semaphore::new(window_slots as usize),
             window_slots,
             progress: Arc::default(),
@@ -89,13 +94,19 @@ impl Channel {
     }
 
     /// Sends a request with the next [`Channel::flush`], and sends it again while a node reports overload.
-    pub async fn send(&self, caller: &Caller, route: Route, request: impl Fn() -> Request) -> Result<Answer, Failure> {
+    pub async fn send(
+        &self,
+        caller: &Caller,
+        route: Route,
+        hold: Option<Hold>,
+        request: impl Fn() -> Request,
+    ) -> Result<Answer, Failure> {
         let mut backoff = Backoff::default();
         loop {
             let request = request();
             let permit = self.shared.enter_window(self.node.admission.expected_bytes(&request)).await?;
             let tracked = self.shared.progress.track();
-            let result = match self.enqueue(caller, route, request) {
+            let result = match self.enqueue(caller, route, hold, request) {
                 Ok(slot) => poll_fn(|cx| slot.poll(cx.waker())).await,
                 Err(failure) => Err(failure),
             };
@@ -107,16 +118,25 @@ impl Channel {
         }
     }
 
-    fn enqueue(&self, caller: &Caller, route: Route, request: Request) -> Result<Arc<AnswerSlot>, Failure> {
+    fn enqueue(
+        &self,
+        caller: &Caller,
+        route: Route,
+        hold: Option<Hold>,
+        request: Request,
+    ) -> Result<Arc<AnswerSlot>, Failure> {
         let slot = Arc::new(AnswerSlot::default());
         let call = match route {
             Route::OrderedWith(right) => self.node.admit_with(right, caller, 0, request, slot.clone())?,
             _ => self.node.admit(caller, 0, request, slot.clone())?,
         };
         let (ordered, causal) = &mut *lock(&self.unsent);
+        let constraints = Constraints { hold, ..Constraints::default() };
         match route {
-            Route::Ordered { expires_ms } => ordered.push(OrderedCall { call, expires_ms }),
-            Route::OrderedWith(_) => ordered.push(OrderedCall { call, expires_ms: None }),
+            Route::Ordered { expires_ms } => {
+                ordered.push(OrderedCall { expires_ms, constraints, ..OrderedCall::new(call) })
+            }
+            Route::OrderedWith(_) => ordered.push(OrderedCall { constraints, ..OrderedCall::new(call) }),
             Route::Causal => causal.push(call),
         }
         Ok(slot)

@@ -20,6 +20,7 @@ use crate::node::access::Caller;
 use crate::node::env::{Moment, now};
 use crate::node::workers::Workers;
 use crate::wire::list::ListRequest;
+use crate::wire::redis::Hold;
 
 /// The user, database and quorums of a command, captured when it is parsed. A later `AUTH`, `SELECT` or `KV.QUORUM`
 /// gives the session a new `Client` and does not affect commands in flight.
@@ -29,6 +30,8 @@ pub struct Client {
     pub caller: Caller,
     pub bucket: Bytes,
     pub options: Options,
+    /// Set within [`Client::holding`].
+    pub hold: Option<Hold>,
 }
 
 /// The result of a read.
@@ -145,8 +148,10 @@ impl Client {
         route: Route,
         operation: impl Fn() -> Operation,
     ) -> impl Future<Output = Result<Answer, Failure>> {
-        self.channel
-            .send(&self.caller, route, move || Request { operation: operation(), options: self.options.clone() })
+        self.channel.send(&self.caller, route, self.hold, move || Request {
+            operation: operation(),
+            options: self.options.clone(),
+        })
     }
 
     pub async fn get(&self, key: &Key) -> Result<Snapshot, Failure> {

@@ -4,6 +4,7 @@ mod channel;
 mod client;
 mod collections;
 mod cursors;
+mod holds;
 pub mod program;
 
 pub use channel::{Backoff, Channel, Route, Shared};

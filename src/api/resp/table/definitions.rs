@@ -109,7 +109,7 @@ const SEVERAL_KEYS: &[Command] = &[
     Command::new("unlink", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
     Command::new("rename", 3, Write, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Replace)))
         .keys(1, 2, 1)
-        .note("Both keys exist for a moment. A string that is written meanwhile keeps the old key."),
+        .note("Both keys exist for a moment. Writes to the old key wait meanwhile."),
     Command::new("renamenx", 3, Update, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Keep)))
         .keys(1, 2, 1)
         .note("Like `RENAME`."),

@@ -36,8 +36,8 @@ pub(super) enum Confirmation {
     /// The base came from the cache and may be stale.
     Claim,
     WriteBack(WriteBack),
-    /// An unreachable primary may hold a failed proposal that outranks the base. A proposal of the base under this
-    /// round's ballot outranks both.
+    /// An unreachable primary may hold a failed write that outranks the base. A proposal of the base under this round's
+    /// ballot outranks both.
     Rewrite,
 }
 

@@ -16,12 +16,16 @@
 //! long as every proposal succeeds. A *strict* read must also rule out a failed proposal that survives on an
 //! unreachable primary, so it runs as part of a round.
 //!
+//! A forwarded write has a time limit, and the command after a write with an unknown outcome always claims and writes.
+//! `node::redis::unresolved` explains both. A command over two keys can pause a queue (`holds`).
+//!
 //! Without a majority of primaries, `SET` and `DEL` use the sloppy quorum, and so do the commands that can be merged
 //! (`merging`). Everything else is refused.
 
 mod base;
 mod cache;
 pub(super) mod executor;
+pub(super) mod holds;
 mod merging;
 pub(super) mod queue;
 mod round;

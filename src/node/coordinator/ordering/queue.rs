@@ -12,9 +12,9 @@ use crate::node::coordinator::request::Requirements;
 use crate::node::coordinator::table::Table;
 
 /// Requests per round.
-const BATCH_MAX: usize = 128;
+pub(super) const BATCH_MAX: usize = 128;
 
-/// A key has a queue exactly as long as a round is running or scheduled for it.
+/// A key has a queue exactly as long as a round is running, scheduled or paused for it.
 #[derive(Default)]
 pub struct Queues {
     by_key: HashMap<Key, Queue>,
@@ -27,6 +27,8 @@ struct Queue {
     waiting: VecDeque<u64>,
     /// The round that is waiting for replicas.
     round: Option<Box<Round>>,
+    /// Whether the next round waits for [`Queues::wake`].
+    is_paused: bool,
     /// Consecutive rounds that had to be retried.
     retries: u32,
     /// The ballot that the next claim must exceed.
@@ -51,18 +53,48 @@ impl Queues {
         self.ready.push_back(key);
     }
 
+    pub(super) fn pause(&mut self, key: &Key) {
+        if let Some(queue) = self.by_key.get_mut(key) {
+            queue.is_paused = true;
+        }
+    }
+
+    /// Schedules a round if the key's queue is paused.
+    pub fn wake(&mut self, key: &Key) {
+        if self.by_key.get_mut(key).is_some_and(|queue| std::mem::take(&mut queue.is_paused)) {
+            self.ready.push_back(key.clone());
+        }
+    }
+
+    /// Moves the first request with this hold token to the front. Returns whether there is one.
+    pub(super) fn promote(&mut self, key: &Key, token: u64, table: &Table) -> bool {
+        let Some(Queue { waiting, .. }) = self.by_key.get_mut(key) else { return false };
+        let hold = |id: &u64| table.queued(*id)?.job.constraints.hold;
+        let position = waiting.iter().position(|id| hold(id).is_some_and(|hold| hold.token == token));
+        position.and_then(|position| waiting.remove(position)).map(|id| waiting.push_front(id)).is_some()
+    }
+
     pub(super) fn next_ready(&mut self) -> Option<Key> {
         self.ready.pop_front()
     }
 
-    /// Takes the first requests of a queue that have equal requirements. Removes the queue if it has none left.
-    pub(super) fn next_batch(&mut self, key: &Key, table: &Table) -> Option<(Vec<u64>, Requirements)> {
+    /// Takes the first requests of a queue that have equal requirements. Removes the queue if it has none left. A request
+    /// with a hold runs alone.
+    pub(super) fn next_batch(
+        &mut self,
+        key: &Key,
+        table: &Table,
+        mut length_max: usize,
+    ) -> Option<(Vec<u64>, Requirements)> {
         let waiting = &mut self.by_key.get_mut(key)?.waiting;
         let (mut batch, mut shared) = (vec![], None);
-        while let Some(&id) = waiting.front().filter(|_| batch.len() < BATCH_MAX) {
+        while let Some(&id) = waiting.front().filter(|_| batch.len() < length_max) {
             // A request that has timed out is no longer in the table.
             if let Some(queued) = table.queued(id) {
-                if *shared.get_or_insert(queued.needs) != queued.needs {
+                if queued.job.constraints.hold.is_some() {
+                    length_max = 1;
+                }
+                if batch.len() >= length_max || *shared.get_or_insert(queued.needs) != queued.needs {
                     break;
                 }
                 batch.push(id);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};
 use super::executor::NewValue;
+use super::queue::Queues;
 use crate::core::bucket::QuorumSize;
 use crate::core::collection::merge::{self, Stamp, Writer};
 use crate::core::collection::{self, PageError, patch};
@@ -30,6 +31,7 @@ use crate::node::env::now;
 use crate::node::stores::{Stores, millis_left};
 use crate::node::view::RingView;
 use crate::wire::message::ToReplica;
+use crate::wire::redis::Constraints;
 
 /// Writes under a retained claim carry its timestamp, so a concurrent plain write wins over all of them. This bounds
 /// how old that timestamp gets.
@@ -41,6 +43,8 @@ pub(super) struct Round {
     needs: Requirements,
     /// Fixed before the claim is sent: a later request must not be answered from an earlier read.
     batch: Vec<u64>,
+    /// The strictest constraints of the batch.
+    constraints: Constraints,
     /// One for each request of the batch, once it is executed.
     results: Vec<Outcome>,
     claim: Option<Claim>,
@@ -73,6 +77,7 @@ impl Round {
     pub fn new(
         cluster: &ClusterView,
         view: &RingView,
+        table: &Table,
         key: Key,
         needs: Requirements,
         batch: Vec<u64>,
@@ -80,8 +85,15 @@ impl Round {
     ) -> Round {
         let route = view.route(view.ring.partition_of(&key)).clone();
         let bucket_merges = cluster.merges(view, &key);
+        let each = batch.iter().filter_map(|id| table.queued(*id)).map(|queued| queued.job.constraints);
+        let constraints = each.fold(Constraints::default(), |all, one| Constraints {
+            after: all.after.max(one.after),
+            until: all.until.into_iter().chain(one.until).min().filter(|_| !mutant!(IgnoreTimeLimits)),
+            hold: all.hold.or(one.hold),
+        });
         Round {
             key,
+            constraints,
             route,
             needs,
             batch,
@@ -112,6 +124,19 @@ impl Round {
 
     pub fn needs(&self) -> Requirements {
         self.needs
+    }
+
+    pub fn constraints(&self) -> Constraints {
+        self.constraints
+    }
+
+    pub fn ballot(&self) -> Option<Timestamp> {
+        self.claim.map(|claim| claim.ballot)
+    }
+
+    /// The timestamp of a write that the round computes now. A failed proposal must lose to those of later claims.
+    pub fn timestamp(&self, cluster: &ClusterView) -> Timestamp {
+        self.ballot().filter(|_| self.needs.merge.is_none()).unwrap_or_else(|| cluster.env().timestamp())
     }
 
     pub fn batch(&self) -> &[u64] {
@@ -196,14 +221,19 @@ impl Round {
     }
 
     /// If the batch has only `SET`s and needs no claim, returns the last of them, which replaces the others.
-    pub fn plain_write(&mut self, cluster: &ClusterView, table: &Table) -> Option<Box<Job>> {
+    pub fn plain_write(&mut self, cluster: &ClusterView, table: &Table, queues: &Queues) -> Option<Box<Job>> {
         let is_eligible = self.jobs(table).all(|job| matches!(job.request.operation, Operation::Put { .. }))
+            && self.constraints.after.is_none()
+            // A claim decides whether a write that has missed its time limit here can still run.
+            && self.constraints.until.is_none_or(|until| {
+                cluster.env().timestamp() <= until && queues.retries(&self.key) == 0
+            })
             && self.sloppy_options(table).is_some()
             && (self.is_first_primary(cluster.store()) && cluster.peers.is_stable_since(now())
                 || mutant!(StandInSkipsClaim));
         let last = self.jobs(table).next_back().filter(|_| is_eligible)?;
         let mut job = Job::new(last.request.clone());
-        job.expires_ms = last.expires_ms;
+        (job.expires_ms, job.constraints.until) = (last.expires_ms, self.constraints.until);
         (self.results, self.committed) = (vec![Ok(changed(true)); self.batch.len()], None);
         Some(job)
     }
@@ -219,6 +249,7 @@ impl Round {
             operation => !operation.is_write(),
         };
         let can_continue = claim.epoch == self.route.since
+            && self.constraints.after.is_none()
             && (local.is_some() || !self.bucket_merges)
             // The cached value may come from fewer replicas than the batch has to read.
             && self.needs.r <= QuorumSize::Quorum.of(self.needs.n)
@@ -316,6 +347,11 @@ impl Round {
         are_complete: bool,
     ) -> Base {
         self.committed.take_if(|version| Some(&version.context) != base.context.as_ref());
+        // No version outranks a write that merges with it.
+        let merges = self.needs.merge.is_some() || base.local.as_ref().is_some_and(|local| local.is_mergeable);
+        if self.constraints.after.is_some() && !merges && !base.is_causal {
+            return Base { confirmation: Confirmation::Rewrite, ..base };
+        }
         let Some(object) = object.filter(|_| self.committed.is_none()) else { return base };
         if self.needs.is_strict && !are_complete && !base.is_causal && !mutant!(SkipStrictRewrite) {
             base.confirmation = Confirmation::Rewrite;
@@ -328,10 +364,7 @@ impl Round {
     /// What the batch needs in order to change a mergeable value.
     pub fn writer(&self, cluster: &ClusterView, base: &Base) -> Option<Writer> {
         let LocalVersion { dot, time, .. } = *base.local.as_ref()?;
-        // If a proposal fails, its assignments must lose to those that a later claim makes.
-        let ballot = self.claim.filter(|_| self.needs.merge.is_none()).map(|claim| claim.ballot);
-        let now = ballot.unwrap_or_else(|| cluster.env().timestamp());
-        Some(Writer { stamp: Stamp::after(now.max(time), dot), creates: self.bucket_merges })
+        Some(Writer { stamp: Stamp::after(self.timestamp(cluster).max(time), dot), creates: self.bucket_merges })
     }
 
     /// Forgets the requests that have ended.

@@ -7,7 +7,8 @@ use actix::Recipient;
 use super::base::{Base, Confirmation};
 use super::cache::VersionCache;
 use super::executor::{Executed, Execution, Executor};
-use super::queue::Queues;
+use super::holds::Holds;
+use super::queue::{BATCH_MAX, Queues};
 use super::round::Round;
 use crate::core::collection::Environment;
 use crate::core::key::Key;
@@ -22,7 +23,7 @@ use crate::node::coordinator::request::{Continuation, Header, Job, Outcome, Pend
 use crate::node::coordinator::router::Router;
 use crate::node::coordinator::table::{Alarm, Operation, OperationKind};
 use crate::node::coordinator::write_back::WriteBackOp;
-use crate::node::env::now;
+use crate::node::env::{Moment, now};
 
 /// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
 const BACKOFF_STEP: Duration = Duration::from_millis(2);
@@ -32,13 +33,14 @@ pub struct Sequencer {
     pub(super) queues: Queues,
     cache: VersionCache,
     executor: Executor,
+    holds: Holds,
 }
 
 impl Sequencer {
     pub fn new(parts: &CoordinatorParts, coordinator: Recipient<Executed>) -> Sequencer {
         let (limits, workers) = (parts.config.node.limits.object.clone(), parts.env.workers().clone());
         let executor = Executor::new(parts.interpret, limits, workers, coordinator);
-        Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor }
+        Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor, holds: Holds::default() }
     }
 
     /// A router that appends to this sequencer's queues.
@@ -50,8 +52,9 @@ impl Sequencer {
         self.queues.contains(key)
     }
 
-    pub fn schedule(&mut self, key: Key) {
-        self.queues.schedule(key);
+    /// Ends a pause of the key's queue.
+    pub fn wake(&mut self, key: &Key) {
+        self.queues.wake(key);
     }
 
     /// The next key for which [`Self::start_round`] must be called.
@@ -60,21 +63,32 @@ impl Sequencer {
     }
 
     pub fn start_round(&mut self, ops: &mut Operations, key: Key, is_stopping: bool) {
-        let Some((batch, needs)) = self.queues.next_batch(&key, &ops.table) else { return };
+        if let Some((token, until)) = self.holds.get(&key)
+            && !self.queues.promote(&key, token, &ops.table)
+        {
+            if until > now() && !is_stopping {
+                return self.pause(ops, key, until);
+            }
+            self.holds.end(&key);
+        }
+        let Some((batch, needs)) = self.queues.next_batch(&key, &ops.table, BATCH_MAX) else { return };
         // The lease is read first, so that it covers the ring.
         let has_lease = ops.cluster.has_lease();
         let view = ops.cluster.ring().load_full();
         let cached = self.cache.take(&key);
-        let mut round = Box::new(Round::new(&ops.cluster, &view, key, needs, batch, cached));
+        let mut round = Box::new(Round::new(&ops.cluster, &view, &ops.table, key, needs, batch, cached));
         if is_stopping {
             return self.decline(ops, *round, &Failure::ShuttingDown);
         }
         if let Some(reason) = round.obstacle(&ops.cluster, &view, &ops.table, has_lease) {
             return self.without_claim(ops, round, reason);
         }
-        if needs.merge.is_some_and(|merge| !merge.claims) {
+        if round.constraints().hold_change().is_some() {
+            round.on_executed(vec![Ok(changed(false))]);
+            self.answer(ops, *round);
+        } else if needs.merge.is_some_and(|merge| !merge.claims) {
             self.read_sloppy(ops, round, None);
-        } else if let Some(job) = round.plain_write(&ops.cluster, &ops.table) {
+        } else if let Some(job) = round.plain_write(&ops.cluster, &ops.table, &self.queues) {
             self.write(ops, round, job);
         } else if let Some(base) = round.continue_from_cache(&ops.cluster, &view, &ops.table) {
             self.execute(ops, round, base);
@@ -91,7 +105,8 @@ impl Sequencer {
     }
 
     fn claim(&mut self, ops: &mut Operations, mut round: Box<Round>) {
-        let ballot = next_edit(ops.cluster.env().timestamp(), self.queues.rival(round.key()));
+        let rival = self.queues.rival(round.key()).max(round.constraints().after.unwrap_or(0));
+        let ballot = next_edit(ops.cluster.env().timestamp(), rival);
         let (id, header) = (ops.table.next_id(), round.header(&ops.cluster));
         let machine = round.claim(id, &header, ballot, &ops.cluster, &mut ops.stores);
         // A strict claim waits for all primaries, but only this long.
@@ -151,6 +166,14 @@ impl Sequencer {
             let environment = redis.environment(ops.cluster.config(), now_ms ^ (ops.table.next_id() << 32));
             state = state.with_environment(Environment { writer: round.writer(&ops.cluster, &base), ..environment });
             state.set_counter(base.counter());
+        }
+        if round.constraints().until.is_some() {
+            let time = round.timestamp(&ops.cluster);
+            for &id in round.batch() {
+                if ops.table.queued(id).is_some_and(|queued| queued.job.is_too_late(time)) {
+                    ops.return_to_sender(id, time);
+                }
+            }
         }
         round.drop_ended(&ops.table);
         match self.executor.execute(round.key().clone(), Execution { base, state, now_ms }, round.jobs(&ops.table)) {
@@ -226,7 +249,7 @@ impl Sequencer {
     fn write(&mut self, ops: &mut Operations, round: Box<Round>, mut job: Box<Job>) {
         for (id, is_change) in round.changes() {
             if let Some(Operation { kind: OperationKind::Queued(queued), .. }) = ops.table.get(id) {
-                queued.is_written = is_change;
+                (queued.is_written, queued.ballot) = (is_change, round.ballot().unwrap_or(0));
             }
         }
         // Marked as forwarded, because this node must mint the write itself.
@@ -284,6 +307,9 @@ impl Sequencer {
     }
 
     fn answer(&mut self, ops: &mut Operations, mut round: Round) {
+        if let Some(hold) = round.constraints().hold {
+            self.holds.update(round.key(), hold);
+        }
         round.take_results().for_each(|(id, result)| ops.finish(id, result));
         if let Some(version) = round.take_committed() {
             self.cache.put(round.key(), version);
@@ -327,9 +353,15 @@ impl Sequencer {
         if retries == 0 {
             return self.queues.schedule(round.into_key());
         }
-        let route = round.route().clone();
-        let position = route.owners.iter().position(|store| *store == ops.cluster.store()).unwrap_or(0);
+        let position = round.route().owners.iter().position(|store| *store == ops.cluster.store()).unwrap_or(0);
         let pause = BACKOFF_STEP * retries.min(BACKOFF_STEPS_MAX) * (position as u32 + 1);
-        ops.table.add(Header::new(round.into_key(), route, now(), now() + pause), OperationKind::Backoff);
+        self.pause(ops, round.into_key(), now() + pause);
+    }
+
+    fn pause(&mut self, ops: &mut Operations, key: Key, until: Moment) {
+        let view = ops.cluster.ring().load();
+        let route = view.route(view.ring.partition_of(&key)).clone();
+        self.queues.pause(&key);
+        ops.table.add(Header::new(key, route, now(), until), OperationKind::Backoff);
     }
 }
