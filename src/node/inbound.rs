@@ -65,6 +65,7 @@ pub(crate) async fn serve_peer(
         version,
         query_turn: Arc::default(),
     };
+    node.redis.older_peers.on_connected(from, version);
     node.redis.waiters.wake_all();
     let result = tokio::select! {
         biased;
@@ -145,7 +146,9 @@ impl Inbound {
                             let call = self.admit(id, epoch, request, arrived, deadline, &answers);
                             ordered.extend(call.map(|call| OrderedCall { call, expires_ms, is_ordered, constraints }));
                         }
-                        ToReplica::Redis { id, request } => self.serve_redis(id, request),
+                        ToReplica::Redis { id, request } if !matches!(request, RedisRequest::Pages { .. }) => {
+                            self.serve_redis(id, request)
+                        }
                         ToReplica::Sample { id } => self.serve_sample(id),
                         ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
                         question => {
@@ -205,7 +208,10 @@ impl Inbound {
             | ToReplica::Examine { key, .. }
             | ToReplica::Claim { key, .. }
             | ToReplica::Propose { key, .. }
-            | ToReplica::Release { key, .. } => self.node.ring.load().ring.partition_of(key),
+            | ToReplica::Release { key, .. }
+            | ToReplica::Redis { request: RedisRequest::Pages { key, .. }, .. } => {
+                self.node.ring.load().ring.partition_of(key)
+            }
             ToReplica::Leaves { partition, .. }
             | ToReplica::Sums { partition, .. }
             | ToReplica::Clocks { partition, .. }

@@ -9,6 +9,8 @@
 //!                  Handoff, Mover, AntiEntropy, Reaper, Lister, Inspector ─▶ stores
 //! ```
 //!
+//! The one exception is a Replica's background task that fetches the pages of a collection through the ConnectionPool.
+//!
 //! **Requests.** [`access`] authenticates and authorizes each request, which then stays on its connection's arbiter
 //! (event-loop thread). Every arbiter has a [`coordinator`], a [`connection_pool`] with its own peer links, and a
 //! [`replica`] for the partitions pinned to it. Only a key pinned to another arbiter costs a thread hop. [`stores`]

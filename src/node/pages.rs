@@ -24,11 +24,39 @@ const READ_COST: usize = 512;
 
 pub(crate) struct PageStore {
     engine: Arc<dyn Engine>,
-    /// Changes that are on their way to the engine. The disk queue's limit bounds them.
-    in_flight: Mutex<BTreeMap<Bytes, (Ticket, Option<Bytes>)>>,
+    /// The writes that are on their way to the engine, by key prefix. The disk queue's limit bounds them.
+    in_flight: Mutex<BTreeMap<Bytes, StagedWrites>>,
 }
 
-fn prefix_of(key: &Key) -> Vec<u8> {
+/// The new content of each slot that one write changes, sorted by slot.
+pub(crate) type PageWrites = Vec<(u64, Option<Bytes>)>;
+
+/// One key's writes in flight, oldest first.
+#[derive(Clone, Default)]
+struct StagedWrites(Vec<(Ticket, Arc<PageWrites>)>);
+
+impl StagedWrites {
+    /// `None` if no write changes the slot.
+    fn get(&self, slot: u64) -> Option<Option<Bytes>> {
+        self.0.iter().rev().find_map(|(_, pages)| {
+            pages.binary_search_by_key(&slot, |(slot, _)| *slot).ok().map(|index| pages[index].1.clone())
+        })
+    }
+}
+
+/// The pages of one version of a collection, which later writes do not affect.
+pub(crate) struct PageSnapshot {
+    staged: StagedWrites,
+    engine: Box<dyn Ranges>,
+}
+
+impl PageSource for PageSnapshot {
+    fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
+        self.staged.get(slot).map_or_else(|| SnapshotPages(&*self.engine).page(key, slot), Ok)
+    }
+}
+
+pub(crate) fn prefix_of(key: &Key) -> Vec<u8> {
     let mut prefix = Vec::with_capacity(PREFIX.len() + key.bucket.len() + key.name.len() + 2 * size_of::<u64>());
     prefix.put_slice(PREFIX);
     for part in [&key.bucket, &key.name] {
@@ -56,25 +84,38 @@ impl PageStore {
         PageStore { engine, in_flight: Mutex::default() }
     }
 
-    /// Makes a change visible before the engine has it.
-    pub fn stage(&self, ticket: Ticket, stored: Bytes, page: Option<Bytes>) {
-        self.lock().insert(stored, (ticket, page));
+    /// Makes a write of the key with this prefix visible before the engine has it.
+    pub fn stage(&self, ticket: Ticket, prefix: Bytes, pages: PageWrites) {
+        self.lock().entry(prefix).or_default().0.push((ticket, Arc::new(pages)));
     }
 
-    /// The write of `ticket` has succeeded or failed.
-    pub fn unstage(&self, ticket: Ticket, stored: &[u8]) {
+    /// The writes up to `ticket` have succeeded or failed.
+    pub fn unstage(&self, ticket: Ticket, prefix: &[u8]) {
         let mut in_flight = self.lock();
-        if in_flight.get(stored).is_some_and(|(latest, _)| *latest <= ticket) {
-            in_flight.remove(stored);
+        let Some(StagedWrites(writes)) = in_flight.get_mut(prefix) else { return };
+        let settled = Vec::from_iter(writes.extract_if(.., |(staged, _)| *staged <= ticket));
+        if writes.is_empty() {
+            in_flight.remove(prefix);
         }
+        // Readers should not wait while the pages are freed.
+        drop((in_flight, settled));
+    }
+
+    /// Only the key's replica may call this, so that no write is staged or unstaged meanwhile.
+    pub fn snapshot(&self, key: &Key) -> Result<PageSnapshot, StorageError> {
+        Ok(PageSnapshot { staged: self.staged(&prefix_of(key)), engine: self.engine.snapshot()? })
+    }
+
+    fn staged(&self, prefix: &[u8]) -> StagedWrites {
+        self.lock().get(prefix).cloned().unwrap_or_default()
     }
 
     /// The slots in use for a key, as far as they can be read. For when its root does not tell.
     pub fn slots(&self, key: &Key) -> Vec<u64> {
         let prefix = prefix_of(key);
         let slot = |stored: &Bytes| Some(u64::from_be_bytes(*stored.strip_prefix(&prefix[..])?.first_chunk()?));
-        let mut slots: Vec<_> =
-            self.lock().range(Bytes::from(prefix.clone())..).map_while(|(stored, _)| slot(stored)).collect();
+        let StagedWrites(staged) = self.staged(&prefix);
+        let mut slots = Vec::from_iter(staged.iter().flat_map(|(_, pages)| pages.iter().map(|(slot, _)| *slot)));
         let mut after: Option<Bytes> = None;
         while let Ok(pages) = self.engine.scan(Space::Meta, &prefix, after.as_deref(), SCAN_STEP)
             && let Some((last, _)) = pages.last()
@@ -85,7 +126,7 @@ impl PageStore {
         slots
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, (Ticket, Option<Bytes>)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, StagedWrites>> {
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -93,7 +134,7 @@ impl PageStore {
 impl PageSource for PageStore {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let stored = stored_key(key, slot);
-        let staged = self.lock().get(&stored[..]).map(|(_, page)| page.clone());
+        let staged = self.lock().get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
         let page = staged.map_or_else(|| self.engine.get(Space::Meta, &stored).map_err(page_error), Ok)?;
         workers::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
     }

@@ -22,9 +22,38 @@ impl NodeHandle {
         timeout: Duration,
         request: impl FnOnce(u64) -> ToReplica + Send + 'static,
     ) -> UnboundedReceiver<ToCoordinator> {
-        let ((answers, receiver), pool) = (unbounded_channel(), self.pools[arbiter].clone().recipient());
-        self.peer_calls[arbiter].do_send(PeerCall { request: Box::new(request), peers, timeout, pool, answers });
+        self.peer_caller(arbiter).ask(peers, timeout, request)
+    }
+
+    pub(super) fn peer_caller(&self, arbiter: usize) -> PeerCaller {
+        PeerCaller { calls: self.peer_calls[arbiter].clone(), pool: self.pools[arbiter].clone().recipient() }
+    }
+}
+
+/// One arbiter's means to call peers. As a message, it gives them to an actor that starts before the links.
+#[derive(Clone, Message)]
+#[rtype(result = "()")]
+pub(super) struct PeerCaller {
+    calls: Addr<PeerCalls>,
+    pool: Recipient<PeerSend>,
+}
+
+impl PeerCaller {
+    /// See [`NodeHandle::ask_peers`].
+    pub fn ask(
+        &self,
+        peers: Option<Vec<StoreId>>,
+        timeout: Duration,
+        request: impl FnOnce(u64) -> ToReplica + Send + 'static,
+    ) -> UnboundedReceiver<ToCoordinator> {
+        let ((answers, receiver), pool) = (unbounded_channel(), self.pool.clone());
+        self.calls.do_send(PeerCall { request: Box::new(request), peers, timeout, pool, answers });
         receiver
+    }
+
+    /// Sends a message that has no answer.
+    pub fn tell(&self, to: StoreId, message: ToReplica) {
+        self.pool.do_send(PeerSend { to, messages: vec![message] });
     }
 }
 

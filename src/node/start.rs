@@ -334,6 +334,9 @@ impl Node {
             stats,
             env,
         };
+        for (arbiter, replica) in handle.replicas.iter().enumerate() {
+            replica.do_send(handle.peer_caller(arbiter));
+        }
         Ok(Node { handle, disk, handoff, connection, gate })
     }
 

@@ -14,9 +14,12 @@ use actix::prelude::*;
 use super::env::{Moment, now};
 use super::replica::Replica;
 use super::replica::messages::{Envelope, OwnAnswer, OwnQuestion, ReplicaBatch, ReplicaSink};
-use crate::core::id::{Partition, StoreId};
+use crate::core::collection::diff;
+use crate::core::id::{Epoch, Partition, StoreId};
+use crate::core::key::Key;
 use crate::core::transfer::Whom;
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use crate::wire::redis::{PageRequest, RedisRequest, RedisResponse};
 
 /// The actor that sent a request. It is encoded in the top byte of the request ID, which routes the reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -192,6 +195,29 @@ impl Stores {
             }
         }
     }
+}
+
+/// Turns a request to store an object that was read from `source` into a request to fetch its pages, if it lacks them.
+pub(crate) fn store_from(source: StoreId, store: ToReplica) -> ToReplica {
+    match store {
+        ToReplica::Store { id, epoch, key, object, hint, .. } if diff::lacks_pages(&object) => {
+            copy_request(id, key, epoch, source, hint)
+        }
+        store => store,
+    }
+}
+
+pub(crate) fn copy_request(id: u64, key: Key, epoch: Epoch, source: StoreId, hint: Option<StoreId>) -> ToReplica {
+    ToReplica::Redis { id, request: RedisRequest::Pages { key, request: PageRequest::Copy { epoch, source, hint } } }
+}
+
+/// The size of the pages that replicas have fetched in order to answer requests from [`store_from`].
+pub(crate) fn copied_bytes(answers: &[ToCoordinator]) -> u64 {
+    let bytes = |answer: &ToCoordinator| match answer {
+        ToCoordinator::Redis { response: RedisResponse::Copied { bytes }, .. } => *bytes,
+        _ => 0,
+    };
+    answers.iter().map(bytes).sum()
 }
 
 /// The arbiter to which a partition is pinned.

@@ -25,6 +25,9 @@ pub(crate) const VERSION_OF_COLLECTIONS: u16 = 4;
 /// The first version whose forwarded commands carry [`super::redis::Constraints`].
 pub(crate) const VERSION_OF_CONSTRAINTS: u16 = 5;
 
+/// The first version that has [`super::redis::PageRequest`].
+pub(crate) const VERSION_OF_PAGE_COPIES: u16 = 5;
+
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";
 

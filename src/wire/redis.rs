@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::handshake::VERSION_OF_CONSTRAINTS;
+use super::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_PAGE_COPIES};
 use crate::core::collection::Kind;
-use crate::core::id::Epoch;
+use crate::core::id::{Epoch, StoreId};
 use crate::core::key::Key;
 use crate::core::request::{Failure, Request, Value};
 use crate::core::version::Timestamp;
@@ -39,6 +39,24 @@ pub enum RedisRequest {
     /// Like `ToReplica::ForwardOrdered`, with constraints. Answered by `ToCoordinator::Forwarded`, or by
     /// `ToCoordinator::ClaimRefused` if the receiver could not meet [`Constraints::until`] and did nothing. Since version 5.
     Forward(Box<ForwardedCommand>),
+    /// A request to the key's replica. Since version 5.
+    Pages { key: Key, request: PageRequest },
+}
+
+/// The requests with which one replica copies a large collection from another.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PageRequest {
+    /// Like `ToReplica::Store` of the newest object on `source`, from which the receiver fetches the pages that it lacks.
+    /// The key's later writes wait for it. [`RedisResponse::Copied`] precedes the answer. If the receiver is the source,
+    /// it verifies its pages instead.
+    Copy { epoch: Epoch, source: StoreId, hint: Option<StoreId> },
+    /// Answered by `Opened` once the newest object is durable.
+    Open,
+    /// Requests pages of a snapshot by slot and hash. Answered by `Pages`, which may have only the first of them.
+    Read { snapshot: u64, pages: Vec<(u64, u64)> },
+    /// Not answered. If it is lost, the snapshot times out.
+    Close { snapshot: u64 },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -91,17 +109,32 @@ impl Constraints {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum RedisResponse {
     Evaluated(Result<Bytes, Failure>),
     Receivers(u64),
     /// Each topic that has subscribers, and their number.
     Topics(Vec<(Bytes, u64)>),
+    /// The encoded object, and the snapshot that has its pages unless they are attached.
+    Opened {
+        object: Option<Bytes>,
+        snapshot: Option<u64>,
+    },
+    Pages(Vec<Bytes>),
+    /// The size of the pages that a copy has fetched, for the sender's rate limit.
+    Copied {
+        bytes: u64,
+    },
 }
 
 impl RedisRequest {
     /// The first protocol version that has this request.
     pub fn version(&self) -> u16 {
-        if matches!(self, RedisRequest::Forward(_)) { VERSION_OF_CONSTRAINTS } else { 4 }
+        match self {
+            RedisRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
+            RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
+            _ => VERSION_OF_COLLECTIONS,
+        }
     }
 
     /// The size of the payload in bytes.
@@ -115,6 +148,10 @@ impl RedisRequest {
             RedisRequest::Publish { channel, payload, .. } => channel.len() + payload.len(),
             RedisRequest::Topics { names, .. } => names.iter().flatten().map(Bytes::len).sum(),
             RedisRequest::Forward(command) => command.request.weight(),
+            RedisRequest::Pages { key, request: PageRequest::Read { pages, .. } } => {
+                key.name.len() + size_of_val(&pages[..])
+            }
+            RedisRequest::Pages { key, .. } => key.name.len(),
         }
     }
 }
@@ -124,7 +161,9 @@ impl RedisResponse {
     pub fn weight(&self) -> usize {
         match self {
             RedisResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
-            RedisResponse::Receivers(_) => 0,
+            RedisResponse::Receivers(_) | RedisResponse::Copied { .. } => 0,
+            RedisResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
+            RedisResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),
             RedisResponse::Topics(topics) => topics.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
         }
     }

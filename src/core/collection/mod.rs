@@ -10,7 +10,8 @@
 //! |---|---|
 //! | none | the stored record, quorum reads and claims |
 //! | the pages that a write changed | replicating that write |
-//! | all pages | hints, anti-entropy, transfers, backups, and replicas that missed a write |
+//! | the pages that a replica has fetched (`diff`) | hints, anti-entropy, transfers, and replicas that missed a write |
+//! | all pages | the same for small collections, and backups |
 //!
 //! One rule keeps this safe: **a replica stores a root only together with every page that it refers to** ([`patch`]).
 //! Attachments therefore need no merge rules, and the quorum protocols treat a root like any other value.
@@ -19,6 +20,8 @@
 //! one. It may also have one [mergeable](merge) value, but only one of the two has pages.
 
 mod contents;
+#[cfg(feature = "server")]
+pub(crate) mod diff;
 pub mod merge;
 mod page;
 pub mod patch;

@@ -121,7 +121,10 @@ pub fn attach_all(value: &Bytes, load: Load) -> PageResult<Bytes> {
 
 /// Calls `visit` with each reference in the roots of `value`, and with whether it refers to a leaf. Descends into the
 /// pages that `visit` returns.
-fn walk(value: &[u8], mut visit: impl FnMut(&Reference, bool) -> PageResult<Option<Bytes>>) -> PageResult<()> {
+pub(super) fn walk(
+    value: &[u8],
+    mut visit: impl FnMut(&Reference, bool) -> PageResult<Option<Bytes>>,
+) -> PageResult<()> {
     fn descend(
         page: &[u8],
         parent_height: Option<u8>,

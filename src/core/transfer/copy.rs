@@ -117,6 +117,12 @@ impl Transfer {
         self.progress
     }
 
+    /// Discards what has been received but not stored, and resumes from the checkpoint.
+    #[cfg(feature = "server")]
+    pub(crate) fn restart(&mut self) {
+        (self.stage, self.storing) = (Stage::Freeze, vec![]);
+    }
+
     fn source(&self) -> Whom {
         Whom::Peer(self.id.source)
     }

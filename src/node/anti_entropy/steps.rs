@@ -84,6 +84,10 @@ impl AntiEntropy {
 
     /// Handles finished steps and starts the next ones.
     pub(super) fn landed(&mut self, landed: Vec<Landed<ExchangeId>>, ctx: &mut Context<Self>) {
+        if let bytes @ 1.. = self.works.take_copied_bytes() {
+            self.throttle.spend(0, bytes, self.busy_percent());
+            self.parts.stats.add(Counter::ExchangeBytes, bytes);
+        }
         landed.into_iter().for_each(|landed| self.on_step_finished(landed));
         self.advance(ctx);
     }

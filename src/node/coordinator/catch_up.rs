@@ -1,7 +1,7 @@
 //! Prepares the local replica for a round that may write a [mergeable](crate::core::collection::merge) value.
 //!
 //! Such a round starts from the local version: only a replica can join concurrent values, and the new entries need the
-//! dot that this replica will mint. The replica first fetches, whole, each version that the round has read and it
+//! dot that this replica will mint. The replica first fetches each version that the round has read and it
 //! lacks.
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use super::request::Header;
 use crate::core::id::StoreId;
 use crate::core::version::Context;
 use crate::node::replica::messages::OwnQuestion;
-use crate::node::stores::Stores;
+use crate::node::stores::{Stores, store_from};
 
 pub struct CatchUpOp {
     /// What the local version must cover.
@@ -61,7 +61,7 @@ impl CatchUpOp {
 
     pub fn on_pulled(&mut self, id: u64, header: &Header, own: StoreId, object: Option<Bytes>, stores: &mut Stores) {
         let Some(object) = object else { return self.open(id, header, own, stores) };
-        self.awaited = own;
-        stores.ask(own, header.route.partition, header.store_message(id, object, self.hint));
+        let source = std::mem::replace(&mut self.awaited, own);
+        stores.ask(own, header.route.partition, store_from(source, header.store_message(id, object, self.hint)));
     }
 }

@@ -9,6 +9,7 @@ use super::latency::Latencies;
 use super::peers::Peers;
 use super::request::Header;
 use crate::config::{Config, NodeConfig};
+use crate::core::collection::diff;
 use crate::core::id::{NodeId, StoreId};
 use crate::core::key::Key;
 use crate::core::quorum::Shortfall;
@@ -23,6 +24,7 @@ use crate::node::pages::whole_object;
 use crate::node::redis::RedisState;
 use crate::node::stats::Stats;
 use crate::node::view::{RingView, SharedHealth, SharedRing};
+use crate::wire::handshake::VERSION_OF_PAGE_COPIES;
 use crate::wire::message::ReplicaError;
 
 /// The dependencies of a Coordinator.
@@ -110,6 +112,11 @@ impl ClusterView {
     /// The object with all pages of its collection. `None` if the local store lacks that version or has replaced it.
     pub fn whole(&self, key: &Key, object: &Bytes) -> Option<Bytes> {
         whole_object(&*self.redis.as_ref()?.pages, key, object).ok()
+    }
+
+    /// Whether `store` fetches the pages of this object that it lacks, and so must not be sent all of them.
+    pub fn fetches_pages(&self, store: StoreId, object: &Bytes) -> bool {
+        !self.peers.predates(store, VERSION_OF_PAGE_COPIES) && diff::has_large_collection(object)
     }
 
     /// Whether the new keys of the key's bucket are mergeable. Not before every member supports that.

@@ -45,6 +45,7 @@ impl Handler<PeerConnected> for Coordinator {
 
     fn handle(&mut self, peer: PeerConnected, _: &mut Context<Self>) {
         self.ops.cluster.peers.on_connected(peer.store, peer.version);
+        self.ops.cluster.redis.iter().for_each(|redis| redis.older_peers.on_connected(peer.store, peer.version));
     }
 }
 
@@ -70,6 +71,8 @@ impl Handler<RingChanged> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
+        let cluster = &self.ops.cluster;
+        cluster.redis.iter().for_each(|redis| redis.older_peers.on_ring_changed(&cluster.ring().load().ring));
         self.turn(ctx, |this| this.router().on_ring_changed());
     }
 }

@@ -1,7 +1,7 @@
-//! Decides when a replica that lacks pages of a collection gets all of them.
+//! Decides when a replica that lacks pages of a collection gets a copy: all pages, or a request to fetch those it lacks.
 //!
-//! A replica that has missed one write refuses every later one, and only the key's latest version can be read whole.
-//! One whole copy must therefore answer a run of refusals, and later writes must follow it on the same link.
+//! A replica that has missed one write refuses every later one, and only the key's latest version can be copied.
+//! One copy must therefore answer a run of refusals, and later writes must follow it on the same link.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub struct LaggingReplicas(BTreeMap<(Key, StoreId), Lag>);
 
 #[derive(Default)]
 struct Lag {
-    /// The operation that carried the last whole copy, and when.
+    /// The operation that carried the last copy, and when.
     copied: Option<(u64, Moment)>,
     /// The replica has refused a write since then, and that version was already replaced.
     is_waiting: bool,
@@ -42,7 +42,7 @@ impl LaggingReplicas {
         is_owed
     }
 
-    /// Whether the key's next write should go to `store` whole.
+    /// Whether the key's next write should bring `store` a copy.
     pub fn is_due(&self, key: &Key, store: StoreId) -> bool {
         let is_due = |lag: &Lag| lag.is_waiting && lag.copied.is_none_or(|(_, at)| at.elapsed() >= COPY_INTERVAL);
         !self.0.is_empty() && self.0.get(&(key.clone(), store)).is_some_and(is_due)

@@ -70,6 +70,7 @@ use crate::core::id::{Partition, StoreId};
 use crate::core::quorum::claim::ClaimMachine;
 use crate::core::request::{Failure, Kind, Operation as Requested};
 use crate::wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
+use crate::wire::redis::RedisResponse;
 
 /// Coordinates the requests of one arbiter.
 pub struct Coordinator {
@@ -296,16 +297,17 @@ impl Coordinator {
                 self.recover_write(id, recovery);
             }
             ToCoordinator::Page { id, result } => {
-                self.on_pulled(id, result.unwrap_or_default().objects.pop().map(|(_, object)| object))
+                self.on_pulled(id, from, result.unwrap_or_default().objects.pop().map(|(_, object)| object))
             }
+            ToCoordinator::Redis { response: RedisResponse::Copied { .. }, .. } => {}
             ToCoordinator::Drained => self.on_drained(from),
             ToCoordinator::Failed { id, error } => self.on_failed(id, from, error),
             _ => log::debug!("ignoring an unexpected reply from store {from:?}"),
         }
     }
 
-    fn on_pulled(&mut self, id: u64, object: Option<Bytes>) {
-        if let Some((write, to)) = self.ops.on_pulled(id, object) {
+    fn on_pulled(&mut self, id: u64, source: StoreId, object: Option<Bytes>) {
+        if let Some((write, to)) = self.ops.on_pulled(id, source, object) {
             self.on_failed(write, to, ReplicaError::Late);
         }
     }
@@ -338,7 +340,7 @@ impl Coordinator {
     /// Store `from` failed or refused its part of operation `id`.
     fn on_failed(&mut self, id: u64, from: StoreId, error: ReplicaError) {
         log::debug!("operation {id} failed on store {from:?}: {error}");
-        if error == ReplicaError::MissingPages && self.ops.resend_whole(id, from) {
+        if error == ReplicaError::MissingPages && self.ops.resend_with_pages(id, from) {
             return;
         }
         if let ReplicaError::Moved(since) = error
@@ -367,7 +369,7 @@ impl Coordinator {
             OperationKind::Claim(_) => self.update_claim(id, |claim| claim.on_failed(from)),
             OperationKind::WriteBack(_) => self.ops.on_written_back(id, from, Err(error)),
             OperationKind::CatchUp(_) => self.sequencer.on_catch_up_failed(&mut self.ops, id, from, &error),
-            OperationKind::Resend { .. } if from == self.ops.cluster.store() => self.on_pulled(id, None),
+            OperationKind::Resend { .. } if from == self.ops.cluster.store() => self.on_pulled(id, from, None),
             OperationKind::Forward(_)
             | OperationKind::Resend { .. }
             | OperationKind::Waiting { .. }

@@ -30,7 +30,7 @@ use crate::node::env::now;
 use crate::node::lease::Term;
 use crate::node::replica::messages::OwnQuestion;
 use crate::node::stats::Counter;
-use crate::node::stores::Stores;
+use crate::node::stores::{Stores, store_from};
 use crate::node::view::RingView;
 use crate::wire::message::{ReplicaError, ToReplica};
 use crate::wire::redis::RedisRequest;
@@ -154,12 +154,14 @@ impl Operations {
             match action {
                 WriteAction::Mint { .. } => {}
                 WriteAction::Send { to, hint } => {
-                    let mut message = write.message(id, header, to, hint, &self.cluster.peers);
+                    let message = write.message(id, header, to, hint, &self.cluster.peers);
                     if self.lagging.is_due(&header.key, to) {
                         self.lagging.on_copied(&header.key, to, id);
-                        message = write.whole_message(id, header, to, &self.cluster).unwrap_or(message);
+                        let messages = write.catch_up_messages(id, header, to, &self.cluster).unwrap_or(vec![message]);
+                        messages.into_iter().for_each(|message| self.stores.ask(to, header.route.partition, message));
+                    } else {
+                        self.stores.ask(to, header.route.partition, message);
                     }
-                    self.stores.ask(to, header.route.partition, message);
                 }
                 WriteAction::Answer(Ok(())) => match write.answer(&self.cluster) {
                     Ok(answer)
@@ -201,13 +203,13 @@ impl Operations {
         self.apply_write(id, actions);
     }
 
-    /// Sends the object of operation `id` again, with all pages of its collection, to a replica that lacks some.
-    /// Returns whether it did.
-    pub fn resend_whole(&mut self, id: u64, to: StoreId) -> bool {
+    /// Sends the object of operation `id` again to a replica that lacks pages of its collection, after or with those
+    /// pages. Returns whether it did.
+    pub fn resend_with_pages(&mut self, id: u64, to: StoreId) -> bool {
         let Some(Operation { header, kind }) = self.table.get(id) else { return false };
-        let message = match kind {
+        let messages = match kind {
             _ if to == self.cluster.store() || !self.lagging.on_refused(&header.key, to, id) => None,
-            OperationKind::Write(write) => match write.whole_message(id, header, to, &self.cluster) {
+            OperationKind::Write(write) => match write.catch_up_messages(id, header, to, &self.cluster) {
                 // A join has replaced the write's pages. Its result includes the write.
                 None if write.is_mergeable() && header.reply_to.is_some() => {
                     let header = header.for_background();
@@ -216,18 +218,18 @@ impl Operations {
                     self.table.insert(read, Operation { header, kind: OperationKind::Resend { write: id, to } });
                     return true;
                 }
-                message => message,
+                messages => messages,
             },
-            OperationKind::WriteBack(write_back) => write_back.whole_message(id, header, &self.cluster),
+            OperationKind::WriteBack(write_back) => write_back.catch_up_messages(id, header, to, &self.cluster),
             _ => None,
         };
-        let Some(message) = message else { return false };
+        let Some(messages) = messages else { return false };
         self.lagging.on_copied(&header.key, to, id);
-        self.stores.ask(to, header.route.partition, message);
+        messages.into_iter().for_each(|message| self.stores.ask(to, header.route.partition, message));
         true
     }
 
-    /// Copies a whole collection from `source` to the local store. If that is the source, reading all pages makes it
+    /// Copies a collection from `source` to the local store. If that is the source, reading all pages makes it
     /// notice the damage.
     pub fn pull(&mut self, header: Header, source: StoreId) {
         let (id, own) = (self.table.next_id(), self.cluster.store());
@@ -238,8 +240,8 @@ impl Operations {
         }
     }
 
-    /// The reply to a request for a whole object. Returns the write and the replica that needed it, if it is useless.
-    pub fn on_pulled(&mut self, id: u64, object: Option<Bytes>) -> Option<(u64, StoreId)> {
+    /// The object that a pull has read on `source`. Returns the write and the replica that needed it, if it is useless.
+    pub fn on_pulled(&mut self, id: u64, source: StoreId, object: Option<Bytes>) -> Option<(u64, StoreId)> {
         let own = self.cluster.store();
         if let Operation { header, kind: OperationKind::CatchUp(catch_up) } = self.table.get(id)? {
             catch_up.on_pulled(id, header, own, object, &mut self.stores);
@@ -247,7 +249,7 @@ impl Operations {
         }
         let Operation { header, kind } = *self.table.remove(id)?;
         let OperationKind::Resend { write: id, to } = kind else {
-            self.stores.ask(own, header.route.partition, header.store_message(id, object?, None));
+            self.stores.ask(own, header.route.partition, store_from(source, header.store_message(id, object?, None)));
             return None;
         };
         let (header, write) = self.table.write(id)?;

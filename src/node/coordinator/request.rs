@@ -17,7 +17,7 @@ use crate::core::version::fence::Ballot;
 use crate::core::version::mint::Time;
 use crate::node::admission::{Permit, Room};
 use crate::node::env::{Moment, now};
-use crate::node::stores::millis_left;
+use crate::node::stores::{copy_request, millis_left};
 use crate::wire::message::ToReplica;
 use crate::wire::redis::Constraints;
 
@@ -160,7 +160,12 @@ impl Header {
         ToReplica::Store { id, epoch, deadline_ms, key, object, hint }
     }
 
-    /// Requests the whole object.
+    /// Asks a replica to copy the key from `source`. No operation gets the reply.
+    pub fn copy_message(&self, source: StoreId, hint: Option<StoreId>) -> ToReplica {
+        copy_request(0, self.key.clone(), self.route.since, source, hint)
+    }
+
+    /// Requests the object, whole unless it has a large collection.
     pub fn pull_message(&self, id: u64) -> ToReplica {
         let (partition, epoch) = (self.route.partition, self.route.since);
         ToReplica::Objects { id, epoch, partition, keys: vec![self.key.stored(partition)] }

@@ -44,7 +44,7 @@ pub enum OperationKind {
     Claim(ClaimMachine),
     /// The pause before a round is retried, or while its key is held. It ends at the deadline.
     Backoff,
-    /// The copy of a whole collection to the local store.
+    /// The copy of a collection to the local store.
     Pull,
     CatchUp(CatchUpOp),
     /// Reads the local store's whole mergeable value, for a replica that could not apply the patch of a write.

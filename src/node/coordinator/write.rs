@@ -14,7 +14,7 @@ use super::overtaken::Overtaken;
 use super::peers::Peers;
 use super::request::{Header, Job, Outcome};
 use crate::core::bucket::{BlindWrite, Bucket};
-use crate::core::collection::{self, merge, patch};
+use crate::core::collection::{self, diff, merge, patch};
 use crate::core::id::StoreId;
 use crate::core::key::Key;
 use crate::core::quorum::write::{Live, WriteAction, WriteMachine};
@@ -212,10 +212,25 @@ impl WriteOp {
         self.message_with(object, id, header, to, peers)
     }
 
-    /// The message with all pages of the collection, unless a later write has replaced some.
-    pub fn whole_message(&self, id: u64, header: &Header, to: StoreId, cluster: &ClusterView) -> Option<ToReplica> {
-        let whole = cluster.whole(&header.key, &self.minted.as_ref()?.object)?;
-        Some(self.message_with(whole, id, header, to, &cluster.peers))
+    /// The messages for a replica that lacks pages of the collection: a request to fetch them followed by the write, or
+    /// the write with all pages. `None` if a later write has replaced some of those.
+    pub fn catch_up_messages(
+        &self,
+        id: u64,
+        header: &Header,
+        to: StoreId,
+        cluster: &ClusterView,
+    ) -> Option<Vec<ToReplica>> {
+        let object = &self.minted.as_ref()?.object;
+        let message = |object| self.message_with(object, id, header, to, &cluster.peers);
+        Some(match cluster.fetches_pages(to, object) {
+            true => vec![header.copy_message(cluster.store(), self.hint_for(to)), message(object.clone())],
+            false => vec![message(cluster.whole(&header.key, object)?)],
+        })
+    }
+
+    fn hint_for(&self, to: StoreId) -> Option<StoreId> {
+        self.hints.iter().rfind(|(fallback, _)| *fallback == to).map(|(_, primary)| *primary)
     }
 
     /// The message with `newer`, a whole object, if that includes this write.
@@ -229,17 +244,16 @@ impl WriteOp {
     ) -> Option<ToReplica> {
         let context = |object| Object::decode(object).ok().map(|object| object.context);
         let includes_write = context(&newer)?.dominates(&context(&self.minted.as_ref()?.object)?);
-        includes_write.then(|| self.message_with(newer, id, header, to, peers))
+        (includes_write && !diff::lacks_pages(&newer)).then(|| self.message_with(newer, id, header, to, peers))
     }
 
     fn message_with(&self, object: Bytes, id: u64, header: &Header, to: StoreId, peers: &Peers) -> ToReplica {
-        let hint = self.hints.iter().rfind(|(fallback, _)| *fallback == to).map(|(_, primary)| *primary);
         match self.ballot.filter(|_| !peers.is_legacy(to)) {
             Some(ballot) => {
                 let (key, epoch, deadline_ms) = (header.key.clone(), header.route.since, millis_left(header.deadline));
                 ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot }
             }
-            None => header.store_message(id, object, hint),
+            None => header.store_message(id, object, self.hint_for(to)),
         }
     }
 

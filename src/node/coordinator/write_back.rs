@@ -17,13 +17,13 @@ pub struct WriteBackOp {
     answer: Answer,
     /// The result if no majority can store the version. A sloppy read has none and answers anyway.
     failure: Option<Failure>,
-    /// Only a round sends all pages of a collection. Any other read may merely have overtaken a write.
-    may_send_whole: bool,
+    /// Only a round has a replica catch up with a collection. Any other read may merely have overtaken a write.
+    may_catch_up: bool,
 }
 
 impl WriteBackOp {
     pub fn new(machine: WriteBack, answer: Answer, failure: Option<Failure>) -> WriteBackOp {
-        WriteBackOp { machine, may_send_whole: !matches!(answer, Answer::Read { .. }), answer, failure }
+        WriteBackOp { machine, may_catch_up: !matches!(answer, Answer::Read { .. }), answer, failure }
     }
 
     pub fn send(&mut self, id: u64, header: &Header, cluster: &ClusterView, stores: &mut Stores) {
@@ -34,10 +34,20 @@ impl WriteBackOp {
         }
     }
 
-    /// The message with all pages of the collection.
-    pub fn whole_message(&self, id: u64, header: &Header, cluster: &ClusterView) -> Option<ToReplica> {
-        let whole = self.may_send_whole.then(|| cluster.whole(&header.key, self.machine.object()))??;
-        Some(header.store_message(id, whole, None))
+    /// The messages for a replica that lacks pages of the collection, as for a write.
+    pub fn catch_up_messages(
+        &self,
+        id: u64,
+        header: &Header,
+        to: StoreId,
+        cluster: &ClusterView,
+    ) -> Option<Vec<ToReplica>> {
+        let object = self.may_catch_up.then(|| self.machine.object())?;
+        let message = |object| header.store_message(id, object, None);
+        Some(match cluster.fetches_pages(to, object) {
+            true => vec![header.copy_message(cluster.store(), None), message(object.clone())],
+            false => vec![message(cluster.whole(&header.key, object)?)],
+        })
     }
 
     pub fn on_reply(&mut self, cluster: &ClusterView, from: StoreId, result: Result<(), ReplicaError>) {

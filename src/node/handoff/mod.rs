@@ -35,7 +35,7 @@ use super::periodic;
 use super::replica::messages::{HeldHint, OwnAnswer, OwnQuestion};
 use super::replica::{HintGauge, Missed, Replica};
 use super::stats::{Counter, Stats};
-use super::stores::{AskThrough, Origin, StoreEvent, Stores, millis};
+use super::stores::{AskThrough, Origin, StoreEvent, Stores, copied_bytes, millis, store_from};
 use super::transfer::Watched;
 use super::view::{SharedHealth, SharedRing};
 use crate::config::Config;
@@ -206,7 +206,7 @@ impl Handoff {
             for store in &waiting.to {
                 let (key, object) = (waiting.key.clone(), object.clone());
                 let question = ToReplica::Store { id, epoch, deadline_ms, key, object, hint: None };
-                self.stores.ask(*store, partition, question);
+                self.stores.ask(*store, partition, store_from(self.parts.own, question));
             }
             delivery.waiting.insert(id, waiting);
         }
@@ -233,6 +233,7 @@ impl Handoff {
 
     fn acknowledged(&mut self, from: StoreId, answers: Vec<ToCoordinator>, ctx: &mut Context<Self>) {
         let node = self.parts.ring.load().ring.node_of(from);
+        self.pace.spend(copied_bytes(&answers));
         let mut settled: BTreeMap<StoreId, Vec<SentHint>> = BTreeMap::new();
         let mut refused: BTreeMap<StoreId, String> = BTreeMap::new();
         for answer in answers {

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `gate` | whether every member supports collections |
+//! | `older_peers` | the members that need large collections whole |
 //! | `waiters` | the clients that are blocked on a key |
 //! | `broker` | this node's pub/sub subscriptions |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
@@ -10,6 +11,7 @@
 
 pub(crate) mod broker;
 mod gate;
+mod older_peers;
 mod requests;
 mod unresolved;
 pub(crate) mod waiters;
@@ -18,6 +20,7 @@ use std::sync::Arc;
 
 use self::broker::Broker;
 pub(crate) use self::gate::FeatureGate;
+use self::older_peers::OlderPeers;
 use self::unresolved::UnresolvedWrites;
 use self::waiters::Waiters;
 use super::pages::PageStore;
@@ -28,6 +31,7 @@ use crate::storage::{Engine, StorageError};
 pub(crate) struct RedisState {
     pub pages: Arc<PageStore>,
     pub gate: FeatureGate,
+    pub older_peers: OlderPeers,
     pub waiters: Waiters,
     pub broker: Broker,
     pub unresolved: UnresolvedWrites,
@@ -37,8 +41,8 @@ impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
         let gate = FeatureGate::load(&*engine)?;
         let pages = Arc::new(PageStore::new(engine));
-        let (waiters, broker, unresolved) = Default::default();
-        Ok(RedisState { pages, gate, waiters, broker, unresolved })
+        let (older_peers, waiters, broker, unresolved) = Default::default();
+        Ok(RedisState { pages, gate, older_peers, waiters, broker, unresolved })
     }
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {

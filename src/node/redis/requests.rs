@@ -1,7 +1,6 @@
 //! Sends and serves the [`RedisRequest`]s between nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,25 +10,13 @@ use crate::core::id::{NodeId, StoreId};
 use crate::core::key::Key;
 use crate::core::request::{Failure, KeyState, Setting, Value};
 use crate::node::NodeHandle;
-use crate::node::env::now;
-use crate::node::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
+use crate::node::replica::VerifyPages;
 use crate::node::stores::arbiter_of;
 use crate::wire::message::{ToCoordinator, ToReplica};
 use crate::wire::redis::{RedisRequest, RedisResponse, TopicKind};
 
 /// The subscribers of a peer that takes longer are not counted. They may still receive the message.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Drops the replies of the local store.
-struct Discard(StoreId);
-
-impl ReplicaSink for Discard {
-    fn answer(&self, _: Vec<ToCoordinator>) {}
-
-    fn asker(&self) -> StoreId {
-        self.0
-    }
-}
 
 impl NodeHandle {
     pub(crate) fn collection_environment(&self) -> Environment {
@@ -67,11 +54,8 @@ impl NodeHandle {
 
     /// Has the local replica read all pages of a collection, so that it notices the damage and is repaired.
     pub(crate) fn verify_collection(&self, key: &Key) {
-        let view = self.ring.load();
-        let (partition, epoch) = (view.ring.partition_of(key), view.ring.epoch);
-        let request = ToReplica::Objects { id: 0, epoch, partition, keys: vec![key.stored(partition)] };
-        let (questions, sink) = (vec![Envelope::new(partition, now(), request)], Arc::new(Discard(self.start.store)));
-        self.replicas[arbiter_of(partition, self.replicas.len())].do_send(ReplicaBatch { questions, sink });
+        let partition = self.ring.load().ring.partition_of(key);
+        self.replicas[arbiter_of(partition, self.replicas.len())].do_send(VerifyPages(key.clone()));
     }
 
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
@@ -119,8 +103,8 @@ impl NodeHandle {
         let redis = &self.redis;
         match request {
             RedisRequest::EnableCollections => _ = redis.gate.enable(),
-            // The link passes it to a Coordinator.
-            RedisRequest::Forward(_) => {}
+            // The link passes these to a Coordinator or a Replica.
+            RedisRequest::Forward(_) | RedisRequest::Pages { .. } => {}
             RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             RedisRequest::Query { key, values, program } => {
                 let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;

@@ -65,7 +65,7 @@ impl Draft {
         }
     }
 
-    /// Replaces each paged collection with its newest version, whole. The reply must wait for the returned write.
+    /// Replaces each paged collection with an export of its newest version. The reply must wait for the returned write.
     pub fn complete(
         self,
         turn: &mut Turn,
@@ -75,7 +75,7 @@ impl Draft {
         for (index, stored) in paged.into_iter().rev() {
             let slot = records.load_stored(&stored)?;
             ticket = ticket.max(records.cache().ticket(slot));
-            match records.whole_newest(turn, slot, &page.objects[index].0) {
+            match records.export_newest(turn, slot, &page.objects[index].0) {
                 Ok(Some(whole)) => page.objects[index].1 = whole,
                 Ok(None) => _ = page.objects.remove(index),
                 Err(error @ ReplicaError::ReadOnly(_)) => return Err(error),

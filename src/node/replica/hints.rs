@@ -297,7 +297,7 @@ fn hinted_copy(
     let slot = records.load_stored(stored)?;
     let object = match records.cache().durable(slot).record.as_deref().is_some_and(Record::is_paged) {
         true if records.cache().ticket(slot).is_some() => return Ok(HintedCopy::Skipped),
-        true => records.whole_newest(turn, slot, &key)?,
+        true => records.export_newest(turn, slot, &key)?,
         false => object_of(records.cache().durable(slot))?,
     };
     match object {

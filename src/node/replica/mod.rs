@@ -18,6 +18,8 @@
 //! | `BackgroundQueue` | `background.rs` | defers maintenance requests while clients are active |
 //! | `Placement` | `placement.rs` | this store's role for a partition in the current ring |
 //! | `ParkedRequests` | `parking.rs` | holds requests that were routed by a newer ring |
+//! | `Copies` | `copies.rs` | holds the writes of a large collection while it catches up |
+//! | `Snapshots` | `snapshots.rs` | versions of large collections that peers are fetching |
 //! | `Admission` | `admission.rs` | rejects requests that are late or cannot be written |
 //! | `HintStore` | `hints.rs` | hints for unreachable primaries |
 //! | `RecordStore` | `records.rs` | records, with their cache, Merkle trees and corruption tracking |
@@ -32,6 +34,8 @@ mod admission;
 mod background;
 mod cache;
 mod commit;
+mod copies;
+mod copy_task;
 mod counting;
 mod damage;
 mod exchange;
@@ -51,6 +55,7 @@ mod placement;
 pub mod reaping;
 mod records;
 mod requests;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -67,6 +72,7 @@ use self::acceptor::Acceptor;
 use self::admission::Admission;
 use self::background::BackgroundQueue;
 use self::commit::CommitQueue;
+use self::copies::Copies;
 use self::expiry::{Cursor, Sweep};
 use self::hints::HintStore;
 use self::messages::{Envelope, Flushed, Halt, ReplicaBatch, ReplicaSink, Settle, Unwritten};
@@ -74,6 +80,7 @@ use self::parking::ParkedRequests;
 use self::placement::Placement;
 use self::reaping::ReapParticipant;
 use self::records::RecordStore;
+use self::snapshots::Snapshots;
 use self::turn::{Outcome, Reply, Turn};
 use super::env::{Moment, Purpose, now};
 use super::redis::RedisState;
@@ -88,6 +95,7 @@ use crate::storage::Batch;
 use crate::wire::message::{ReplicaError, ToCoordinator};
 
 pub(in crate::node) use cache::KeyCache;
+pub(in crate::node) use copies::VerifyPages;
 pub(in crate::node) use exchange::put;
 pub(in crate::node) use expiry::StripExpired;
 pub use hints::HintGauge;
@@ -105,6 +113,8 @@ pub struct Replica {
     background: BackgroundQueue,
     placement: Placement,
     parked: ParkedRequests,
+    copies: Copies,
+    snapshots: Snapshots,
     admission: Admission,
     hints: HintStore,
     records: RecordStore,
@@ -140,6 +150,8 @@ impl Replica {
             background: BackgroundQueue::default(),
             placement,
             parked: ParkedRequests::default(),
+            copies: Copies::new(),
+            snapshots: Snapshots::default(),
             admission: Admission::open(&parts),
             hints: HintStore::new(
                 engine.clone(),
@@ -163,7 +175,7 @@ impl Replica {
     }
 
     pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> Replica {
-        self.records.share_pages(redis.pages.clone());
+        self.records.share_pages(redis.clone());
         self.redis = Some(redis);
         self
     }
@@ -215,7 +227,10 @@ impl Replica {
         ctx: &mut Context<Self>,
     ) -> Outcome {
         match parking::judge(&envelope, &self.placement) {
-            Judgement::Serve => self.dispatch(turn, envelope, ctx),
+            Judgement::Serve => match self.copies.intercept(envelope, sink, &self.parts.limits)? {
+                Some(envelope) => self.dispatch(turn, envelope, sink, ctx),
+                None => Ok(Reply::None),
+            },
             Judgement::Moved(since) => {
                 self.parts.stats.count(Counter::ReplicaMoved);
                 Err(ReplicaError::Moved(since))
@@ -337,7 +352,10 @@ impl Actor for Replica {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        super::periodic::repeat(ctx, expiry::TICK, 50, Replica::on_expiry_tick);
+        super::periodic::repeat(ctx, expiry::TICK, 50, |this, ctx| {
+            this.snapshots.close_idle();
+            this.on_expiry_tick(ctx);
+        });
     }
 }
 

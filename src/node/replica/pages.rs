@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::turn::Turn;
 use crate::core::collection::patch::{self, Plan};
@@ -11,9 +11,11 @@ use crate::core::collection::{self, PageError, PageResult, PageSource};
 use crate::core::key::Key;
 use crate::core::version::Record;
 use crate::node::disk::{Chain, Ticket};
-use crate::node::pages::{PageStore, stored_key};
+use crate::node::pages::{PageStore, prefix_of};
 use crate::storage::Space;
 use crate::wire::message::ReplicaError;
+
+const LARGE_PATCH_BYTES: usize = 1 << 20;
 
 /// The page writes that belong to a record write.
 pub(super) struct PageChanges {
@@ -46,7 +48,7 @@ impl PageWriter {
         PageWriter { store, staged: VecDeque::new(), chain: Chain::default(), last_dependent: None }
     }
 
-    pub fn store(&self) -> &PageStore {
+    pub fn store(&self) -> &Arc<PageStore> {
         &self.store
     }
 
@@ -83,14 +85,21 @@ impl PageWriter {
         if self.last_dependent.replace(turn.ticket).is_none() && self.chain.is_broken() {
             self.chain = Chain::default();
         }
-        // A slice would keep the whole message alive in the engine's memory.
-        let puts = plan.puts.into_iter().map(|(slot, page)| (slot, Some(Bytes::copy_from_slice(&page))));
-        for (slot, page) in plan.removals.into_iter().map(|slot| (slot, None)).chain(puts) {
-            let stored = Bytes::from(stored_key(&key, slot));
-            self.store.stage(turn.ticket, stored.clone(), page.clone());
-            self.staged.push_back((turn.ticket, stored.clone()));
-            turn.batch.changes.push((Space::Meta, stored, page));
+        // A slice keeps its whole message alive in the engine's memory. A large patch has a message of its own.
+        let is_large = plan.puts.iter().map(|(_, page)| page.len()).sum::<usize>() >= LARGE_PATCH_BYTES;
+        let keep = |page: Bytes| if is_large { page } else { Bytes::copy_from_slice(&page) };
+        let puts = plan.puts.into_iter().map(|(slot, page)| (slot, Some(keep(page))));
+        let mut pages = Vec::from_iter(plan.removals.into_iter().map(|slot| (slot, None)).chain(puts));
+        pages.sort_by_key(|(slot, _)| *slot);
+        let prefix = Bytes::from(prefix_of(&key));
+        let mut keys = BytesMut::with_capacity(pages.len() * (prefix.len() + size_of::<u64>()));
+        for (slot, page) in &pages {
+            keys.put_slice(&prefix);
+            keys.put_u64(*slot);
+            turn.batch.changes.push((Space::Meta, keys.split().freeze(), page.clone()));
         }
+        self.store.stage(turn.ticket, prefix.clone(), pages);
+        self.staged.push_back((turn.ticket, prefix));
     }
 
     /// The chain that the next batch belongs to, if it may depend on pages in flight.
@@ -101,8 +110,8 @@ impl PageWriter {
     /// All batches up to `ticket` are durable or have failed.
     pub fn on_settled(&mut self, ticket: Ticket) {
         self.last_dependent.take_if(|last| *last <= ticket);
-        while let Some((_, stored)) = self.staged.pop_front_if(|(staged, _)| *staged <= ticket) {
-            self.store.unstage(ticket, &stored);
+        while let Some((_, prefix)) = self.staged.pop_front_if(|(staged, _)| *staged <= ticket) {
+            self.store.unstage(ticket, &prefix);
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::core::quorum::age::{Asked, Judgement, Reading};
 use crate::node::env::{Moment, now};
 use crate::node::stats::{Counter, Stats};
 use crate::wire::message::{ReplicaError, ToReplica};
+use crate::wire::redis::{PageRequest, RedisRequest};
 
 /// Checks a request's ring epoch against this node's ring. Requests without an epoch are valid under any ring.
 pub(super) fn judge(envelope: &Envelope, placement: &Placement) -> Judgement {
@@ -27,6 +28,10 @@ pub(super) fn judge(envelope: &Envelope, placement: &Placement) -> Judgement {
         Question::Any(ToReplica::Store { epoch, hint: Some(_), .. }) => (epoch, Asked::Hint),
         Question::Any(ToReplica::Fetch { epoch, reading, .. }) => (epoch, Asked::Fetch(*reading)),
         Question::Any(ToReplica::Claim { epoch, .. }) => (epoch, Asked::Fetch(Reading::Strict)),
+        Question::Any(ToReplica::Redis {
+            request: RedisRequest::Pages { request: PageRequest::Copy { epoch, hint, .. }, .. },
+            ..
+        }) => (epoch, if hint.is_some() { Asked::Hint } else { Asked::Store }),
         _ => return Judgement::Serve,
     };
     placement.state_of(envelope.partition).judge(*epoch, asked)
@@ -102,7 +107,7 @@ impl ParkedRequests {
     }
 }
 
-fn payload_bytes(question: &Question) -> usize {
+pub(super) fn payload_bytes(question: &Question) -> usize {
     match question {
         Question::Any(ToReplica::Store { object, .. } | ToReplica::Propose { object, .. }) => object.len(),
         _ => 0,

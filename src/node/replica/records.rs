@@ -13,13 +13,14 @@ use super::needs_sync::NeedsSync;
 use super::pages::{PageChanges, PageWriter, replica_error};
 use super::turn::{Turn, malformed, unreadable};
 use super::walk::{Budget, Walk};
-use crate::core::collection::{self, PageError, merge, patch};
+use crate::core::collection::{self, PageError, diff, merge, patch};
 use crate::core::id::Partition;
 use crate::core::key::Key;
 use crate::core::reap::queue;
 use crate::core::version::{Context, Object, Record, Summary};
 use crate::node::disk::{Chain, Ticket};
 use crate::node::pages::{PageStore, whole_object};
+use crate::node::redis::RedisState;
 use crate::node::stats::{Counter, Gauge, Stats};
 use crate::storage::{Batch, Engine, Space, StorageError};
 use crate::wire::message::ReplicaError;
@@ -32,6 +33,7 @@ pub(super) struct RecordStore {
     merkle: MerkleIndex,
     damage: DamageTracker,
     pages: PageWriter,
+    redis: Option<Arc<RedisState>>,
     /// The size of replaced pages and reap queue entries, not yet reported to the engine.
     replaced_bytes: usize,
     pub expiry: ExpiryCursors,
@@ -60,6 +62,7 @@ impl RecordStore {
             merkle,
             damage,
             pages,
+            redis: None,
             replaced_bytes: 0,
             expiry,
             gaps,
@@ -68,8 +71,12 @@ impl RecordStore {
     }
 
     /// Lets other actors see the pages that are in flight.
-    pub fn share_pages(&mut self, store: Arc<PageStore>) {
-        self.pages = PageWriter::new(store);
+    pub fn share_pages(&mut self, redis: Arc<RedisState>) {
+        (self.pages, self.redis) = (PageWriter::new(redis.pages.clone()), Some(redis));
+    }
+
+    pub fn pages(&self) -> &Arc<PageStore> {
+        self.pages.store()
     }
 
     pub fn chain(&self) -> Option<Chain> {
@@ -239,15 +246,30 @@ impl RecordStore {
         Ok(Some(changes))
     }
 
-    /// The newest object with all pages of its collection; those of an older version may be overwritten. A record whose
-    /// pages are lost is made corrupt, so that it is repaired.
-    pub fn whole_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+    /// The newest object, which has no pages attached. Fails if its pages may never reach the disk.
+    pub fn newest_root(&self, slot: Slot) -> Result<Option<Bytes>, ReplicaError> {
         self.pages.check_chain()?;
-        let Some(object) = object_of(self.cache.newest(slot))? else { return Ok(None) };
-        let error = match whole_object(self.pages.store(), key, &object) {
-            Ok(whole) => return Ok(Some(whole)),
-            Err(error) => error,
-        };
+        object_of(self.cache.newest(slot))
+    }
+
+    /// The newest object for another store: whole, unless it has a large collection whose pages that store can fetch.
+    pub fn export_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+        let root = self.newest_root(slot)?.filter(diff::has_large_collection);
+        match root.filter(|_| self.redis.as_ref().is_some_and(|redis| redis.older_peers.is_empty())) {
+            Some(root) => Ok(Some(root)),
+            None => self.whole_newest(turn, slot, key),
+        }
+    }
+
+    /// The newest object with all pages of its collection; those of an older version may be overwritten.
+    pub fn whole_newest(&mut self, turn: &mut Turn, slot: Slot, key: &Key) -> Result<Option<Bytes>, ReplicaError> {
+        let Some(object) = self.newest_root(slot)? else { return Ok(None) };
+        let whole = whole_object(&**self.pages.store(), key, &object);
+        whole.map(Some).map_err(|error| self.on_lost_pages(turn, slot, key, error))
+    }
+
+    /// The pages of the key's newest record could not be read. Makes the record corrupt, so that it is repaired.
+    pub fn on_lost_pages(&mut self, turn: &mut Turn, slot: Slot, key: &Key, error: PageError) -> ReplicaError {
         // After a failed write, the engine may have the pages of a record that it does not have.
         if !matches!(error, PageError::Unreadable(_)) && !self.cache.overrides_engine(slot) {
             let invalid = CachedRecord::found(self.cache.newest(slot).record.as_deref().map(Record::invalidated));
@@ -255,7 +277,7 @@ impl RecordStore {
             let stored = self.key(slot).clone();
             self.report_corrupt(&stored);
         }
-        Err(ReplicaError::Unreadable(error.to_string()))
+        ReplicaError::Unreadable(error.to_string())
     }
 
     /// Like [`RecordStore::write_with_pages`], for a record that keeps the collection of the previous one or has none.
@@ -354,6 +376,14 @@ impl RecordStore {
     pub fn take_repair_marks(&mut self) -> Batch {
         self.damage.take_marks()
     }
+}
+
+/// Whether a merge with `theirs` will join mergeable values of which one is large.
+pub(super) fn needs_long_join(ours: &Object, theirs: &Object) -> bool {
+    let [our_value, their_value] = [ours, theirs].map(|object| merge::find(object).map(|(_, value)| value));
+    [our_value, their_value].into_iter().flatten().any(|value| diff::is_large(value))
+        && merge::are_concurrent(ours, theirs)
+        && collection::paged_value(theirs).is_none_or(merge::is_whole)
 }
 
 fn has_mergeable_pages(object: &Object) -> bool {

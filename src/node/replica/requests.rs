@@ -1,15 +1,18 @@
 //! The replica's request handlers. Each checks admission, calls the components that own the state, and says when to
 //! reply.
 
+use std::sync::Arc;
+
 use actix::prelude::*;
 use bytes::Bytes;
 
 use super::cache::{CachedRecord, Slot};
+use super::copies::{CopyKind, PendingStore};
 use super::merkle::Trees;
-use super::messages::{Envelope, OwnAnswer, OwnQuestion, Question};
+use super::messages::{Envelope, OwnAnswer, OwnQuestion, Question, ReplicaSink};
 use super::needs_sync::Why;
 use super::pages::PageChanges;
-use super::records::{MergeBase, object_of};
+use super::records::{MergeBase, needs_long_join, object_of};
 use super::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
 use super::{Replica, acceptor, exchange, listing, live_listing, missed};
 use crate::core::collection::{self, merge};
@@ -25,6 +28,7 @@ use crate::node::env::Moment;
 use crate::node::stats::Counter;
 use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
 use crate::wire::message::{self, Examined, ReplicaError, ToCoordinator, ToReplica};
+use crate::wire::redis::{PageRequest, RedisRequest};
 
 /// The fields that all requests have.
 #[derive(Clone, Copy)]
@@ -35,10 +39,16 @@ struct Header {
 }
 
 impl Replica {
-    pub(super) fn dispatch(&mut self, turn: &mut Turn, envelope: Envelope, ctx: &mut Context<Self>) -> Outcome {
+    pub(super) fn dispatch(
+        &mut self,
+        turn: &mut Turn,
+        envelope: Envelope,
+        sink: &Arc<dyn ReplicaSink>,
+        ctx: &mut Context<Self>,
+    ) -> Outcome {
         let header = Header { id: envelope.id(), partition: envelope.partition, expires: envelope.expires };
         match envelope.question {
-            Question::Any(request) => self.dispatch_wire(turn, header, request, ctx),
+            Question::Any(request) => self.dispatch_wire(turn, header, request, sink, ctx),
             Question::Own(request) => self.dispatch_local(turn, header, request, ctx),
         }
     }
@@ -48,11 +58,23 @@ impl Replica {
         turn: &mut Turn,
         header: Header,
         request: ToReplica,
+        sink: &Arc<dyn ReplicaSink>,
         ctx: &mut Context<Self>,
     ) -> Outcome {
         let Header { id, partition, expires } = header;
         let answer = match request {
-            ToReplica::Store { key, object, hint, .. } => return self.store(turn, header, &key, &object, hint),
+            ToReplica::Store { epoch, key, object, hint, .. } => {
+                return match self.store(turn, header, &key, &object, hint)? {
+                    Ok(reply) => Ok(reply),
+                    Err(theirs) => {
+                        let store = PendingStore { id, partition, epoch, expires, key, hint, sink: sink.clone() };
+                        self.start_copy(store, CopyKind::Join(theirs), ctx)
+                    }
+                };
+            }
+            ToReplica::Redis { request: RedisRequest::Pages { key, request }, .. } => {
+                return self.dispatch_pages(turn, header, (key, request), sink.clone(), ctx);
+            }
             ToReplica::Claim { key, ballot, .. } => return self.claim(turn, header, &key, ballot),
             ToReplica::Propose { key, object, ballot, .. } => return self.propose(turn, header, &key, &object, ballot),
             ToReplica::Missed { of, .. } => return self.note_missed(turn, header, of),
@@ -129,6 +151,32 @@ impl Replica {
             | ToReplica::Ping(_) => return Err(ReplicaError::Malformed("not a replica request".into())),
         };
         Ok(Reply::Now(answer))
+    }
+
+    fn dispatch_pages(
+        &mut self,
+        turn: &mut Turn,
+        Header { id, partition, .. }: Header,
+        (key, request): (Key, PageRequest),
+        sink: Arc<dyn ReplicaSink>,
+        ctx: &Context<Self>,
+    ) -> Outcome {
+        match request {
+            PageRequest::Copy { epoch, source, hint } => {
+                // The source reads its object after this moment, which bounds the object's age.
+                let expires = turn.now + self.parts.reap.grace.version_age_max();
+                self.admission.check_write(turn, expires)?;
+                self.hints.admit(turn, hint, partition, &key)?;
+                let kind = if source == self.parts.store { CopyKind::Verify } else { CopyKind::Fetch(source) };
+                self.start_copy(PendingStore { id, partition, epoch, expires, key, hint, sink }, kind, ctx)
+            }
+            PageRequest::Open => self.open_snapshot(turn, id, partition, &key),
+            PageRequest::Read { snapshot, pages } => self.read_snapshot((id, sink), (key, snapshot), pages, ctx),
+            PageRequest::Close { snapshot } => {
+                self.snapshots.close(snapshot);
+                Ok(Reply::None)
+            }
+        }
     }
 
     fn dispatch_local(
@@ -252,21 +300,31 @@ impl Replica {
         Ok(Reply::WhenDurable(turn.ticket, ack))
     }
 
-    /// Merges an object that another replica has minted.
-    fn store(&mut self, turn: &mut Turn, header: Header, key: &Key, encoded: &Bytes, hint: Option<StoreId>) -> Outcome {
+    /// Merges an object that another replica has minted, or returns it if that needs a long join.
+    fn store(
+        &mut self,
+        turn: &mut Turn,
+        header: Header,
+        key: &Key,
+        encoded: &Bytes,
+        hint: Option<StoreId>,
+    ) -> Result<Result<Reply, Object>, ReplicaError> {
         self.admission.check_write(turn, header.expires)?;
         self.parts.stats.count(Counter::ReplicaStores);
         let theirs = Object::decode(encoded).map_err(malformed)?;
         if let Some(ballot) = theirs.claimed() {
-            return self.legacy_claim(turn, header, key, ballot);
+            return self.legacy_claim(turn, header, key, ballot).map(Ok);
         }
         self.admission.check_space(|| theirs.is_deleted(turn.wall_ms))?;
         let is_new_hint = self.hints.admit(turn, hint, header.partition, key)?;
         let base = self.records.load_for_merge(header.partition, key)?;
+        if needs_long_join(&base.record.object, &theirs) {
+            return Ok(Err(theirs));
+        }
         let verdict = self.acceptor.judge_store(self.records.key(base.slot), &base.record.object, &theirs);
         let ack = self.stored(header, verdict.met, verdict.counts);
         let hint = hint.map(|target| (target, is_new_hint));
-        Ok(Reply::after(self.merge(turn, header.partition, key, base, (theirs, encoded), hint)?, ack))
+        Ok(Ok(Reply::after(self.merge(turn, header.partition, key, base, (theirs, encoded), hint)?, ack)))
     }
 
     /// Grants a claim and returns the newest object once that is durable, or refuses the claim.

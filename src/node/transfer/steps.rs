@@ -10,6 +10,7 @@ use crate::core::transfer::{Checkpoint, Drain, Drained, Haste, Progress, Whom};
 use crate::node::replica::messages::OwnQuestion;
 use crate::node::stats::Counter;
 use crate::node::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Terms, weight};
+use crate::wire::message::ReplicaError;
 
 /// A snapshot of a task's progress, for updating the metrics.
 enum Tally {
@@ -95,6 +96,7 @@ impl Mover {
 
     /// Handles finished steps and starts the next ones.
     pub(super) fn landed(&mut self, landed: Vec<Landed<TaskId>>, ctx: &mut Context<Self>) {
+        self.pace.spend(self.works.take_copied_bytes());
         landed.into_iter().for_each(|landed| self.on_step_finished(landed, ctx));
         self.advance(ctx);
     }
@@ -128,7 +130,11 @@ impl Mover {
             }
             Outcome::Failed(error) => {
                 log::debug!("{id:?}: {who}: {error}");
-                task.job.work().failed();
+                match (&mut task.job, whom, &error) {
+                    // The source of a collection's pages may have lost them, or be gone.
+                    (Job::Transfer(transfer), Whom::Own, ReplicaError::Unreadable(_)) => transfer.restart(),
+                    (job, ..) => job.work().failed(),
+                }
                 task.repeats_step(clock, format!("{who}: {error}"));
             }
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use self::flight::Flight;
 use super::replica::messages::OwnQuestion;
-use super::stores::{StoreEvent, Stores, millis};
+use super::stores::{StoreEvent, Stores, copied_bytes, millis, store_from};
 use crate::core::id::StoreId;
 use crate::core::transfer::{Whom, WorkAnswer, WorkStep, turn};
 use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
@@ -34,6 +34,8 @@ pub struct Works<I, J> {
     flights: BTreeMap<u64, Flight<I>>,
     /// Maps each outstanding request to its key in `flights`.
     questions: BTreeMap<u64, u64>,
+    /// See [`Works::take_copied_bytes`].
+    copied_bytes: u64,
 }
 
 /// The limits that apply to every step.
@@ -68,7 +70,13 @@ pub enum Stepped<I> {
 
 impl<I: Id, J: AsWork> Works<I, J> {
     pub fn new(stores: Stores) -> Works<I, J> {
-        Works { stores, tasks: BTreeMap::new(), flights: BTreeMap::new(), questions: BTreeMap::new() }
+        Works { stores, tasks: BTreeMap::new(), flights: BTreeMap::new(), questions: BTreeMap::new(), copied_bytes: 0 }
+    }
+
+    /// The size of the pages that replicas have fetched for the steps since the last call. The objects of a step do not
+    /// include those of large collections.
+    pub(crate) fn take_copied_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.copied_bytes)
     }
 
     /// The number of steps in flight.
@@ -108,11 +116,14 @@ impl<I: Id, J: AsWork> Works<I, J> {
         let Terms { mut patience, version_age_max, page_bytes_max } = terms;
         let mut step = task.job.work().next();
         match &step {
-            WorkStep::Ask(..) => task.read_at = clock,
+            WorkStep::Ask(whom, _) => (task.read_at, task.read_from) = (clock, *whom),
             // These objects waited too long and must be read again.
             WorkStep::Store(..) if clock >= task.read_at + version_age_max => {
                 task.job.work().failed();
                 (step, task.read_at) = (task.job.work().next(), clock);
+                if let WorkStep::Ask(whom, _) = step {
+                    task.read_from = whom;
+                }
             }
             WorkStep::Store(..) => patience = patience.min(task.read_at + version_age_max - clock),
             WorkStep::Drop(_) | WorkStep::Done => {}
@@ -123,7 +134,9 @@ impl<I: Id, J: AsWork> Works<I, J> {
             WorkStep::Drop(_) => Whom::Own,
         };
         task.begins_step(clock);
-        let (wanted, questions) = (step.clone(), self.ask(id, step, patience, page_bytes_max));
+        // A peer gets only objects that were read here.
+        let source = self.stores.of(if whom == Whom::Own { task.read_from } else { Whom::Own });
+        let (wanted, questions) = (step.clone(), self.ask(id, step, source, patience, page_bytes_max));
         let first = questions.first().copied();
         let flight = Flight::new(id, whom, clock, patience, wanted, questions);
         let Some(first) = first else {
@@ -134,8 +147,15 @@ impl<I: Id, J: AsWork> Works<I, J> {
         Stepped::UnderWay
     }
 
-    /// Sends a step's requests and returns their IDs.
-    fn ask(&mut self, id: I, step: WorkStep, patience: Duration, page_bytes_max: u32) -> BTreeSet<u64> {
+    /// Sends a step's requests and returns their IDs. The objects to store were read from `source`.
+    fn ask(
+        &mut self,
+        id: I,
+        step: WorkStep,
+        source: StoreId,
+        patience: Duration,
+        page_bytes_max: u32,
+    ) -> BTreeSet<u64> {
         let (partition, epoch, deadline_ms) = (id.partition(), id.since(), millis(patience));
         let (stores, mut questions) = (&mut self.stores, BTreeSet::new());
         let mut number = |stores: &mut Stores| {
@@ -152,7 +172,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
                 for (key, object) in objects {
                     let (id, hint) = (number(stores), None);
                     let question = ToReplica::Store { id, epoch, deadline_ms, key, object, hint };
-                    stores.ask(stores.of(whom), partition, question);
+                    stores.ask(stores.of(whom), partition, store_from(source, question));
                 }
             }
             WorkStep::Drop(drops) => {
@@ -171,6 +191,7 @@ impl<I: Id, J: AsWork> Works<I, J> {
     pub fn heard(&mut self, event: StoreEvent) -> Vec<Landed<I>> {
         match event {
             StoreEvent::Answers { from, answers } => {
+                self.copied_bytes += copied_bytes(&answers);
                 let whom = self.stores.name(from);
                 let came = |answer: ToCoordinator| Some((answer.id(), flight::came(answer)?));
                 answers.into_iter().filter_map(came).filter_map(|(id, came)| self.came(whom, id, came)).collect()

@@ -37,6 +37,8 @@ pub struct Task<I, J> {
     pub waiting: Option<String>,
     /// The earliest time at which the objects that it will store can have been read.
     pub read_at: Duration,
+    /// The store that its last read addressed.
+    pub(super) read_from: Whom,
     is_under_way: bool,
     /// When its first step started.
     pub begun: Option<Duration>,
@@ -54,6 +56,7 @@ impl<I: Id, J> Task<I, J> {
             is_wanted: true,
             waiting: None,
             read_at: now,
+            read_from: Whom::Own,
             is_under_way: false,
             begun: None,
             not_before: now,

@@ -1,0 +1,176 @@
+//! The work of a [copy](super::copies), which runs outside the Replica actor.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
+
+use super::snapshots::READ_BYTES_MAX;
+use super::turn::malformed;
+use crate::core::bucket::Conflict;
+use crate::core::collection::diff::PageDiff;
+use crate::core::collection::{self, PageError, PageSource, merge, patch};
+use crate::core::id::StoreId;
+use crate::core::key::Key;
+use crate::core::version::Object;
+use crate::node::pages::{PageStore, whole_object};
+use crate::node::peer_calls::PeerCaller;
+use crate::node::workers::Workers;
+use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use crate::wire::redis::{PageRequest, RedisRequest, RedisResponse};
+
+/// The size of the collections that one replica fetches at a time. A larger one is fetched alone.
+pub(super) const FETCH_BYTES_MAX: usize = 128 << 20;
+const READS_IN_FLIGHT: usize = 4;
+/// The link detects a dead source much sooner. This leaves time for a slow one.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) enum CopyError {
+    /// A page of the local version is lost or unreadable.
+    Local(PageError),
+    Other(ReplicaError),
+}
+
+impl From<ReplicaError> for CopyError {
+    fn from(error: ReplicaError) -> CopyError {
+        CopyError::Other(error)
+    }
+}
+
+/// An object that the replica can store without much work.
+#[derive(Default)]
+pub(super) struct Prepared {
+    /// `None` if there is nothing to store.
+    pub object: Option<Bytes>,
+    pub fetched_bytes: usize,
+}
+
+pub(super) struct CopyTask {
+    pub key: Key,
+    /// The local object. Neither it nor its pages are written while the task runs.
+    pub ours: Option<Bytes>,
+    pub conflict: Conflict,
+    pub pages: Arc<PageStore>,
+    pub workers: Workers,
+}
+
+impl CopyTask {
+    /// Reads all local pages.
+    pub async fn verify(self) -> Result<Prepared, CopyError> {
+        self.workers.clone().run(move || self.whole_ours().map(|_| Prepared::default())).await
+    }
+
+    /// Merges the local object with a whole one whose mergeable value is concurrent.
+    pub async fn join(self, theirs: Object) -> Result<Prepared, CopyError> {
+        let workers = self.workers.clone();
+        let join = move || {
+            let mut joined = self.whole_ours()?;
+            joined.merge(&theirs, self.conflict);
+            Ok(Prepared { object: Some(joined.encode()), fetched_bytes: 0 })
+        };
+        workers.run(join).await
+    }
+
+    fn whole_ours(&self) -> Result<Object, CopyError> {
+        let Some(ours) = &self.ours else { return Ok(Object::default()) };
+        let whole = whole_object(&*self.pages, &self.key, ours).map_err(CopyError::Local)?;
+        Ok(Object::decode(&whole).map_err(malformed)?)
+    }
+
+    /// Gets the newest object of a peer, with the pages that a merge needs. `memory` has [`FETCH_BYTES_MAX`] permits.
+    pub async fn fetch(self, peers: PeerCaller, store: StoreId, memory: Arc<Semaphore>) -> Result<Prepared, CopyError> {
+        let source = Source { peers, store, key: self.key.clone() };
+        let RedisResponse::Opened { object, snapshot } = source.ask(PageRequest::Open).await? else {
+            return Err(unexpected_reply().into());
+        };
+        let (Some(root), Some(snapshot)) = (&object, snapshot) else {
+            return Ok(Prepared { object, fetched_bytes: 0 });
+        };
+        let result = self.fetch_pages(&source, snapshot, root, &memory).await;
+        source.peers.tell(store, source.message(0, PageRequest::Close { snapshot }));
+        result
+    }
+
+    async fn fetch_pages(
+        self,
+        source: &Source,
+        snapshot: u64,
+        encoded: &Bytes,
+        memory: &Semaphore,
+    ) -> Result<Prepared, CopyError> {
+        let mut theirs = Object::decode(encoded).map_err(malformed)?;
+        let mut merged = self.ours.as_ref().map_or(Ok(Object::default()), Object::decode).map_err(malformed)?;
+        let our_root = collection::paged_value(&merged).cloned();
+        let their_root = collection::paged_value(&theirs).cloned().ok_or_else(unexpected_reply)?;
+        merged.merge(&theirs, self.conflict);
+        let needs_join = merge::is_incomplete(&merged);
+        if !needs_join
+            && (our_root.as_ref() == Some(&their_root) || collection::paged_value(&merged) != Some(&their_root))
+        {
+            return Ok(Prepared { object: Some(encoded.clone()), fetched_bytes: 0 });
+        }
+        let _memory = memory.acquire_many(patch::whole_bytes(&their_root).min(FETCH_BYTES_MAX) as u32).await;
+        let CopyTask { key, pages, workers, .. } = self;
+        let load = Arc::new(move |slot| pages.page(&key, slot));
+        let (ours, loader) = (our_root.clone(), load.clone());
+        let diff = workers.run(move || PageDiff::new(ours.as_ref(), their_root, &*loader)).await;
+        let diff = source.complete(snapshot, diff.map_err(source_error)?).await?;
+        let attach = move || {
+            let value = if needs_join { diff.whole(&*load) } else { diff.patch(our_root.as_ref(), &*load) };
+            collection::replace_value(&mut theirs, value.map_err(CopyError::Local)?);
+            Ok(Prepared { object: Some(theirs.encode()), fetched_bytes: diff.received_bytes() })
+        };
+        workers.run(attach).await
+    }
+}
+
+/// The peer that has the newer version.
+struct Source {
+    peers: PeerCaller,
+    store: StoreId,
+    key: Key,
+}
+
+impl Source {
+    async fn complete(&self, snapshot: u64, mut diff: PageDiff) -> Result<PageDiff, ReplicaError> {
+        let mut reads = FuturesUnordered::new();
+        loop {
+            while reads.len() < READS_IN_FLIGHT
+                && let pages = diff.next_request(READ_BYTES_MAX)
+                && !pages.is_empty()
+            {
+                reads
+                    .push(async move { (self.ask(PageRequest::Read { snapshot, pages: pages.clone() }).await, pages) });
+            }
+            let Some((response, request)) = reads.next().await else { return Ok(diff) };
+            let RedisResponse::Pages(pages) = response? else { return Err(unexpected_reply()) };
+            diff.on_pages(request, pages).map_err(source_error)?;
+        }
+    }
+
+    async fn ask(&self, request: PageRequest) -> Result<RedisResponse, ReplicaError> {
+        let request = RedisRequest::Pages { key: self.key.clone(), request };
+        let message = move |id| ToReplica::Redis { id, request };
+        match self.peers.ask(Some(vec![self.store]), READ_TIMEOUT, message).recv().await {
+            Some(ToCoordinator::Redis { response, .. }) => Ok(response),
+            Some(ToCoordinator::Failed { error, .. }) => Err(source_error(error)),
+            _ => Err(source_error(ReplicaError::Unreachable)),
+        }
+    }
+
+    fn message(&self, id: u64, request: PageRequest) -> ToReplica {
+        ToReplica::Redis { id, request: RedisRequest::Pages { key: self.key.clone(), request } }
+    }
+}
+
+/// The source's own error would be taken for one of this replica.
+fn source_error(cause: impl std::fmt::Display) -> ReplicaError {
+    ReplicaError::Unreadable(format!("copying a collection from another node failed: {cause}"))
+}
+
+fn unexpected_reply() -> ReplicaError {
+    source_error("the reply does not match the request")
+}
