@@ -24,7 +24,7 @@ use super::replica::messages::{Flushed, Unwritten};
 use super::stats::{Counter, Latency, Stats};
 use crate::config::{StorageConfig, SyncPolicy};
 use crate::mutant;
-use crate::storage::{Batch, Engine, Space, StorageError};
+use crate::storage::{Batch, Engine, Space, StorageError, disk};
 
 /// The sequence number of a batch, counted per replica.
 pub type Ticket = u64;
@@ -37,6 +37,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Gate {
     failed: OnceLock<String>,
     full: AtomicBool,
+    /// Whether so little is free that the engine rejects deletes too.
+    exhausted: AtomicBool,
     /// Whether the disk was full when the write failed.
     was_full: AtomicBool,
     /// Notified when such a disk has space again.
@@ -46,8 +48,13 @@ pub struct Gate {
 impl Gate {
     /// The reason why writes other than deletes are rejected, if they are.
     pub fn closed(&self) -> Option<String> {
-        let full =
-            || "its disk is nearly full, so it accepts only deletes until space is freed (storage.disk_free_bytes_min)";
+        let full = || match self.exhausted.load(Ordering::Relaxed) {
+            true => "its disk is full, so it accepts no writes, not even deletes, until space is freed",
+            false => {
+                "its disk is nearly full, so it accepts only deletes, removals of elements and TTL changes until space is \
+                 freed (storage.disk_free_bytes_min)"
+            }
+        };
         self.failure().or_else(|| self.is_full().then(full).map(str::to_string))
     }
 
@@ -92,7 +99,7 @@ impl Gate {
             let [free, wanted] = [bytes_free, bytes_wanted].map(|bytes| bytes >> 20);
             if full {
                 log::warn!(
-                    "the disk is nearly full ({free} MiB free): only deletes are accepted until {wanted} MiB are free"
+                    "the disk is nearly full ({free} MiB free): only removals are accepted until {wanted} MiB are free"
                 );
             } else {
                 log::warn!("the disk has free space again ({free} MiB)");
@@ -412,6 +419,7 @@ impl Writer {
             self.failed(error);
         }
         if let Some(free) = (self.space.0)() {
+            self.gate.exhausted.store(free < disk::write_floor(self.space.1), Ordering::Relaxed);
             self.gate.update_free_space(free, self.bytes_wanted());
         }
     }

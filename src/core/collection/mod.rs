@@ -38,6 +38,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use contents::Contents;
+#[cfg(feature = "server")]
+pub(crate) use root::is_reduction;
 pub use root::{Collection, Reservation};
 pub use typed::{End, Member, ORDERED_LEN_MAX, ScoredMember};
 

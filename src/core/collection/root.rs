@@ -242,6 +242,19 @@ impl Collection {
     }
 }
 
+/// Whether `new` is the collection `old` with fewer elements, or with only another expiry. Reads only their roots.
+#[cfg(feature = "server")]
+pub(crate) fn is_reduction(old: &Bytes, new: &Bytes) -> bool {
+    let size = |value| {
+        let collection = Collection::decode(value, || None).ok()?;
+        Some((collection.len() + collection.reservations.len(), collection.bytes()))
+    };
+    let trees = |value| Parts::of(value).map(|parts| parts.trees);
+    size(old).zip(size(new)).is_some_and(|(old_size, new_size)| {
+        new_size.1 <= old_size.1 && (new_size.0 < old_size.0 || trees(old) == trees(new))
+    })
+}
+
 fn loader(source: &Option<Arc<(Arc<dyn PageSource>, Key)>>) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
     move |slot| source.as_deref().map_or(Ok(None), |(pages, key)| pages.page(key, slot))
 }

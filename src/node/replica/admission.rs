@@ -11,8 +11,11 @@ use bytes::Bytes;
 
 use super::parts::ReplicaParts;
 use super::turn::{Check, Turn};
+use crate::core::collection;
 use crate::core::id::{Epoch, StoreId};
+use crate::core::request::Value;
 use crate::core::ring::StandIn;
+use crate::core::version::{self, Object};
 use crate::node::disk::{Disk, Gate};
 use crate::node::env::Moment;
 use crate::node::stats::{Counter, Stats};
@@ -81,10 +84,14 @@ impl Admission {
         Ok(())
     }
 
-    /// Rejects anything but a delete while the disk is nearly full.
-    pub fn check_space(&self, is_delete: impl FnOnce() -> bool) -> Check {
+    pub fn is_short_of_space(&self) -> bool {
+        !self.gate.is_open()
+    }
+
+    /// Rejects a write that adds data while the disk is nearly full.
+    pub fn check_space(&self, adds_data: impl FnOnce() -> bool) -> Check {
         match self.gate.closed() {
-            Some(reason) if !is_delete() => Err(ReplicaError::ReadOnly(reason)),
+            Some(reason) if adds_data() => Err(ReplicaError::ReadOnly(reason)),
             _ => Ok(()),
         }
     }
@@ -117,6 +124,19 @@ impl Admission {
             batch
         })
     }
+}
+
+/// Whether replacing `held` with `new` does more than delete values, remove elements or change a TTL.
+pub(super) fn adds_data(held: &Object, new: &Object, now_ms: u64) -> bool {
+    // A read that must outrank a failed write stores the same value again, as an edit.
+    let is_edit = new.newest_command().is_some_and(|command| version::is_edit(command.time));
+    let reduces = |old: &Value, new: &Value| match collection::is_marker(new.metadata.as_ref()) {
+        _ if old.metadata != new.metadata => false,
+        true => collection::is_reduction(&old.bytes, &new.bytes),
+        false => old.bytes == new.bytes && (is_edit || old.expires_ms != new.expires_ms),
+    };
+    let held = Value::all(held, now_ms);
+    Value::all(new, now_ms).iter().any(|new| !held.iter().any(|old| reduces(old, new)))
 }
 
 fn load_departure(engine: &dyn Engine) -> Option<Epoch> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use actix::prelude::*;
 use bytes::Bytes;
 
+use super::admission::adds_data;
 use super::cache::{CachedRecord, Slot};
 use super::copies::{CopyKind, PendingStore};
 use super::merkle::Trees;
@@ -238,7 +239,6 @@ impl Replica {
         let Header { id, partition, expires } = header;
         self.admission.check_deadline(turn, expires)?;
         self.admission.check_disk()?;
-        self.admission.check_space(|| write.payload == Payload::Tombstone)?;
         self.admission.check_not_departing()?;
         self.admission.check_disk_delay(turn, expires)?;
         self.hints.admit(turn, hint, partition, key)?;
@@ -268,6 +268,8 @@ impl Replica {
         if let Some(seen) = write.context.as_ref().filter(|_| !matches!(write.time, Time::Stamped(..))) {
             self.records.prepare_partial_delete(turn, slot, key, &mut record.object, seen)?;
         }
+        let is_delete = write.payload == Payload::Tombstone;
+        let held = (self.admission.is_short_of_space() && !is_delete).then(|| record.object.clone());
         let mut minted = match record.mint(write, &mut self.life, &self.parts.limits.object) {
             Ok(minted) => minted,
             Err(failure) => {
@@ -275,6 +277,8 @@ impl Replica {
                 return Ok(Reply::None);
             }
         };
+        self.admission
+            .check_space(|| held.is_some_and(|held| adds_data(&held, &minted.record.object, turn.wall_ms)))?;
         // Other replicas get the changed pages of a collection, which the record does not keep.
         let with_pages = collection::paged_value(&minted.record.object).map(|_| minted.record.object.encode());
         let pages = self.records.plan_pages(slot, key, &mut minted.record.object, false)?;
@@ -315,10 +319,10 @@ impl Replica {
         if let Some(ballot) = theirs.claimed() {
             return self.legacy_claim(turn, header, key, ballot).map(Ok);
         }
-        self.admission.check_space(|| theirs.is_deleted(turn.wall_ms))?;
         let is_new_hint = self.hints.admit(turn, hint, header.partition, key)?;
         let base = self.records.load_for_merge(header.partition, key)?;
-        if needs_long_join(&base.record.object, &theirs) {
+        self.check_space(turn, header.partition, key, &base, &theirs)?;
+        if !base.is_corrupt && needs_long_join(&base.record.object, &theirs) {
             return Ok(Err(theirs));
         }
         let verdict = self.acceptor.judge_store(self.records.key(base.slot), &base.record.object, &theirs);
@@ -355,8 +359,8 @@ impl Replica {
         self.admission.check_write(turn, expires)?;
         self.parts.stats.count(Counter::ReplicaStores);
         let theirs = Object::decode(encoded).map_err(malformed)?;
-        self.admission.check_space(|| theirs.is_deleted(turn.wall_ms))?;
         let base = self.records.load_for_merge(partition, key)?;
+        self.check_space(turn, partition, key, &base, &theirs)?;
         let held = &base.record.object;
         match self.acceptor.accept(self.records.key(base.slot), ballot, turn.asker, held) {
             Decision::Accept => {}
@@ -377,6 +381,21 @@ impl Replica {
             || acceptor::diverges(held, &theirs);
         let ack = self.stored(header, met, true);
         Ok(Reply::after(self.merge(turn, partition, key, base, (theirs, encoded), None)?, ack))
+    }
+
+    fn check_space(
+        &mut self,
+        turn: &Turn,
+        partition: Partition,
+        key: &Key,
+        base: &MergeBase,
+        theirs: &Object,
+    ) -> Check {
+        self.admission.check_space(|| adds_data(&base.record.object, theirs, turn.wall_ms)).inspect_err(|_| {
+            if base.is_corrupt {
+                self.records.evict(partition, key);
+            }
+        })
     }
 
     /// Merges a received object into the key's record. `hint` is the primary that this copy is kept for, and whether

@@ -101,7 +101,7 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(2);
 pub struct Settings {
     /// The size of the block cache.
     pub cache_bytes: u64,
-    /// The disk space to keep free. All writes are rejected when only a quarter of it is left.
+    /// The disk space to keep free. All writes are rejected when only a quarter of it, at most 64 MiB, is left.
     pub reserve_bytes: u64,
 }
 
@@ -176,7 +176,7 @@ impl FjallEngine {
         Ok(FjallEngine {
             _maintenance: maintenance,
             path: path.into(),
-            reserve: Reserve::new(settings.reserve_bytes / 4),
+            reserve: Reserve::new(disk::write_floor(settings.reserve_bytes)),
             budget,
             snapshots,
             syncs: Mutex::new(syncs),

@@ -7,7 +7,7 @@
 //!    that a running compaction has used does not count, since it frees more when it ends.
 //! 2. Compactions wait at half the reserve. If no space is freed they continue after a while, since their output is
 //!    freed only when they end, until little more than the memtables' size is left.
-//! 3. Below a quarter of the reserve, [`super::reserve`] rejects every batch, even deletes.
+//! 3. Below a quarter of the reserve, at most 64 MiB, [`super::reserve`] rejects every batch, even deletes.
 
 use std::iter::Sum;
 use std::panic::RefUnwindSafe;

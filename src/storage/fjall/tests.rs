@@ -37,7 +37,10 @@ fn refuses_writes_below_the_reserve_and_still_reads() {
     batch.put(Space::Objects, &b"key"[..], &b"value"[..]);
     open(dir.path()).apply(batch.clone()).unwrap();
 
-    let engine = FjallEngine::open(dir.path(), &Settings { reserve_bytes: u64::MAX, ..Settings::default() }).unwrap();
+    let settings = Settings { reserve_bytes: u64::MAX, ..Settings::default() };
+    let mut engine = FjallEngine::open(dir.path(), &settings).unwrap();
+    engine.apply(batch.clone()).expect("a large reserve leaves room for deletes");
+    engine.reserve = Reserve::new(u64::MAX);
     let error = engine.apply(batch).unwrap_err();
     assert!(matches!(error, StorageError::DiskFull { .. }) && !error.needs_reopen(), "{error}");
     assert_eq!(engine.get(Space::Objects, b"key").unwrap().unwrap(), "value");

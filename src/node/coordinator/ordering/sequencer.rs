@@ -71,7 +71,9 @@ impl Sequencer {
             }
             self.holds.end(&key);
         }
-        let Some((batch, needs)) = self.queues.next_batch(&key, &ops.table, BATCH_MAX) else { return };
+        // On a nearly full disk, a request that adds data must not fail the removals that would share its write.
+        let length_max = if ops.cluster.accepts_writes() { BATCH_MAX } else { 1 };
+        let Some((batch, needs)) = self.queues.next_batch(&key, &ops.table, length_max) else { return };
         // The lease is read first, so that it covers the ring.
         let has_lease = ops.cluster.has_lease();
         let view = ops.cluster.ring().load_full();
