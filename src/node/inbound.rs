@@ -180,15 +180,23 @@ impl Inbound {
         if !matches!(request, RedisRequest::Query { .. }) {
             return respond(&self.outbox, self.node.serve_redis(request));
         }
-        // A query may take milliseconds. The link runs one per turn of the event loop.
+        let has_room = |node: &NodeHandle, outbox: &Outbox<ToCoordinator>| {
+            outbox.below(node.config.node.limits.link_queue_bytes_max as usize).now_or_never().is_some()
+        };
+        if has_room(&self.node, &self.outbox)
+            && let Some(response) = self.node.env.workers().try_inline(|| self.node.serve_redis(request.clone()))
+        {
+            return respond(&self.outbox, response);
+        }
+        // A long query may have a large reply, so the link runs one at a time.
         let (node, outbox, turn) = (self.node.clone(), self.outbox.clone(), self.query_turn.clone());
         actix_rt::spawn(async move {
             let _turn = turn.lock().await;
-            tokio::task::yield_now().await;
-            let config = &node.config.node;
-            let declined = || Some(RedisResponse::Evaluated(Err(PageError::Missing.failure(config.id))));
-            let has_room = outbox.below(config.limits.link_queue_bytes_max as usize).now_or_never().is_some();
-            respond(&outbox, if has_room { node.serve_redis(request) } else { declined() });
+            let response = match has_room(&node, &outbox) {
+                true => node.env.workers().clone().run(move || node.serve_redis(request)).await,
+                false => Some(RedisResponse::Evaluated(Err(PageError::Missing.failure(node.config.node.id)))),
+            };
+            respond(&outbox, response);
         });
     }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::replies::Ticket;
+use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use crate::api::resp::commands::Task;
 use crate::api::resp::execution::{self, Step};
 use crate::api::resp::protocol::Reply;
@@ -71,6 +71,15 @@ pub fn length(queue: &VecDeque<Job>) -> usize {
 
 /// Returns the replies of a prefix of `jobs`. The other jobs had no effect and must run again.
 pub async fn run(jobs: &mut [Job]) -> Vec<Reply> {
+    let mut replies = execute(jobs).await;
+    for (reply, job) in replies.iter_mut().zip(jobs).filter(|(reply, _)| is_slow_to_encode(reply)) {
+        let large = std::mem::replace(reply, Reply::Null);
+        *reply = Box::pin(encode_on_worker(job.client.workers(), large, job.ticket.protocol)).await;
+    }
+    replies
+}
+
+async fn execute(jobs: &mut [Job]) -> Vec<Reply> {
     if let [Job { work: Work::Task(task), .. }] = jobs {
         return vec![task.reply.as_mut().await];
     }

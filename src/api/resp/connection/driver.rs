@@ -21,12 +21,13 @@ use tokio::time::{Sleep, sleep};
 
 use super::batch::{Job, Work};
 use super::pipeline::Pipeline;
-use super::replies::Ticket;
+use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use super::socket::{Input, Socket};
 use crate::api::resp::arguments::{memory, weight};
 use crate::api::resp::commands::{Scope, Task};
 use crate::api::resp::execution::{Dispatch, Dispatcher, Pacer, Plan, Split, Step, run_blocking};
 use crate::api::resp::protocol::{self, Reply};
+use crate::api::resp::session::Session;
 use crate::api::resp::store::Channel;
 use crate::api::resp::table::Call;
 use crate::api::wrong_port;
@@ -85,7 +86,7 @@ impl Connection {
             self.restart_idle_timer();
             self.follow_subscriptions();
             match plan {
-                Plan::Reply(reply) => self.reply(reply),
+                Plan::Reply(reply) => self.reply_in_any_size(reply).await,
                 Plan::Step(name, step) => self.start(name, Work::Step(step), word_bytes),
                 Plan::Split(split) => self.start_split(split).await,
                 Plan::Task(task) => self.start_task(task, word_bytes).await,
@@ -183,6 +184,14 @@ impl Connection {
         self.background.until(has_room).await;
     }
 
+    async fn reply_in_any_size(&mut self, mut reply: Reply) {
+        if is_slow_to_encode(&reply) {
+            let Session { client, protocol, .. } = &self.dispatcher.session;
+            reply = self.background.alongside(Box::pin(encode_on_worker(client.workers(), reply, *protocol))).await;
+        }
+        self.reply(reply);
+    }
+
     fn reply(&mut self, reply: Reply) {
         self.pacer.spend(reply.weight());
         self.background.pipeline.replies.push(reply, self.dispatcher.session.protocol);
@@ -221,7 +230,7 @@ impl Connection {
             self.background.until(Pipeline::is_idle).await;
         }
         let reply = self.background.alongside(task.reply).await;
-        self.reply(reply);
+        self.reply_in_any_size(reply).await;
     }
 
     fn push_job(&mut self, ticket: Ticket, name: Bytes, work: Work, word_bytes: usize) {

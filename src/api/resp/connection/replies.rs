@@ -2,16 +2,37 @@
 
 use std::collections::VecDeque;
 
+use bytes::BytesMut;
+
 use crate::api::resp::error::CommandError;
 use crate::api::resp::execution::Joiner;
 use crate::api::resp::protocol::{Output, Protocol, Reply};
 use crate::api::resp::table::Join;
+use crate::node::workers::Workers;
+
+/// Whether a reply has so many elements that it should pass through [`encode_on_worker`].
+pub fn is_slow_to_encode(reply: &Reply) -> bool {
+    const WEIGHT_MAX: usize = 1 << 20;
+    matches!(reply, Reply::Array(_) | Reply::Set(_) | Reply::Pairs(_) | Reply::PairList(_))
+        && reply.weight() > WEIGHT_MAX
+}
+
+pub async fn encode_on_worker(workers: &Workers, reply: Reply, protocol: Protocol) -> Reply {
+    let encode = move || {
+        let mut encoded = BytesMut::new();
+        reply.encode(protocol, &mut encoded);
+        // Spare capacity would not count towards the connection's limits.
+        Reply::Encoded(Vec::from(encoded).into_boxed_slice().into())
+    };
+    workers.run(encode).await
+}
 
 /// Identifies a command, and one of its keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket {
     command: u64,
     part: usize,
+    pub protocol: Protocol,
 }
 
 impl Ticket {
@@ -21,9 +42,8 @@ impl Ticket {
 }
 
 enum Slot {
-    Pending(Protocol),
+    Pending,
     Joining {
-        protocol: Protocol,
         joiner: Joiner,
         missing: usize,
         bytes: usize,
@@ -69,12 +89,12 @@ impl Replies {
     }
 
     pub fn reserve(&mut self, protocol: Protocol) -> Ticket {
-        self.add_slot(Slot::Pending(protocol))
+        self.add_slot(Slot::Pending, protocol)
     }
 
     /// Each of the `parts` must be completed once.
     pub fn reserve_joined(&mut self, protocol: Protocol, join: Join, parts: usize) -> Ticket {
-        self.add_slot(Slot::Joining { protocol, joiner: Joiner::new(join, parts), missing: parts, bytes: 0 })
+        self.add_slot(Slot::Joining { joiner: Joiner::new(join, parts), missing: parts, bytes: 0 }, protocol)
     }
 
     /// Whether all earlier commands are complete.
@@ -89,9 +109,9 @@ impl Replies {
 
     pub fn complete(&mut self, ticket: Ticket, reply: Reply) {
         let index = self.index(ticket);
-        let (reply, protocol) = match &mut self.slots[index] {
-            Slot::Pending(protocol) => (reply, *protocol),
-            Slot::Joining { protocol, joiner, missing, bytes } => {
+        let reply = match &mut self.slots[index] {
+            Slot::Pending => reply,
+            Slot::Joining { joiner, missing, bytes } => {
                 if let (Reply::Bulk(value), false) = (&reply, joiner.has_failed()) {
                     *bytes += value.len();
                     self.slot_bytes += value.len();
@@ -103,13 +123,13 @@ impl Replies {
                     return;
                 }
                 self.slot_bytes -= *bytes;
-                (std::mem::replace(joiner, Joiner::new(Join::Any, 0)).finish(), *protocol)
+                std::mem::replace(joiner, Joiner::new(Join::Any, 0)).finish()
             }
             Slot::Done(_) => unreachable!("each ticket is completed once"),
         };
         let mut held_back = Output::default();
         let target = if index == 0 { &mut self.output } else { &mut held_back };
-        target.push(reply, protocol);
+        target.push(reply, ticket.protocol);
         self.slot_bytes += held_back.len();
         self.slots[index] = Slot::Done(held_back);
         while let Some(Slot::Done(encoded)) = self.slots.pop_front_if(|slot| matches!(slot, Slot::Done(_))) {
@@ -119,10 +139,10 @@ impl Replies {
         }
     }
 
-    fn add_slot(&mut self, slot: Slot) -> Ticket {
+    fn add_slot(&mut self, slot: Slot, protocol: Protocol) -> Ticket {
         let command = self.first_command + self.slots.len() as u64;
         self.slots.push_back(slot);
-        Ticket { command, part: 0 }
+        Ticket { command, part: 0, protocol }
     }
 
     fn index(&self, ticket: Ticket) -> usize {

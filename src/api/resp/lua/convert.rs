@@ -59,6 +59,7 @@ pub(super) fn push_reply(lua: &Lua, reply: Reply, protocol: Protocol) -> Result 
         }
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => push_array(lua, items, protocol)?,
         Reply::Publishing { reply, .. } => push_reply(lua, *reply, protocol)?,
+        Reply::Encoded(_) => unreachable!("only a connection encodes replies"),
     }
     Ok(())
 }

@@ -53,6 +53,9 @@ pub enum Reply {
         #[serde(with = "crate::core::blob")]
         text: Bytes,
     },
+    /// A large reply that is already in its connection's protocol.
+    #[serde(skip)]
+    Encoded(Bytes),
 }
 
 impl Reply {
@@ -86,6 +89,7 @@ impl Reply {
             Reply::Integer(_) | Reply::Boolean(_) | Reply::Null | Reply::NullArray => 0,
             Reply::Status(text) | Reply::Error(text) => text.len(),
             Reply::Text(text) => text.len(),
+            Reply::Encoded(bytes) => bytes.len(),
             Reply::Bulk(text) | Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => {
                 text.len()
             }
@@ -153,6 +157,7 @@ impl Reply {
             Reply::Boolean(value) if is_resp3 => line(out, b"#", if *value { b"t" } else { b"f" }),
             Reply::Boolean(value) => head(out, b':', i64::from(*value)),
             Reply::Publishing { reply, .. } => reply.encode(protocol, out),
+            Reply::Encoded(bytes) => out.put_slice(bytes),
             Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
                 let mark = match self {
                     Reply::Set(_) if is_resp3 => b'~',
