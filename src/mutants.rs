@@ -196,11 +196,13 @@ mod active {
         ];
 
         /// Mutants that break the order of strict Redis commands under faults.
-        pub const STRICT_ORDERING: [Mutant; 4] = [
+        pub const STRICT_ORDERING: [Mutant; 6] = [
             Mutant::ContinueFencedClaim,
             Mutant::AnswerFromCache,
             Mutant::SkipStrictRewrite,
             Mutant::ForgetBallotCeiling,
+            Mutant::IgnoreTimeLimits,
+            Mutant::ForgetUnknownWrites,
         ];
 
         /// Mutants of collections, found by a simulation of Redis clients that use them.

@@ -18,8 +18,11 @@ fn record(client: usize, span: Range<usize>, command: &str, reply: &str) -> Reco
     Record { client, operation, invoked: span.start, completed: span.end, outcome }
 }
 
+/// The commands with an unknown outcome belong to a second client.
 fn sequential(steps: &[(&str, &str)]) -> Vec<Record> {
-    steps.iter().enumerate().map(|(i, (command, reply))| record(0, 2 * i..2 * i + 1, command, reply)).collect()
+    let client = |reply: &str| usize::from(reply == "-UNKNOWN");
+    let steps = steps.iter().enumerate();
+    steps.map(|(i, (command, reply))| record(client(reply), 2 * i..2 * i + 1, command, reply)).collect()
 }
 
 fn is_violation(history: &[Record]) -> bool {
@@ -63,6 +66,14 @@ fn a_write_with_unknown_outcome_takes_effect_at_most_once() {
     assert_eq!(check(&sequential(&steps)), Ok(()));
     steps.push(("GET", "$2"));
     assert!(is_violation(&sequential(&steps)));
+}
+
+#[test]
+fn a_write_with_unknown_outcome_precedes_the_next_command_of_its_client() {
+    let history =
+        |found| [record(0, 0..1, "SET 1", "-UNKNOWN"), record(0, 2..3, "SET 2", "+OK"), record(1, 4..5, "GET", found)];
+    assert_eq!(check(&history("$2")), Ok(()));
+    assert!(is_violation(&history("$1")));
 }
 
 #[test]

@@ -23,7 +23,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
-const RECORDED: [(Mutant, &[u64]); 50] = [
+const RECORDED: [(Mutant, &[u64]); 52] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -67,6 +67,8 @@ const RECORDED: [(Mutant, &[u64]); 50] = [
     (Mutant::AnswerFromCache, &[20, 22, 38]),
     (Mutant::SkipStrictRewrite, &[0]),
     (Mutant::ForgetBallotCeiling, &[1, 4, 5]),
+    (Mutant::IgnoreTimeLimits, &[0]),
+    (Mutant::ForgetUnknownWrites, &[0]),
     (Mutant::PatchWrongBase, &[0, 1]),
     (Mutant::LoseWakeUp, &[0]),
     (Mutant::DropMovedElement, &[1, 3]),
@@ -287,6 +289,8 @@ fn ordering_plan(mutant: Mutant, seed: u64) -> Option<Plan> {
         Mutant::JudgeByTheRead => (scenarios::SHARED_ROUND, 100),
         Mutant::SkipStrictRewrite | Mutant::EditAgain => (scenarios::HIDDEN_PROPOSAL, 50),
         Mutant::ForgetBallotCeiling => (scenarios::FORGOTTEN_PROMISE, 50),
+        Mutant::IgnoreTimeLimits => (scenarios::LATE_FORWARD, 50),
+        Mutant::ForgetUnknownWrites => (scenarios::LOST_PROPOSAL, 50),
         _ => return None,
     };
     Some(Plan::redis_scenario(seed, scenario, success_percent_min))

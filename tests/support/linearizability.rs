@@ -34,14 +34,22 @@ pub enum Outcome {
     Answered(Reply),
     /// The server promised that the operation had no effect.
     Refused(String),
-    /// The operation takes effect at most once, at any time after it was invoked.
+    /// The operation takes effect at most once, after it was invoked. If the server reported this outcome, the operation
+    /// cannot take effect after a later answered one of the same client.
     Unknown(String),
 }
 
+const NO_REPLY: &str = "no reply";
+
 impl Outcome {
+    /// Whether the connection failed before the reply.
+    pub fn is_missing(&self) -> bool {
+        matches!(self, Outcome::Unknown(text) if text == NO_REPLY)
+    }
+
     /// Classifies the reply to the last command of an operation. `None` is a timeout or a lost connection.
     pub fn of(reply: Option<Reply>) -> Outcome {
-        let Some(reply) = reply else { return Outcome::Unknown("no reply".into()) };
+        let Some(reply) = reply else { return Outcome::Unknown(NO_REPLY.into()) };
         // A transaction reports the failure of its key once per command.
         let parts = if let Reply::Array(parts) = &reply { parts.as_slice() } else { std::slice::from_ref(&reply) };
         let has_code = |part: &Reply, codes: &[&str]| match part {
@@ -99,7 +107,8 @@ fn steps(history: &[&Record], horizon: usize) -> Vec<Step<Action, Option<Reply>>
     let mut answered = BTreeMap::new();
     let step = |record: &&Record| {
         let sequence = answered.entry(record.client).or_insert(0);
-        let mut op = Action { client: record.client, sequence: *sequence, operation: Some(record.operation.clone()) };
+        let (operation, is_ordered) = (Some(record.operation.clone()), !record.outcome.is_missing());
+        let mut op = Action { client: record.client, sequence: *sequence, operation, is_ordered };
         let end = match &record.outcome {
             Outcome::Answered(reply) => {
                 *sequence += 1;
@@ -128,6 +137,8 @@ struct Action {
     sequence: usize,
     /// `None` if the operation was refused.
     operation: Option<Operation>,
+    /// Whether the client's next answered operation rules this one out.
+    is_ordered: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,7 +155,10 @@ impl SequentialSpec for State {
 
     /// The search calls this only for operations without a reply.
     fn invoke(&mut self, action: &Action) -> Option<Reply> {
-        self.model.apply(action.operation.as_ref()?);
+        let is_overtaken = self.applied.get(&action.client).is_some_and(|applied| *applied > action.sequence);
+        if !(action.is_ordered && is_overtaken) {
+            self.model.apply(action.operation.as_ref()?);
+        }
         None
     }
 

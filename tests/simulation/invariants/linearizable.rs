@@ -1,5 +1,6 @@
 //! The Redis operations on each key have a serial order that explains their replies and respects both real time and
-//! the order within each connection. A refused operation has no effect; one of unknown outcome takes effect at most once.
+//! the order within each connection. A refused operation has no effect. One that is answered `UNKNOWN` takes effect at
+//! most once, and not after a later answered operation of its connection.
 //!
 //! A search that gives up is reported too, because that history has not been shown to be linearizable.
 
@@ -25,13 +26,15 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
 pub fn records(history: &History) -> BTreeMap<&Key, Vec<Record>> {
     let mut by_key: BTreeMap<&Key, Vec<Record>> = BTreeMap::new();
     let mut pending: BTreeMap<(ClientId, &Key), VecDeque<usize>> = BTreeMap::new();
+    // A connection is identified by the index of its first event. A client reconnects after a missing reply.
+    let mut connections: BTreeMap<ClientId, usize> = BTreeMap::new();
     for (place, event) in history.events().iter().enumerate() {
         match &event.what {
             What::RedisInvoked { client, key, operation, .. } => {
                 let records = by_key.entry(key).or_default();
                 pending.entry((*client, key)).or_default().push_back(records.len());
                 records.push(Record {
-                    client: client.0 as usize,
+                    client: *connections.entry(*client).or_insert(place),
                     operation: operation.clone(),
                     invoked: place,
                     completed: history.events().len(),
@@ -42,6 +45,9 @@ pub fn records(history: &History) -> BTreeMap<&Key, Vec<Record>> {
                 let index = pending.get_mut(&(*client, key)).and_then(VecDeque::pop_front);
                 let record = &mut by_key.entry(key).or_default()[index.expect("the operation was invoked")];
                 (record.completed, record.outcome) = (place, outcome.clone());
+                if outcome.is_missing() {
+                    connections.remove(client);
+                }
             }
             _ => {}
         }
@@ -87,6 +93,20 @@ mod tests {
         let allows = |first, second| allows(&[Error("UNKNOWN timeout".into()), Integer(first), Integer(second)]);
         assert!(allows(1, 2) && allows(2, 3) && allows(1, 3));
         assert!(!allows(2, 4));
+    }
+
+    #[test]
+    fn a_write_of_unknown_outcome_does_not_follow_the_next_command_of_its_connection() {
+        let findings = |next_client| {
+            let mut sketch = Sketch::new();
+            sketch.client = 1;
+            sketch.redis("INCR", Error("UNKNOWN timeout".into()));
+            sketch.client = next_client;
+            sketch.redis("INCR", Integer(1));
+            sketch.redis("INCR", Integer(3));
+            sketch.findings(NAME).len()
+        };
+        assert_eq!([1, 2].map(findings), [1, 0]);
     }
 
     #[test]

@@ -18,7 +18,7 @@
 //! | [`quorum_honesty`] | P5 | an acknowledged write was durable on W stores, including PW primaries; a failed write is stored nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
 //! | [`counted_once`] | P8 | a counter's sums are unique, increase and never exceed the possible increments; increments succeed at the end | IgnoreClaims, KeepWhatFailed |
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |
-//! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
+//! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreTimeLimits, ForgetUnknownWrites, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
 //! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
 //! | [`complete_pages`] | P1 | a store has all pages of its collections and no others, after every restart and at the end | PatchWrongBase |
 //! | [`lost_elements`] | P1, P10 | a strict read of a collection returns each acknowledged element that no command may have removed; a move never loses its element | DropMovedElement |

@@ -122,6 +122,26 @@ pub const FORGOTTEN_PROMISE: Scenario = &[
     (2850, Send(A, "STRICT", &["INCR"])),
 ];
 
+/// B forwards a write to A, gives up on A before the write arrives, and runs the connection's next write itself.
+pub const LATE_FORWARD: Scenario = &[
+    (2500, Latency(A, B, 1400)),
+    (2510, Send(B, "STRICT", &["SET 1", "SET 2"])),
+    (6000, Latency(A, B, 1)),
+    (7500, Send(C, "STRICT", &["GET"])),
+];
+
+/// A keeps a failed proposal of a write from B, whose connection then reads the key without A.
+pub const LOST_PROPOSAL: Scenario = &[
+    (0, Latency(A, B, 50)),
+    (0, Latency(A, C, 50)),
+    (500, Send(B, "STRICT", &["INCR", "GET"])),
+    (785, Cut(A, B)),
+    (785, Cut(A, C)),
+    (4000, Heal(A, B)),
+    (4000, Heal(A, C)),
+    (7000, Send(A, "STRICT", &["GET"])),
+];
+
 pub fn key() -> Key {
     Key::bare(format!("{KEY_PREFIX}scenario"))
 }
