@@ -1,12 +1,13 @@
 //! Backpressure, bounded memory, and commands with many arguments.
 
 use std::collections::BTreeSet;
+use std::fs;
 
 use tokio::task::JoinSet;
 
-use crate::redis::{Reply, encode};
+use crate::redis::{Redis, Reply, encode};
 use crate::servers::Nodes;
-use crate::wait::{SOON, until, within};
+use crate::wait::{SOON, until, until_ok, within};
 
 const SMALL_BYTE_LIMITS: &str = "[limits]
 value_bytes_max = 262144
@@ -128,5 +129,52 @@ async fn scan_cursors_fit_in_53_bits_and_work_on_every_node() {
             }
         }
         assert_eq!(found, keys.iter().cloned().collect(), "SCAN {options}");
+    }
+}
+
+#[tokio::test]
+async fn commands_that_only_remove_data_work_on_a_nearly_full_disk() {
+    let mut nodes = Nodes::start(3).await;
+    let members = String::from_iter((0..1000).map(|index| format!(" member{index}")));
+    let fill = format!(
+        "RPUSH jobs a b c d e f g; HSET user a 1 b 2; SADD tags{members}; ZADD board 1 a 2 b 3 c 4 d; MSET one 1 two 2"
+    );
+    nodes.connect(1).await.expect(&fill, "OK").await;
+    for id in nodes.cluster.ids() {
+        assert!(nodes.cluster.stop(id).await.success());
+        let config = fs::read_to_string(nodes.cluster.config(id)).unwrap();
+        let reserve = format!("[storage]\ndisk_free_bytes_min = {}\n", 1u64 << 50);
+        fs::write(nodes.cluster.config(id), config.replace("[storage]\n", &reserve)).unwrap();
+    }
+    nodes.cluster.ids().into_iter().for_each(|id| nodes.cluster.run(id));
+    for id in nodes.cluster.ids() {
+        let mut redis = until_ok("the node listens", async || Redis::dial(nodes.address(id)).await).await;
+        let is_full = |reply: String| reply.contains("full").then_some(());
+        until("writes are refused", async || is_full(redis.last_reply("KV.QUORUM W 3; SET probe 1").await)).await;
+        until("reads work", async || (redis.last_reply("KV.QUORUM R 3; LLEN jobs").await == "7").then_some(())).await;
+    }
+    let mut redis = nodes.connect(1).await;
+    for (command, reply) in [
+        ("LPOP jobs", "a"),
+        ("BRPOP jobs 1", "[jobs, g]"),
+        ("LREM jobs 0 c", "1"),
+        ("LTRIM jobs 0 1; LRANGE jobs 0 -1", "[b, d]"),
+        ("HDEL user a", "1"),
+        ("SREM tags member1", "1"),
+        ("SPOP tags 500; SCARD tags", "499"),
+        ("ZPOPMIN board", "[a, 1]"),
+        ("ZREMRANGEBYSCORE board 0 2", "1"),
+        ("MULTI; ZREM board c; ZCARD board; EXEC", "[1, 1]"),
+        ("EXPIRE one 600", "1"),
+        ("GETDEL one", "1"),
+        ("DEL two tags", "2"),
+        // A refused write does not make the removal behind it fail.
+        ("RPUSH jobs x; LPOP jobs", "b"),
+    ] {
+        redis.expect(command, reply).await;
+    }
+    for command in ["RPUSH jobs x", "HSET user c 3", "SET three 3"] {
+        let reply = redis.last_reply(command).await;
+        assert!(reply.starts_with('-') && reply.contains("full"), "{command}: {reply}");
     }
 }

@@ -13,6 +13,7 @@
 //! | `KV_RELEASED_BIN` | directory of the released `kv-server`; enables the mixed-cluster test |
 //! | `KV_HISTORIES` | short histories per linearizability workload |
 //! | `KV_COMMANDS` | commands per differential test |
+//! | `KV_ELEMENTS` | elements per collection in [`large`] |
 //! | `KV_JOBS` | jobs per queue test |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
@@ -62,6 +63,7 @@ mod checker;
 mod collections;
 mod differential;
 mod histories;
+mod large;
 mod limits;
 mod merging;
 mod ordering;

@@ -1,7 +1,13 @@
 //! Order and atomicity: pipelines, transactions, and specific races between clients.
 
+use std::cell::Cell;
+
+use futures_util::future::join_all;
+
+use crate::inspection::{locate, versions};
 use crate::redis::Redis;
 use crate::servers::Nodes;
+use crate::wait::until;
 
 /// Rounds per case. In the commands, `#` stands for a suffix that gives each round new keys, and so other primaries.
 const ROUNDS: usize = 12;
@@ -116,4 +122,94 @@ async fn watched_increments_are_not_lost(first: &mut Redis, second: &mut Redis) 
     // Each commit aborts at most one transaction of the other client.
     assert!(a + b >= 4 * ROUNDS, "only {a} + {b} transactions committed");
     first.expect("GET counter", &(a + b).to_string()).await;
+}
+
+#[tokio::test]
+async fn no_write_falls_between_the_steps_of_a_rename_or_an_accumulating_store() {
+    let nodes = Nodes::start(3).await;
+    let (mut first, mut second) = (nodes.connect(1).await, nodes.connect(2).await);
+    a_renamed_counter_is_collected_exactly_once(&mut first, &mut second).await;
+    for round in 0..ROUNDS {
+        let rename = |worker| format!("RENAME jobs{round} taken{round}:{worker}");
+        let (left, right) = (rename(1), rename(2));
+        first.expect(&format!("RPUSH jobs{round} job"), "1").await;
+        let mut replies: [String; 2] = tokio::join!(first.last_reply(&left), second.last_reply(&right)).into();
+        replies.sort();
+        assert_eq!(replies, ["-ERR no such key", "OK"]);
+        first.expect(&format!("EXISTS jobs{round} taken{round}:1 taken{round}:2"), "1").await;
+
+        // Opposite renames wait for each other's keys.
+        first.expect("MSET left 1 right 2", "OK").await;
+        let replies = tokio::join!(first.last_reply("RENAME left right"), second.last_reply("RENAME right left"));
+        assert_eq!(replies, ("OK".into(), "OK".into()));
+        first.expect("EXISTS left right", "1").await;
+
+        let (store, add) =
+            (format!("SADD part a{round}; SUNIONSTORE total total part"), format!("SADD total b{round}"));
+        tokio::join!(first.last_reply(&store), second.expect(&add, "1"));
+        first.expect("SCARD total", &(2 * round + 2).to_string()).await;
+    }
+}
+
+async fn a_renamed_counter_is_collected_exactly_once(collector: &mut Redis, counter: &mut Redis) {
+    let is_over = Cell::new(false);
+    let count = async {
+        let mut increments = 0;
+        while !is_over.get() {
+            counter.last_reply("INCR views").await.parse::<usize>().unwrap();
+            increments += 1;
+        }
+        increments
+    };
+    let collect = async {
+        let (mut collected, mut renames) = (0, 0);
+        while renames < 2 * ROUNDS {
+            match collector.last_reply("RENAME views taken").await.as_str() {
+                "OK" => collected += collector.last_reply("GETDEL taken").await.parse::<usize>().unwrap(),
+                "-ERR no such key" => continue,
+                other => panic!("{other}"),
+            }
+            renames += 1;
+        }
+        is_over.set(true);
+        collected
+    };
+    let (increments, collected) = tokio::join!(count, collect);
+    assert_eq!(collected + collector.last_reply("GET views").await.parse().unwrap_or(0), increments);
+}
+
+/// The first command of each case waits in the socket of a paused primary until the second has been answered.
+#[tokio::test]
+async fn a_command_of_unknown_outcome_does_not_follow_the_next_one() {
+    let cases = [
+        ("SET # old", "SET # new", "OK", "GET #", "new"),
+        ("DEL #", "SET # new", "OK", "GET #", "new"),
+        ("BLPOP # 0.1", "RPUSH # job", "1", "LRANGE # 0 -1", "[job]"),
+        ("INCR #", "GET #", "nil", "GET #", "nil"),
+    ];
+    let mut nodes = Nodes::prepare_exactly(3, "[timing]\npeer_timeout_ms = 3000\nrequest_timeout_ms = 20000");
+    nodes.run_all().await;
+    let (client, mut sessions) = (nodes.cluster.patient_client().await, vec![]);
+    for key in (0..).map(|index| format!("key{index}")) {
+        if locate(&client, &key).await.replicas[0].node.0 == 2 {
+            let mut redis = nodes.connect(1).await;
+            redis.expect(&format!("KV.QUORUM STRICT; DEL {key}"), "0").await;
+            sessions.push((redis, key));
+        }
+        if sessions.len() == cases.len() {
+            break;
+        }
+    }
+    nodes.cluster.pause(2);
+    let send = async |((redis, key), (first, second, reply, ..)): (&mut (Redis, String), (&str, &str, &str, _, _))| {
+        redis.expect(&first.replace('#', key), "-UNKNOWN").await;
+        redis.expect(&second.replace('#', key), reply).await;
+    };
+    join_all(sessions.iter_mut().zip(cases).map(send)).await;
+    nodes.cluster.resume(2);
+    let mut reader = nodes.connect(2).await;
+    for ((_, key), (.., read, expected)) in sessions.iter().zip(cases) {
+        until("the replicas agree", async || (versions(&client, key).await.len() == 1).then_some(())).await;
+        reader.expect(&format!("KV.QUORUM STRICT; {}", read.replace('#', key)), expected).await;
+    }
 }

@@ -39,9 +39,14 @@ impl Nodes {
 
     /// Writes the configuration files and starts nothing.
     pub fn prepare(count: u32, tables: &str) -> Nodes {
+        Nodes::prepare_exactly(count, &format!("{TIMING}{tables}"))
+    }
+
+    /// Like [`Nodes::prepare`], without [`TIMING`].
+    pub fn prepare_exactly(count: u32, tables: &str) -> Nodes {
         let cluster = Cluster::prepare(Setup {
             nodes: count,
-            own: format!("{TIMING}{tables}\n"),
+            own: format!("{tables}\n"),
             sync: "never",
             coordination: "session_timeout_ms = 10000\n".into(),
             partitions: 16,
