@@ -12,9 +12,11 @@ pub const LATENCY_BOUNDS_US: [u64; 28] = [
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Sample {
-    /// Without peers. Its disk usage may be some seconds old.
+    /// Its peers are the unreachable ones, or else one reachable peer; older releases list none. Its disk usage may be
+    /// some seconds old.
     pub status: StatusReport,
     pub traffic: TrafficReport,
+    /// Negative also if the node's public certificate is invalid.
     pub certificate_left_s: Option<i64>,
 }
 

@@ -47,6 +47,7 @@ mod wait;
 #[path = "../support/zookeeper.rs"]
 mod zookeeper;
 
+mod advice;
 mod all_killed;
 mod all_restarted;
 mod backed_up;

@@ -55,11 +55,11 @@ pub enum Limit {
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         f.write_str(match self {
-            Limit::WriteBytes => "bytes of data in one write (write_bytes_max)",
-            Limit::Changes => "operations in one write (changes_max)",
-            Limit::Children => "children of a znode (children_max)",
-            Limit::TreeBytes => "total bytes of all znodes (tree_bytes_max)",
-            Limit::Sessions => "open sessions (sessions_max)",
+            Limit::WriteBytes => "bytes of data in one write",
+            Limit::Changes => "operations in one write",
+            Limit::Children => "children of a znode",
+            Limit::TreeBytes => "total bytes of all znodes",
+            Limit::Sessions => "open sessions",
             Limit::PathBytes => "bytes of a path including its sequence number",
             Limit::Sequence => "the sequence number of a znode",
             Limit::InFlight => "in-flight writes of a session",

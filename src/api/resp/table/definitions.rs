@@ -206,7 +206,7 @@ const COMMAND: &[Command] = &[
 
 const CONFIG: &[Command] =
     &[Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Session(server::config_get))
-        .note("Change settings in the node's configuration file.")];
+        .note("There is no `CONFIG SET`, no eviction and no keyspace notification.")];
 
 const MEMORY: &[Command] = &[Command::new("memory|usage", -3, Read, "key [SAMPLES count]", Key(keys::memory_usage))
     .keys(2, 2, 1)

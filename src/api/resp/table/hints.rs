@@ -14,7 +14,10 @@ const HINTS: &[(&str, &str)] = &[
         "every node accepts and replicates writes; use KV.QUORUM W instead of WAIT",
         "wait waitaof replicaof slaveof role failover cluster",
     ),
-    ("change settings in the node's configuration file", "config|set config|rewrite"),
+    (
+        "settings are read only at startup, and KV has no eviction and no keyspace notifications",
+        "config|set config|rewrite",
+    ),
     ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),
 ];
 

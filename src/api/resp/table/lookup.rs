@@ -97,7 +97,11 @@ fn unknown_subcommand(container: &Command, name: &[u8]) -> CommandError {
     let name = quote(name, QUOTE_BYTES_MAX);
     CommandError::other(match hint(&format!("{}|{name}", container.name)) {
         Some(hint) => format!("unknown subcommand '{name}': {hint}"),
-        None => format!("unknown subcommand '{name}'. Try {} HELP.", container.name.to_uppercase()),
+        None => {
+            let known: Vec<_> =
+                container.subcommands().iter().map(|sub| &sub.name[container.name.len() + 1..]).collect();
+            format!("unknown subcommand '{name}'. Try one of {}.", known.join(", ").to_uppercase())
+        }
     })
 }
 
