@@ -13,7 +13,7 @@ pub struct StorageConfig {
     pub sync_interval_ms: u64,
     /// Split evenly between the record cache and the engine's block cache.
     pub cache_bytes: u64,
-    /// With less free space the replica accepts only deletes, and other writes go to fallbacks. Reads continue.
+    /// With less free space the replica accepts only removals, and other writes go to fallbacks. Reads continue.
     pub disk_free_bytes_min: u64,
 }
 

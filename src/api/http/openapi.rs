@@ -36,7 +36,7 @@ pub fn document() -> Value {
     paths.insert("/metrics".into(), json!({ "get": operation("Get metrics in the Prometheus format", &[], &[200]) }));
     paths.insert(
         "/health/live".into(),
-        json!({ "get": operation("Liveness probe: no event loop is stuck", &[], &[200]) }),
+        json!({ "get": operation("Liveness probe: no event loop or request is stuck", &[], &[200]) }),
     );
     paths.insert(
         "/health/ready".into(),
