@@ -119,6 +119,8 @@ pub enum Mutant {
     ReviveRemovedElements,
     /// A mergeable write with an unknown outcome is applied again.
     RepeatIncrements,
+    /// A link between nodes sends a large message in one piece, so small ones wait behind it.
+    SendLargeMessagesWhole,
 }
 
 #[cfg(feature = "mutants")]

@@ -6,12 +6,15 @@
 //! On shutdown, or when the client's user is revoked, the node sends `Goodbye` and keeps reading briefly. Requests that
 //! crossed the `Goodbye` are still answered, so a clean shutdown never leaves an outcome unknown.
 
+use std::cell::Cell;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
@@ -29,9 +32,10 @@ use crate::node::gateway::GatewayConnection;
 use crate::node::outbox::{Outbox, OutboxLimits, Weigh};
 use crate::wire::collection::ReadMode;
 use crate::wire::frame::{self, FrameReader};
-use crate::wire::handshake::{VERSION_OF_COLLECTIONS, VERSIONS};
+use crate::wire::handshake::{VERSION_OF_CHUNKS, VERSION_OF_COLLECTIONS, VERSIONS};
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::Stream;
+use crate::wire::progress::Keepalive;
 use crate::wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
 
 /// How long the node reads after `Goodbye` if the client does not close its side.
@@ -68,8 +72,11 @@ pub(super) async fn serve_version(
     });
     let reads = Arc::new(ReadAnswers { session: answers.clone(), in_flight: AtomicU32::new(0) });
     let gateway = GatewayConnection::new(node.gateway.clone());
-    let session = Rc::new(Session { node, caller, arbiter, version, answers: answers.clone(), reads, idle, gateway });
+    let has_pinged = Cell::new(false);
+    let session =
+        Rc::new(Session { node, caller, arbiter, version, answers: answers.clone(), reads, idle, gateway, has_pinged });
     let reader = FrameReader::new(read, limits.frames());
+    let mut writing = pin!(answers.outbox.write_to(&mut write, limits.frame_bytes_max, idle));
     let served = tokio::select! {
         biased;
         result = session.receive(reader, stop.clone()) => {
@@ -77,12 +84,12 @@ pub(super) async fn serve_version(
                 // Flush the remaining responses.
                 Ok(()) => {
                     answers.outbox.close();
-                    answers.outbox.write_to(&mut write, limits.frame_bytes_max, idle).await
+                    writing.await
                 }
                 error => error,
             }
         }
-        result = answers.outbox.write_to(&mut write, limits.frame_bytes_max, idle) => result,
+        result = &mut writing => result,
     };
     session.gateway.leave().await;
     served
@@ -139,6 +146,8 @@ struct Session {
     reads: Arc<ReadAnswers>,
     idle: Duration,
     gateway: GatewayConnection,
+    /// A client that sends no pings may not expect a `Pong`.
+    has_pinged: Cell<bool>,
 }
 
 impl Session {
@@ -160,7 +169,7 @@ impl Session {
                     closing_at = Some(self.say_goodbye("the node is stopping"));
                     continue;
                 }
-                read = timeout_at(until, reader.read(&mut frames)) => read,
+                read = timeout_at(until, self.read(&mut reader, &mut frames)) => read,
             };
             let more = match more {
                 Ok(read) => read?,
@@ -194,6 +203,24 @@ impl Session {
                 closing_at = Some(self.say_goodbye(&denied.told()));
             }
         }
+    }
+
+    /// Waits for complete messages. Meanwhile it answers for the pings that are behind a long one.
+    async fn read<R: AsyncRead + Unpin>(
+        &self,
+        reader: &mut FrameReader<R>,
+        frames: &mut Vec<Bytes>,
+    ) -> io::Result<bool> {
+        let mut keepalive = Keepalive::default();
+        while frames.is_empty() {
+            if !reader.read_some(frames).await? {
+                return Ok(false);
+            }
+            if keepalive.is_due(!frames.is_empty()) && self.version >= VERSION_OF_CHUNKS && self.has_pinged.get() {
+                let _ = self.answers.outbox.push(ToClient::Pong(0));
+            }
+        }
+        Ok(true)
     }
 
     /// Waits until the answers of all reads in flight would fit the connection's limit, even if each has a value of the
@@ -264,6 +291,7 @@ impl Session {
                 })
             }
             ToNode::Ping(ping) => {
+                self.has_pinged.set(true);
                 let _ = self.answers.outbox.push(ToClient::Pong(ping));
             }
         }

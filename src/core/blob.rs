@@ -4,12 +4,17 @@
 //! "crate::core::blob")]` decodes to a slice of that buffer. A field decoded outside [`within`], or from another
 //! buffer, is copied.
 //!
+//! In the other direction, an encoder can keep a large field without copying it.
+//!
 //! A slice keeps its whole frame alive, so data is re-encoded before it is stored.
 
 use std::cell::RefCell;
 
 use bytes::Bytes;
 use serde::{Deserializer, Serializer, de};
+
+/// From this length, an encoder can [`share`] a byte string while it is serialized.
+pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
 
 thread_local! {
     static BUFFER: RefCell<Option<Bytes>> = const { RefCell::new(None) };
@@ -66,7 +71,15 @@ pub fn compact(length: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
 
 /// Writes a MessagePack byte string.
 pub fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_bytes(bytes)
+    if bytes.len() < SHARED_BYTES_MIN { to.serialize_bytes(bytes) } else { within(bytes, || to.serialize_bytes(bytes)) }
+}
+
+/// Returns `bytes` as a slice of the [`within`] buffer if possible, and otherwise as a copy.
+pub(crate) fn share(bytes: &[u8]) -> Bytes {
+    BUFFER.with(|b| match &*b.borrow() {
+        Some(buffer) if contains(buffer, bytes) => buffer.slice_ref(bytes),
+        _ => Bytes::copy_from_slice(bytes),
+    })
 }
 
 /// Reads a byte string, as a slice of the [`within`] buffer if possible.
@@ -145,10 +158,7 @@ impl<'de> de::Visitor<'de> for BlobVisitor {
     }
 
     fn visit_borrowed_bytes<E: de::Error>(self, bytes: &'de [u8]) -> Result<Bytes, E> {
-        Ok(BUFFER.with(|b| match &*b.borrow() {
-            Some(buffer) if contains(buffer, bytes) => buffer.slice_ref(bytes),
-            _ => Bytes::copy_from_slice(bytes),
-        }))
+        Ok(share(bytes))
     }
 
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Bytes, E> {

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::NodeHandle;
+use super::connection_pool::LinkReader;
 use super::connection_pool::messages::Called;
 use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
-use super::outbox::{Outbox, OutboxLimits, Weigh};
+use super::outbox::{Order, Outbox, OutboxLimits, Weigh};
 use super::redis::FeatureGate;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
@@ -27,7 +27,7 @@ use crate::core::request::{Answer, Failure, Request, Value};
 use crate::core::transfer::Versions;
 use crate::core::version::{Clock, Timestamp};
 use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
-use crate::wire::frame::{self, FrameReader};
+use crate::wire::frame;
 use crate::wire::handshake::{VERSION_OF_ORDERING, VERSIONS};
 use crate::wire::heartbeat;
 use crate::wire::message::{ToCoordinator, ToReplica};
@@ -50,8 +50,8 @@ pub(crate) async fn serve_peer(
 ) -> io::Result<()> {
     let (read, mut write) = split(stream);
     let limits = &node.config.node.limits;
-    let outbox = Arc::new(Outbox::new(OutboxLimits::UNBOUNDED));
-    let reader = FrameReader::new(read, limits.frames());
+    let outbox = Arc::new(Outbox::for_peer(OutboxLimits::UNBOUNDED, version, reply_order));
+    let reader = LinkReader::new(read, limits.frames());
     // A live peer sends heartbeats. After this much silence it has long since dropped the link.
     let silence = node.config.node.timing.link_silence();
     node.pools.iter().for_each(|pool| pool.do_send(Called(from)));
@@ -102,7 +102,7 @@ impl Inbound {
         std::future::pending().await
     }
 
-    async fn receive<R: AsyncRead + Unpin>(&self, mut reader: FrameReader<R>) -> io::Result<()> {
+    async fn receive<R: AsyncRead + Unpin>(&self, mut reader: LinkReader<R>) -> io::Result<()> {
         let sink: Arc<dyn ReplicaSink> = Arc::new(LinkSink { outbox: self.outbox.clone(), from: self.from });
         let answers: Arc<dyn Answers> = Arc::new(LinkAnswers(self.outbox.clone()));
         let mut frames = vec![];
@@ -110,8 +110,11 @@ impl Inbound {
             // Backpressure: stop reading from a peer that does not read its replies.
             self.outbox.below(self.node.config.node.limits.link_queue_bytes_max as usize).await;
             let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "no heartbeat from the peer");
-            if !timeout(self.silence, reader.read(&mut frames)).await.map_err(silent)?? {
+            if !timeout(self.silence, reader.read(&self.outbox, &mut frames)).await.map_err(silent)?? {
                 return Ok(());
+            }
+            if reader.is_keepalive_due() {
+                let _ = self.outbox.push(ToCoordinator::Pong(0));
             }
             if self.node.redis.gate.excludes(self.version) {
                 return Err(io::Error::other(FeatureGate::TOO_OLD));
@@ -119,7 +122,7 @@ impl Inbound {
             let arrived = now();
             let mut batches: Vec<Vec<Envelope>> = self.node.replicas.iter().map(|_| vec![]).collect();
             let (mut forwards, mut ordered) = (vec![], vec![]);
-            for frame in frames.drain(..) {
+            for (began, frame) in frames.drain(..) {
                 for message in frame::decode::<Vec<ToReplica>>(&frame)? {
                     match message {
                         ToReplica::Ping(ping) => {
@@ -127,7 +130,7 @@ impl Inbound {
                             let _ = self.outbox.push(ToCoordinator::Pong(pong));
                         }
                         ToReplica::Forward { id, epoch, deadline_ms, request } => {
-                            let deadline = arrived + Duration::from_millis(deadline_ms.into());
+                            let deadline = began + Duration::from_millis(deadline_ms.into());
                             forwards.extend(self.admit(id, epoch, request, arrived, deadline, &answers));
                         }
                         ToReplica::Script { id, request } => {
@@ -135,14 +138,14 @@ impl Inbound {
                             let _ = self.outbox.push(ToCoordinator::Script { id, source });
                         }
                         ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms } => {
-                            let deadline = arrived + Duration::from_millis(deadline_ms.into());
+                            let deadline = began + Duration::from_millis(deadline_ms.into());
                             let call = self.admit(id, epoch, request, arrived, deadline, &answers);
                             ordered.extend(call.map(|call| OrderedCall { expires_ms, ..OrderedCall::new(call) }));
                         }
                         ToReplica::Redis { id, request: RedisRequest::Forward(command) } => {
                             let ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints } =
                                 *command;
-                            let deadline = arrived + Duration::from_millis(deadline_ms.into());
+                            let deadline = began + Duration::from_millis(deadline_ms.into());
                             let call = self.admit(id, epoch, request, arrived, deadline, &answers);
                             ordered.extend(call.map(|call| OrderedCall { call, expires_ms, is_ordered, constraints }));
                         }
@@ -154,7 +157,7 @@ impl Inbound {
                         question => {
                             let partition = self.partition_of(&question);
                             let batch = &mut batches[arbiter_of(partition, self.node.replicas.len())];
-                            batch.push(Envelope::new(partition, arrived, question));
+                            batch.push(Envelope::new(partition, began, question));
                         }
                     }
                 }
@@ -181,7 +184,7 @@ impl Inbound {
             return respond(&self.outbox, self.node.serve_redis(request));
         }
         let has_room = |node: &NodeHandle, outbox: &Outbox<ToCoordinator>| {
-            outbox.below(node.config.node.limits.link_queue_bytes_max as usize).now_or_never().is_some()
+            outbox.bytes() < node.config.node.limits.link_queue_bytes_max as usize
         };
         if has_room(&self.node, &self.outbox)
             && let Some(response) = self.node.env.workers().try_inline(|| self.node.serve_redis(request.clone()))
@@ -291,6 +294,11 @@ impl Answers for LinkAnswers {
     fn too_late(&self, id: u64, ballot: Timestamp) {
         let _ = self.0.push(ToCoordinator::ClaimRefused { id, ballot });
     }
+}
+
+/// Replies may arrive in any order, but `Drained` promises that every executed request has been answered.
+fn reply_order(reply: &ToCoordinator) -> Order {
+    if matches!(reply, ToCoordinator::Drained) { Order::Last } else { Order::Any }
 }
 
 impl Weigh for ToCoordinator {

@@ -67,10 +67,13 @@ pub fn encode<T: Serialize + ?Sized>(message: &T, frame_bytes_max: u32, out: &mu
     let pieces = whole.chunks(frame_bytes_max as usize);
     let last = pieces.len() - 1;
     for (i, piece) in pieces.enumerate() {
-        let more = if i < last { CONTINUES } else { 0 };
-        out.put_u32(piece.len() as u32 | more);
+        put_header(piece.len(), i < last, out);
         out.put_slice(piece);
     }
+}
+
+pub(crate) fn put_header(length: usize, continues: bool, out: &mut BytesMut) {
+    out.put_u32(length as u32 | if continues { CONTINUES } else { 0 });
 }
 
 /// Decodes a message. Its blobs are slices of `frame`.
@@ -164,21 +167,41 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// messages. Cancel-safe.
     pub async fn read(&mut self, messages: &mut Vec<Bytes>) -> io::Result<bool> {
         let before = messages.len();
-        loop {
-            while let Some(message) = self.splitter.next(&mut self.buffer)? {
-                messages.push(message);
-            }
-            if messages.len() > before {
-                return Ok(true);
-            }
-            if self.buffer.len() == self.buffer.capacity() {
-                self.buffer.reserve(READ_CHUNK);
-            }
-            if self.io.read_buf(&mut self.buffer).await? == 0 {
-                let clean = self.buffer.is_empty() && !self.splitter.mid_message();
-                return if clean { Ok(false) } else { Err(FrameError::Truncated.into()) };
+        while messages.len() == before {
+            if !self.read_some(messages).await? {
+                return Ok(false);
             }
         }
+        Ok(true)
+    }
+
+    /// Like [`FrameReader::read`], but also returns after input that completes no message.
+    pub(crate) async fn read_some(&mut self, messages: &mut Vec<Bytes>) -> io::Result<bool> {
+        if self.split(messages)? {
+            return Ok(true);
+        }
+        if self.buffer.len() == self.buffer.capacity() {
+            self.buffer.reserve(READ_CHUNK);
+        }
+        if self.io.read_buf(&mut self.buffer).await? == 0 {
+            return if self.is_inside_message() { Err(FrameError::Truncated.into()) } else { Ok(false) };
+        }
+        self.split(messages)?;
+        Ok(true)
+    }
+
+    /// Moves the complete messages out of the buffer, and returns whether there were any.
+    fn split(&mut self, messages: &mut Vec<Bytes>) -> Result<bool, FrameError> {
+        let before = messages.len();
+        while let Some(message) = self.splitter.next(&mut self.buffer)? {
+            messages.push(message);
+        }
+        Ok(messages.len() > before)
+    }
+
+    /// Whether the last read ended with a part of a message.
+    pub(crate) fn is_inside_message(&self) -> bool {
+        !self.buffer.is_empty() || self.splitter.mid_message()
     }
 
     /// Waits for one message and keeps any further input buffered. Returns `None` if the connection ended.

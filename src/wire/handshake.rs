@@ -9,7 +9,7 @@ use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 ///
 /// Version 2 adds programs ([`crate::core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
 /// ordered requests, claims and proposals, collections, pub/sub, requests to the script cache, and relayed connections.
-/// Version 5 changes only the links between nodes.
+/// Version 5 adds chunks between nodes, and heartbeat replies to a client whose message is still arriving.
 pub const VERSIONS: (u16, u16) = (1, 5);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
@@ -27,6 +27,10 @@ pub(crate) const VERSION_OF_CONSTRAINTS: u16 = 5;
 
 /// The first version that has [`super::redis::PageRequest`].
 pub(crate) const VERSION_OF_PAGE_COPIES: u16 = 5;
+
+/// The first version whose links between nodes carry chunks, and whose clients accept more `Pong`s than they asked for.
+#[cfg(feature = "server")]
+pub(crate) const VERSION_OF_CHUNKS: u16 = 5;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";

@@ -8,6 +8,8 @@
 
 pub mod access;
 pub mod change;
+#[cfg(feature = "server")]
+pub(crate) mod chunk;
 #[cfg(feature = "client")]
 pub(crate) mod collection;
 pub mod dial;
@@ -21,6 +23,8 @@ pub mod join;
 pub mod list;
 pub mod message;
 pub mod net;
+#[cfg(feature = "client")]
+pub(crate) mod progress;
 #[doc(hidden)]
 pub mod redis;
 #[cfg(feature = "client")]

@@ -28,12 +28,15 @@ use crate::wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
 use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
 use crate::wire::message::{ToClient, ToNode};
 use crate::wire::net::{Destination, Stream};
+use crate::wire::progress::ProgressWriter;
 use crate::wire::relay::{RelayAnswer, RelayHello};
 use crate::wire::stranger;
 use crate::wire::tls::Transport;
 
 /// A batch is sent at this size, which bounds how long a small request waits behind large ones.
 const BATCH_BYTES: usize = 256 << 10;
+/// A batch of this size may take a noticeable time to send.
+const LONG_BATCH_BYTES: usize = 32 << 10;
 /// A write buffer that has grown beyond this is freed.
 const BUFFER_KEPT: usize = 1 << 20;
 /// The reconnect backoff doubles from here.
@@ -289,14 +292,15 @@ async fn watch(flight: &InFlight, dead_after: Duration) -> String {
 
 /// Writes queued requests in batches. Returns `None` if the link was dropped.
 async fn write(
-    mut writer: WriteHalf<Stream>,
+    writer: WriteHalf<Stream>,
     frame_bytes_max: u32,
     version: u16,
     first: Option<Queued>,
     queue: &mut mpsc::Receiver<Queued>,
     flight: &InFlight,
 ) -> Option<String> {
-    let mut next = first;
+    let mut writer = ProgressWriter::new(writer, || flight.heard());
+    let (mut next, mut has_keepalive) = (first, false);
     let mut out = BytesMut::new();
     loop {
         if let Some(reason) = flight.goodbye() {
@@ -326,6 +330,10 @@ async fn write(
             }
             bytes += call.ask.weight();
             batch.extend(flight.admit(call));
+        }
+        if bytes >= LONG_BATCH_BYTES && !batch.is_empty() && !std::mem::replace(&mut has_keepalive, true) {
+            // Once it has seen a ping, the node sends signs of life while it receives a long message.
+            frame::encode(&[ToNode::Ping(0)][..], frame_bytes_max, &mut out);
         }
         if !batch.is_empty() {
             frame::encode(&batch, frame_bytes_max, &mut out);

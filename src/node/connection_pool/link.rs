@@ -1,6 +1,7 @@
 //! One outgoing link: connecting, sending, receiving, failure detection and reconnecting.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,25 +16,28 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::messages::LinkEvent;
-use super::{PoolParts, Routes};
+use super::{LinkReader, PoolParts, Routes};
+use crate::core::key::Key;
 use crate::core::reap::ReapQuestion;
 use crate::core::ring::Member;
 use crate::node::env::Moment;
-use crate::node::outbox::{Outbox, Weigh};
+use crate::node::outbox::{Order, Outbox, Weigh};
 use crate::node::stores::{Origin, StoreEvent};
 use crate::wire::dial::dial;
-use crate::wire::frame::{self, FrameReader};
+use crate::wire::frame;
 use crate::wire::handshake::{Hello, Role, Welcome};
 use crate::wire::heartbeat;
-use crate::wire::message::{ToCoordinator, ToReplica};
+use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use crate::wire::net::Stream;
+use crate::wire::progress::ProgressWriter;
+use crate::wire::redis::RedisRequest;
 
 /// Checks per ping interval while a reply is overdue.
 const OVERDUE_CHECKS: u32 = 5;
 /// A peer's longest recent silence decays by one part in this many per reply, which halves it in about ten seconds.
 const SILENCE_DECAY: u32 = 64;
 
-/// The time of the peer's last message: microseconds since the pool started plus one, or zero for never.
+/// The time of the peer's last sign of life: microseconds since the pool started plus one, or zero for never.
 #[derive(Debug, Default)]
 pub(super) struct LastSeen(AtomicU64);
 
@@ -65,7 +69,7 @@ pub(super) struct Dialer {
 }
 
 struct Wire {
-    reader: FrameReader<ReadHalf<Stream>>,
+    reader: LinkReader<ReadHalf<Stream>>,
     write: WriteHalf<Stream>,
     version: u16,
     frame_bytes_max: u32,
@@ -121,7 +125,7 @@ impl Dialer {
         };
         let (read, write) = split(stream);
         Ok(Wire {
-            reader: FrameReader::new(read, self.parts.config.node.limits.frames()),
+            reader: LinkReader::new(read, self.parts.config.node.limits.frames()),
             write,
             version,
             frame_bytes_max,
@@ -130,28 +134,42 @@ impl Dialer {
 
     /// Sends requests and receives replies until the link fails.
     async fn exchange(&self, wire: Wire) -> io::Error {
-        let Wire { mut reader, mut write, version, frame_bytes_max } = wire;
+        let Wire { mut reader, write, version, frame_bytes_max } = wire;
         let (attach, attached) = oneshot::channel();
         self.last_seen.touch(self.started);
         self.pool.do_send(LinkEvent::Up { store: self.callee.store, version, attach });
         let Ok(outbox) = attached.await else { return io::ErrorKind::ConnectionAborted.into() };
-        let stall = Duration::from_millis(self.parts.config.node.timing.peer_timeout_ms);
+        // A peer that neither reads nor answers fails the heartbeat sooner.
+        let stall = Duration::from_millis(self.parts.config.node.limits.idle_timeout_ms);
+        // A peer of an older release sends nothing while it receives a long message.
+        let mut write = ProgressWriter::new(write, || self.last_seen.touch(self.started));
+        let discard = |message: &ToReplica| self.refuse_if_expired(message);
         let result = tokio::select! {
             biased;
-            result = self.receive(&mut reader) => result,
-            result = outbox.write_to(&mut write, frame_bytes_max, stall) => result,
+            result = self.receive(&mut reader, &outbox) => result,
+            result = outbox.write_discarding(&mut write, frame_bytes_max, stall, discard) => result,
             error = self.heartbeat(&outbox) => Err(error),
         };
         outbox.close();
         result.err().unwrap_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"))
     }
 
-    async fn receive(&self, reader: &mut FrameReader<ReadHalf<Stream>>) -> io::Result<()> {
-        let mut messages: Vec<Bytes> = vec![];
-        while reader.read(&mut messages).await? {
+    /// An expired request would only delay the requests behind it until they expire too.
+    fn refuse_if_expired(&self, message: &ToReplica) -> bool {
+        let is_expired = message.deadline_ms() == Some(0);
+        if is_expired {
+            let (from, refused) = (self.callee.store, vec![(message.id(), ReplicaError::Late)]);
+            route(&self.routes, refused, |(id, _)| *id, |refused| StoreEvent::Refused { from, refused });
+        }
+        is_expired
+    }
+
+    async fn receive(&self, reader: &mut LinkReader<ReadHalf<Stream>>, outbox: &Outbox<ToReplica>) -> io::Result<()> {
+        let mut messages = vec![];
+        while reader.read(outbox, &mut messages).await? {
             self.last_seen.touch(self.started);
             let mut answers: Vec<ToCoordinator> = vec![];
-            for message in messages.drain(..) {
+            for (_, message) in messages.drain(..) {
                 answers.append(&mut frame::decode(&message)?);
             }
             answers.retain(|answer| match answer {
@@ -251,6 +269,32 @@ pub(super) fn route<T>(routes: &Routes, items: Vec<T>, id: impl Fn(&T) -> u64, e
     }
 }
 
+/// The requests for one key stay in order, as do published messages. Other requests are independent, or are sent only
+/// after the replies that they depend on.
+pub(super) fn request_order(request: &ToReplica) -> Order {
+    let of_key = |key: &Key| Order::Group(BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
+    match request {
+        ToReplica::Store { key, .. }
+        | ToReplica::Fetch { key, .. }
+        | ToReplica::Examine { key, .. }
+        | ToReplica::Claim { key, .. }
+        | ToReplica::Propose { key, .. }
+        | ToReplica::Release { key, .. }
+        | ToReplica::Redis {
+            request: RedisRequest::Wake { key, .. } | RedisRequest::Query { key, .. } | RedisRequest::Pages { key, .. },
+            ..
+        } => of_key(key),
+        ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => {
+            of_key(request.operation.key())
+        }
+        ToReplica::Redis { request: RedisRequest::Forward(command), .. } => of_key(command.request.operation.key()),
+        ToReplica::Redis { request: RedisRequest::Publish { .. }, .. } => Order::Group(0),
+        // The receiver stops when it arrives.
+        ToReplica::DrainedAck => Order::Last,
+        _ => Order::Any,
+    }
+}
+
 impl Weigh for ToReplica {
     fn weight(&self) -> usize {
         const OVERHEAD: usize = 64;
@@ -285,7 +329,7 @@ impl Weigh for ToReplica {
             }
     }
 
-    /// The receiver measures the timeout from arrival. Queueing must not extend it past a version's age limit.
+    /// The receiver counts from the first byte. Queueing must not extend the timeout past a version's age limit.
     fn waited(&mut self, waited: Duration) {
         let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
         if let ToReplica::Store { deadline_ms, .. }
@@ -299,7 +343,7 @@ impl Weigh for ToReplica {
         | ToReplica::Scan { deadline_ms, .. } = self
         {
             *deadline_ms = deadline_ms.saturating_sub(waited_ms);
-        } else if let ToReplica::Redis { request: crate::wire::redis::RedisRequest::Forward(command), .. } = self {
+        } else if let ToReplica::Redis { request: RedisRequest::Forward(command), .. } = self {
             command.deadline_ms = command.deadline_ms.saturating_sub(waited_ms);
         }
     }

@@ -7,10 +7,12 @@
 //!
 //! A process can hang while its sockets stay open, so failure detection has two stages. After half of `peer_timeout_ms`
 //! the peer is *silent*: new requests avoid it, and operations that depend on it alone give up. That is cheap if the
-//! peer was only busy. After the full timeout the link is closed, which fails all requests on it.
+//! peer was only busy. After the full timeout the link is closed, which fails all requests on it. Any bytes from
+//! the peer end its silence, and so does evidence that it reads a long message.
 
 mod link;
 pub mod messages;
+mod reader;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use actix::prelude::*;
 use tokio::sync::Notify;
 
 use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeers};
+pub(crate) use self::reader::LinkReader;
 use super::env::{Env, Moment, Purpose, now};
 use super::outbox::{NotTaken, Outbox, OutboxLimits};
 use super::redis::{FeatureGate, RedisState};
@@ -262,7 +265,7 @@ impl Handler<LinkEvent> for ConnectionPool {
             }
             LinkEvent::Up { store, version, attach } => {
                 let Some(peer) = self.peers.get_mut(&store) else { return };
-                let outbox = Arc::new(Outbox::new(limits));
+                let outbox = Arc::new(Outbox::for_peer(limits, version, link::request_order));
                 log::info!("connected to peer {}", peer.address);
                 (peer.outbox, peer.is_silent, peer.last_error) = (Some(outbox.clone()), false, None);
                 (peer.was_connected, peer.version) = (true, version);

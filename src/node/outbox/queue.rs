@@ -1,0 +1,148 @@
+//! The messages of an outbox, in lanes.
+//!
+//! The first lane carries small messages as whole frames. On an interleaved link, two more carry medium and large
+//! messages in chunks. Each lane is first in, first out, and a message starts only after the small ones that were
+//! queued before it. A message that must follow one in a chunked lane joins that lane, whatever its size.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{FRAME_TARGET, Order, OutboxLimits, Weigh};
+use crate::node::env::Moment;
+use crate::wire::chunk;
+
+pub(super) const WHOLE: usize = 0;
+const LANES: usize = 1 + chunk::LANES;
+/// The largest weights of the small and medium size classes. Values and pages of objects are at most medium by default.
+const CLASS_BYTES_MAX: [usize; chunk::LANES] = [64 << 10, 2 << 20];
+
+#[derive(Debug)]
+struct Entry<M> {
+    message: M,
+    queued: Moment,
+    weight: usize,
+    /// Its position among the messages of all lanes.
+    number: u64,
+    order: Order,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct Usage {
+    messages: usize,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Queue<M> {
+    waiting: [VecDeque<Entry<M>>; LANES],
+    /// The numbers and orders of the batch that each chunked lane is sending.
+    sending: [Vec<(u64, Order)>; LANES],
+    /// By size class, so that large messages do not use up the room for small ones.
+    usage: [Usage; LANES],
+    /// The groups that have unsent messages in a chunked lane: the lane, and the number of the last message.
+    groups: BTreeMap<u64, (usize, u64)>,
+    pushed: u64,
+    limits: OutboxLimits,
+    /// `None` keeps all messages in one lane.
+    order_of: Option<fn(&M) -> Order>,
+}
+
+impl<M: Weigh> Queue<M> {
+    pub fn new(limits: OutboxLimits, order_of: Option<fn(&M) -> Order>) -> Queue<M> {
+        let (waiting, sending, usage, groups) = Default::default();
+        Queue { waiting, sending, usage, groups, pushed: 0, limits, order_of }
+    }
+
+    /// Returns whether the writer must be woken, or the message if its size class is full.
+    pub fn push(&mut self, message: M, queued: Moment) -> Result<bool, M> {
+        let weight = message.weight();
+        let class = class_of(weight);
+        let usage = &mut self.usage[class];
+        // One message always fits: an object may be larger than the limit.
+        if usage.messages > 0 && (usage.messages >= self.limits.messages || usage.bytes + weight > self.limits.bytes) {
+            return Err(message);
+        }
+        (usage.messages, usage.bytes) = (usage.messages + 1, usage.bytes + weight);
+        self.pushed += 1;
+        let (lane, order) = match self.order_of {
+            Some(order_of) if class != WHOLE || self.has_chunks() => self.assign(class, order_of(&message)),
+            _ => (WHOLE, Order::Any),
+        };
+        self.waiting[lane].push_back(Entry { message, queued, weight, number: self.pushed, order });
+        Ok(lane != WHOLE || self.waiting[lane].len() == 1)
+    }
+
+    /// Chooses the lane of the newest message.
+    fn assign(&mut self, class: usize, order: Order) -> (usize, Order) {
+        let lane = match order {
+            Order::Any => class,
+            Order::Last => LANES - 1,
+            Order::Group(group) => {
+                let lane = self.groups.get(&group).map_or(class, |(lane, _)| *lane);
+                if lane != WHOLE {
+                    self.groups.insert(group, (lane, self.pushed));
+                }
+                lane
+            }
+        };
+        (lane, order)
+    }
+
+    /// Moves the next messages of a lane to `batch`, about a frame's worth, and returns their weight. A chunked lane
+    /// must [`finish`](Queue::finish) each batch.
+    pub fn take(&mut self, lane: usize, now: Moment, batch: &mut Vec<M>) -> usize {
+        let mut weight = 0;
+        while let Some(next) = self.waiting[lane].front()
+            && (batch.is_empty() || weight + next.weight <= FRAME_TARGET)
+            && (lane == WHOLE || self.may_start(lane, next))
+            && let Some(mut entry) = self.waiting[lane].pop_front()
+        {
+            let usage = &mut self.usage[class_of(entry.weight)];
+            (usage.messages, usage.bytes) = (usage.messages - 1, usage.bytes - entry.weight);
+            if lane != WHOLE {
+                self.sending[lane].push((entry.number, entry.order));
+            }
+            entry.message.waited(now.saturating_duration_since(entry.queued));
+            batch.push(entry.message);
+            weight += entry.weight;
+        }
+        weight
+    }
+
+    fn may_start(&self, lane: usize, entry: &Entry<M>) -> bool {
+        let mut ahead = (0..LANES).filter(|other| *other == WHOLE || *other != lane && entry.order == Order::Last);
+        ahead.all(|other| self.oldest(other).is_none_or(|oldest| oldest > entry.number))
+    }
+
+    /// The number of a lane's first message that has not been sent in full.
+    fn oldest(&self, lane: usize) -> Option<u64> {
+        let sending = self.sending[lane].first().map(|(number, _)| *number);
+        sending.or_else(|| self.waiting[lane].front().map(|entry| entry.number))
+    }
+
+    /// Records that the last chunk of a lane's batch is ahead of everything that is taken from now on.
+    pub fn finish(&mut self, lane: usize) {
+        for (number, order) in self.sending[lane].drain(..) {
+            if let Order::Group(group) = order
+                && self.groups.get(&group) == Some(&(lane, number))
+            {
+                self.groups.remove(&group);
+            }
+        }
+    }
+
+    pub fn has_chunks(&self) -> bool {
+        (WHOLE + 1..LANES).any(|lane| self.oldest(lane).is_some())
+    }
+
+    pub fn len(&self) -> usize {
+        self.usage.iter().map(|usage| usage.messages).sum()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.usage.iter().map(|usage| usage.bytes).sum()
+    }
+}
+
+fn class_of(weight: usize) -> usize {
+    usize::from(weight > CLASS_BYTES_MAX[0]) + usize::from(weight > CLASS_BYTES_MAX[1])
+}
