@@ -19,7 +19,7 @@ pub struct Timing {
     pub ping_interval_ms: u64,
     /// Silence after which a peer is marked down, its link is closed and fallbacks are used.
     pub peer_timeout_ms: u64,
-    /// For dialling a peer, after its name has been resolved.
+    /// For each step of dialling a peer after the name lookup: TCP, TLS and the handshake.
     pub connect_timeout_ms: u64,
     /// Initial reconnect backoff. It doubles on each failure, and the actual delay is 50% to 100% of it.
     pub reconnect_min_ms: u64,

@@ -1,4 +1,4 @@
-//! Opens a connection to another node: the name lookup, and then TCP, TLS and the handshake under one timeout.
+//! Opens a connection to another node: the name lookup, and then TCP, TLS and the handshake.
 
 use std::io;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl From<DialError> for io::Error {
 }
 
 /// Connects to `host:port` and performs the handshake. Never returns [`Welcome::Refused`], and reads nothing past the
-/// welcome.
+/// welcome. `limit` applies separately to TCP, TLS and the handshake, because each takes a round trip.
 pub async fn dial(
     address: &str,
     hello: &Hello,
@@ -43,17 +43,16 @@ pub async fn dial(
     transport: &Transport,
 ) -> Result<(Welcome, Stream), DialError> {
     let destination = Destination::resolve(address).await?;
-    timeout(limit, handshake(&destination, hello, transport)).await.unwrap_or(Err(DialError::Silent(limit)))
+    let silent = |_| DialError::Silent(limit);
+    let stream = timeout(limit, destination.connect()).await.map_err(silent)??;
+    let secured = transport.secure(stream, &destination, hello.cluster.as_deref());
+    let stream = timeout(limit, secured).await.map_err(silent)??;
+    timeout(limit, handshake(stream, hello)).await.map_err(silent)?
 }
 
-async fn handshake(
-    destination: &Destination<'_>,
-    hello: &Hello,
-    transport: &Transport,
-) -> Result<(Welcome, Stream), DialError> {
+async fn handshake(mut stream: Stream, hello: &Hello) -> Result<(Welcome, Stream), DialError> {
     let mut frame_bytes = BytesMut::new();
     frame::encode(hello, GREETING.frame_bytes_max, &mut frame_bytes);
-    let mut stream = transport.connect_to(destination, hello.cluster.as_deref()).await?;
     stream.write_all(&frame_bytes).await?;
     stream.flush().await?;
     let mut reader = FrameReader::new(stream, GREETING);

@@ -29,6 +29,13 @@ impl Contact {
         self.heard.send_replace(Some(Instant::now()));
     }
 
+    /// Records that a long message is arriving from `caller`. If that is the leader, its heartbeats are behind it.
+    pub fn on_receiving(&self, caller: RaftId) {
+        if self.raft.server_metrics().borrow().current_leader == Some(caller) {
+            self.touch();
+        }
+    }
+
     /// Subscribes to the time of the last leader message.
     pub fn heard(&self) -> watch::Receiver<Option<Instant>> {
         self.heard.subscribe()

@@ -16,9 +16,10 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
-use tokio::time::{Duration, Instant, sleep_until};
+use tokio::time::{Duration, Instant, sleep_until, timeout};
 
 use super::contact::Contact;
+use super::link::Links;
 use super::timing::Timing;
 use super::types::{RaftId, Types};
 
@@ -48,6 +49,26 @@ impl Rejections {
 
     fn take_outlogged(&self) -> bool {
         self.outlogged.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// Opens the links to the other voters when the leader has been silent for half of the election timeout. Between distant
+/// nodes, a vote request that had to connect first would time out. Runs until cancelled.
+pub(super) async fn connect_to_voters(
+    own: RaftId,
+    raft: &openraft::Raft<Types>,
+    contact: &Contact,
+    links: &Links,
+    timing: &Timing,
+) {
+    let mut heard = contact.heard();
+    while heard.changed().await.is_ok() {
+        while let Ok(Ok(())) = timeout(timing.silence() / 2, heard.changed()).await {}
+        let membership = raft.server_metrics().borrow().membership_config.clone();
+        let is_voter = |id: &RaftId| membership.voter_ids().any(|voter| voter == *id);
+        for (id, endpoint) in membership.nodes().filter(|(id, _)| **id != own && is_voter(id) && is_voter(&own)) {
+            links.open(*id, endpoint);
+        }
     }
 }
 

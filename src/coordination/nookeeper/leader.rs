@@ -1,4 +1,4 @@
-//! The leader's duties: timestamping and appending commands, serving read indexes, and expiring sessions.
+//! The leader's duties: heartbeats, timestamping and appending commands, serving read indexes, and expiring sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +71,19 @@ impl Leader {
             // A new leader removed the entry here, but other replicas may still have it.
             Err(RaftError::APIError(_)) => LeaderReply::Lost { cause: "the Raft leader changed".into() },
             Err(RaftError::Fatal(fatal)) => LeaderReply::Lost { cause: fatal.to_string() },
+        }
+    }
+
+    /// Sends heartbeats whenever this replica is the leader. Runs until cancelled.
+    pub async fn send_heartbeats(&self) {
+        let mut beats = tokio::time::interval(self.timing.heartbeat());
+        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            beats.tick().await;
+            if self.raft.server_metrics().borrow().current_leader == Some(self.own) {
+                // An error means that Raft has shut down.
+                let _ = self.raft.trigger().heartbeat().await;
+            }
         }
     }
 

@@ -1,14 +1,18 @@
 //! openraft's network interface, implemented on Nookeeper's links.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use openraft::error::{InstallSnapshotError, PayloadTooLarge, RPCError, RaftError, RemoteError, Unreachable};
+use openraft::RaftMetrics;
+use openraft::error::{
+    InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, RemoteError, Unreachable,
+};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
     VoteResponse,
 };
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::elections::Rejections;
@@ -17,15 +21,19 @@ use super::link::message::{self, Answer, Call, RaftCall, SnapshotChunk};
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Types};
 
-/// Larger appends are split, to bound what a follower decodes and stores at once.
-const APPEND_BYTES_MAX: usize = 4 << 20;
+/// Larger appends are split, so that a slow link carries each within its timeout.
+const APPEND_BYTES_MAX: usize = 256 << 10;
 
 type Failure<E> = RPCError<RaftId, Endpoint, E>;
+
+/// The local replica's metrics. Raft needs its network first, so they are set once it has started.
+pub(super) type SharedMetrics = Arc<OnceLock<watch::Receiver<RaftMetrics<RaftId, Endpoint>>>>;
 
 pub(super) struct NetworkFactory {
     pub links: Arc<Links>,
     pub timing: Timing,
     pub rejections: Rejections,
+    pub metrics: SharedMetrics,
 }
 
 impl RaftNetworkFactory<Types> for NetworkFactory {
@@ -33,7 +41,8 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 
     async fn new_client(&mut self, target: RaftId, node: &Endpoint) -> Network {
         let (links, timing, rejections) = (self.links.clone(), self.timing.clone(), self.rejections.clone());
-        Network { links, timing, rejections, to: target, endpoint: node.clone() }
+        let (metrics, endpoint) = (self.metrics.clone(), node.clone());
+        Network { links, timing, rejections, metrics, to: target, endpoint, has_appended: false }
     }
 }
 
@@ -42,8 +51,11 @@ pub(super) struct Network {
     links: Arc<Links>,
     timing: Timing,
     rejections: Rejections,
+    metrics: SharedMetrics,
     to: RaftId,
     endpoint: Endpoint,
+    /// Only a client that replicates the log appends twice. Each check of leadership has a client of its own.
+    has_appended: bool,
 }
 
 impl Network {
@@ -52,6 +64,16 @@ impl Network {
         // Always `Unreachable`: openraft retries a `NetworkError` without backoff.
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
         message::decode(&answer).map_err(|error| Unreachable::new(&error).into())
+    }
+
+    /// Returns once the local log has an entry after the index `last`.
+    async fn log_grown(&self, last: Option<u64>) {
+        if let Some(mut metrics) = self.metrics.get().cloned()
+            && metrics.wait_for(|metrics| metrics.last_log_index > last).await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
     }
 
     /// The error for a failed peer or a response of the wrong type.
@@ -70,12 +92,21 @@ impl RaftNetwork<Types> for Network {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<RaftId>, Failure<RaftError<RaftId>>> {
-        let entries = request.entries.len();
+        let (entries, last) = (request.entries.len(), request.prev_log_id.map(|id| id.index));
+        let is_heartbeat = std::mem::replace(&mut self.has_appended, true) && entries == 0;
         let body = message::encode(&Call::Raft(RaftCall::Append(request)));
         if body.len() > APPEND_BYTES_MAX && entries > 1 {
             return Err(PayloadTooLarge::new_entries_hint(entries as u64 / 2).into());
         }
-        match self.call(body).await? {
+        // openraft has one append in flight per peer. Waiting for a heartbeat would delay new entries by a round trip.
+        let answer = tokio::select! {
+            biased;
+            answer = self.call(body) => answer?,
+            () = self.log_grown(last), if is_heartbeat => {
+                return Err(NetworkError::new(&io::Error::other("new log entries replace the heartbeat")).into());
+            }
+        };
+        match answer {
             Answer::Append(response) => Ok(response),
             other => Err(self.strange(other)),
         }

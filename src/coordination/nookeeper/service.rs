@@ -17,7 +17,7 @@ use super::elections::Rejections;
 use super::leader::Leader;
 use super::link::message::{self, Answer, Call, RaftCall};
 use super::link::{LinkContext, Links, serve};
-use super::network::{self, NetworkFactory};
+use super::network::{self, NetworkFactory, SharedMetrics};
 use super::session;
 use super::store::{self, OpenError};
 use super::timing::Timing;
@@ -112,10 +112,16 @@ impl Nookeeper {
             cluster,
             stop: stopped.clone(),
         }));
-        let rejections = Rejections::default();
-        let networks = NetworkFactory { links: links.clone(), timing: timing.clone(), rejections: rejections.clone() };
-        let config = Arc::new(timing.raft().validate()?);
+        let (rejections, metrics) = (Rejections::default(), SharedMetrics::default());
+        let networks = NetworkFactory {
+            links: links.clone(),
+            timing: timing.clone(),
+            rejections: rejections.clone(),
+            metrics: metrics.clone(),
+        };
+        let config = Arc::new(timing.raft()?);
         let raft = openraft::Raft::new(own, config, networks, log, machine).await?;
+        metrics.get_or_init(|| raft.metrics());
         // Returns once the stored state is loaded and visible in the metrics.
         raft.is_initialized().await?;
         let leader = Arc::new(Leader::new(own, raft.clone(), replica.clone(), timing.clone()));
@@ -175,7 +181,8 @@ impl Nookeeper {
                     let service = service.clone();
                     async move { service.answer(caller, body).await }
                 };
-                serve::serve(stream.attach()?, answer).await
+                let on_receiving = || service.0.contact.on_receiving(caller);
+                serve::serve(stream.attach()?, answer, on_receiving, service.0.asker.timing.silence() / 4).await
             };
             let served = tokio::select! {
                 biased;
@@ -267,6 +274,8 @@ async fn housekeeping(
         _ = stop.wait_for(|stop| *stop) => (),
         () = contact.watch() => (),
         () = elections::stand(asker.own, &asker.raft, &contact, &asker.timing, &rejections, rng) => (),
+        () = elections::connect_to_voters(asker.own, &asker.raft, &contact, &asker.links, &asker.timing) => (),
+        () = asker.leader.send_heartbeats() => (),
         () = asker.leader.end_sessions() => (),
         () = roster::follow(asker.own, &asker.raft, &asker.links, desired, &asker.timing) => (),
     }

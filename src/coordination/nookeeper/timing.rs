@@ -5,13 +5,13 @@ use std::time::Duration;
 /// Nookeeper's timing. All voters should use the same values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// The heartbeat interval. It is also the response timeout, so it must exceed a round trip plus an fsync.
+    /// The heartbeat interval. A follower gets at most one heartbeat per round trip.
     pub heartbeat_ms: u64,
-    /// The minimum election timeout; several heartbeats.
+    /// The minimum election timeout; several heartbeats, and more than a round trip plus an fsync.
     pub election_min_ms: u64,
     /// The maximum election timeout. A wider range makes split votes rarer.
     pub election_max_ms: u64,
-    /// The timeout for connecting to a peer, including the handshake.
+    /// The timeout for each step of connecting to a peer: TCP, TLS and the handshake.
     pub connect_timeout_ms: u64,
     /// How long a client call retries before it fails.
     pub call_timeout_ms: u64,
@@ -50,8 +50,8 @@ impl Timing {
         Duration::from_millis(self.election_min_ms)
     }
 
-    pub(super) fn raft(&self) -> openraft::Config {
-        openraft::Config {
+    pub(super) fn raft(&self) -> Result<openraft::Config, openraft::ConfigError> {
+        let config = openraft::Config {
             cluster_name: "nookeeper".into(),
             heartbeat_interval: self.heartbeat_ms,
             // `elections` replaces openraft's timer. The two timeouts still bound a vote request, and how long a voter
@@ -68,7 +68,12 @@ impl Timing {
             // A replica that lags by more than this gets a snapshot even if the log is available.
             replication_lag_threshold: self.snapshot_every * 2,
             ..openraft::Config::default()
-        }
+        };
+        // openraft also uses its heartbeat interval as the timeout of an append, which must cover connecting, a round
+        // trip, the transfer and an fsync. `Leader::send_heartbeats` therefore replaces that timer. The links detect a
+        // dead peer without this timeout.
+        let append_timeout_ms = 2 * self.election_max_ms;
+        Ok(openraft::Config { enable_heartbeat: false, heartbeat_interval: append_timeout_ms, ..config.validate()? })
     }
 }
 

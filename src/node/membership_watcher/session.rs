@@ -24,6 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const RENEWALS: u32 = 4;
 /// The same, after a failed renewal.
 const RENEWALS_IN_TROUBLE: u32 = 16;
+/// The share of the session timeout that a renewal may take. Between distant nodes it takes several round trips.
+const RENEWAL_SHARE: f64 = 0.4;
 /// A new ring is read immediately. Other changes, mostly progress reports, are batched for this long, because a full
 /// read costs every node a millisecond or two at the same moment.
 const GATHER: Duration = Duration::from_millis(200);
@@ -257,19 +259,20 @@ impl Watcher {
 /// abandoned and retried.
 async fn renew(parts: &WatcherParts, session: &dyn Session, granted: Duration) -> Result<Infallible, SessionEnd> {
     let (usual, in_trouble) = (granted / RENEWALS, granted / RENEWALS_IN_TROUBLE);
-    let mut pause = usual;
+    let (mut pause, patience) = (usual, granted.mul_f64(RENEWAL_SHARE));
     loop {
         sleep(pause).await;
+        let sent = now();
         let renewal = parts.lease.renew(&parts.env, granted, session.renew());
-        pause = match timeout(usual, renewal).await {
-            Ok(Ok(())) => usual,
+        pause = match timeout(patience, renewal).await {
+            Ok(Ok(())) => usual.saturating_sub(sent.elapsed()),
             Ok(Err(api::Error::SessionExpired)) => return Err(api::Error::SessionExpired.into()),
             Ok(Err(error)) => {
                 log::info!("cannot renew the coordination session, retrying: {error}");
                 in_trouble
             }
             Err(_) => {
-                log::info!("cannot renew the coordination session, retrying: no answer in {} ms", usual.as_millis());
+                log::info!("cannot renew the coordination session, retrying: no answer in {} ms", patience.as_millis());
                 in_trouble
             }
         };

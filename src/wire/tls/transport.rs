@@ -42,7 +42,17 @@ impl Transport {
 
     /// Like [`Transport::connect`], without the name lookup.
     pub(crate) async fn connect_to(&self, destination: &Destination<'_>, cluster: Option<&str>) -> io::Result<Stream> {
-        let (tls, socket) = match (&self.tls, destination.connect().await?) {
+        self.secure(destination.connect().await?, destination, cluster).await
+    }
+
+    /// Starts TLS, if it is configured, on a new connection to `destination`.
+    pub(crate) async fn secure(
+        &self,
+        stream: Stream,
+        destination: &Destination<'_>,
+        cluster: Option<&str>,
+    ) -> io::Result<Stream> {
+        let (tls, socket) = match (&self.tls, stream) {
             (Some(tls), Stream::Plain(socket)) => (tls, socket),
             (_, stream) => return Ok(stream),
         };

@@ -61,7 +61,7 @@ async fn receive(
     heard: &watch::Sender<Option<Instant>>,
 ) -> io::Result<()> {
     let mut messages = vec![];
-    while reader.read(&mut messages).await? {
+    while reader.read_some(&mut messages).await? {
         heard.send_replace(Some(Instant::now()));
         for message in messages.drain(..) {
             let Envelope { call, body } = frame::decode(&message)?;

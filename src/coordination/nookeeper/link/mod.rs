@@ -6,7 +6,8 @@
 //!
 //! A failed call reports whether the peer may have received it. Calls fail fast while a peer is unreachable or in
 //! backoff. A connection that is silent while requests are in flight is replaced, because TCP may never report the
-//! loss. An idle link is closed, and reopened by the next call.
+//! loss. Any bytes end the silence, and the peer sends some while it receives or works on a request. An idle link is
+//! closed, and reopened by the next call.
 //!
 //! A peer is identified by its store, not its address. No request is sent unless the handshake shows the intended store
 //! and the store passes this replica's checks.
@@ -50,7 +51,7 @@ const MET_MAX: usize = 4096;
 /// A request or response on the wire.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Envelope {
-    /// The request number within the connection.
+    /// The request number within the connection, from 1. A response with 0 is only a sign of life.
     call: u64,
     #[serde(with = "crate::core::blob")]
     body: Bytes,
@@ -152,6 +153,12 @@ impl Links {
             return Err(CallError::NotSent(format!("{QUEUE_MAX} requests are already queued, or the link is closing")));
         }
         answered.await.unwrap_or_else(|_| Err(CallError::Lost("the link is closed".into())))
+    }
+
+    /// Connects to a peer ahead of a call, unless the link is open.
+    pub fn open(&self, to: RaftId, endpoint: &Endpoint) {
+        // The link connects for a cancelled call, but does not send it.
+        let _ = self.link(to, endpoint).queue.try_send(QueuedCall { body: Bytes::new(), answer: oneshot::channel().0 });
     }
 
     /// The time of the last response on the link to a peer.

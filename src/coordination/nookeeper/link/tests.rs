@@ -3,7 +3,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::coordination::nookeeper::tests::support::{accept, id, keeper, welcome};
+use crate::coordination::nookeeper::tests::support::{NO_SIGNS_OF_LIFE, accept, id, keeper, welcome};
 use crate::wire::handshake::Welcome;
 use crate::wire::net::Listener;
 
@@ -40,16 +40,21 @@ fn anyone() -> Judge {
 
 /// Serves as store 2, echoing each request after as many milliseconds as its first byte gives; 255 means never.
 async fn echo() -> (Endpoint, JoinHandle<()>) {
+    echo_with(NO_SIGNS_OF_LIFE).await
+}
+
+async fn echo_with(quiet_max: Duration) -> (Endpoint, JoinHandle<()>) {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let serving = tokio::spawn(accept(listener, welcome(id(2)), |_, stream| {
-        tokio::spawn(serve::serve(stream.attach().unwrap(), |body: Bytes| async move {
+    let serving = tokio::spawn(accept(listener, welcome(id(2)), move |_, stream| {
+        let answer = |body: Bytes| async move {
             match body.first() {
                 Some(255) => std::future::pending().await,
                 ms => tokio::time::sleep(Duration::from_millis(ms.copied().unwrap_or(0).into())).await,
             }
             Some(body)
-        }));
+        };
+        tokio::spawn(serve::serve(stream.attach().unwrap(), answer, || (), quiet_max));
     }));
     (Endpoint { node: 2, address }, serving)
 }
@@ -115,6 +120,14 @@ async fn a_connection_that_falls_silent_is_replaced() {
     while links.call(id(2), &endpoint, bytes(0, 1)).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+#[tokio::test]
+async fn a_peer_that_works_on_a_request_is_not_silent() {
+    let (links, _stop, _) = links(anyone());
+    let (endpoint, _serving) = echo_with(Duration::from_millis(50)).await;
+    let call = tokio::time::timeout(Duration::from_millis(1600), links.call(id(2), &endpoint, bytes(255, 1))).await;
+    assert!(call.is_err(), "{call:?}");
 }
 
 #[tokio::test]

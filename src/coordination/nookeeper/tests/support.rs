@@ -200,6 +200,9 @@ impl Cluster {
     }
 }
 
+/// Makes a request that is never answered look like a broken connection.
+pub const NO_SIGNS_OF_LIFE: Duration = Duration::from_secs(3600);
+
 async fn serve_unless_muted(store: u128, service: Nookeeper, from: Keeper, stream: Detached, muted: Arc<AtomicU64>) {
     let caller = RaftId { generation: from.generation, store: from.start.store };
     let answer = |body: Bytes| {
@@ -213,7 +216,7 @@ async fn serve_unless_muted(store: u128, service: Nookeeper, from: Keeper, strea
             answer
         }
     };
-    let _ = serve::serve(stream.attach().unwrap(), answer).await;
+    let _ = serve::serve(stream.attach().unwrap(), answer, || (), NO_SIGNS_OF_LIFE).await;
 }
 
 /// Opens the suite's sessions on the replicas in rotation.
