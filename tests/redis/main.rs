@@ -72,6 +72,7 @@ mod queues;
 mod replication;
 mod scripting;
 mod servers;
+mod slow_links;
 
 fn seed() -> u64 {
     numbers::number("KV_SEED").unwrap_or(1)

@@ -50,6 +50,8 @@ pub struct Shape {
     pub session_ms: u64,
     /// The Raft election timeout.
     pub election_ms: u64,
+    /// Whether the heartbeat, election, session and request timeouts are the defaults instead.
+    pub has_default_timeouts: bool,
     /// If set, a node is removed automatically after being down for this long.
     pub auto_remove_ms: Option<u64>,
     /// Overrides the tombstone grace period.
@@ -78,19 +80,21 @@ impl Shape {
         config.cluster.buckets.insert(LWW.into(), lww);
         let merge = Bucket { collections: CollectionMode::Merge, ..Bucket::default() };
         config.cluster.buckets.extend(self.merges.then(|| (MERGE.into(), merge)));
-        // Short timeouts, so that sessions expire and leaders are elected within a run.
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;
-        coordination.heartbeat_ms = 150;
-        coordination.election_timeout_ms = self.election_ms;
-        coordination.session_timeout_ms = self.session_ms;
+        if !self.has_default_timeouts {
+            // Short timeouts, so that sessions expire and leaders are elected within a run.
+            coordination.heartbeat_ms = 150;
+            coordination.election_timeout_ms = self.election_ms;
+            coordination.session_timeout_ms = self.session_ms;
+            config.node.timing.request_timeout_ms = 2000;
+        }
         coordination.snapshot_every = 100;
         coordination.auto_remove_after_ms = self.auto_remove_ms;
         coordination.replace_after_ms = Some(0);
         config.node.id = NodeId(id);
         config.node.listen = format!("0.0.0.0:{PORT}");
         config.node.advertise = format!("n{id}:{PORT}");
-        config.node.timing.request_timeout_ms = 2000;
         config.node.timing.handoff_interval_ms = 500;
         config.node.transfer.sweep_interval_ms = 2000;
         // Transfers are unthrottled, so that partitions move while other events are happening.
@@ -168,7 +172,7 @@ impl SimCluster {
 
     /// The session timeout.
     pub fn session(&self) -> Duration {
-        Duration::from_millis(self.shape.session_ms)
+        Duration::from_millis(self.shape.config(1).cluster.coordination.session_timeout_ms)
     }
 
     pub fn skew_max_ms(&self) -> i64 {

@@ -44,6 +44,7 @@ mod sessions;
 mod shrink;
 #[path = "../support/simulated_net.rs"]
 mod simulated_net;
+mod slow_links;
 mod warden;
 mod watched;
 mod workload;

@@ -29,6 +29,7 @@ use crate::redis_workload::{self, Workload, scenarios};
 use crate::restorer::restore_again_and_again;
 use crate::shrink::Part;
 use crate::simulated_net;
+use crate::slow_links::Links;
 use crate::warden::{self, Papers};
 use crate::workload::{Character, Habits, Worker};
 
@@ -77,6 +78,8 @@ pub struct Plan {
     pub collections: Option<collection_workload::Settings>,
     /// Replaces the usual clients with the workload of mergeable values.
     pub merging: Option<merge_workload::Settings>,
+    /// Slows the links between nodes, and replaces the nodes' short timeouts with the defaults.
+    pub links: Option<Links>,
 }
 
 impl Plan {
@@ -141,6 +144,7 @@ impl Plan {
             redis: None,
             collections: None,
             merging: None,
+            links: None,
         }
     }
 
@@ -302,6 +306,8 @@ struct Stage {
     /// The initial ring, or the reason that the cluster did not form.
     formed: RefCell<Option<Result<Ring, String>>>,
     verdict: RefCell<Option<Result<(), String>>>,
+    /// The result of writing large values over slow links; `None` until it is known.
+    large_values: RefCell<Option<Result<(), String>>>,
     desk: Rc<Desk>,
     redis: Option<Rc<Workload>>,
     collections: Option<Rc<collection_workload::Workload>>,
@@ -328,6 +334,7 @@ pub fn run(plan: Plan) -> Report {
         skews_ms,
         session_ms: plan.session_ms,
         election_ms: plan.election_ms,
+        has_default_timeouts: plan.links.is_some(),
         guests: plan.guests,
         auto_remove_ms: plan.auto_remove_ms,
         grace_ms: plan.grace_ms,
@@ -360,6 +367,7 @@ pub fn run(plan: Plan) -> Report {
         done: RefCell::default(),
         formed: RefCell::default(),
         verdict: RefCell::default(),
+        large_values: RefCell::new(plan.links.is_none().then_some(Ok(()))),
         desk: Rc::default(),
         redis: Workload::new(&plan, recorder.clone()),
         collections: collection_workload::Workload::new(&plan, recorder.clone()),
@@ -394,6 +402,19 @@ pub fn run(plan: Plan) -> Report {
             stage.reached(Phase::Working).await?;
             let client = connect(servers, seed.rotate_left(24)).await;
             warden::keep(client, papers, recorder, seed, &stage.desk.closing).await;
+            Ok(())
+        });
+    }
+    if let Some(links) = plan.links {
+        links.apply(&sim, &cluster);
+        // The first certificate would expire while distant nodes are still forming the cluster.
+        papers.iter().for_each(|papers| papers.renew_for_nodes());
+        let (servers, stage, nodes) = (servers.clone().seed(plan.seed), stage.clone(), plan.nodes + plan.guests);
+        let recorder = recorder.clone();
+        sim.client("loader", async move {
+            stage.reached(Phase::Working).await?;
+            let written = links.write_large_values(servers, nodes, &recorder).await;
+            *stage.large_values.borrow_mut() = Some(written);
             Ok(())
         });
     }
@@ -462,7 +483,7 @@ fn play(
     nemesis.begin(sim.elapsed());
     let death = if plan.operator.returns { Fault::Crash } else { Fault::Gone };
     let (began, mut scripted) = (sim.elapsed(), plan.redis.iter().flat_map(|redis| redis.scenario).peekable());
-    while *stage.done.borrow() < CLIENTS {
+    while *stage.done.borrow() < CLIENTS || stage.large_values.borrow().is_none() {
         while let Some((_, action)) = scripted.next_if(|(ms, _)| began + Duration::from_millis(*ms) <= sim.elapsed()) {
             scenarios::inject(*action, sim, cluster);
         }
@@ -480,6 +501,9 @@ fn play(
         }
     }
     stage.desk.closing.set(true);
+    if plan.links.is_some_and(|links| links.large_values > 0) {
+        Links::FAST.apply(sim, cluster);
+    }
     nemesis.relent(sim, cluster);
     stage.phase.send_replace(Phase::Settling);
     while stage.verdict.borrow().is_none() {
@@ -490,7 +514,7 @@ fn play(
     }
     cluster.record_registry();
     cluster.nodes.iter().for_each(|node| node.machine.audit_pages());
-    stage.verdict.take().and_then(Result::err)
+    stage.verdict.take().and_then(Result::err).or(stage.large_values.take().and_then(Result::err))
 }
 
 /// The operator host's task: runs the planned restores and ring changes.

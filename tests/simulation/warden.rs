@@ -67,6 +67,11 @@ impl Papers {
         self.issue(&Holder::node(NAME, &[]), EPOCH + BRIEFLY)
     }
 
+    /// Replaces the nodes' certificate with one that outlasts the run.
+    pub fn renew_for_nodes(&self) {
+        self.issue(&Holder::node(NAME, &[]), EPOCH + LONG);
+    }
+
     /// Issues an administrator's certificate file.
     pub fn for_admins(&self) -> PathBuf {
         self.issue(&Holder::admin(NAME), EPOCH + LONG)
@@ -86,7 +91,7 @@ impl Papers {
 /// Renews the nodes' certificate, then adds and removes users until `closing` is set.
 pub async fn keep(client: Client, papers: Rc<Papers>, recorder: Arc<Recorder>, seed: u64, closing: &Cell<bool>) {
     let (mut rng, mut visits) = (StdRng::seed_from_u64(seed ^ 0x7761_7264), JoinSet::new());
-    papers.issue(&Holder::node(NAME, &[]), EPOCH + LONG);
+    papers.renew_for_nodes();
     for number in (0..).take_while(|_| !closing.get()) {
         let (user, is_guest) = (format!("user{number}"), number == 0);
         let login =

@@ -47,10 +47,15 @@ impl WriteId {
         [number, xxh3_64(&number).to_be_bytes()].concat().into()
     }
 
+    /// The value, repeated up to the default of `limits.value_bytes_max`.
+    pub fn to_large_value(self) -> Bytes {
+        self.to_value().repeat(1 << 16).into()
+    }
+
     /// The write that produced this value, or [`WriteId::GARBAGE`] if none did.
     pub fn of_value(value: &[u8]) -> WriteId {
         let number = value.first_chunk().map(|number| WriteId(u64::from_be_bytes(*number)));
-        number.filter(|write| write.to_value() == value).unwrap_or(WriteId::GARBAGE)
+        number.filter(|write| write.to_value() == value || write.to_large_value() == value).unwrap_or(WriteId::GARBAGE)
     }
 }
 

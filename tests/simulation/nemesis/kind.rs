@@ -7,6 +7,8 @@ pub const CLOCK_JUMP_MS: i64 = 30_000;
 pub enum Kind {
     /// A process is killed.
     Kill,
+    /// The process of the Raft leader is killed.
+    KillLeader,
     /// A machine loses power.
     PowerLoss,
     /// Several machines lose power in one moment.

@@ -22,6 +22,11 @@ impl Nemesis {
                 self.remember(cluster, node);
                 Some(Ending::Restart(vec![node]))
             }
+            Kind::KillLeader => {
+                let leader = cluster.leader()?;
+                cluster.stop(sim, leader, Fault::Crash, &mut self.rng);
+                Some(Ending::Restart(vec![leader]))
+            }
             Kind::Reboot => {
                 let node = self.running(cluster)?;
                 self.reboot(sim, cluster, node, Fault::PowerLoss);
