@@ -14,6 +14,7 @@
 //! | `KV_HISTORIES` | short histories per linearizability workload |
 //! | `KV_COMMANDS` | commands per differential test |
 //! | `KV_ELEMENTS` | elements per collection in [`large`] |
+//! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
 //! | `KV_JOBS` | jobs per queue test |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |

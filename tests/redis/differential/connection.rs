@@ -57,6 +57,7 @@ impl Connection {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(patient(SOON))).unwrap();
+        stream.set_write_timeout(Some(patient(SOON))).unwrap();
         Connection(BufReader::new(stream))
     }
 
@@ -67,7 +68,7 @@ impl Connection {
     }
 
     pub fn ask(&mut self, command: &[Vec<u8>]) -> Value {
-        self.pipeline(&[command]).unwrap().remove(0)
+        self.pipeline(&[command]).unwrap_or_else(|error| panic!("{error}: {}", command[0].escape_ascii())).remove(0)
     }
 
     pub fn send(&mut self, commands: &[&[Vec<u8>]]) -> io::Result<()> {

@@ -8,6 +8,7 @@ mod comparison;
 mod connection;
 mod generator;
 mod grammar;
+mod large;
 mod samples;
 mod subscriptions;
 
@@ -221,7 +222,8 @@ fn exchange(connection: &mut Connection, commands: &[Command]) -> Vec<Value> {
         }
         _ => connection.pipeline(&Vec::from_iter(commands.iter().map(|command| &command.words[..]))),
     };
-    replies.unwrap_or_else(|error| panic!("{error}: {:#?}", Vec::from_iter(commands.iter().map(Command::to_string))))
+    let shown = || Vec::from_iter(commands.iter().map(|command| format!("{:.400}", command.to_string())));
+    replies.unwrap_or_else(|error| panic!("no reply ({error}) to {:#?}", shown()))
 }
 
 /// Omits the padding of long elements.
