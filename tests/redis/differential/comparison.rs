@@ -90,6 +90,8 @@ fn with_exponents(value: &Value) -> Value {
 pub enum Allowance {
     /// KV appends advice to the error text of Redis.
     ErrorAdvice,
+    /// KV lists the subcommands where Redis recommends `HELP`.
+    SubcommandAdvice,
     /// An error names KV's configuration key for a limit.
     LimitName,
     /// `INCRBYFLOAT` and `HINCRBYFLOAT` differ beyond 15 digits, because Redis uses `long double`.
@@ -164,6 +166,10 @@ impl Allowance {
     pub fn find(comparison: Comparison, redis: &Value, kv: &Value) -> Option<Allowance> {
         match (redis, kv) {
             (Value::Line('-', redis), Value::Line('-', kv)) if kv.starts_with(redis) => Some(Allowance::ErrorAdvice),
+            (Value::Line('-', redis), Value::Line('-', kv)) if redis.ends_with(" HELP.") => {
+                (redis.rsplit_once(" Try ")?.0 == kv.rsplit_once(" Try one of ")?.0)
+                    .then_some(Allowance::SubcommandAdvice)
+            }
             (Value::Line('-', redis), Value::Line('-', kv)) => {
                 (redis.replace("proto-max-bulk-len", "limits.value_bytes_max") == *kv).then_some(Allowance::LimitName)
             }
