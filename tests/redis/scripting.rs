@@ -98,3 +98,22 @@ async fn a_loaded_script_runs_through_every_node() {
         nodes.connect(id).await.expect(&run, "-NOSCRIPT").await;
     }
 }
+
+/// Lua's own hash skips the bytes in which these strings differ, so the scripts would exceed their CPU time.
+#[tokio::test]
+async fn scripts_are_not_quadratic_in_similar_strings() {
+    const STRINGS: usize = 30_000;
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
+    for length in [250, 400] {
+        let padding = "x".repeat(length - 5);
+        let jobs = Vec::from_iter((10_000..10_000 + STRINGS).map(|number| format!("{number}{padding}")));
+        redis.expect(&format!("DEL jobs; RPUSH jobs {}", jobs.join(" ")), &STRINGS.to_string()).await;
+        let built = format!("for i = 1, {STRINGS} do n, t[(9999 + i) .. ARGV[1]] = n + 1, true end");
+        let read = "for _, job in ipairs(redis.call('lrange', KEYS[1], 0, -1)) do n, t[job] = n + 1, true end";
+        for body in [&built, read] {
+            let script = format!("EVAL \"local n, t = 0, {{}} {body} return n\" 1 jobs {padding}");
+            redis.expect(&script, &STRINGS.to_string()).await;
+        }
+    }
+}

@@ -12,6 +12,7 @@
 mod arguments;
 mod calls;
 mod heap;
+mod intern;
 mod rehash;
 mod stack;
 
