@@ -85,6 +85,17 @@ async fn the_messages_of_pipelined_scripts_keep_their_order() {
 }
 
 #[tokio::test]
+async fn the_messages_of_transactions_and_of_scripts_without_a_key_keep_their_order() {
+    let nodes = Nodes::start(3).await;
+    let same_key = KEYED_SCRIPT.replace("key#", "same");
+    let keyless = "EVAL \"redis.call('publish', 'news', ARGV[1])\" 0 #";
+    let templates = ["SPUBLISH news #", KEYED_SCRIPT, &same_key, keyless, "PUBLISH news #", &same_key];
+    for in_transaction in [false, true] {
+        assert_published_in_order(&nodes, &templates, in_transaction).await;
+    }
+}
+
+#[tokio::test]
 async fn a_slow_subscriber_is_disconnected_and_delays_nobody() {
     const MESSAGES: usize = 400;
     let nodes = Nodes::start_with(2, "[limits]\nobject_bytes_max = 1048576\nlink_queue_bytes_max = 1048576").await;

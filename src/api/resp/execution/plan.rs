@@ -109,7 +109,8 @@ fn plan_script(script: Script, session: &mut Session) -> Plan {
         return Plan::Step(key, Step::Script(Box::new(call)));
     }
     let client = session.client.clone();
-    Plan::Task(Task::new(Scope::Keys(vec![]), async move {
+    // Its messages must follow the earlier commands and their messages.
+    Plan::Task(Task::new(Scope::AfterKeys, async move {
         let run = |client: &Client, call: &ScriptCall| {
             let mut entry = Entry::unloaded(b"", client.setting(0));
             run_script(call, &mut entry, &mut script_budget()).unwrap_or_else(|error| error)

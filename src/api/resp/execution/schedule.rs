@@ -66,17 +66,19 @@ pub struct Schedule {
     /// Whether any stage touches a key. Keyless scripts do not.
     has_keyed_tasks: bool,
     open: BTreeMap<Key, Group>,
-    /// The tasks that run last, and their commands.
-    last: Vec<(usize, Task)>,
+    /// The tasks that run last, by command. They include all publishing, which keeps the messages in order.
+    last: BTreeMap<usize, Task>,
     replies: Vec<Joiner>,
     reply_bytes: usize,
+    /// The part of `reply_bytes` that waits in `last`.
+    unpublished_bytes: usize,
     pacer: Pacer,
 }
 
 impl Schedule {
     pub fn new(client: Arc<Client>) -> Schedule {
-        let (stages, open, replies, pacer) = Default::default();
-        Schedule { client, stages, has_keyed_tasks: false, open, last: vec![], replies, reply_bytes: 0, pacer }
+        let (stages, open, last, replies, reply_bytes, unpublished_bytes, pacer) = Default::default();
+        Schedule { client, stages, has_keyed_tasks: false, open, last, replies, reply_bytes, unpublished_bytes, pacer }
     }
 
     pub async fn add(&mut self, plan: Plan, client: &Arc<Client>) -> CommandResult<()> {
@@ -98,7 +100,7 @@ impl Schedule {
                     Scope::Keys(keys) => keys.iter().filter_map(|key| self.open.remove_entry(key)).collect(),
                     Scope::AllKeys => std::mem::take(&mut self.open),
                     Scope::AfterKeys => {
-                        self.last.push((command, task));
+                        self.last.insert(command, task);
                         return Ok(());
                     }
                 };
@@ -142,6 +144,7 @@ impl Schedule {
         }
         let groups = std::mem::take(&mut self.open);
         self.run_groups(groups).await;
+        self.reply_bytes -= std::mem::take(&mut self.unpublished_bytes);
         for (command, task) in std::mem::take(&mut self.last) {
             self.record((command, 0), task.reply.await).await;
         }
@@ -182,7 +185,15 @@ impl Schedule {
     async fn record_group(&mut self, group: Group, result: Result<Vec<Reply>, Failure>) {
         let replies = result.unwrap_or_else(|failure| vec![failure.into(); group.steps.len()]);
         for ((position, _), reply) in group.steps.into_iter().zip(replies) {
-            self.record(position, publish_from_script(&group.client, reply).await).await;
+            if !matches!(reply, Reply::Publishing { .. }) || !self.fits(&reply) {
+                self.record(position, reply).await;
+                continue;
+            }
+            let (client, bytes) = (group.client.clone(), reply.weight());
+            self.reply_bytes += bytes;
+            self.unpublished_bytes += bytes;
+            let publish = async move { Ok(publish_from_script(&client, reply).await) };
+            self.last.insert(position.0, Task::new(Scope::AfterKeys, publish));
         }
     }
 
