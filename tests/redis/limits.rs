@@ -178,3 +178,15 @@ async fn commands_that_only_remove_data_work_on_a_nearly_full_disk() {
         assert!(reply.starts_with('-') && reply.contains("full"), "{command}: {reply}");
     }
 }
+
+#[tokio::test]
+async fn a_queued_transaction_takes_no_more_memory_than_its_limit() {
+    let nodes = Nodes::start_with(1, &SMALL_BYTE_LIMITS.replace("8388608", "16777216")).await;
+    let (mut redis, command) = (nodes.connect(1).await, format!("RPUSH list{}", " a".repeat(1023)));
+    redis.expect("MULTI", "OK").await;
+    let before = nodes.peak_memory_mib(1);
+    while !redis.last_reply(&command).await.contains("limits.message_bytes_max") {
+        let grown = nodes.peak_memory_mib(1) - before;
+        assert!(grown < 32, "a transaction of at most 16 MiB took {grown} MiB");
+    }
+}

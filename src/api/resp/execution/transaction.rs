@@ -8,7 +8,7 @@ use super::plan::{Plan, authorize, plan};
 use super::schedule::{Schedule, aborted};
 use super::scripts::{StagedScripts, prefetch};
 use super::watch::WatchedKeys;
-use crate::api::resp::arguments::weight;
+use crate::api::resp::arguments::{memory, weight};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::session::Session;
@@ -49,7 +49,7 @@ impl Transaction {
             return Err(denied);
         }
         if let Some(calls) = &mut self.calls {
-            self.bytes += CALL_OVERHEAD_BYTES + weight(&call.words);
+            self.bytes += CALL_OVERHEAD_BYTES + memory(&call.words);
             if self.bytes > self.preview.client.limits().message_bytes_max as usize {
                 return Err(CommandError::other("the transaction is too large (limits.message_bytes_max)"));
             }
