@@ -19,6 +19,7 @@ use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
 use super::outbox::{Order, Outbox, OutboxLimits, Weigh};
 use super::redis::FeatureGate;
+use super::redis::broker::Publication;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
 use crate::core::collection::PageError;
@@ -180,6 +181,11 @@ impl Inbound {
         let respond = move |outbox: &Outbox<ToCoordinator>, response: Option<RedisResponse>| {
             let _ = response.map(|response| outbox.push(ToCoordinator::Redis { id, response }));
         };
+        if let RedisRequest::Publish { kind, channel, payload } = request {
+            let outbox = self.outbox.clone();
+            let on_done = move |receivers| respond(&outbox, Some(RedisResponse::Receivers(receivers)));
+            return self.node.deliver(Publication { kind, channel, payload }, on_done);
+        }
         if !matches!(request, RedisRequest::Query { .. }) {
             return respond(&self.outbox, self.node.serve_redis(request));
         }

@@ -168,3 +168,24 @@ async fn stalled_subscribers_take_no_more_memory_than_their_limit() {
     let each = (nodes.peak_memory_mib(1) - before) / SUBSCRIBERS;
     assert!(each < 44, "each subscriber took {each} MiB");
 }
+
+#[tokio::test]
+async fn matching_slow_patterns_delays_no_command_and_reorders_no_message() {
+    let nodes = Nodes::start(2).await;
+    let mut subscriber = nodes.connect(1).await;
+    // The channel is served first and the pattern `?*` last. Each pattern in between takes 250,000 comparisons.
+    let channel = "a".repeat(1000);
+    let slow = (0..500).map(|index| format!("PSUBSCRIBE *{}{index}", &channel[..500]));
+    subscriber.pipeline(&Vec::from_iter(slow.chain(["PSUBSCRIBE ?*".into(), format!("SUBSCRIBE {channel}")]))).await;
+    for id in [1, 2] {
+        let mut publisher = nodes.connect(id).await;
+        publisher.send(&[encode(&format!("PUBLISH {channel} slow")), encode("PUBLISH b quick")].concat()).await;
+        subscriber.expect_next(&format!("[message, {channel}, slow]")).await;
+        subscriber.expect("PING", "[pong, ]").await;
+        subscriber.expect_next(&format!("[pmessage, ?*, {channel}, slow]")).await;
+        subscriber.expect_next("[pmessage, ?*, b, quick]").await;
+        // Node 2 stops waiting for the count after a second.
+        let count = publisher.next().await;
+        assert!(id == 2 || count == Reply::Integer(2), "{count}");
+    }
+}

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
+use super::broker::Publication;
 use crate::core::collection::{Environment, PageError};
 use crate::core::id::{NodeId, StoreId};
 use crate::core::key::Key;
@@ -60,10 +62,18 @@ impl NodeHandle {
 
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
     pub(crate) async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {
-        let local = self.redis.broker.deliver(kind, &channel, &payload);
+        let (done, local) = oneshot::channel();
+        let message = Publication { kind, channel: channel.clone(), payload: payload.clone() };
+        self.deliver(message, move |receivers| _ = done.send(receivers));
         let request = RedisRequest::Publish { kind, channel, payload };
         let receivers = |response| if let RedisResponse::Receivers(count) = response { count } else { 0 };
-        local + self.ask_redis(arbiter, None, request, PUBSUB_TIMEOUT).await.into_iter().map(receivers).sum::<u64>()
+        let remote: u64 = self.ask_redis(arbiter, None, request, PUBSUB_TIMEOUT).await.into_iter().map(receivers).sum();
+        remote + local.await.unwrap_or(0)
+    }
+
+    /// Delivers a message to this node's subscribers, and then calls `on_done` with their number.
+    pub(in crate::node) fn deliver(&self, message: Publication, on_done: impl FnOnce(u64) + Send + 'static) {
+        self.redis.broker.deliver(message, self.config.node.limits.link_queue_bytes_max as usize, on_done);
     }
 
     /// The subscriber counts in the cluster of the named topics, which must be distinct, or of all.
@@ -103,8 +113,8 @@ impl NodeHandle {
         let redis = &self.redis;
         match request {
             RedisRequest::EnableCollections => _ = redis.gate.enable(),
-            // The link passes these to a Coordinator or a Replica.
-            RedisRequest::Forward(_) | RedisRequest::Pages { .. } => {}
+            // The link passes these to a Coordinator, a Replica or `deliver`.
+            RedisRequest::Forward(_) | RedisRequest::Pages { .. } | RedisRequest::Publish { .. } => {}
             RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             RedisRequest::Query { key, values, program } => {
                 let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;
@@ -117,9 +127,6 @@ impl NodeHandle {
                     self.verify_collection(&key);
                 }
                 return Some(RedisResponse::Evaluated(result));
-            }
-            RedisRequest::Publish { kind, channel, payload } => {
-                return Some(RedisResponse::Receivers(redis.broker.deliver(kind, &channel, &payload)));
             }
             RedisRequest::Topics { kind, names } => {
                 return Some(RedisResponse::Topics(redis.broker.topics(kind, names.as_deref())));
