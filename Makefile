@@ -83,7 +83,7 @@ chaos: build ## inject faults into five real nodes for MINUTES and check the gua
 redis-check: server ## check 10,000 histories for linearizability and compare 1,000,000 replies with redis-server
 	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 KV_ELEMENTS=250000 KV_COMPARED_ELEMENTS=200000 \
 		$(if $(SEED),KV_SEED=$(SEED)) \
-		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential:: large::
+		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential:: large:: only_the_pages
 
 fuzz: ## fuzz the parsers of untrusted input for MINUTES; needs cargo-fuzz
 	tests/fuzz/run.sh $(MINUTES) $(abspath $(TARGET))/fuzz

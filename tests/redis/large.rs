@@ -59,8 +59,6 @@ const SETS: &[(&str, &str)] = &[
     ("SPOP other H", "H"),
     ("SPOP other N", "H"),
     ("DEL set", "1"),
-    ("MULTI; <SADD set #; >EXEC", "N"),
-    ("EVAL \"return #redis.call('smembers', KEYS[1])\" 1 set", "N"),
     ("SADD oversized <#> <#a> <#b>", "-ERR"),
 ];
 const SORTED_SETS: &[(&str, &str)] = &[
@@ -110,6 +108,13 @@ const LISTS: &[(&str, &str)] = &[
     ("LTRIM list H -1", "OK"),
     ("LREM list 0 FIRST", "H"),
 ];
+/// A transaction may have 100,000 commands for one key.
+const TRANSACTIONS: &[(&str, &str)] = &[
+    ("MULTI; <SADD queued #; >EXEC", "N"),
+    ("MULTI; <INCR counter; >EXEC", "N"),
+    ("EVAL \"return #redis.call('srandmember', KEYS[1], ARGV[1] / 10)\" 1 queued N", "N/10"),
+    ("EVAL \"while true do end\" 1 queued", "-ERR"),
+];
 /// For a bucket that merges, whose elements carry more metadata.
 const MERGEABLE: &[(&str, &str)] = &[
     ("SELECT 1; SADD tags <#>", "N"),
@@ -130,6 +135,7 @@ fn expand(template: &str, count: usize) -> String {
         "-N" => format!("-{count}"),
         "2N" => (2 * count).to_string(),
         "N-1" => (count - 1).to_string(),
+        "N/10" => (count / 10).to_string(),
         "H" => (count / 2).to_string(),
         _ => word.replace("FIRST", &element(0)).replace("LAST", &element(count - 1)),
     };
@@ -225,7 +231,14 @@ async fn commands_at_the_size_limit_do_not_disturb_other_clients() {
     nodes.enable_merging("db1").await;
     let (mut redis, client) = (nodes.connect(1).await, nodes.cluster.patient_client().await);
     let (bystanders, mut longest) = (Bystanders::start(&nodes), [Duration::ZERO; 2]);
-    let cases = [(HASHES, count), (SETS, count), (SORTED_SETS, count), (LISTS, count), (MERGEABLE, count / 2)];
+    let cases = [
+        (HASHES, count),
+        (SETS, count),
+        (SORTED_SETS, count),
+        (LISTS, count),
+        (TRANSACTIONS, count * 2 / 5),
+        (MERGEABLE, count * 4 / 5),
+    ];
     for ((template, expected), count) in cases.iter().flat_map(|(cases, count)| cases.iter().map(|case| (case, *count)))
     {
         let (commands, began) = (expand(template, count), Instant::now());

@@ -13,7 +13,7 @@
 //! | `KV_RELEASED_BIN` | directory of the released `kv-server`; enables the mixed-cluster test |
 //! | `KV_HISTORIES` | short histories per linearizability workload |
 //! | `KV_COMMANDS` | commands per differential test |
-//! | `KV_ELEMENTS` | elements per collection in [`large`] |
+//! | `KV_ELEMENTS` | elements per collection in [`large`] and [`slow_links`] |
 //! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
 //! | `KV_JOBS` | jobs per queue test |
 //! | `KV_SEED` | seed of all generators |

@@ -4,6 +4,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,6 +21,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::inspection::{locate, versions};
+use crate::numbers::number;
 use crate::process::{Cluster, Setup, Site};
 use crate::redis::Redis;
 use crate::wait::{until, until_ok};
@@ -30,8 +35,8 @@ struct Link {
 }
 
 impl Link {
-    /// Returns the address of a relay to `target`, which runs until the test ends.
-    async fn relay_to(self, target: String) -> String {
+    /// Returns the address of a relay to `target`, which runs until the test ends and adds its traffic to `relayed`.
+    async fn relay_to(self, target: String, relayed: Arc<AtomicUsize>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
@@ -39,15 +44,20 @@ impl Link {
                 let Ok(far) = TcpStream::connect(&target).await else { continue };
                 let _ = (near.set_nodelay(true), far.set_nodelay(true));
                 let ((from_near, to_near), (from_far, to_far)) = (near.into_split(), far.into_split());
-                tokio::spawn(self.forward(from_near, to_far));
-                tokio::spawn(self.forward(from_far, to_near));
+                tokio::spawn(self.forward(from_near, to_far, relayed.clone()));
+                tokio::spawn(self.forward(from_far, to_near, relayed.clone()));
             }
         });
         address
     }
 
     /// Accepts data much faster than it delivers it, like a router with a large buffer.
-    async fn forward(self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
+    async fn forward(
+        self,
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        relayed: Arc<AtomicUsize>,
+    ) -> io::Result<()> {
         let (packets, mut in_transit) = mpsc::channel(1024);
         tokio::spawn(async move {
             let (mut buffer, mut busy_until) = (vec![0; 16 << 10], Instant::now());
@@ -59,6 +69,7 @@ impl Link {
         while let Some((due, packet)) = in_transit.recv().await {
             sleep_until(due).await;
             to.write_all(&packet).await?;
+            relayed.fetch_add(packet.len(), Ordering::Relaxed);
         }
         Ok(())
     }
@@ -68,14 +79,17 @@ struct RelayedNodes {
     cluster: Cluster,
     /// The native and Redis addresses of each node, without a relay.
     direct: BTreeMap<u32, (String, String)>,
+    /// The bytes of all connections between the nodes, in both directions.
+    relayed: Arc<AtomicUsize>,
 }
 
 impl RelayedNodes {
     async fn start(nodes: u32, link: Link, tables: &str) -> RelayedNodes {
         let (mut free, mut sites) = (free_addresses(2 * nodes as usize).unwrap(), BTreeMap::new());
         let direct = BTreeMap::from_iter((1..=nodes).map(|id| (id, (free.pop().unwrap(), free.pop().unwrap()))));
+        let relayed = Arc::<AtomicUsize>::default();
         for (id, (listen, _)) in &direct {
-            let address = link.relay_to(listen.clone()).await;
+            let address = link.relay_to(listen.clone(), relayed.clone()).await;
             sites.insert(*id, Site { listen: listen.clone(), address, namespace: None });
         }
         let (own, coordination) = (tables.into(), "session_timeout_ms = 10000\n".into());
@@ -86,7 +100,7 @@ impl RelayedNodes {
             writeln!(config, "[resp]\nlisten = \"{resp}\"").unwrap();
             cluster.run(*id);
         }
-        let nodes = RelayedNodes { cluster, direct };
+        let nodes = RelayedNodes { cluster, direct, relayed };
         for id in nodes.cluster.ids() {
             until("the node has a lease and its links", async || nodes.is_healthy(id).await.filter(|is| *is)).await;
         }
@@ -163,4 +177,75 @@ async fn a_large_metadata_write_crosses_a_slow_link() {
     let client = nodes.client(1).await.unwrap();
     let (path, data) = ("/large".into(), vec![7; 450_000].into());
     client.tree(TreeRequest::Create { path, data, sequential: false, held: false }).await.unwrap();
+}
+
+/// The count includes heartbeats, Raft and the test's own inspections, so it grows with the time that the test takes.
+#[tokio::test]
+async fn a_replica_fetches_only_the_pages_of_the_write_that_it_missed() {
+    let count = number("KV_ELEMENTS").unwrap_or(10_000) as usize;
+    let link = Link { delay: Duration::ZERO, bytes_per_s: 12.5e6 };
+    let mut nodes = RelayedNodes::start(3, link, crate::servers::TIMING).await;
+    let (mut redis, client) = (nodes.connect(1).await, nodes.client(1).await.unwrap());
+    let converge = async || {
+        let agree = async || {
+            sleep(Duration::from_millis(200)).await;
+            let is_answered = locate(&client, "jobs").await.replicas.iter().all(|replica| replica.holds.is_ok());
+            (is_answered && versions(&client, "jobs").await.len() == 1).then_some(())
+        };
+        until("the replicas agree", agree).await
+    };
+    for first in (0..count).step_by(1000) {
+        let members = String::from_iter((first..first + 1000).map(|index| format!(" {index} {index:050}")));
+        until("collections work", async || {
+            (redis.last_reply(&format!("ZADD jobs{members}")).await == "1000").then_some(())
+        })
+        .await;
+    }
+    converge().await;
+    // The replica catches up by itself, or because a write or a read finds it behind.
+    for (round, trigger) in ["PING", "ZINCRBY jobs 1 later", "KV.QUORUM R 3; ZCARD jobs"].into_iter().enumerate() {
+        assert!(nodes.cluster.stop(3).await.success());
+        redis.expect(&format!("ZADD jobs {} missed{round}", count / 2), "1").await;
+        let before = nodes.relayed.load(Ordering::Relaxed);
+        nodes.cluster.run(3);
+        let mut returned = nodes.connect(3).await;
+        until("the node serves", async || (!returned.last_reply(trigger).await.starts_with('-')).then_some(())).await;
+        converge().await;
+        let bytes = nodes.relayed.load(Ordering::Relaxed) - before;
+        println!("{count} elements, {trigger}: {bytes} bytes between all nodes, from the restart until they agree");
+        assert!(bytes < if count == 250_000 { 100_000 } else { 40 * count }, "{trigger}: {bytes} bytes");
+    }
+    nodes.connect(3).await.expect("KV.QUORUM R 3; ZCARD jobs", &(count + 4).to_string()).await;
+}
+
+#[tokio::test]
+async fn a_replica_catches_up_on_a_collection_that_is_written_continuously() {
+    let link = Link { delay: Duration::from_millis(5), bytes_per_s: 12.5e6 };
+    let mut nodes = RelayedNodes::start(3, link, crate::servers::TIMING).await;
+    let mut redis = nodes.connect(1).await;
+    let add =
+        |indices: Range<usize>| format!("SADD hot{}", String::from_iter(indices.map(|index| format!(" {index:050}"))));
+    until("collections work", async || (redis.last_reply(&add(0..1000)).await == "1000").then_some(())).await;
+    let client = nodes.client(1).await.unwrap();
+    let owners = locate(&client, "hot").await.replicas;
+    let behind = owners.iter().skip(1).map(|replica| replica.node.0).find(|id| *id != 1).unwrap();
+    assert!(nodes.cluster.stop(behind).await.success());
+    redis.expect(&add(1000..4000), "3000").await;
+    nodes.cluster.run(behind);
+    let (written, is_over) = (Cell::new(4000), Cell::new(false));
+    let write = async {
+        while !is_over.get() {
+            redis.expect(&add(written.get()..written.get() + 1), "1").await;
+            written.set(written.get() + 1);
+        }
+    };
+    let require_all = async {
+        let mut strict = nodes.connect(behind).await;
+        let is_stored =
+            async || (strict.last_reply("KV.QUORUM W 3; SADD hot marker; SREM hot marker").await == "1").then_some(());
+        until("all three replicas store a write", is_stored).await;
+        is_over.set(true);
+    };
+    tokio::join!(write, require_all);
+    nodes.connect(behind).await.expect("KV.QUORUM R 3; SCARD hot", &written.get().to_string()).await;
 }
