@@ -70,13 +70,13 @@ fn unknown(error: ClientError) -> Outcome {
     Outcome::Unknown(error.to_string())
 }
 
-/// The seed selects the round trip and the bandwidth.
+/// The seed selects the round trip and the bandwidth. On even seeds a fourth node, which is no voter, has to join.
 fn plan(seed: u64) -> Plan {
     let mut plan = Plan::of(seed);
     let (round_trip_ms, mbit_per_s) = [(400, 4), (20, 3), (240, 10), (400, 100)][seed as usize % 4];
     let round_trip = Duration::from_millis(round_trip_ms);
     plan.links = Some(Links { round_trip, bits_per_s: mbit_per_s * 1_000_000, large_values: 2 });
-    plan.nodes = 3;
+    (plan.nodes, plan.guests) = (3, u32::from(seed.is_multiple_of(2)));
     (plan.temper.faults, plan.temper.forget, plan.habits.forgetful) = (vec![], None, false);
     plan.habits.characters = &[Character::Context, Character::Strict];
     plan.habits.duration = Duration::from_secs(15);
@@ -124,7 +124,7 @@ fn seeds_pass_when_distant_voters_lose_their_leader() {
     for seed in seeds(1) {
         let mut plan = plan(seed);
         plan.links = Some(Links { round_trip: Duration::from_millis(400), bits_per_s: 100_000_000, large_values: 0 });
-        plan.is_locked = seed.is_multiple_of(2);
+        (plan.guests, plan.is_locked) = (0, seed.is_multiple_of(2));
         (plan.temper.faults, plan.temper.rest) = (vec![Kind::KillLeader], Some(Duration::from_secs(60)));
         (plan.temper.fault_min, plan.temper.fault_max) = (Duration::from_secs(30), Duration::from_secs(31));
         (plan.habits.characters, plan.habits.duration) = (&[Character::Strict], Duration::from_secs(18));

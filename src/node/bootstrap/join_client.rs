@@ -14,13 +14,16 @@ use crate::wire::join::{Join, Joined};
 use crate::wire::net::Stream;
 use crate::wire::tls::Transport;
 
+/// A member answers a join request after three Raft writes, which take seconds between distant nodes.
+const ADMISSION_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Debug)]
 pub struct JoinClient {
     /// The cluster name, if known.
     pub cluster: Option<String>,
     /// This node's identity.
     pub keeper: Keeper,
-    /// Applies to connecting plus the handshake, and separately to the response.
+    /// Applies to each step of connecting, and to the response. A join request gets at least ten seconds.
     pub timeout: Duration,
     pub transport: Transport,
 }
@@ -37,16 +40,16 @@ impl JoinClient {
         if keeper.cluster.is_none() {
             return Err(Refusal::Starting { reason: "it has not joined a cluster yet".into() }.into());
         }
-        self.exchange(stream, join).await
+        Self::exchange(stream, join, self.timeout.max(ADMISSION_TIMEOUT_MIN)).await
     }
 
     /// Asks a node without a cluster whether this node may create one. A release without this check never objects.
     pub async fn consult(&self, address: &str, join: &Join) -> Result<Joined, DialError> {
         let (_, stream) = self.greet(address).await?;
-        self.exchange(stream, join).await
+        Self::exchange(stream, join, self.timeout).await
     }
 
-    async fn exchange(&self, mut stream: Stream, join: &Join) -> Result<Joined, DialError> {
+    async fn exchange(mut stream: Stream, join: &Join, limit: Duration) -> Result<Joined, DialError> {
         let mut question = BytesMut::new();
         frame::encode(join, GREETING.frame_bytes_max, &mut question);
         let exchange = async {
@@ -54,9 +57,9 @@ impl JoinClient {
             stream.flush().await?;
             FrameReader::new(stream, GREETING).read_one().await
         };
-        match timeout(self.timeout, exchange).await {
+        match timeout(limit, exchange).await {
             Ok(answer) => answer?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            Err(_) => Err(DialError::Silent(self.timeout)),
+            Err(_) => Err(DialError::Silent(limit)),
         }
     }
 
