@@ -1,7 +1,7 @@
-//! Builds Lua 5.1 for the script sandbox, with the string hash of `src/api/resp/lua/vm/intern.h`.
+//! The package's build script. It builds Lua 5.1 for the script sandbox, with the string hash of `intern.h`.
 
 fn main() {
-    println!("cargo:rerun-if-changed=build.rs");
+    println!("cargo:rerun-if-changed={}", file!());
     #[cfg(feature = "server")]
     build_lua();
 }
