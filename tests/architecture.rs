@@ -221,7 +221,7 @@ const RESP: &str = "crate::api::resp::";
 
 /// The modules of the Redis front end. Each may import only those before it.
 const RESP_LAYERS: &str =
-    "protocol error arguments lua semantics store session commands table execution connection listener fuzz";
+    "pacer protocol error arguments lua semantics store session commands table execution connection listener fuzz";
 
 /// Each file of the Redis front end with the files that it imports, as module paths.
 fn resp_imports() -> BTreeMap<String, BTreeSet<String>> {

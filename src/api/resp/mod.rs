@@ -45,6 +45,7 @@ mod execution;
 pub mod fuzz;
 pub mod listener;
 mod lua;
+mod pacer;
 mod protocol;
 mod semantics;
 mod session;

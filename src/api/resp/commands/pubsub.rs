@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::task::{Scope, Task};
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::execution::Pacer;
+use crate::api::resp::pacer::Pacer;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::glob::Pattern;
 use crate::api::resp::session::Session;

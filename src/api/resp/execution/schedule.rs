@@ -12,7 +12,6 @@ use futures_util::{StreamExt, stream};
 
 use super::interpreter::check_limit;
 use super::join::Joiner;
-use super::pacer::Pacer;
 use super::plan::Plan;
 use super::runner::{run, run_program};
 use super::step::Step;
@@ -20,6 +19,7 @@ use super::watch::WatchedKeys;
 use crate::api::resp::commands::pubsub::publish_from_script;
 use crate::api::resp::commands::{Scope, Task};
 use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::pacer::Pacer;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::store::Client;
 use crate::api::resp::store::program::Mode;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::pacer::Pacer;
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::lua;
+use crate::api::resp::pacer::Pacer;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::store::program::Script;
 use crate::api::resp::table::{Access, Call, Handler, Scripting};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::pacer::Pacer;
 use crate::api::resp::commands::pubsub::check_topic;
 use crate::api::resp::error::{CommandError, CommandResult};
+use crate::api::resp::pacer::Pacer;
 use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::glob::Pattern;
 use crate::api::resp::session::Session;
