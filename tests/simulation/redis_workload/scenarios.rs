@@ -107,7 +107,7 @@ pub const HIDDEN_PROPOSAL: Scenario = &[
     (2000, Send(B, "STRICT", &["INCRBY 100"])),
     (2135, Cut(B, C)),
     (2200, Heal(A, C)),
-    (5500, Send(A, "STRICT", &["GET"])),
+    (5500, Send(C, "STRICT", &["GET"])),
 ];
 
 /// C grants a claim to B, whose clock is ahead, and restarts. B keeps its proposal, and A claims with a lower ballot.
@@ -135,8 +135,8 @@ pub const LOST_PROPOSAL: Scenario = &[
     (0, Latency(A, B, 50)),
     (0, Latency(A, C, 50)),
     (500, Send(B, "STRICT", &["INCR", "GET"])),
-    (785, Cut(A, B)),
-    (785, Cut(A, C)),
+    (685, Cut(A, B)),
+    (685, Cut(A, C)),
     (4000, Heal(A, B)),
     (4000, Heal(A, C)),
     (7000, Send(A, "STRICT", &["GET"])),
