@@ -10,10 +10,12 @@
 //! | placement and rebalancing | [`ring`], [`transfer`] |
 //! | replication | [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
-//! | overload and clock skew | [`shedding`], [`yielding`], [`skew`] |
+//! | overload and clock skew | [`shedding`], [`yielding`], `allowance`, [`skew`] |
 //! | encoding | [`msgpack`], [`blob`] |
 
 pub mod access;
+#[cfg(feature = "server")]
+pub(crate) mod allowance;
 pub mod anti_entropy;
 pub mod blob;
 pub mod bucket;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::{BufMut, Bytes};
 
 use super::disk::Ticket;
-use super::workers;
+use crate::core::allowance;
 use crate::core::collection::{self, PageError, PageResult, PageSource, patch};
 use crate::core::key::Key;
 use crate::core::version::Object;
@@ -136,7 +136,7 @@ impl PageSource for PageStore {
         let stored = stored_key(key, slot);
         let staged = self.lock().get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
         let page = staged.map_or_else(|| self.engine.get(Space::Meta, &stored).map_err(page_error), Ok)?;
-        workers::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
+        allowance::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
     }
 }
 

@@ -1,13 +1,11 @@
 //! Keeps long computations off the event loops.
 //!
 //! The cost of a command is rarely known in advance, and a thread hop costs more than most commands. A computation
-//! without side effects therefore starts on its event loop with a small allowance ([`Workers::try_inline`]). Page reads,
-//! commands and scripts [`spend`] that allowance and fail once it is gone. The caller then discards the result and
-//! repeats the computation on a worker thread, where it has no allowance to exceed.
+//! without side effects therefore starts on its event loop with a small [`allowance`] ([`Workers::try_inline`]), and fails
+//! once that is gone. The caller then discards the result and repeats the computation on a worker thread, where it has no
+//! allowance to exceed.
 //!
 //! A future that waits for a worker holds nothing that another one needs, so it may safely go unpolled.
-//!
-//! Costs are in *work units* of about 30 ns.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -17,10 +15,8 @@ use tokio::sync::Semaphore;
 
 use super::env::{Moment, now};
 use super::watchdog::ProgressMonitor;
-use crate::core::collection::{PageError, PageResult};
+use crate::core::allowance;
 
-/// Bytes that are scanned, compared or copied in one work unit.
-pub(crate) const BYTES_PER_WORK_UNIT: usize = 32;
 /// The work units of one attempt on an event loop.
 const ALLOWANCE: usize = 256 << 10;
 /// An event loop computes for at most this long without a pause, and for at most half of its time.
@@ -31,8 +27,6 @@ const THREADS_MIN: usize = 4;
 const SIMULATED_DURATION: Duration = Duration::from_millis(20);
 
 thread_local! {
-    /// Set during an attempt on an event loop. Zero once the attempt has exceeded its allowance.
-    static ALLOWANCE_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
     /// When this event loop will have paused for as long as it has computed.
     static RESTED_AT: Cell<Option<Moment>> = const { Cell::new(None) };
 }
@@ -59,12 +53,11 @@ impl Workers {
         if started.zip(RESTED_AT.get()).is_some_and(|(started, rested_at)| rested_at > started + BURST) {
             return None;
         }
-        ALLOWANCE_LEFT.set(Some(ALLOWANCE));
-        let result = work();
+        let result = allowance::within(ALLOWANCE, work);
         if let Some(started) = started {
             RESTED_AT.set(RESTED_AT.get().max(Some(started)).map(|at| at + 2 * started.elapsed()));
         }
-        (ALLOWANCE_LEFT.take() != Some(0)).then_some(result)
+        result
     }
 
     /// Starts `work` on a worker thread as soon as one is free, whether or not the result is awaited.
@@ -107,26 +100,12 @@ impl Workers {
     }
 }
 
-/// Whether the caller runs within [`Workers::try_inline`].
-pub(crate) fn is_inline() -> bool {
-    ALLOWANCE_LEFT.get().is_some()
-}
-
-/// Accounts for work that the caller is about to do.
-///
-/// # Errors
-/// If an attempt on an event loop has exceeded its allowance. Like an unreadable page, that fails a whole program.
-pub(crate) fn spend(cost: usize) -> PageResult<()> {
-    let left = ALLOWANCE_LEFT.get().map(|left| left.saturating_sub(cost));
-    ALLOWANCE_LEFT.set(left);
-    if left == Some(0) { Err(PageError::Unreadable("the work is too long for an event loop".into())) } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::core::allowance::spend;
 
     fn workers() -> Workers {
         Workers::with_threads(1, Arc::default())

@@ -15,6 +15,7 @@
 //! | `lua` | the script sandbox |
 //! | `arguments`, `error` | argument parsing and error replies |
 //! | `protocol` | the wire format |
+//! | `pacer` | tells long loops when to yield |
 //!
 //! # The path of a command
 //!

@@ -22,11 +22,11 @@ use crate::api::resp::semantics::glob::{self, Pattern};
 use crate::api::resp::session::Session;
 use crate::api::resp::store::{Client, ScanCursor, bucket_of};
 use crate::core::access::{Need, Right};
+use crate::core::allowance::BYTES_PER_WORK_UNIT;
 use crate::core::id::Partition;
 use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
 use crate::core::request::Failure;
 use crate::node::env::Purpose;
-use crate::node::workers::BYTES_PER_WORK_UNIT;
 
 /// Used even for a smaller `COUNT`, so that most partitions take one page.
 const PAGE_KEYS_MIN: u32 = 100;

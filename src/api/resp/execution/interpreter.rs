@@ -1,5 +1,5 @@
 //! Evaluates steps on an entry. Evaluation never yields, so its work and its replies are bounded. On an event loop it
-//! also ends when it has spent its [allowance](crate::node::workers).
+//! also ends when it has spent its [`allowance`].
 
 use bytes::Bytes;
 
@@ -13,9 +13,9 @@ use crate::api::resp::protocol::{Protocol, Reply};
 use crate::api::resp::semantics::Entry;
 use crate::api::resp::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
 use crate::api::resp::table::{self, Access, Flag, Handler};
+use crate::core::allowance::{self, BYTES_PER_WORK_UNIT};
 use crate::core::request::{Failure, KeyState, Setting};
 use crate::mutant;
-use crate::node::workers::{self, BYTES_PER_WORK_UNIT};
 use crate::wire::redis::TopicKind;
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
@@ -59,7 +59,7 @@ pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Re
 }
 
 fn spend(cost: usize) -> Result<(), Failure> {
-    workers::spend(cost).map_err(|error| Failure::Invalid(error.to_string()))
+    allowance::spend(cost).map_err(|error| Failure::Invalid(error.to_string()))
 }
 
 /// As in Redis, a step that replies an error does not stop the others. After a failure the caller discards `entry`.
@@ -112,7 +112,7 @@ pub fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), Failure>
 
 /// The budget of the scripts of one request.
 pub fn script_budget() -> Budget {
-    if workers::is_inline() { Budget::brief() } else { Budget::default() }
+    if allowance::is_limited() { Budget::brief() } else { Budget::default() }
 }
 
 /// A script that fails leaves `entry` as it was.
@@ -126,7 +126,7 @@ pub fn run_script(call: &ScriptCall, entry: &mut Entry, budget: &mut Budget) -> 
     let result = lua::execute(invocation, budget, &mut redis_call);
     if result.is_err() && budget.is_spent() {
         // On an event loop, only the brief budget is spent, and a worker will run the script again.
-        let _ = workers::spend(usize::MAX);
+        let _ = allowance::spend(usize::MAX);
     }
     if result.is_ok() || mutant!(KeepWhatFailed) {
         *entry = draft;

@@ -8,8 +8,8 @@ use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::semantics::{Entry, sorted_sets};
 use crate::api::resp::store::program::{ScriptCall, WireStep, malformed};
 use crate::api::resp::table::{self, Access, Call, Command, Flag, Handler, Join};
+use crate::core::allowance;
 use crate::core::request::Failure;
-use crate::node::workers;
 
 /// The work units of each argument, which may be an element to add.
 const ARGUMENT_COST: usize = 128;
@@ -41,7 +41,7 @@ impl KeyCall {
     pub fn apply(&self, entry: &mut Entry) -> CommandResult {
         let mut arguments = Arguments::new(self.command.name, &self.arguments);
         let result = match self.command.handler {
-            _ if let Err(error) = workers::spend(ARGUMENT_COST * self.arguments.len()) => Err(error.into()),
+            _ if let Err(error) = allowance::spend(ARGUMENT_COST * self.arguments.len()) => Err(error.into()),
             Handler::Key(function) => function(&mut arguments, entry),
             Handler::Multi(function) => one_key::apply(function, arguments, entry),
             _ => unreachable!("no other handler becomes a step"),

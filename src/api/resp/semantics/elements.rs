@@ -12,10 +12,10 @@ use super::scores;
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
+use crate::core::allowance::{self, BYTES_PER_WORK_UNIT};
 use crate::core::collection::{Collection, Kind, Member, PageError};
 use crate::core::key::Key;
 use crate::core::version::Context;
-use crate::node::workers::{self, BYTES_PER_WORK_UNIT};
 
 /// A scan returns a collection of up to this many elements at once, as Redis does.
 const SCAN_WHOLE_LEN_MAX: usize = 128;
@@ -98,7 +98,7 @@ pub fn random(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Comma
             let too_large =
                 || CommandError::other("the reply would exceed twice limits.object_bytes_max; lower the count");
             let room = bytes_max.checked_sub(wanted.saturating_mul(size_of::<Reply>())).ok_or_else(too_large)?;
-            workers::spend(PICK_COST * wanted)?;
+            allowance::spend(PICK_COST * wanted)?;
             let members = members_at(collection, (0..wanted).map(|_| rng.random_range(0..len)))?;
             let value_bytes =
                 |member: &Member| if with_values && kind == Kind::Hash { member.value().len() } else { 0 };
@@ -106,7 +106,7 @@ pub fn random(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Comma
             if bytes > room {
                 return Err(too_large());
             }
-            workers::spend(bytes / BYTES_PER_WORK_UNIT)?;
+            allowance::spend(bytes / BYTES_PER_WORK_UNIT)?;
             members
         };
         let members = members.into_iter();
@@ -178,7 +178,7 @@ pub fn scan(arguments: &mut Arguments, entry: &mut Entry, kind: Kind) -> Command
             if work_bytes > MATCH_COST_MAX {
                 return Err(CommandError::other("the pattern is too slow; use a shorter one or a lower COUNT"));
             }
-            workers::spend(work_bytes / BYTES_PER_WORK_UNIT)?;
+            allowance::spend(work_bytes / BYTES_PER_WORK_UNIT)?;
             members.retain(|member| pattern.matches(member.name()));
         }
         let items = members.into_iter().flat_map(|member| {

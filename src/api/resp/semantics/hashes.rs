@@ -6,8 +6,8 @@ use super::numbers;
 use crate::api::resp::arguments::{Arguments, parse_integer};
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
+use crate::core::allowance::{self, BYTES_PER_WORK_UNIT};
 use crate::core::collection::Kind::Hash;
-use crate::node::workers::{self, BYTES_PER_WORK_UNIT};
 
 pub fn hset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (pairs, []) = arguments.rest().as_chunks() else { return Err(CommandError::Arity(arguments.command())) };
@@ -47,7 +47,7 @@ pub fn hmget(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
                 "the reply would exceed twice limits.object_bytes_max; request fewer fields",
             ));
         }
-        workers::spend(bytes / BYTES_PER_WORK_UNIT)?;
+        allowance::spend(bytes / BYTES_PER_WORK_UNIT)?;
         Ok(Reply::Array(values.into_iter().map(|value| value.map_or(Reply::Null, bulk)).collect()))
     })
 }

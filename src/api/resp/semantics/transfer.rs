@@ -9,8 +9,8 @@ use super::lists::parse_end;
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::{CommandError, CommandResult};
 use crate::api::resp::protocol::Reply;
+use crate::core::allowance;
 use crate::core::collection::{Contents, End, Kind, Reservation};
-use crate::node::workers;
 
 /// How long a reserved element stays invisible unless its reservation is renewed.
 pub const RESERVATION_MS: u64 = 10_000;
@@ -74,7 +74,7 @@ pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     if entry.exists()? && !replaces {
         return Ok(Reply::Integer(0));
     }
-    workers::spend(RESTORE_COST_PER_BYTE * contents.len())?;
+    allowance::spend(RESTORE_COST_PER_BYTE * contents.len())?;
     let contents = Contents::decode(contents).map_err(|_| CommandError::other("the contents are malformed"))?;
     entry.set_contents(&contents, Some(expires_ms).filter(|at| *at > 0))?;
     Ok(Reply::Integer(1))

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::client::unexpected_answer;
 use crate::api::resp::protocol::{Protocol, Reply};
+use crate::core::allowance::BYTES_PER_WORK_UNIT;
 use crate::core::msgpack;
 use crate::core::request::{Change, Failure};
-use crate::node::workers::BYTES_PER_WORK_UNIT;
 use crate::wire::message::ReplicaError;
 
 /// Every release starts its refusal of a program that it does not understand with this text.
@@ -67,7 +67,7 @@ impl Program {
         }
     }
 
-    /// In [work units](crate::node::workers).
+    /// In [work units](crate::core::allowance).
     pub fn encoding_cost(&self) -> usize {
         let cost = |words: &[Bytes]| words.iter().map(|word| 4 + word.len() / BYTES_PER_WORK_UNIT).sum::<usize>();
         let step_cost = |step: &WireStep| match step {

@@ -17,8 +17,8 @@ use crate::api::resp::protocol::Reply;
 use crate::api::resp::semantics::scores;
 use crate::api::resp::semantics::transfer::{Dump, restore_arguments};
 use crate::api::resp::store::unexpected_answer;
+use crate::core::allowance::BYTES_PER_WORK_UNIT;
 use crate::core::collection::{Contents, Kind, ORDERED_LEN_MAX};
-use crate::node::workers::BYTES_PER_WORK_UNIT;
 
 /// The memory that the sources of one command may occupy.
 const SOURCE_BYTES_MAX: usize = 256 << 20;

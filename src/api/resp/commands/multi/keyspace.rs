@@ -7,7 +7,8 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::api::resp::arguments::Arguments;
 use crate::api::resp::error::CommandResult;
-use crate::node::workers::{self, Workers};
+use crate::core::allowance;
+use crate::node::workers::Workers;
 
 /// Gets all arguments, including the keys. It must not fail after a write if all keys are the same.
 pub type MultiFunction = for<'a> fn(Arguments<'a>, &'a dyn Keyspace) -> LocalBoxFuture<'a, CommandResult>;
@@ -35,6 +36,6 @@ pub async fn compute<T: Send + 'static>(
 ) -> CommandResult<T> {
     match keyspace.workers() {
         Some(workers) => Ok(workers.compute(cost, work).await),
-        None => Ok(workers::spend(cost).map(|()| work())?),
+        None => Ok(allowance::spend(cost).map(|()| work())?),
     }
 }
