@@ -108,6 +108,19 @@ const LISTS: &[(&str, &str)] = &[
     ("LTRIM list H -1", "OK"),
     ("LREM list 0 FIRST", "H"),
 ];
+/// Here `N` is the size limit of a value.
+const STRINGS: &[(&str, &str)] = &[
+    ("SETRANGE text N-1 x", "N"),
+    ("GETRANGE text -1 -1", "\"x"),
+    ("BITCOUNT text", "4"),
+    ("BITPOS text 1 0 H", "-1"),
+    ("RENAME text moved; STRLEN moved", "N"),
+    ("APPEND moved x", "-ERR"),
+    ("SETRANGE left 3999 x; SETRANGE right 3999 y; LCS left right LEN", "3999"),
+];
+/// The number of keys is limited only by the size of the command.
+const MANY_KEYS: &[(&str, &str)] =
+    &[("MSET <# %>", "OK"), ("MGET <#>", "N"), ("EXISTS <#>", "N"), ("KEYS 0*", "N"), ("DEL <#>", "N")];
 /// A transaction may have 100,000 commands for one key.
 const TRANSACTIONS: &[(&str, &str)] = &[
     ("MULTI; <SADD queued #; >EXEC", "N"),
@@ -225,7 +238,8 @@ fn cpu_us(loops: &[PathBuf]) -> Vec<u64> {
 async fn commands_at_the_size_limit_do_not_disturb_other_clients() {
     let count = number("KV_ELEMENTS").map_or(10_000, |count| count as usize);
     let object_bytes = (16 << 20) * count / ELEMENTS_MAX;
-    let limits = format!("[limits]\nobject_bytes_max = {object_bytes}\nvalue_bytes_max = {}\n", object_bytes / 16);
+    let value_bytes = object_bytes / 16;
+    let limits = format!("[limits]\nobject_bytes_max = {object_bytes}\nvalue_bytes_max = {value_bytes}\n");
     let mut nodes = Nodes::prepare_exactly(3, &if count == ELEMENTS_MAX { limits } else { limits + TIMING });
     nodes.run_all().await;
     nodes.enable_merging("db1").await;
@@ -236,6 +250,8 @@ async fn commands_at_the_size_limit_do_not_disturb_other_clients() {
         (SETS, count),
         (SORTED_SETS, count),
         (LISTS, count),
+        (STRINGS, value_bytes),
+        (MANY_KEYS, count / 10),
         (TRANSACTIONS, count * 2 / 5),
         (MERGEABLE, count * 4 / 5),
     ];
