@@ -151,7 +151,10 @@ async fn commands_that_only_remove_data_work_on_a_nearly_full_disk() {
         let mut redis = until_ok("the node listens", async || Redis::dial(nodes.address(id)).await).await;
         let is_full = |reply: String| reply.contains("full").then_some(());
         until("writes are refused", async || is_full(redis.last_reply("KV.QUORUM W 3; SET probe 1").await)).await;
-        until("reads work", async || (redis.last_reply("KV.QUORUM R 3; LLEN jobs").await == "7").then_some(())).await;
+        until("all nodes have leases", async || {
+            (redis.last_reply("KV.QUORUM R 3 PR 3; LLEN jobs").await == "7").then_some(())
+        })
+        .await;
     }
     let mut redis = nodes.connect(1).await;
     for (command, reply) in [
