@@ -28,7 +28,8 @@ pub struct NodeLimits {
     pub connection_calls_max: u32,
     /// Concurrent listing pages, each up to 1 MiB per replica. Further listings fail as overloaded.
     pub listings_max: u32,
-    /// Messages queued for one peer, in each of three size classes. Further messages fail as if the peer had not answered.
+    /// Messages queued for one peer, in each of three size classes. Further messages fail as if the peer had not
+    /// answered.
     pub link_queue_max: u32,
     /// Bytes queued on one connection. Peers: like `link_queue_max`. Clients: the node stops reading requests.
     pub link_queue_bytes_max: u64,

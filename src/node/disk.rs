@@ -51,8 +51,8 @@ impl Gate {
         let full = || match self.exhausted.load(Ordering::Relaxed) {
             true => "its disk is full, so it accepts no writes, not even deletes, until space is freed",
             false => {
-                "its disk is nearly full, so it accepts only deletes, removals of elements and TTL changes until space is \
-                 freed (storage.disk_free_bytes_min)"
+                "its disk is nearly full, so it accepts only deletes, removals of elements and TTL changes until \
+                 space is freed (storage.disk_free_bytes_min)"
             }
         };
         self.failure().or_else(|| self.is_full().then(full).map(str::to_string))

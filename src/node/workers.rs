@@ -1,9 +1,9 @@
 //! Keeps long computations off the event loops.
 //!
 //! The cost of a command is rarely known in advance, and a thread hop costs more than most commands. A computation
-//! without side effects therefore starts on its event loop with a small [`allowance`] ([`Workers::try_inline`]), and fails
-//! once that is gone. The caller then discards the result and repeats the computation on a worker thread, where it has no
-//! allowance to exceed.
+//! without side effects therefore starts on its event loop with a small [`allowance`] ([`Workers::try_inline`]), and
+//! fails once that is gone. The caller then discards the result and repeats the computation on a worker thread, where
+//! it has no allowance to exceed.
 //!
 //! A future that waits for a worker holds nothing that another one needs, so it may safely go unpolled.
 

@@ -396,8 +396,8 @@ pub enum ToCoordinator {
         /// `None` after a miss or a flush.
         source: Option<Bytes>,
     },
-    /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot. Since version 5 also: a forwarded command was
-    /// not executed, because its write would get a higher timestamp than the sender allows.
+    /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot. Since version 5 also: a forwarded command
+    /// was not executed, because its write would get a higher timestamp than the sender allows.
     ClaimRefused {
         id: u64,
         /// The ballot that a retry must exceed.

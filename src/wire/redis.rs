@@ -37,7 +37,8 @@ pub enum RedisRequest {
     /// Counts the receiver's subscribers of these topics, or of all topics of the kind. Answered by `Topics`.
     Topics { kind: TopicKind, names: Option<Vec<Bytes>> },
     /// Like `ToReplica::ForwardOrdered`, with constraints. Answered by `ToCoordinator::Forwarded`, or by
-    /// `ToCoordinator::ClaimRefused` if the receiver could not meet [`Constraints::until`] and did nothing. Since version 5.
+    /// `ToCoordinator::ClaimRefused` if the receiver could not meet [`Constraints::until`] and did nothing. Since
+    /// version 5.
     Forward(Box<ForwardedCommand>),
     /// A request to the key's replica. Since version 5.
     Pages { key: Key, request: PageRequest },
@@ -47,9 +48,9 @@ pub enum RedisRequest {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PageRequest {
-    /// Like `ToReplica::Store` of the newest object on `source`, from which the receiver fetches the pages that it lacks.
-    /// The key's later writes wait for it. [`RedisResponse::Copied`] precedes the answer. If the receiver is the source,
-    /// it verifies its pages instead.
+    /// Like `ToReplica::Store` of the newest object on `source`, from which the receiver fetches the pages that it
+    /// lacks. The key's later writes wait for it. [`RedisResponse::Copied`] precedes the answer. If the receiver is the
+    /// source, it verifies its pages instead.
     Copy { epoch: Epoch, source: StoreId, hint: Option<StoreId> },
     /// Answered by `Opened` once the newest object is durable.
     Open,

@@ -34,8 +34,8 @@ pub enum Outcome {
     Answered(Reply),
     /// The server promised that the operation had no effect.
     Refused(String),
-    /// The operation takes effect at most once, after it was invoked. If the server reported this outcome, the operation
-    /// cannot take effect after a later answered one of the same client.
+    /// The operation takes effect at most once, after it was invoked. If the server reported this outcome, the
+    /// operation cannot take effect after a later answered one of the same client.
     Unknown(String),
 }
 

@@ -9,7 +9,7 @@ use super::error::HttpError;
 use super::readiness::{Condition, Readiness};
 use crate::node::NodeHandle;
 
-/// 503 if an event loop or a request is stuck, otherwise 200. HTTP workers have their own threads, so they still answer.
+/// 503 if an event loop or a request is stuck, otherwise 200. HTTP workers have their own threads to answer on.
 pub async fn live(backend: web::Data<Backend>) -> HttpResponse {
     // A starting node may block its first event loop while it reads its data directory.
     if let Ok(env) = backend.with_node(|node| node.env.clone()) {

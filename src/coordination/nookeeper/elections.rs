@@ -52,8 +52,8 @@ impl Rejections {
     }
 }
 
-/// Opens the links to the other voters when the leader has been silent for half of the election timeout. Between distant
-/// nodes, a vote request that had to connect first would time out. Runs until cancelled.
+/// Opens the links to the other voters when the leader has been silent for half of the election timeout. Between
+/// distant nodes, a vote request that had to connect first would time out. Runs until cancelled.
 pub(super) async fn connect_to_voters(
     own: RaftId,
     raft: &openraft::Raft<Types>,

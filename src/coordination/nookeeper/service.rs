@@ -119,7 +119,7 @@ impl Nookeeper {
             rejections: rejections.clone(),
             metrics: metrics.clone(),
         };
-        let config = Arc::new(timing.raft()?);
+        let config = Arc::new(timing.raft().map_err(|error| *error)?);
         let raft = openraft::Raft::new(own, config, networks, log, machine).await?;
         metrics.get_or_init(|| raft.metrics());
         // Returns once the stored state is loaded and visible in the metrics.

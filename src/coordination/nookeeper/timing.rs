@@ -50,7 +50,7 @@ impl Timing {
         Duration::from_millis(self.election_min_ms)
     }
 
-    pub(super) fn raft(&self) -> Result<openraft::Config, openraft::ConfigError> {
+    pub(super) fn raft(&self) -> Result<openraft::Config, Box<openraft::ConfigError>> {
         let config = openraft::Config {
             cluster_name: "nookeeper".into(),
             heartbeat_interval: self.heartbeat_ms,

@@ -67,7 +67,8 @@ impl PageDiff {
         }
     }
 
-    /// The slots and hashes of about `bytes_max` of pages. Once it is empty with no request outstanding, all have arrived.
+    /// The slots and hashes of about `bytes_max` of pages. Once it is empty with no request outstanding, all have
+    /// arrived.
     pub fn next_request(&mut self, bytes_max: usize) -> Vec<(u64, u64)> {
         let (mut request, mut total) = (vec![], 0);
         while let Some((id, bytes)) = self.wanted.pop_front_if(|_| total < bytes_max) {

@@ -1,4 +1,5 @@
-//! Decides when a replica that lacks pages of a collection gets a copy: all pages, or a request to fetch those it lacks.
+//! Decides when a replica that lacks pages of a collection gets a copy: all pages, or a request to fetch those it
+//! lacks.
 //!
 //! A replica that has missed one write refuses every later one, and only the key's latest version can be copied.
 //! One copy must therefore answer a run of refusals, and later writes must follow it on the same link.

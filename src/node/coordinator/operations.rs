@@ -129,7 +129,8 @@ impl Operations {
         let (id, mut write) = (self.table.next_id(), WriteOp::new(machine));
         match content {
             Content::New(new) => {
-                // The replica takes the timestamp as a lower bound, so only the time can keep it within the sender's limit.
+                // The replica takes the timestamp as a lower bound, so only the time can keep it within the sender's
+                // limit.
                 let limit = job.constraints.until.map(|until| now() + self.cluster.time_until(until));
                 let limit = limit.filter(|limit| *limit < header.deadline);
                 write.await_mint(job, &new, limit.is_some());

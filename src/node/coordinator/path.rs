@@ -20,8 +20,8 @@ pub enum Path {
     Direct,
     /// A `SET` or `DEL` that cannot be ordered.
     Sloppy,
-    /// Choose again after this pause. Either this node has just started and cannot tell yet which primaries are up, or an
-    /// earlier write with an unknown outcome may still begin.
+    /// Choose again after this pause. Either this node has just started and cannot tell yet which primaries are up, or
+    /// an earlier write with an unknown outcome may still begin.
     Wait(Duration),
     Queue {
         primary: StoreId,

@@ -123,7 +123,10 @@ proptest! {
 
     #[test]
     fn every_required_order_is_kept(
-        messages in prop::collection::vec((0u64..5, prop::sample::select(&[SMALL, 60 << 10, MEDIUM, LARGE][..])), 1..16),
+        messages in prop::collection::vec(
+            (0u64..5, prop::sample::select(&[SMALL, 60 << 10, MEDIUM, LARGE][..])),
+            1..16,
+        ),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let order = runtime.block_on(arrival_order(VERSION_OF_CHUNKS, &messages));

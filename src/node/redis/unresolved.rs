@@ -1,7 +1,7 @@
 //! The keys for which this node has answered a write with an unknown outcome.
 //!
-//! Such a write may still wait on a paused primary, or survive on one that is unreachable. It must take effect before its
-//! connection's next command on the key, or never. Three rules ensure that:
+//! Such a write may still wait on a paused primary, or survive on one that is unreachable. It must take effect before
+//! its connection's next command on the key, or never. Three rules ensure that:
 //!
 //! 1. A forwarded write carries the highest timestamp that it may get. A primary that would exceed it returns the write
 //!    unexecuted, and the sender, if it still waits, sends it again with a later limit.

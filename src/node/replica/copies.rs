@@ -1,11 +1,11 @@
 //! Brings a large collection up to date without blocking the event loop.
 //!
-//! A replica that is behind gets only a root. It opens a [snapshot](super::snapshots) on the store that has that version,
-//! fetches the pages that differ ([`crate::core::collection::diff`]), and stores the result like any other object. A join
-//! of large mergeable values, and a check of all local pages, run in the same way.
+//! A replica that is behind gets only a root. It opens a [snapshot](super::snapshots) on the store that has that
+//! version, fetches the pages that differ ([`crate::core::collection::diff`]), and stores the result like any other
+//! object. A join of large mergeable values, and a check of all local pages, run in the same way.
 //!
-//! Meanwhile the key's writes wait, in order. The local pages therefore stay as they are, and the patches of later writes
-//! apply once the copy has ended, so even a key that is written continuously catches up.
+//! Meanwhile the key's writes wait, in order. The local pages therefore stay as they are, and the patches of later
+//! writes apply once the copy has ended, so even a key that is written continuously catches up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -46,9 +46,11 @@ pub(super) enum CopyKind {
     Verify,
 }
 
+type WaitingRequest = (Arc<dyn ReplicaSink>, Envelope);
+
 /// The keys that are being copied, and their waiting requests.
 pub(super) struct Copies {
-    waiting: BTreeMap<Key, VecDeque<(Arc<dyn ReplicaSink>, Envelope)>>,
+    waiting: BTreeMap<Key, VecDeque<WaitingRequest>>,
     /// The number and size of the copies and waiting requests.
     requests: usize,
     bytes: usize,

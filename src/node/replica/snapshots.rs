@@ -1,4 +1,5 @@
-//! The source's side of a [copy](super::copies): keeps versions of large collections readable while peers fetch their pages.
+//! The source's side of a [copy](super::copies): keeps versions of large collections readable while peers fetch their
+//! pages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

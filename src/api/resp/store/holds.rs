@@ -18,8 +18,8 @@ use crate::wire::redis::{Hold, HoldAction};
 const RENEWALS_PER_TIMEOUT: u32 = 8;
 
 impl Client {
-    /// Runs `body` with a client whose writes to `key` are the only ones that its queue executes. That is a best effort:
-    /// without a healthy primary, `body` runs anyway.
+    /// Runs `body` with a client whose writes to `key` are the only ones that its queue executes. That is a best
+    /// effort: without a healthy primary, `body` runs anyway.
     ///
     /// To avoid a deadlock, `body` may write or hold only keys that are greater than `key` or held already.
     pub async fn holding<T>(&self, key: &Key, body: impl AsyncFnOnce(&Client) -> CommandResult<T>) -> CommandResult<T> {

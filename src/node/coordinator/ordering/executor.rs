@@ -1,4 +1,5 @@
-//! Executes a round's requests: on the event loop while they are short, and otherwise on a [worker](crate::node::workers).
+//! Executes a round's requests: on the event loop while they are short, and otherwise on a
+//! [worker](crate::node::workers).
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Keys whose queues are paused for all requests but those of one command, such as `RENAME`.
 //!
-//! A hold exists only in the memory of the primary that runs the queue. It is lost with a change of primary, and does not
-//! stop writes that bypass the queue, so its holder must still detect changes.
+//! A hold exists only in the memory of the primary that runs the queue. It is lost with a change of primary, and does
+//! not stop writes that bypass the queue, so its holder must still detect changes.
 
 use std::collections::HashMap;
 use std::time::Duration;

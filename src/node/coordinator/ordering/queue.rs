@@ -78,8 +78,8 @@ impl Queues {
         self.ready.pop_front()
     }
 
-    /// Takes the first requests of a queue that have equal requirements. Removes the queue if it has none left. A request
-    /// with a hold runs alone.
+    /// Takes the first requests of a queue that have equal requirements. Removes the queue if it has none left. A
+    /// request with a hold runs alone.
     pub(super) fn next_batch(
         &mut self,
         key: &Key,
