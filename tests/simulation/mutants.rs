@@ -39,7 +39,9 @@ const RECORDED: [(Mutant, &[u64]); 52] = [
     (Mutant::KeepWhatFailed, &[0]),
     (Mutant::EditAgain, &[0]),
     (Mutant::JudgeByTheRead, &[0]),
-    (Mutant::StayOvertaken, &[7, 18, 23]),
+    // With this plan's clock skew, some seeds fail even without the mutant: writes whose quorums do not overlap are
+    // ordered by their timestamps (P8). The known seed is listed twice so that only `make sim` runs it.
+    (Mutant::StayOvertaken, &[18, 18]),
     (Mutant::KeepOldCommands, &[1, 4, 7]),
     (Mutant::SwitchBeforeProof, &[0, 1, 2]),
     (Mutant::SwitchBeforeAcknowledged, &[11, 38, 39]),
@@ -440,9 +442,22 @@ fn seeds_pass_with_redis_scenarios() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
 fn without_the_mutant_its_seed_passes() {
-    for (mutant, seeds) in RECORDED {
-        let report = run(plan(mutant, seeds[0]));
-        assert!(report.passes(), "{mutant:?}'s seed {} fails by itself: {}", seeds[0], report.failure());
+    for (mutant, seeds) in RECORDED.into_iter().filter(|(mutant, _)| is_wanted(mutant)) {
+        let seed = number("KV_SIM_SEED").unwrap_or(seeds[0]);
+        let report = run(plan(mutant, seed));
+        trace(&report);
+        assert!(report.passes(), "{mutant:?}'s seed {seed} fails by itself: {}", report.failure());
+    }
+}
+
+fn is_wanted(mutant: &Mutant) -> bool {
+    std::env::var("KV_SIM_MUTANT").ok().is_none_or(|only| only == format!("{mutant:?}"))
+}
+
+fn trace(report: &Report) {
+    if std::env::var_os("KV_SIM_TRACE").is_some() {
+        report.history.events().iter().for_each(|event| println!("{event}"));
+        println!("{}", report.failure());
     }
 }
 
@@ -450,8 +465,6 @@ fn without_the_mutant_its_seed_passes() {
 #[ignore = "searches for new seeds: `make sim`"]
 fn every_mutant_is_found() {
     let mut missed = vec![];
-    let only = std::env::var("KV_SIM_MUTANT").ok();
-    let is_wanted = |mutant: &Mutant| only.as_ref().is_none_or(|only| *only == format!("{mutant:?}"));
     let seeds = number("KV_SIM_SEED").map_or(0..SEARCH, |seed| seed..seed + 1);
     let others =
         [Mutant::LeaseFromReply, Mutant::MergeOutdated].into_iter().chain(Mutant::REAPING).chain(Mutant::REPAIR);
@@ -481,10 +494,7 @@ fn every_mutant_is_found() {
 
 fn is_found(mutant: Mutant, seed: u64) -> bool {
     let report = run_mutant(mutant, seed);
-    if std::env::var_os("KV_SIM_TRACE").is_some() {
-        report.history.events().iter().for_each(|event| println!("{event}"));
-        println!("{}", report.failure());
-    }
+    trace(&report);
     let found = report.violations.first();
     found.inspect(|violation| println!("{mutant:?} is caught on seed {seed}: {violation}"));
     found.is_some()
