@@ -8,28 +8,27 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use kv_core::access::Denied;
+use kv_core::id::{NodeId, StoreId};
+use kv_frontend::wrong_port;
+use kv_frontend::{Frontend, SEE_LOG};
+use kv_node::access::Caller;
+use kv_node::admission::{Admission, Permit};
+use kv_node::bootstrap::Present;
+use kv_node::redis::FeatureGate;
+use kv_node::stats::Counter;
+use kv_node::{NodeHandle, inbound};
+use kv_wire::access::Login;
+use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, VERSIONS, Welcome};
+use kv_wire::net::{self, Detached, Listener, Stream};
+use kv_wire::relay::RelayHello;
+use kv_wire::stranger::Protocol;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::frontend::{Frontend, SEE_LOG};
-use super::{native, relay, wrong_port};
-use crate::core::access::Denied;
-use crate::core::id::{NodeId, StoreId};
-use crate::node::access::Caller;
-use crate::node::admission::{Admission, Permit};
-use crate::node::bootstrap::Present;
-use crate::node::redis::FeatureGate;
-use crate::node::stats::Counter;
-use crate::node::{NodeHandle, inbound};
-use crate::wire::access::Login;
-use crate::wire::frame::{self, FrameReader, GREETING};
-use crate::wire::handshake::{
-    Hello, Keeper, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, VERSIONS, Welcome,
-};
-use crate::wire::net::{self, Detached, Listener, Stream};
-use crate::wire::relay::RelayHello;
-use crate::wire::stranger::Protocol;
+use crate::{native, relay};
 
 /// The listener's name in logs and reports.
 const NAME: &str = "native";

@@ -5,10 +5,9 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
+use kv_config::Port;
+use kv_wire::{net, resolver};
 use tokio::time::sleep;
-
-use crate::config::Port;
-use crate::wire::{net, resolver};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A failure that persists is logged again after this many attempts.

@@ -1,32 +1,16 @@
-//! The node's network APIs, and the process that runs them.
+//! The native API, and the process that runs a node with all its listeners.
 //!
-//! [`acceptor`] serves the native port, and hands clients to [`native`] and peers to [`crate::node::inbound`]. [`http`]
-//! (Riak-compatible) and [`resp`] (Redis-compatible) have their own ports. Every API builds the same
-//! [`crate::core::request::Request`] and sends it to a Coordinator. [`frontend`] holds what the listeners share.
+//! [`acceptor`] serves the native port, and hands clients to [`native`] and peers to [`kv_node::inbound`]. [`kv_http`]
+//! and [`kv_redis`] have their own ports. Every API builds the same [`kv_core::request::Request`] and sends it to a
+//! Coordinator.
 //!
 //! [`server`] combines a node with its listeners, [`process`] runs a server as a program, and [`recovery`] rebuilds the
 //! coordination service after the loss of a majority.
 
 pub mod acceptor;
-#[doc(hidden)]
-pub mod advice;
 mod bind;
-mod collections;
-pub mod frontend;
-pub mod http;
-#[doc(hidden)]
-pub mod json;
 pub mod native;
-mod pending;
 pub mod process;
 pub mod recovery;
 mod relay;
-pub mod resp;
 pub mod server;
-pub mod signals;
-mod wrong_port;
-
-#[doc(hidden)]
-pub mod door {
-    pub use super::frontend::Frontend as Door;
-}

@@ -15,28 +15,27 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::access::Need;
+use kv_core::collection::Contents;
+use kv_core::id::Epoch;
+use kv_core::request::{Answer, Failure, Operation, Request};
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_node::coordinator::messages::{Answers, Call};
+use kv_node::env::{Moment, now};
+use kv_node::gateway::GatewayConnection;
+use kv_node::outbox::{Outbox, OutboxLimits};
+use kv_redis::collections::{AnyRead, Render, convert_listing};
+use kv_wire::collection::ReadMode;
+use kv_wire::frame::{self, FrameReader};
+use kv_wire::handshake::{VERSION_OF_CHUNKS, VERSION_OF_COLLECTIONS, VERSIONS};
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::net::Stream;
+use kv_wire::progress::Keepalive;
+use kv_wire::report::{BackupRequest, Inspect};
 use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
-
-use super::collections::{AnyRead, Render, convert_listing};
-use crate::core::access::Need;
-use crate::core::collection::Contents;
-use crate::core::id::Epoch;
-use crate::core::request::{Answer, Failure, Operation, Request};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::node::coordinator::messages::{Answers, Call};
-use crate::node::env::{Moment, now};
-use crate::node::gateway::GatewayConnection;
-use crate::node::outbox::{Outbox, OutboxLimits, Weigh};
-use crate::wire::collection::ReadMode;
-use crate::wire::frame::{self, FrameReader};
-use crate::wire::handshake::{VERSION_OF_CHUNKS, VERSION_OF_COLLECTIONS, VERSIONS};
-use crate::wire::message::{ToClient, ToNode};
-use crate::wire::net::Stream;
-use crate::wire::progress::Keepalive;
-use crate::wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection};
 
 /// How long the node reads after `Goodbye` if the client does not close its side.
 const GOODBYE_GRACE: Duration = Duration::from_millis(500);
@@ -320,26 +319,4 @@ impl Session {
 
 fn may_return_value(Request { operation, .. }: &Request) -> bool {
     !operation.is_write() || operation.is_program() || matches!(operation, Operation::Edit { edit, .. } if edit.fetch)
-}
-
-impl Weigh for ToClient {
-    fn weight(&self) -> usize {
-        const OVERHEAD: usize = 64;
-        OVERHEAD
-            + match self {
-                ToClient::Answer { result: Ok(Answer::Read { values, .. }), .. } => {
-                    values.iter().map(|value| value.weight() + OVERHEAD).sum()
-                }
-                ToClient::Answer { result: Ok(Answer::Edited(edited)), .. } => {
-                    edited.before.as_ref().map_or(0, |value| value.len())
-                }
-                ToClient::Tree { result: Ok(answer), .. } => answer.weight(),
-                ToClient::Listed { result: Ok(page), .. } => page.weight(),
-                ToClient::Shown { result: Ok(shown), .. } => match &**shown {
-                    Inspection::Backup(BackupAnswer::Page(page)) => page.weight(),
-                    _ => 0,
-                },
-                _ => 0,
-            }
-    }
 }

@@ -10,20 +10,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix_rt::System;
+use kv_common::signals;
+use kv_config::{Config, EngineKind};
+use kv_core::id::{NodeId, StoreId};
+use kv_node::bootstrap::{Ending, SharedHome};
+use kv_node::env::Env;
+use kv_storage::directory::has_room;
+use kv_storage::home::Home;
+use kv_storage::home::disk::DiskHome;
+use kv_storage::home::memory::MemoryDirectory;
+use kv_storage::{self as storage, StorageError};
 use rand::{Rng, TryRngCore};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::server::{ServeError, Server};
-use super::signals;
-use crate::config::{Config, EngineKind};
-use crate::core::id::{NodeId, StoreId};
-use crate::node::bootstrap::{Ending, SharedHome};
-use crate::node::env::Env;
-use crate::storage::directory::has_room;
-use crate::storage::home::Home;
-use crate::storage::home::disk::DiskHome;
-use crate::storage::home::memory::MemoryDirectory;
-use crate::storage::{self, StorageError};
+use crate::server::{ServeError, Server};
 
 /// Why the process ended with an error.
 #[derive(Debug, thiserror::Error)]

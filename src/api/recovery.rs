@@ -8,17 +8,18 @@
 //! The other nodes need no manual step. When rejected, they discard their Raft state and rejoin with their data
 //! (`api::process`), and the former voters among them are promoted again.
 //!
-//! [`registry::recovered`]: crate::coordination::registry::recovered
+//! [`registry::recovered`]: kv_coordination::registry::recovered
 
 use std::path::PathBuf;
 
-use super::process::open_disk;
-use crate::config::{Config, CoordinationKind, EngineKind};
-use crate::coordination::nookeeper::store::{PathError, RecoverError, Recovered, Survey, recover_path, survey_path};
-use crate::coordination::nookeeper::types::{Endpoint, RaftId};
-use crate::storage::StorageError;
-use crate::storage::home::disk::DiskHome;
-use crate::storage::home::{Home, Joined};
+use kv_config::{Config, CoordinationKind, EngineKind};
+use kv_coordination::nookeeper::store::{PathError, RecoverError, Recovered, Survey, recover_path, survey_path};
+use kv_coordination::nookeeper::types::{Endpoint, RaftId};
+use kv_storage::StorageError;
+use kv_storage::home::disk::DiskHome;
+use kv_storage::home::{Home, Joined};
+
+use crate::process::open_disk;
 
 /// Why recovery failed. The node's data is unchanged.
 #[derive(Debug, thiserror::Error)]

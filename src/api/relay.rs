@@ -4,15 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kv_core::id::NodeId;
+use kv_node::NodeHandle;
+use kv_wire::frame::{self, GREETING};
+use kv_wire::net::{Destination, Stream};
+use kv_wire::relay::RelayAnswer;
+use kv_wire::report::Inspection;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::time::timeout;
-
-use crate::core::id::NodeId;
-use crate::node::NodeHandle;
-use crate::wire::frame::{self, GREETING};
-use crate::wire::net::{Destination, Stream};
-use crate::wire::relay::RelayAnswer;
-use crate::wire::report::Inspection;
 
 /// All that a relay buffers in each direction.
 const BUFFER_BYTES: usize = 64 << 10;

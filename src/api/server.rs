@@ -6,20 +6,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_config::{Config, ListenError, Port};
+use kv_coordination::api::Service;
+use kv_frontend::Frontend;
+use kv_http::server::Http;
+use kv_node::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome};
+use kv_node::env::Env;
+use kv_node::stats::Stats;
+use kv_node::{Node, NodeHandle, StartError};
+use kv_redis as resp;
+use kv_wire::net::Listener;
 use tokio::sync::watch;
 
-use super::acceptor;
-use super::bind::local_address;
-use super::frontend::Frontend;
-use super::http::server::Http;
-use super::resp;
-use crate::config::{Config, ListenError, Port};
-use crate::coordination::api::Service;
-use crate::node::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome};
-use crate::node::env::Env;
-use crate::node::stats::Stats;
-use crate::node::{Node, NodeHandle, StartError};
-use crate::wire::net::Listener;
+use crate::acceptor;
+use crate::bind::local_address;
 
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use kv::core::bucket::QuorumSize;
-use kv::core::request::Options;
+use kv_core::bucket::QuorumSize;
+use kv_core::request::Options;
 
 use crate::BenchError;
 use crate::driver::{Data, Driver};

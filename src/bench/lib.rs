@@ -91,7 +91,7 @@ enum BenchError {
     #[error("{0}")]
     Cluster(String),
     #[error(transparent)]
-    Client(#[from] kv::client::ClientError),
+    Client(#[from] kv_client::ClientError),
 }
 
 impl BenchError {
@@ -103,7 +103,7 @@ impl BenchError {
 
 /// Single-threaded, because more threads would take CPU from the nodes under test.
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
+pub async fn main() -> ExitCode {
     // In-process nodes are stopped while their peers still call them, which openraft logs as errors.
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error,openraft=off")).init();
     let done = match Arguments::parse().command {

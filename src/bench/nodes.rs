@@ -8,11 +8,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::ValueEnum;
-use kv::client::{Client, ClientError};
-use kv::core::access::{Grant, Right, Scope, UserChange};
-use kv::core::key::DEFAULT_BUCKET;
-use kv::wire::access::{Login, Secret};
-use kv::wire::tls::{Authority, Holder};
+use kv_client::{Client, ClientError};
+use kv_core::access::{Grant, Right, Scope, UserChange};
+use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::access::{Login, Secret};
+use kv_wire::tls::{Authority, Holder};
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -198,7 +198,7 @@ impl Nodes {
     }
 
     /// A client builder with this cluster's addresses and credentials.
-    pub fn client(&self) -> kv::client::Builder {
+    pub fn client(&self) -> kv_client::Builder {
         let client = Client::builder().servers(&self.addresses);
         let (Some(Login { user, secret }), Some(file)) = (&self.user, self.certificate("ca.crt")) else {
             return client;

@@ -6,9 +6,9 @@
 use std::time::Instant;
 
 use clap::Args;
-use kv::core::id::{NodeId, StoreId};
-use kv::core::ring::assign::{Fewest, assign, explain};
-use kv::core::ring::{Member, PARTITIONS_MAX, REPLICATION_DEFAULT};
+use kv_core::id::{NodeId, StoreId};
+use kv_core::ring::assign::{Fewest, assign, explain};
+use kv_core::ring::{Member, PARTITIONS_MAX, REPLICATION_DEFAULT};
 use serde::Serialize;
 
 use crate::{BenchError, machine};
@@ -95,7 +95,7 @@ impl Plan {
         owners: &mut Option<Vec<Vec<StoreId>>>,
         planned: &mut Vec<Planned>,
     ) -> Result<(), BenchError> {
-        let refused = |e: kv::core::ring::AssignError| BenchError::Cluster(e.to_string());
+        let refused = |e: kv_core::ring::AssignError| BenchError::Cluster(e.to_string());
         let started = Instant::now();
         let next = assign(self.partitions, self.replication, members, owners.as_deref()).map_err(refused)?;
         let seconds = started.elapsed().as_secs_f64();

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use kv::client::servers::{self, BadServers};
-use kv::core::bucket::QuorumSize;
-use kv::core::request::Options;
+use kv_client::servers::{self, BadServers};
+use kv_core::bucket::QuorumSize;
+use kv_core::request::Options;
 
 use crate::BenchError;
 use crate::driver::{Credentials, Data, Driver};

@@ -12,9 +12,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv::core::key::Key;
-use kv::core::request::Options;
-use kv::wire::access::{Login, Secret};
+use kv_core::key::Key;
+use kv_core::request::Options;
+use kv_wire::access::{Login, Secret};
 use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

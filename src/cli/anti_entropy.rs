@@ -1,7 +1,7 @@
 //! `kv-cli anti-entropy status`: progress of background replica synchronization on each node.
 
 use clap::{Args, Subcommand};
-use kv::wire::report::{AntiEntropyReport, Inspect, Inspection};
+use kv_wire::report::{AntiEntropyReport, Inspect, Inspection};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -104,9 +104,10 @@ fn details(report: &AntiEntropyReport) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::{NodeId, Partition};
+    use kv_wire::report::UnsyncedReport;
+
     use super::*;
-    use kv::core::id::{NodeId, Partition};
-    use kv::wire::report::UnsyncedReport;
 
     #[test]
     fn a_partition_that_needs_repair_shows_the_cause_and_its_peers() {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use kv::client::Client;
-use kv::coordination::registry::all_properties;
-use kv::core::bucket::Bucket as Properties;
-use kv::core::id::Epoch;
-use kv::core::key::DEFAULT_BUCKET;
-use kv::wire::report::{Inspect, Inspection};
-use kv::wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
+use kv_client::Client;
+use kv_coordination::registry::all_properties;
+use kv_core::bucket::Bucket as Properties;
+use kv_core::id::Epoch;
+use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use kv::core::access::{BadChange, is_name};
-use kv::wire::report::Inspect;
-use kv::wire::servers::split_address;
-use kv::wire::tls::{self, Authority, Holder, Tls, node_name};
+use kv_core::access::{BadChange, is_name};
+use kv_wire::report::Inspect;
+use kv_wire::servers::split_address;
+use kv_wire::tls::{self, Authority, Holder, Tls, node_name};
 use rustls::pki_types::ServerName;
 use serde_json::json;
 

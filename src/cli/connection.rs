@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use kv::client::{Builder, Client, servers};
-use kv::config::resolve;
+use kv_client::{Builder, Client, servers};
+use kv_config::resolve;
 
 use crate::exit::CliError;
 use crate::options::{duration, path};
@@ -160,7 +160,7 @@ fn shared(path: &Path) -> Result<(PathBuf, toml::Table), CliError> {
 }
 
 fn parsed(path: &Path) -> Result<toml::Table, CliError> {
-    let text = kv::config::read_text(path).map_err(|error| CliError::file(path, error))?;
+    let text = kv_config::read_text(path).map_err(|error| CliError::file(path, error))?;
     text.parse().map_err(|error: toml::de::Error| CliError::file(path, error))
 }
 

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
-use kv::api::json::{Binary, CollectionJson};
-use kv::client::{Client, ClientError, Contents, Failure, QuorumSize};
-use kv::core::request::Kind;
+use kv_client::{Client, ClientError, Contents, Failure, QuorumSize};
+use kv_common::json::{Binary, CollectionJson};
+use kv_core::request::Kind;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use kv::client::{AnyRead, Client, ClientError, Context, QuorumSize, Written};
+use kv_client::{AnyRead, Client, ClientError, Context, QuorumSize, Written};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -4,9 +4,9 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use kv::client::servers::BadServers;
-use kv::client::{ClientError, Failure};
-use kv::wire::tree::TreeFailure;
+use kv_client::servers::BadServers;
+use kv_client::{ClientError, Failure};
+use kv_wire::tree::TreeFailure;
 
 use crate::text::quoted;
 
@@ -185,9 +185,10 @@ fn tree_advice(failure: &TreeFailure, coord: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+    use kv_core::request::Kind;
+
     use super::*;
-    use kv::core::id::NodeId;
-    use kv::core::request::Kind;
 
     fn exit(failure: Failure) -> Exit {
         CliError::from(ClientError::from(failure)).exit()

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kv::client::{AnyEntry, Page};
+use kv_client::{AnyEntry, Page};
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};

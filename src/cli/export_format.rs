@@ -5,8 +5,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv::api::json::{Binary, CollectionJson};
-use kv::client::{AnyEntry, AnyValue, Contents};
+use kv_client::{AnyEntry, AnyValue, Contents};
+use kv_common::json::{Binary, CollectionJson};
 use serde::{Serialize, Serializer};
 
 #[derive(Serialize)]

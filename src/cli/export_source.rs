@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
-use kv::client::{AnyEntry, AnyValue, Client, ClientError, Contents, Listing, Page, Value};
-use kv::core::collection::is_marker;
-use kv::core::key::Key;
-use kv::core::version::Object;
-use kv::wire::message::Object as Encoded;
+use kv_client::{AnyEntry, AnyValue, Client, ClientError, Contents, Listing, Page, Value};
+use kv_core::collection::is_marker;
+use kv_core::key::Key;
+use kv_core::version::Object;
+use kv_wire::message::Object as Encoded;
 
 use crate::backup::folder;
 use crate::backup::objects::{Chunk, Reader};

@@ -1,8 +1,8 @@
 //! `kv-cli hints`: the state of hinted handoff on each node.
 
 use clap::Args;
-use kv::core::id::NodeId;
-use kv::wire::report::{HintReport, HintsReport, Inspect, Inspection};
+use kv_core::id::NodeId;
+use kv_wire::report::{HintReport, HintsReport, Inspect, Inspection};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -107,8 +107,9 @@ fn usage(report: &HintsReport) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::StoreId;
+
     use super::*;
-    use kv::core::id::StoreId;
 
     fn report(node: u32, waiting: Option<&str>) -> HintReport {
         HintReport {

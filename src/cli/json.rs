@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use kv::api::json::{Binary, CollectionJson};
-use kv::client::{AnyValue, Context};
+use kv_client::{AnyValue, Context};
+use kv_common::json::{Binary, CollectionJson};
 use serde_json::json;
 
 /// Returns a string if `bytes` is UTF-8, and otherwise `{"hex": "..."}`.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use kv::client::Listing;
+use kv_client::Listing;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

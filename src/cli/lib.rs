@@ -48,7 +48,6 @@ mod user;
 mod write;
 
 use clap::{CommandFactory, Parser, Subcommand};
-
 use connection::ConnectOptions;
 use exit::{CliError, Exit};
 use output::Output;
@@ -156,7 +155,7 @@ impl Command {
     }
 }
 
-fn main() -> std::process::ExitCode {
+pub fn main() -> std::process::ExitCode {
     log();
     let cli = Cli::parse();
     match cli.command {

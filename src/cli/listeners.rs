@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kv::api::advice::format::expiry;
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::access::{DoorsReport, StragglerReport};
-use kv::wire::tls::Tls;
+use kv_client::Client;
+use kv_common::advice::format::expiry;
+use kv_core::id::NodeId;
+use kv_wire::access::{DoorsReport, StragglerReport};
+use kv_wire::tls::Tls;
 use tokio::task::JoinSet;
 
 use crate::connection::ConnectOptions;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use kv::core::key::Key;
-use kv::wire::report::{HeldReport, Inspect, Inspection, LocateReport, Phase, ReplicaReport, Role};
+use kv_core::key::Key;
+use kv_wire::report::{HeldReport, Inspect, Inspection, LocateReport, Phase, ReplicaReport, Role};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -140,8 +140,9 @@ fn held(replica: &ReplicaReport) -> [String; 2] {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::{Epoch, NodeId, Partition};
+
     use super::*;
-    use kv::core::id::{Epoch, NodeId, Partition};
 
     fn replica(node: u32, role: Role, version: Option<&str>) -> ReplicaReport {
         let held = |context: &str| HeldReport { context: context.into(), siblings: vec![] };

@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueParserFactory};
-use kv::core::key::DEFAULT_BUCKET;
+use kv_core::key::DEFAULT_BUCKET;
 use serde::Deserialize;
 
 use crate::export_format::text_or_base64;
@@ -131,8 +131,9 @@ fn in_base64(text: &str) -> Option<Result<Vec<u8>, String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn parse(text: &str) -> Name {
         Name::parse(text.into()).unwrap()

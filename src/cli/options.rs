@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use humantime::DurationError;
-use kv::client::QuorumSize;
-use kv::config::{parse_duration, resolve};
+use kv_client::QuorumSize;
+use kv_config::{parse_duration, resolve};
 
 use crate::name::Name;
 

@@ -3,12 +3,12 @@
 //! The advice is computed from the options in effect, including the bucket's defaults, so it never suggests an option
 //! that already applies.
 
-use kv::client::{ClientError, Failure, QuorumSize};
-use kv::core::bucket::Buckets;
-use kv::core::id::NodeId;
-use kv::core::key::Key;
-use kv::core::request::Kind;
-use kv::wire::report::RingReport;
+use kv_client::{ClientError, Failure, QuorumSize};
+use kv_core::bucket::Buckets;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
+use kv_core::request::Kind;
+use kv_wire::report::RingReport;
 
 use crate::exit::CliError;
 use crate::name::Name;

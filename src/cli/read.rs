@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use clap::Args;
-use kv::api::json::{Binary, CollectionJson};
-use kv::client::{AnyRead as Found, AnyValue, QuorumSize};
+use kv_client::{AnyRead as Found, AnyValue, QuorumSize};
+use kv_common::json::{Binary, CollectionJson};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

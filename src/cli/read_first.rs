@@ -3,7 +3,7 @@
 //! The write carries the causal context of that read, so it replaces exactly the values that were read. A concurrent
 //! write survives as a sibling.
 
-use kv::client::{AnyRead, Client, ClientError, Failure};
+use kv_client::{AnyRead, Client, ClientError, Failure};
 
 use crate::exit::CliError;
 use crate::name::Name;

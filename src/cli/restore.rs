@@ -13,8 +13,8 @@ mod znodes;
 use std::path::PathBuf;
 
 use clap::Args;
-use kv::client::{Client, ClientError, Failure};
-use kv::coordination::registry::{CLUSTER, ClusterRecord};
+use kv_client::{Client, ClientError, Failure};
+use kv_coordination::registry::{CLUSTER, ClusterRecord};
 use serde::Serialize;
 use serde_json::json;
 

@@ -6,9 +6,9 @@ mod moves;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use kv::core::bucket::Bucket;
-use kv::core::id::{NodeId, Partition};
-use kv::core::ring::Ring as Owners;
+use kv_core::bucket::Bucket;
+use kv_core::id::{NodeId, Partition};
+use kv_core::ring::Ring as Owners;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -1,7 +1,7 @@
 //! `kv-cli stats`: counters and latencies of every node.
 
 use clap::Args;
-use kv::wire::report::{Inspect, Inspection, StatsReport};
+use kv_wire::report::{Inspect, Inspection, StatsReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

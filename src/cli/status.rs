@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use kv::client::{Client, ClientError};
-use kv::core::id::NodeId;
-use kv::core::ring::{Member, Ring};
-use kv::wire::report::{Inspect, Inspection, PeerReport, StatusReport};
+use kv_client::{Client, ClientError};
+use kv_core::id::NodeId;
+use kv_core::ring::{Member, Ring};
+use kv_wire::report::{Inspect, Inspection, PeerReport, StatusReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

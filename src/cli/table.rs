@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-pub use kv::api::advice::format::{micros, millis, uptime};
-use kv::core::id::StoreId;
+pub use kv_common::advice::format::{micros, millis, uptime};
+use kv_core::id::StoreId;
 
 use crate::text;
 

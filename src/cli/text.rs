@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-pub use kv::api::advice::format::{count, is_control, quoted};
+pub use kv_common::advice::format::{count, is_control, quoted};
 
 /// Escapes all control characters, including line breaks.
 pub fn line(text: &str) -> Cow<'_, str> {

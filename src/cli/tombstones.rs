@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use clap::Args;
-use kv::client::ClientError;
-use kv::core::id::NodeId;
-use kv::core::ring::Member;
-use kv::wire::report::{Inspect, Inspection, TombstonesReport};
+use kv_client::ClientError;
+use kv_core::id::NodeId;
+use kv_core::ring::Member;
+use kv_wire::report::{Inspect, Inspection, TombstonesReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -127,8 +127,9 @@ fn reasons(reports: &[&TombstonesReport]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use kv_wire::report::ReapReport;
+
     use super::*;
-    use kv::wire::report::ReapReport;
 
     #[test]
     fn reasons_are_merged_and_sorted_by_frequency() {

@@ -3,9 +3,9 @@
 //! Secrets are generated locally; only their digests are sent to the cluster.
 
 use clap::{Args, Subcommand};
-use kv::client::ClientError;
-use kv::core::access::{Grant, Right, Scope, UserChange};
-use kv::wire::access::{Secret, UserReport, UsersReport};
+use kv_client::ClientError;
+use kv_core::access::{Grant, Right, Scope, UserChange};
+use kv_wire::access::{Secret, UserReport, UsersReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

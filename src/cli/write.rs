@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv::client::{BlindWrite, Context, QuorumSize, Written};
+use kv_client::{BlindWrite, Context, QuorumSize, Written};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

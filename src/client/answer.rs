@@ -1,10 +1,10 @@
 //! Results of reads and writes.
 
 use bytes::Bytes;
+use kv_core::id::NodeId;
+use kv_core::request::{Answer, Edited, Value};
 
 use super::{ClientError, Context};
-use crate::core::id::NodeId;
-use crate::core::request::{Answer, Edited, Value};
 
 /// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::Conflict;
+use kv_core::id::{NodeId, Partition};
+use kv_core::key::Key;
+use kv_core::request::{Failure, Operation, Options, Request};
+use kv_core::ring::{Member, Ring};
+use kv_core::transfer::Objects;
+use kv_core::version::Object;
+use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport};
 use tokio::time::{Instant, sleep};
 
 use super::answer::FromAnswer;
 use super::{Client, ClientError, Written, dispatch};
-use crate::core::bucket::Conflict;
-use crate::core::id::{NodeId, Partition};
-use crate::core::key::Key;
-use crate::core::request::{Failure, Operation, Options, Request};
-use crate::core::ring::{Member, Ring};
-use crate::core::transfer::Objects;
-use crate::core::version::Object;
-use crate::wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport};
 
 /// Attempts per request. A snapshot survives a broken connection.
 const ATTEMPTS: u32 = 6;
@@ -317,10 +317,10 @@ fn merged(mut copies: Vec<Bytes>, conflict: Conflict) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::version::{Actor, Dot, Payload, Sibling};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::version::{Actor, Dot, Payload, Sibling};
 
     const PARTITIONS: u32 = 4;
 

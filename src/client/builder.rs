@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_wire::access::{Login, Secret};
+use kv_wire::tls::{Tls, Transport};
+
 use super::topology::Topology;
 use super::{Client, ClientError, servers};
-use crate::wire::access::{Login, Secret};
-use crate::wire::tls::{Tls, Transport};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -50,7 +51,7 @@ impl Default for Builder {
         Builder(Settings {
             servers: Vec::new(),
             cluster: None,
-            name: env!("CARGO_PKG_NAME").into(),
+            name: "kv".into(),
             timeout: Duration::from_secs(5),
             connect_timeout: Duration::from_secs(1),
             dead_after: Duration::from_secs(1),
@@ -127,7 +128,7 @@ impl Builder {
     /// Sets how many times a request that certainly was not applied is retried. Default: 3.
     ///
     /// Failing over from an unreachable node does not count, but another round over all nodes does. Retries after an
-    /// overload are limited by the timeout and the [retry budget](crate::client#retries) instead.
+    /// overload are limited by the timeout and the [retry budget](crate#retries) instead.
     pub fn retries(mut self, retries: u32) -> Builder {
         self.0.retries = retries;
         self

@@ -4,15 +4,15 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::collection::{self, Contents};
+use kv_core::id::NodeId;
+use kv_core::request::{Answer, Edited, Request, Value};
+use kv_wire as wire;
+use kv_wire::collection::ReadMode;
 
 use super::answer::FromAnswer;
 use super::operation::{Answering, Common, key_options};
 use super::{Client, ClientError, Context, Read, dispatch};
-use crate::core::collection::{self, Contents};
-use crate::core::id::NodeId;
-use crate::core::request::{Answer, Edited, Request, Value};
-use crate::wire;
-use crate::wire::collection::ReadMode;
 
 /// A write gets its timeout once more for each such amount of data.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;

@@ -4,11 +4,11 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::OnSiblings;
+use kv_core::request::{Change, Condition, Edit, Edited, Lifetime, Operation, Request};
 
 use super::operation::{Answering, Common, key_options};
 use super::{Client, ClientError, Context, Read};
-use crate::core::bucket::OnSiblings;
-use crate::core::request::{Change, Condition, Edit, Edited, Lifetime, Operation, Request};
 
 /// A conditional write or delete. Await it to learn whether the condition held and the change was applied.
 #[derive(Clone)]

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::OnSiblings;
+use kv_core::collection::WRONG_TYPE;
+use kv_core::request::{Change, Condition, Edit, Edited, Operation, Request};
+use kv_wire::collection::{self as wire, ReadMode};
 
 use super::answer::FromAnswer;
 use super::operation::{Common, key_options};
 use super::{AnyValue, Client, ClientError, Contents, Failure, QuorumSize, dispatch};
-use crate::core::bucket::OnSiblings;
-use crate::core::collection::WRONG_TYPE;
-use crate::core::request::{Change, Condition, Edit, Edited, Operation, Request};
-use crate::wire::collection::{self as wire, ReadMode};
 
 /// Defines a handle with the options of its requests.
 macro_rules! handle {

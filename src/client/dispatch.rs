@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::id::Partition;
+use kv_core::request::{Answer, Request};
+use kv_wire::collection::ReadMode;
+use kv_wire::list::{ListPage, ListRequest};
+use kv_wire::report::{Inspect, Inspection};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ClientError;
 use super::link::{Link, LinkError, LinkRequest, LinkResponse, Rank};
 use super::retry::{Next, Outcome, next_step};
 use super::topology::{Topology, View};
-use crate::core::id::Partition;
-use crate::core::request::{Answer, Request};
-use crate::wire::collection::ReadMode;
-use crate::wire::list::{ListPage, ListRequest};
-use crate::wire::report::{Inspect, Inspection};
 
 /// A read is also sent to a second node after this delay or half its remaining time, whichever is shorter.
 const HEDGE_AFTER: Duration = Duration::from_millis(200);

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use kv_core::access::is_denial;
+use kv_core::collection::is_wrong_type;
+use kv_core::id::NodeId;
+use kv_core::request::Failure;
+use kv_wire::tree::TreeFailure;
+
 use super::servers::BadServers;
-use crate::core::access::is_denial;
-use crate::core::collection::is_wrong_type;
-use crate::core::id::NodeId;
-use crate::core::request::Failure;
-use crate::wire::tree::TreeFailure;
 
 /// Starts the reason for an address in [`ClientError::Connect`] when TLS was the cause. The reasons are public strings,
 /// so this prefix is what carries the cause from the connection task to [`ClientError::is_tls_failure`].

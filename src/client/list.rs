@@ -9,12 +9,12 @@ use std::task::{Context as Task, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
+use kv_core::collection::{WRONG_TYPE, is_marker};
+use kv_core::listing::PAGE_KEYS_MAX;
+use kv_core::request::{Failure, Value};
+use kv_wire::list::{ListRequest, Listed};
 
 use super::{AnyEntry, AnyValue, Client, ClientError, Context, dispatch};
-use crate::core::collection::{WRONG_TYPE, is_marker};
-use crate::core::listing::PAGE_KEYS_MAX;
-use crate::core::request::{Failure, Value};
-use crate::wire::list::{ListRequest, Listed};
 
 /// A listed key with its values.
 #[derive(Clone, PartialEq, Eq, Debug)]

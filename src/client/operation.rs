@@ -8,13 +8,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::{BlindWrite, OnSiblings, QuorumSize};
+use kv_core::key::{DEFAULT_BUCKET, Key};
+use kv_core::request::{Change, Condition, Edit, Edited, Operation, Options, Request};
+use kv_wire::collection::ReadMode;
 
 use super::answer::FromAnswer;
 use super::{AnyRead, Client, ClientError, Context, Read, Written, dispatch};
-use crate::core::bucket::{BlindWrite, OnSiblings, QuorumSize};
-use crate::core::key::{DEFAULT_BUCKET, Key};
-use crate::core::request::{Change, Condition, Edit, Edited, Operation, Options, Request};
-use crate::wire::collection::ReadMode;
 
 /// The future that awaiting an operation produces.
 pub type Answering<'c, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + 'c>>;

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use kv_core::id::Epoch;
+use kv_core::mutant;
+use kv_core::request::Failure;
+
 use super::ClientError;
-use crate::core::id::Epoch;
-use crate::core::request::Failure;
-use crate::mutant;
 
 /// The result of one attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,9 +68,10 @@ fn step_after_failure<T>(failure: Failure) -> Next<T> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+    use kv_core::request::{Answer, Kind};
+
     use super::*;
-    use crate::core::id::NodeId;
-    use crate::core::request::{Answer, Kind};
 
     type Outcome = super::Outcome<Answer>;
 
@@ -113,7 +115,7 @@ mod tests {
     fn a_request_that_was_not_applied_is_retried() {
         assert!(matches!(next_step(true, "a:1", TIME, Outcome::NotSent("refused".into())), Next::Unreached(_)));
         assert!(matches!(next_step(false, "a:1", TIME, Outcome::Lost("it broke".into())), Next::Unreached(_)));
-        let partition = crate::core::id::Partition(0);
+        let partition = kv_core::id::Partition(0);
         let not_covered = Failure::NotCovered { partition, needed: 2, owners: 3, missing: vec![] };
         for failure in [quorum_not_met(false), ring_may_be_stale(false), Failure::ShuttingDown, not_covered] {
             let next = next_step(true, "a:1", TIME, Outcome::Answered(Err(failure.clone())));

@@ -1,7 +1,7 @@
 //! Parses server lists, as in `--servers` and `KV_SERVERS`.
 
-use crate::core::id::NodeId;
-use crate::wire::servers::{BadAddress, entries, split_address};
+use kv_core::id::NodeId;
+use kv_wire::servers::{BadAddress, entries, split_address};
 
 /// One entry of a server list: `host:port`, or `1|host:port` with a node id.
 #[derive(Clone, PartialEq, Eq, Debug)]

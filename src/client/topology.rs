@@ -11,6 +11,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use kv_core::bucket::Bucket;
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::ring::Member;
+use kv_wire::report::{Inspect, Inspection, RingReport};
+use kv_wire::resolver;
+use kv_wire::servers::is_same_place;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
@@ -20,13 +27,6 @@ use super::ClientError;
 use super::budget::Budget;
 use super::builder::Settings;
 use super::link::{ConnectOptions, Link, LinkError, LinkRequest, LinkResponse, Rank, Relay};
-use crate::core::bucket::Bucket;
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::ring::Member;
-use crate::wire::report::{Inspect, Inspection, RingReport};
-use crate::wire::resolver;
-use crate::wire::servers::is_same_place;
 
 /// Delay before the next node is also asked for the ring.
 const STAGGER: Duration = Duration::from_millis(150);

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::access::UserChange;
+use kv_core::id::NodeId;
+use kv_wire::access::{AccessAnswer, AccessRequest, DoorsReport, UsersReport};
+use kv_wire::change::{ChangeAnswer, ChangeRequest};
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use tokio::time::Instant;
 
 use super::link::{Link, LinkError, LinkRequest, LinkResponse};
 use super::{Client, ClientError};
-use crate::core::access::UserChange;
-use crate::core::id::NodeId;
-use crate::wire::access::{AccessAnswer, AccessRequest, DoorsReport, UsersReport};
-use crate::wire::change::{ChangeAnswer, ChangeRequest};
-use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 impl Client {
     /// Sends a request to the coordination service through any connected node. A watch's wait time is added to the

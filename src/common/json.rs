@@ -2,10 +2,9 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kv_core::collection::Contents;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
-
-use crate::core::collection::Contents;
 
 /// How bytes that are not UTF-8 are written: `{"base64": "..."}` or `{"hex": "..."}`.
 #[derive(Clone, Copy)]

@@ -1,10 +1,11 @@
 //! The `[anti_entropy]` section.
 
+use kv_core::anti_entropy::QuietHours;
+
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
-use crate::core::anti_entropy::QuietHours;
 
 const INTERVAL_MS_MAX: i64 = 365 * 86_400_000;
 

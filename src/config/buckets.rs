@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kv_core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
+use kv_core::key::DEFAULT_BUCKET;
 use toml::de::DeValue;
-
-use crate::core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
-use crate::core::key::DEFAULT_BUCKET;
 
 use super::complaint::Complaint;
 use super::problem::Problems;

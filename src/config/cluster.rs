@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use crate::core::bucket::Bucket;
-use crate::core::id::NodeId;
-use crate::core::key::DEFAULT_BUCKET;
-use crate::core::ring::{PARTITIONS_DEFAULT, PARTITIONS_MAX, REPLICATION_DEFAULT};
-use crate::wire::servers::{is_same_place, split_address};
+use kv_core::bucket::Bucket;
+use kv_core::id::NodeId;
+use kv_core::key::DEFAULT_BUCKET;
+use kv_core::ring::{PARTITIONS_DEFAULT, PARTITIONS_MAX, REPLICATION_DEFAULT};
+use kv_wire::servers::{is_same_place, split_address};
 
 use super::buckets;
 use super::complaint::Complaint;

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::core::id::NodeId;
-use crate::wire::servers::{BadAddress, BadServers};
-use crate::wire::tls::BadFile;
+use kv_core::id::NodeId;
+use kv_wire::servers::{BadAddress, BadServers};
+use kv_wire::tls::BadFile;
 
 use super::coordination::CoordinationKind;
 

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use crate::core::id::NodeId;
-use crate::wire::servers::{entries, split_address};
+use kv_core::id::NodeId;
+use kv_wire::servers::{entries, split_address};
 
 use super::cluster::ClusterConfig;
 use super::complaint::Complaint;

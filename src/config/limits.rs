@@ -1,7 +1,7 @@
 //! The `[limits]` section.
 
-use crate::core::limits::Limits;
-use crate::wire::frame::FrameLimits;
+use kv_core::limits::Limits;
+use kv_wire::frame::FrameLimits;
 
 use super::complaint::Complaint;
 use super::problem::Problems;

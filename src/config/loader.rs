@@ -4,10 +4,10 @@ use std::io;
 use std::net::TcpListener;
 use std::path::Path;
 
-use crate::core::id::NodeId;
-use crate::core::ring::REPLICATION_DEFAULT;
-use crate::wire::servers::{parse_servers, split_address};
-use crate::wire::tls::Tls;
+use kv_core::id::NodeId;
+use kv_core::ring::REPLICATION_DEFAULT;
+use kv_wire::servers::{parse_servers, split_address};
+use kv_wire::tls::Tls;
 
 use super::cluster::ClusterConfig;
 use super::complaint::Complaint;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use crate::wire::servers::{is_same_place, split_address};
+use kv_wire::servers::{is_same_place, split_address};
 
 /// Whether `host` is `localhost` or a loopback address. Other names count as remote, because DNS can change.
 pub(super) fn is_loopback(host: &str) -> bool {

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::core::id::NodeId;
-use crate::wire::servers::{is_same_place, split_address};
-use crate::wire::tls::{BadFile, Tls, Transport};
+use kv_core::id::NodeId;
+use kv_wire::servers::{is_same_place, split_address};
+use kv_wire::tls::{BadFile, Tls, Transport};
 
 use super::anti_entropy::AntiEntropyConfig;
 use super::cluster::{ClusterConfig, NodeEntry, WEIGHT_DEFAULT, WEIGHT_MAX, ZONE_DEFAULT};

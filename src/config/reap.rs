@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use kv_core::reap::Grace;
+
 use super::duration::parse_ms;
 use super::table::Table;
 use super::timing::Timing;
-use crate::core::reap::Grace;
 
 /// Messages expire after a tenth of the grace period, so less than a second would leave them no time to arrive.
 const GRACE_MS: std::ops::RangeInclusive<u64> = 1000..=365 * 86_400_000;
@@ -38,7 +39,7 @@ impl Default for ReapConfig {
 }
 
 impl ReapConfig {
-    pub(crate) const BATCH_MAX: u16 = 4096;
+    pub const BATCH_MAX: u16 = 4096;
 
     pub(super) fn read(&mut self, table: &mut Table) {
         table.value("grace", &mut self.grace_ms, "a duration from 1s to 365d, as in \"24h\"", |value| {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::wire::servers::split_address;
+use kv_wire::servers::split_address;
 
 use super::complaint::Complaint;
 use super::network::is_loopback;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::core::id::NodeId;
-use crate::wire::tls::Tls;
+use kv_core::id::NodeId;
+use kv_wire::tls::Tls;
 
 use super::node::NodeConfig;
 use super::paths::resolve;

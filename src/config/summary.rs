@@ -1,8 +1,8 @@
 //! The summary and warnings that `kv-server` prints for a valid configuration.
 
-use crate::core::bucket::{Bucket, Conflict};
-use crate::core::id::NodeId;
-use crate::core::key::DEFAULT_BUCKET;
+use kv_core::bucket::{Bucket, Conflict};
+use kv_core::id::NodeId;
+use kv_core::key::DEFAULT_BUCKET;
 
 use super::duration::show_ms;
 use super::paths::exposed_key;

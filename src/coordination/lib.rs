@@ -31,11 +31,10 @@ pub mod zookeeper;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use kv_core::bucket::Buckets;
+use kv_core::id::Epoch;
+use kv_core::ring::{Member, Ring, RingError, Slice};
 use serde::{Deserialize, Serialize};
-
-use crate::core::bucket::Buckets;
-use crate::core::id::Epoch;
-use crate::core::ring::{Member, Ring, RingError, Slice};
 
 /// A node's current session, if it has one.
 pub type SharedSession = Arc<ArcSwapOption<Box<dyn api::Session>>>;

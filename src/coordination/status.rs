@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use kv_wire::report::{
+    KeeperRole, NookeeperReport, ParticipantReport, SESSIONS_SHOWN_MAX, ServiceReport, SessionReport, ZooKeeperReport,
+};
 
 use super::SharedSession;
 use super::api::SessionState;
 use super::nookeeper::types::{Endpoint, RaftId};
 use super::nookeeper::{self, Nookeeper, SessionStatus};
-use crate::wire::report::{
-    KeeperRole, NookeeperReport, ParticipantReport, SESSIONS_SHOWN_MAX, ServiceReport, SessionReport, ZooKeeperReport,
-};
 
 pub trait Status: Send + Sync {
     /// The status as this node sees it. Must not block or use the network, because operators need it most during an
@@ -99,12 +99,14 @@ impl Status for ZooKeeperStatus {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::coordination::api::Service;
-    use crate::coordination::local::Local;
-    use crate::coordination::tree::{Revision, SessionId};
-    use crate::core::id::{NodeId, StoreId};
     use std::time::Duration;
+
+    use kv_core::id::{NodeId, StoreId};
+
+    use super::*;
+    use crate::api::Service;
+    use crate::local::Local;
+    use crate::tree::{Revision, SessionId};
 
     #[test]
     fn role_follows_raft_state() {

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordination::tree::{Event, EventKind, Path};
+use crate::tree::{Event, EventKind, Path};
 
 /// The events that a watch reports. The znode need not exist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -91,8 +91,8 @@ impl Watchers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coordination::state::{Action, Answer, Command};
-    use crate::coordination::tree::{Change, CreateMode};
+    use crate::state::{Action, Answer, Command};
+    use crate::tree::{Change, CreateMode};
 
     fn apply(state: &mut State, watchers: &mut Watchers, action: Action) -> Answer {
         let applied = state.apply(1, Command { now_ms: 0, action });

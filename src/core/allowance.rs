@@ -8,7 +8,7 @@ use std::cell::Cell;
 use super::collection::{PageError, PageResult};
 
 /// Bytes that are scanned, compared or copied in one work unit.
-pub(crate) const BYTES_PER_WORK_UNIT: usize = 32;
+pub const BYTES_PER_WORK_UNIT: usize = 32;
 
 thread_local! {
     /// Set during [`within`]. Zero once the allowance is exceeded.
@@ -16,14 +16,14 @@ thread_local! {
 }
 
 /// Returns the result of `work`, or `None` if it has tried to [`spend`] all `units`.
-pub(crate) fn within<T>(units: usize, work: impl FnOnce() -> T) -> Option<T> {
+pub fn within<T>(units: usize, work: impl FnOnce() -> T) -> Option<T> {
     LEFT.set(Some(units));
     let result = work();
     (LEFT.take() != Some(0)).then_some(result)
 }
 
 /// Whether the caller runs [`within`] an allowance.
-pub(crate) fn is_limited() -> bool {
+pub fn is_limited() -> bool {
     LEFT.get().is_some()
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn is_limited() -> bool {
 ///
 /// # Errors
 /// If the allowance is exceeded. Like an unreadable page, that fails a whole program.
-pub(crate) fn spend(cost: usize) -> PageResult<()> {
+pub fn spend(cost: usize) -> PageResult<()> {
     let left = LEFT.get().map(|left| left.saturating_sub(cost));
     LEFT.set(left);
     if left == Some(0) { Err(PageError::Unreadable("the work is too long for an event loop".into())) } else { Ok(()) }

@@ -1,7 +1,7 @@
 //! Zero-copy decoding of byte strings.
 //!
 //! A frame arrives as one reference-counted buffer. Inside [`within`], every field marked `#[serde(with =
-//! "crate::core::blob")]` decodes to a slice of that buffer. A field decoded outside [`within`], or from another
+//! "crate::blob")]` decodes to a slice of that buffer. A field decoded outside [`within`], or from another
 //! buffer, is copied.
 //!
 //! In the other direction, an encoder can keep a large field without copying it.
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserializer, Serializer, de};
 
 /// From this length, an encoder can [`share`] a byte string while it is serialized.
-pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
+pub const SHARED_BYTES_MIN: usize = 16 << 10;
 
 thread_local! {
     static BUFFER: RefCell<Option<Bytes>> = const { RefCell::new(None) };
@@ -75,7 +75,7 @@ pub fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error>
 }
 
 /// Returns `bytes` as a slice of the [`within`] buffer if possible, and otherwise as a copy.
-pub(crate) fn share(bytes: &[u8]) -> Bytes {
+pub fn share(bytes: &[u8]) -> Bytes {
     BUFFER.with(|b| match &*b.borrow() {
         Some(buffer) if contains(buffer, bytes) => buffer.slice_ref(bytes),
         _ => Bytes::copy_from_slice(bytes),
@@ -177,21 +177,19 @@ fn contains(buffer: &Bytes, part: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde::{Deserialize, Serialize};
 
+    use super::*;
+
     #[derive(Serialize, Deserialize, PartialEq, Debug)]
-    struct Carrier(
-        #[serde(with = "crate::core::blob")] Bytes,
-        #[serde(with = "crate::core::blob::option")] Option<Bytes>,
-    );
+    struct Carrier(#[serde(with = "crate::blob")] Bytes, #[serde(with = "crate::blob::option")] Option<Bytes>);
 
     #[test]
     fn slices_the_buffer_inside_and_copies_outside() {
         let sent = Carrier(Bytes::from_static(b"value"), Some(Bytes::from_static(b"context")));
         let frame = Bytes::from(rmp_serde::to_vec(&sent).unwrap());
-        let sliced: Carrier = within(&frame, || crate::core::msgpack::decode(&frame)).unwrap();
-        let copied: Carrier = crate::core::msgpack::decode(&frame).unwrap();
+        let sliced: Carrier = within(&frame, || crate::msgpack::decode(&frame)).unwrap();
+        let copied: Carrier = crate::msgpack::decode(&frame).unwrap();
         assert_eq!((&sliced, &copied), (&sent, &sent));
         assert!(contains(&frame, &sliced.0) && contains(&frame, sliced.1.as_ref().unwrap()));
         assert!(!contains(&frame, &copied.0));
@@ -210,13 +208,13 @@ mod tests {
     #[test]
     fn utf8_names_encode_as_strings() {
         #[derive(Serialize, Deserialize, PartialEq, Debug)]
-        struct Named(#[serde(with = "crate::core::blob::name")] Option<Bytes>);
+        struct Named(#[serde(with = "crate::blob::name")] Option<Bytes>);
         for name in [None, Some("carts"), Some("")] {
             let now = rmp_serde::to_vec(&Named(name.map(Bytes::from))).unwrap();
             assert_eq!(now, rmp_serde::to_vec(&name).unwrap());
-            assert_eq!(crate::core::msgpack::decode::<Named>(&now).unwrap(), Named(name.map(Bytes::from)));
+            assert_eq!(crate::msgpack::decode::<Named>(&now).unwrap(), Named(name.map(Bytes::from)));
         }
         let bytes = Named(Some(Bytes::from_static(b"b\xffin")));
-        assert_eq!(crate::core::msgpack::decode::<Named>(&rmp_serde::to_vec(&bytes).unwrap()).unwrap(), bytes);
+        assert_eq!(crate::msgpack::decode::<Named>(&rmp_serde::to_vec(&bytes).unwrap()).unwrap(), bytes);
     }
 }

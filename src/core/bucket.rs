@@ -232,8 +232,7 @@ impl Buckets {
         self.named.get(name).unwrap_or(&self.default)
     }
 
-    #[cfg(feature = "server")]
-    pub(crate) fn any_merges(&self) -> bool {
+    pub fn any_merges(&self) -> bool {
         self.named.values().any(|bucket| bucket.collections == CollectionMode::Merge)
     }
 
@@ -245,10 +244,10 @@ impl Buckets {
 }
 
 /// The start of the name of a bucket that has a Riak bucket type.
-pub(crate) const TYPES: &[u8] = b"types/";
+pub const TYPES: &[u8] = b"types/";
 
 /// `types/TYPE` of the bucket `types/TYPE/NAME`.
-pub(crate) fn type_of(bucket: &[u8]) -> Option<&[u8]> {
+pub fn type_of(bucket: &[u8]) -> Option<&[u8]> {
     let length = bucket.strip_prefix(TYPES)?.iter().position(|byte| *byte == b'/')?;
     Some(&bucket[..TYPES.len() + length])
 }

@@ -15,9 +15,9 @@ pub const DEFAULT_BUCKET: &str = "default";
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
     /// [`DEFAULT_BUCKET`] for a bare key.
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "crate::blob")]
     pub bucket: Bytes,
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "crate::blob")]
     pub name: Bytes,
 }
 
@@ -91,8 +91,9 @@ impl Token {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -14,8 +14,7 @@
 //! | encoding | [`msgpack`], [`blob`] |
 
 pub mod access;
-#[cfg(feature = "server")]
-pub(crate) mod allowance;
+pub mod allowance;
 pub mod anti_entropy;
 pub mod blob;
 pub mod bucket;
@@ -29,6 +28,7 @@ pub mod limits;
 pub mod listing;
 pub mod merkle;
 pub mod msgpack;
+pub mod mutants;
 pub mod quorum;
 pub mod reap;
 pub mod request;

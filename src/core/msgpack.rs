@@ -35,7 +35,7 @@ pub fn decode<'de, T: Deserialize<'de>>(mut bytes: &'de [u8]) -> Result<T> {
 }
 
 /// Decodes the value at the start of `bytes` and advances `bytes` past it.
-pub(crate) fn decode_prefix<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T> {
+pub fn decode_prefix<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T> {
     let mut reader = Reader { rest: bytes, depth: 0 };
     let value = T::deserialize(&mut reader)?;
     *bytes = reader.rest;

@@ -5,6 +5,7 @@
 //! [`mutant!`](crate::mutant) is the constant `false`.
 
 /// A bug that tests can inject.
+// The enum is released, so a new variant exists only with the `mutants` feature.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
     /// A replica acknowledges a write before it is durable.
@@ -100,8 +101,10 @@ pub enum Mutant {
     /// A restarted replica forgets the ballots that it has granted.
     ForgetBallotCeiling,
     /// A primary executes a forwarded write however late it is, even after its connection's next command.
+    #[cfg(feature = "mutants")]
     IgnoreTimeLimits,
     /// The command after a write with an unknown outcome does not outrank that write.
+    #[cfg(feature = "mutants")]
     ForgetUnknownWrites,
     /// An ordered read counts a fallback in place of a primary that is only slow.
     HedgeToFallback,
@@ -120,13 +123,15 @@ pub enum Mutant {
     /// A mergeable write with an unknown outcome is applied again.
     RepeatIncrements,
     /// A link between nodes sends a large message in one piece, so small ones wait behind it.
+    #[cfg(feature = "mutants")]
     SendLargeMessagesWhole,
 }
 
 #[cfg(feature = "mutants")]
 mod active {
-    use super::Mutant;
     use std::cell::Cell;
+
+    use super::Mutant;
 
     thread_local! {
         static ACTIVE: Cell<Option<Mutant>> = const { Cell::new(None) };
@@ -242,8 +247,7 @@ macro_rules! mutant {
 #[cfg(not(feature = "mutants"))]
 #[macro_export]
 macro_rules! mutant {
-    ($name:ident) => {{
-        const _: $crate::mutants::Mutant = $crate::mutants::Mutant::$name;
+    ($name:ident) => {
         false
-    }};
+    };
 }

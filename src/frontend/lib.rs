@@ -4,6 +4,10 @@
 //! delay requests. Connections in their handshake are limited in number and time, and do not count towards
 //! `limits.connections_max`.
 
+pub mod memory;
+pub mod pending;
+pub mod wrong_port;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,18 +15,18 @@ use std::time::Duration;
 
 use actix_rt::{Arbiter, ArbiterHandle};
 use arc_swap::ArcSwap;
+use kv_config::NodeConfig;
+use kv_node::NodeHandle;
+use kv_node::access::Guard;
+use kv_node::bootstrap::Reception;
+use kv_node::env::Env;
+use kv_node::stats::{Counter, Stats};
+use kv_wire::net::{Listener, Stream};
+use kv_wire::tls::Transport;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::pending::{HANDSHAKES_MAX, PendingHandshakes};
-use crate::config::NodeConfig;
-use crate::node::NodeHandle;
-use crate::node::access::Guard;
-use crate::node::bootstrap::Reception;
-use crate::node::env::Env;
-use crate::node::stats::{Counter, Stats};
-use crate::wire::net::{Listener, Stream};
-use crate::wire::tls::Transport;
+use self::pending::{HANDSHAKES_MAX, PendingHandshakes};
 
 /// The target that operators' log filters use for this module.
 const LOG: &str = "kv::api::door";
@@ -30,7 +34,7 @@ const LOG: &str = "kv::api::door";
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// What an unauthenticated client learns about a node that is not ready.
-pub(super) const SEE_LOG: &str = "see the node's log for the reason";
+pub const SEE_LOG: &str = "see the node's log for the reason";
 
 /// The state that the native, HTTP and Redis listeners share.
 #[derive(Clone)]
@@ -51,7 +55,7 @@ pub struct Frontend {
     /// Held by the connection whose handshake starts next.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Why clients would reject the certificates in use, as of the last check.
-    pub(super) certificate_problems: Arc<ArcSwap<Vec<String>>>,
+    pub certificate_problems: Arc<ArcSwap<Vec<String>>>,
 }
 
 impl Frontend {

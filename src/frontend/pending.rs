@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// One more handshake than this evicts the oldest.
-pub(super) const HANDSHAKES_MAX: usize = 1024;
+pub const HANDSHAKES_MAX: usize = 1024;
 
 #[derive(Default)]
-pub(super) struct PendingHandshakes(Mutex<State>);
+pub struct PendingHandshakes(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -42,8 +42,9 @@ impl PendingHandshakes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use oneshot::error::TryRecvError;
+
+    use super::*;
 
     #[test]
     fn only_unfinished_handshakes_evict_a_slow_one() {

@@ -1,8 +1,8 @@
 //! Error replies for clients that connect to the wrong port.
 
-use crate::config::NodeConfig;
-use crate::wire::servers::split_address;
-use crate::wire::stranger::Protocol;
+use kv_config::NodeConfig;
+use kv_wire::servers::split_address;
+use kv_wire::stranger::Protocol;
 
 /// The reply, in the client's `protocol`, from a port that speaks `here`.
 pub fn answer(node: &NodeConfig, here: Protocol, protocol: Protocol) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! Authentication, by `Authorization: Basic` or else by the client certificate.
 //!
-//! Handlers extract a [`Caller`], which every request to the node needs. The result is cached per connection until the
+//! Handlers extract an [`Authenticated`] caller, which every request to the node needs. The result is cached per connection until the
 //! header changes.
 
 use std::cell::RefCell;
@@ -14,13 +14,13 @@ use actix_web::middleware::Next;
 use actix_web::{Error, FromRequest, HttpRequest, web};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kv_core::access::Need;
+use kv_node::access::Caller;
+use kv_node::admission::Permit;
+use kv_wire::access::Login;
 
 use super::backend::Backend;
 use super::error::HttpError;
-use crate::core::access::Need;
-use crate::node::access::Caller;
-use crate::node::admission::Permit;
-use crate::wire::access::Login;
 
 /// The authentication state of one connection.
 pub struct ConnectionAuth(RefCell<State>);
@@ -39,12 +39,15 @@ impl ConnectionAuth {
     }
 }
 
-impl FromRequest for Caller {
+/// The extractor of a request's [`Caller`].
+pub struct Authenticated(pub Caller);
+
+impl FromRequest for Authenticated {
     type Error = HttpError;
-    type Future = Ready<Result<Caller, HttpError>>;
+    type Future = Ready<Result<Authenticated, HttpError>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(caller(request))
+        ready(caller(request).map(Authenticated))
     }
 }
 

@@ -8,20 +8,20 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use actix_web::web;
 use bytes::Bytes;
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Operation, Options, Request};
+use kv_frontend::{Frontend, SEE_LOG};
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_node::admission::{Admission, Permit, overloaded};
+use kv_node::coordinator::messages::Call;
+use kv_node::env::{Moment, now};
+use kv_redis::collections::{AnyRead, Render, ReplySender};
+use kv_wire::list::{ListPage, ListRequest};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::error::HttpError;
-use crate::api::collections::{AnyRead, Render, ReplySender};
-use crate::api::frontend::{Frontend, SEE_LOG};
-use crate::core::key::Key;
-use crate::core::request::{Answer, Failure, Operation, Options, Request};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::node::admission::{Admission, Permit, overloaded};
-use crate::node::coordinator::messages::Call;
-use crate::node::env::{Moment, now};
-use crate::wire::list::{ListPage, ListRequest};
 
 /// One per worker thread. Batches the worker's requests for a Coordinator.
 pub struct Backend {

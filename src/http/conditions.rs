@@ -106,9 +106,10 @@ impl Tags {
 
 #[cfg(test)]
 mod tests {
+    use actix_web::http::header::HeaderValue;
+
     use super::Verdict::*;
     use super::*;
-    use actix_web::http::header::HeaderValue;
 
     const AT: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
     const BEFORE: &str = "Sun, 06 Nov 1994 08:49:36 GMT";

@@ -6,11 +6,10 @@ use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
-
-use crate::core::access::Denied;
-use crate::core::collection::{WRONG_TYPE, is_wrong_type};
-use crate::core::request::{Failure, Kind};
-use crate::wire::tree::TreeFailure;
+use kv_core::access::Denied;
+use kv_core::collection::{WRONG_TYPE, is_wrong_type};
+use kv_core::request::{Failure, Kind};
+use kv_wire::tree::TreeFailure;
 
 /// An error status with a plain-text body.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -149,8 +148,9 @@ impl ResponseError for HttpError {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+
     use super::*;
-    use crate::core::id::NodeId;
 
     fn not_met(kind: Kind, got: u8, primaries: (u8, u8)) -> HttpError {
         let (primaries_needed, primaries_got) = primaries;

@@ -1,10 +1,14 @@
-//! The request-head target of [`crate::fuzzing`]. Input: an 8-byte [`Timestamp`], a line with path and query, and
+//! The request-head target of `kv::fuzzing`. Input: an 8-byte [`Timestamp`], a line with path and query, and
 //! headers.
 
 use actix_web::ResponseError;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
+use kv_core::bucket::Bucket;
+use kv_core::key::Key;
+use kv_core::request::Value;
+use kv_core::version::{Actor, Context, Dot, Payload, Sibling, Timestamp};
 
 use super::conditions::{Conditions, Verdict};
 use super::metadata::Metadata;
@@ -12,10 +16,6 @@ use super::object::context;
 use super::parameters::Parameters;
 use super::read_result::{ReadResult, ResponseFormat, VCLOCK, encode};
 use super::target::{Form, Target, key_path};
-use crate::core::bucket::Bucket;
-use crate::core::key::Key;
-use crate::core::request::Value;
-use crate::core::version::{Actor, Context, Dot, Payload, Sibling, Timestamp};
 
 const N: u8 = 3;
 

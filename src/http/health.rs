@@ -2,12 +2,12 @@
 
 use actix_web::http::header::RETRY_AFTER;
 use actix_web::{HttpResponse, web};
+use kv_node::NodeHandle;
 use serde_json::json;
 
 use super::backend::Backend;
 use super::error::HttpError;
 use super::readiness::{Condition, Readiness};
-use crate::node::NodeHandle;
 
 /// 503 if an event loop or a request is stuck, otherwise 200. HTTP workers have their own threads to answer on.
 pub async fn live(backend: web::Data<Backend>) -> HttpResponse {

@@ -26,7 +26,7 @@ mod header_case;
 mod health;
 mod listing;
 mod metadata;
-pub(super) mod metrics;
+mod metrics;
 mod name_source;
 mod object;
 mod openapi;

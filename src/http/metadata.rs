@@ -5,13 +5,13 @@
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, LINK};
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::collection::is_marker;
+use kv_core::key::Key;
+use kv_core::msgpack;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::HttpError;
 use super::target::{Form, Target, bucket_path, escape, key_path, unescape};
-use crate::core::collection::is_marker;
-use crate::core::key::Key;
-use crate::core::msgpack;
 
 /// The version byte that starts the stored form.
 const FORMAT: u8 = 1;
@@ -49,7 +49,7 @@ impl Serialize for IndexValues {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Link {
     key: Key,
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     tag: Bytes,
 }
 

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use actix_web::web;
 use bytes::Bytes;
+use kv_core::access::Need;
+use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
+use kv_core::request::Failure;
+use kv_node::access::Caller;
+use kv_node::env::Moment;
+use kv_wire::list::ListRequest;
 
 use super::backend::Backend;
 use super::error::HttpError;
 use super::target::type_and_name;
-use crate::core::access::Need;
-use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
-use crate::core::request::Failure;
-use crate::node::access::Caller;
-use crate::node::env::Moment;
-use crate::wire::list::ListRequest;
 
 /// Keys fetched per page before the listing skips the rest of their bucket.
 const SAMPLE: u32 = 4;
@@ -139,10 +139,11 @@ fn prefix_end(prefix: Bytes) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::core::id::Partition;
-    use crate::core::key::Key;
+    use kv_core::id::Partition;
+    use kv_core::key::Key;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -6,6 +6,15 @@ use actix_web::{HttpResponse, HttpResponseBuilder, web};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use kv_common::json::{Binary, CollectionJson};
+use kv_core::access::{Need, Right};
+use kv_core::bucket::{Bucket, OnSiblings, QuorumSize};
+use kv_core::collection::Contents;
+use kv_core::key::Key;
+use kv_core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
+use kv_core::version::Context;
+use kv_node::access::Caller;
+use kv_redis::collections::Render;
 use rand::{Rng, TryRngCore};
 
 use super::backend::Backend;
@@ -15,15 +24,6 @@ use super::metadata::Metadata;
 use super::parameters::Parameters;
 use super::read_result::{ReadResult, ResponseFormat, VCLOCK, encode};
 use super::target::{Form, key_path};
-use crate::api::collections::Render;
-use crate::api::json::{Binary, CollectionJson};
-use crate::core::access::{Need, Right};
-use crate::core::bucket::{Bucket, OnSiblings, QuorumSize};
-use crate::core::collection::Contents;
-use crate::core::key::Key;
-use crate::core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
-use crate::core::version::Context;
-use crate::node::access::Caller;
 
 /// Makes a write conditional on the key being unchanged since this context.
 const IF_NOT_MODIFIED: HeaderName = HeaderName::from_static("x-riak-if-not-modified");

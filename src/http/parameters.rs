@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use actix_web::web::Query;
+use kv_core::bucket::{Bucket, QuorumSize};
+use kv_core::request::Options;
 
 use super::error::HttpError;
-use crate::core::bucket::{Bucket, QuorumSize};
-use crate::core::request::Options;
 
 /// Unknown parameters are ignored, as in Riak.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -152,9 +152,10 @@ fn flag(name: &str, value: &str) -> Result<Option<bool>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use QuorumSize::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn write(query: &str) -> Options {
         Parameters::parse(query).unwrap().write(&Bucket::default(), 3).unwrap()

@@ -10,6 +10,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_coordination::registry::properties;
+use kv_core::access::Need;
+use kv_core::bucket::{Bucket, Buckets, Conflict, QuorumSize, TYPES, type_of};
+use kv_core::id::Epoch;
+use kv_core::key::DEFAULT_BUCKET;
+use kv_node::access::Caller;
+use kv_node::gateway::GatewayConnection;
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
@@ -17,14 +25,6 @@ use super::backend::Backend;
 use super::datatypes::is_data_type;
 use super::error::HttpError;
 use super::target::{escape, type_and_name};
-use crate::coordination::registry::properties;
-use crate::core::access::Need;
-use crate::core::bucket::{Bucket, Buckets, Conflict, QuorumSize, TYPES, type_of};
-use crate::core::id::Epoch;
-use crate::core::key::DEFAULT_BUCKET;
-use crate::node::access::Caller;
-use crate::node::gateway::GatewayConnection;
-use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 /// Parent of the znodes that hold each bucket's Riak-only properties.
 const RIAK_ROOT: &str = "/riak";

@@ -14,6 +14,8 @@ use actix_web::{HttpResponse, HttpResponseBuilder};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::key::Key;
+use kv_core::request::Value;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::accept::Accept;
@@ -22,8 +24,6 @@ use super::error::HttpError;
 use super::header_case::capitalized;
 use super::metadata::Metadata;
 use super::target::Form;
-use crate::core::key::Key;
-use crate::core::request::Value;
 
 /// The causal context, in base64.
 pub const VCLOCK: HeaderName = HeaderName::from_static("x-riak-vclock");
@@ -162,9 +162,10 @@ fn prefers_multipart(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use actix_web::body::MessageBody;
     use actix_web::http::header::ACCEPT;
+
+    use super::*;
 
     fn value(text: &'static str, written_ms: u64) -> Value {
         Value { bytes: Bytes::from_static(text.as_bytes()), metadata: None, written_ms, expires_ms: None }

@@ -11,15 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kv_core::id::NodeId;
+use kv_core::key::DEFAULT_BUCKET;
+use kv_core::ring::Ring;
+use kv_node::NodeHandle;
+use kv_node::env::{Moment, now};
+use kv_node::view::RingView;
+use kv_wire::sample::Sample;
 use tokio::sync::Mutex;
-
-use crate::core::id::NodeId;
-use crate::core::key::DEFAULT_BUCKET;
-use crate::core::ring::Ring;
-use crate::node::NodeHandle;
-use crate::node::env::{Moment, now};
-use crate::node::view::RingView;
-use crate::wire::sample::Sample;
 
 /// How long a node that has just started waits for its lease and for links to all peers, some of which may be down.
 const STARTUP_S: u64 = 5;

@@ -4,6 +4,8 @@ use actix_web::http::header::{ALLOW, CONTENT_TYPE, HeaderMap};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{self, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
+use kv_core::key::Key;
+use kv_node::env::now;
 use serde_json::{Map, json};
 
 use super::backend::Backend;
@@ -17,9 +19,7 @@ use super::resources::resources;
 use super::stats::stats;
 use super::target::Target;
 use super::{auth, console, health, openapi, properties};
-use crate::core::key::Key;
-use crate::node::access::Caller;
-use crate::node::env::now;
+use crate::auth::Authenticated;
 
 /// Registers the fixed paths. All others are parsed as a [`Target`].
 pub fn routes(config: &mut ServiceConfig) {
@@ -60,7 +60,7 @@ pub fn methods(target: &Target) -> &'static [&'static str] {
 
 async fn serve_target(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     request: HttpRequest,
     body: web::Payload,
 ) -> Result<HttpResponse, HttpError> {

@@ -13,6 +13,12 @@ use actix_service::{ServiceFactoryExt, fn_service, map_config};
 use actix_web::dev::AppConfig;
 use actix_web::middleware::{Condition, from_fn};
 use actix_web::{App, web};
+use kv_config::{Config, ListenError, Port};
+use kv_frontend::Frontend;
+use kv_frontend::pending::HANDSHAKES_MAX;
+use kv_node::access::Caller;
+use kv_node::admission::Admission;
+use kv_wire::net::{self, Stream};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
@@ -22,12 +28,6 @@ use super::cors::{self, Origins};
 use super::header_case;
 use super::readiness::Readiness;
 use super::routes::routes;
-use crate::api::frontend::Frontend;
-use crate::api::pending::HANDSHAKES_MAX;
-use crate::config::{Config, ListenError, Port};
-use crate::node::access::Caller;
-use crate::node::admission::Admission;
-use crate::wire::net::{self, Stream};
 
 /// The listener's name in logs and reports.
 const NAME: &str = "http";

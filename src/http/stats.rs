@@ -2,14 +2,14 @@
 
 use actix_web::http::header::ACCEPT;
 use actix_web::{HttpRequest, HttpResponse, web};
+use kv_core::access::{Need, Right};
+use kv_node::NodeHandle;
+use kv_wire::report::{Inspect, Inspection, StatsReport, StatusReport};
 use serde_json::{Map, Value, json};
 
 use super::backend::Backend;
 use super::error::HttpError;
-use crate::core::access::{Need, Right};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::wire::report::{Inspect, Inspection, StatsReport, StatusReport};
+use crate::auth::Authenticated;
 
 /// The Riak KV version to report. Clients use it for feature detection.
 const RIAK_VERSION: &str = "2.2.3";
@@ -26,7 +26,7 @@ const RIAK_ALIASES: [(&str, &str); 5] = [
 /// Returns one JSON object, pretty-printed if the client asks for plain text.
 pub async fn stats(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let accepts = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
@@ -79,8 +79,9 @@ fn fields(stats: StatsReport, status: &StatusReport, partitions: u32) -> Map<Str
 
 #[cfg(test)]
 mod tests {
+    use kv_node::stats::Stats;
+
     use super::*;
-    use crate::node::stats::Stats;
 
     #[test]
     fn every_alias_names_a_counter() {

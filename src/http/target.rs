@@ -6,10 +6,9 @@
 //! Bucket `BUCKET` of a type other than `default` is the bucket `types/TYPE/BUCKET` in the other APIs.
 
 use bytes::Bytes;
+use kv_core::bucket::TYPES;
+use kv_core::key::{DEFAULT_BUCKET, Key};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-
-use crate::core::bucket::TYPES;
-use crate::core::key::{DEFAULT_BUCKET, Key};
 
 /// The bucket type of a path that names none.
 const DEFAULT_TYPE: &[u8] = DEFAULT_BUCKET.as_bytes();
@@ -138,8 +137,9 @@ pub fn unescape(text: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn parsed(path: &str) -> Option<Target> {
         Target::parse(path).map(|(_, target)| target)

@@ -43,7 +43,7 @@ pub(super) enum Limit {
 
 /// The resources left for the scripts of one command or transaction.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     pub(super) steps: usize,
     pub(super) cpu_time: Duration,
     pub(super) reply_bytes: usize,
@@ -57,11 +57,11 @@ impl Default for Budget {
 
 impl Budget {
     /// For a first attempt on an event loop.
-    pub(crate) fn brief() -> Budget {
+    pub fn brief() -> Budget {
         Budget { steps: STEPS_MAX / 50, cpu_time: CPU_TIME_MAX / 30, ..Budget::default() }
     }
 
-    pub(crate) fn is_spent(&self) -> bool {
+    pub fn is_spent(&self) -> bool {
         self.check().is_err()
     }
 

@@ -1,10 +1,10 @@
 //! Converts replies to Lua values and back, by the rules of Redis 7.
 
 use bytes::Bytes;
+use kv_resp::{Protocol, Reply};
 
 use super::number;
 use super::vm::{Lua, Result, Value};
-use crate::api::resp::protocol::{Protocol, Reply};
 
 /// Replies are encoded, sent between nodes and dropped recursively.
 const DEPTH_MAX: u32 = 64;

@@ -3,14 +3,14 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use kv_resp::{Protocol, Reply};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::budget::{Budget, Limit, thread_cpu_time};
 use super::run_state::RunState;
 use super::vm::{Commands, Error, GLOBALS, Lua, REGISTRY, Result, Value, Vm};
 use super::{convert, library};
-use crate::api::resp::protocol::{Protocol, Reply};
-use crate::node::script_cache::sha1_hex;
+use crate::sha1_hex;
 
 /// No larger string outlives a run. Lua interns strings, so the next run could otherwise obtain one without an
 /// allocation, which is how the meter learns of large objects. Larger sources are therefore compiled for each run.
@@ -25,7 +25,7 @@ thread_local! {
 }
 
 /// The input of one run.
-pub(crate) struct Invocation<'a> {
+pub struct Invocation<'a> {
     pub source: &'a Bytes,
     pub keys: &'a [Bytes],
     pub arguments: &'a [Bytes],

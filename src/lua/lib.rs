@@ -16,7 +16,7 @@ mod budget;
 mod convert;
 mod interpreter;
 mod library;
-pub(super) mod number;
+pub mod number;
 mod run_state;
 mod shebang;
 #[cfg(test)]
@@ -24,19 +24,25 @@ mod tests;
 mod vm;
 
 use bytes::Bytes;
+use kv_resp::Reply;
+use sha1::{Digest, Sha1};
 
-pub(crate) use self::budget::Budget;
-pub(crate) use self::interpreter::Invocation;
-pub(crate) use self::shebang::Flags;
-use crate::api::resp::protocol::Reply;
+pub use self::budget::Budget;
+pub use self::interpreter::Invocation;
+pub use self::shebang::Flags;
+
+/// The SHA-1 of `data` in lowercase hexadecimal.
+fn sha1_hex(data: &[u8]) -> String {
+    hex::encode(Sha1::digest(data))
+}
 
 /// Checks the size and the shebang line of a script, but not its syntax.
-pub(crate) fn flags(source: &[u8]) -> Result<Flags, Reply> {
+pub fn flags(source: &[u8]) -> Result<Flags, Reply> {
     shebang::split(source).map(|(flags, _)| flags)
 }
 
 /// Compiles a script without running it.
-pub(crate) fn check(source: &[u8]) -> Result<Flags, Reply> {
+pub fn check(source: &[u8]) -> Result<Flags, Reply> {
     let (flags, body) = shebang::split(source)?;
     interpreter::check(body).map(|()| flags)
 }
@@ -45,7 +51,7 @@ pub(crate) fn check(source: &[u8]) -> Result<Flags, Reply> {
 ///
 /// # Errors
 /// The script failed, and the caller must roll back its writes. An error reply that the script returns is `Ok`.
-pub(crate) fn execute(
+pub fn execute(
     invocation: Invocation,
     budget: &mut Budget,
     call: &mut dyn FnMut(&[Bytes]) -> Reply,

@@ -1,6 +1,6 @@
 //! The state that library functions keep during one run.
 
-use crate::api::resp::protocol::Protocol;
+use kv_resp::Protocol;
 
 /// Each run starts with a new one.
 #[derive(Default)]

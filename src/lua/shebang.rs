@@ -1,6 +1,6 @@
 //! The optional first line of a script: `#!lua flags=no-writes,allow-oom`.
 
-use crate::api::resp::protocol::Reply;
+use kv_resp::Reply;
 
 /// A larger source would spend most of its time budget in the compiler.
 const SOURCE_BYTES_MAX: usize = 4 << 20;
@@ -9,7 +9,7 @@ const QUOTE_BYTES_MAX: usize = 256;
 
 /// What a script declares in its shebang.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Flags {
+pub struct Flags {
     pub has_shebang: bool,
     pub no_writes: bool,
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_config::NodeLimits;
+use kv_core::request::{Failure, Request};
+
 use super::watchdog::ProgressMonitor;
-use crate::config::NodeLimits;
-use crate::core::request::{Failure, Request};
 
 /// The retry delay in an overload error: roughly the time that the requests in flight need.
 const RETRY_AFTER_MS: u32 = 100;
@@ -20,7 +21,7 @@ const READS: u64 = 64;
 /// A write may take a second longer than the request timeout for each such amount of data.
 const SLOWEST_BYTES_PER_S: f64 = (1 << 20) as f64;
 /// The most that its size adds to the timeout of a write.
-pub(crate) const EXTRA_TIME_MAX: Duration = Duration::from_secs(30);
+pub const EXTRA_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub struct Admission {
@@ -30,7 +31,7 @@ pub struct Admission {
     bytes: AtomicU64,
     /// The moving average of read sizes.
     read_bytes: AtomicU64,
-    pub(crate) progress: Arc<ProgressMonitor>,
+    pub progress: Arc<ProgressMonitor>,
 }
 
 /// Held by one request until it is answered.
@@ -85,7 +86,7 @@ impl Admission {
     }
 
     /// The memory that a request is charged for, including the likely size of its answer.
-    pub(crate) fn expected_bytes(&self, request: &Request) -> u64 {
+    pub fn expected_bytes(&self, request: &Request) -> u64 {
         let answer = if request.operation.is_write() { 0 } else { self.read_bytes.load(Ordering::Relaxed) };
         OVERHEAD_BYTES + request.weight() as u64 + answer
     }
@@ -163,10 +164,10 @@ pub fn overloaded(limit: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kv_core::key::Key;
+    use kv_core::request::{Operation, Options};
 
     use super::*;
-    use crate::core::key::Key;
-    use crate::core::request::{Operation, Options};
 
     fn put(bytes: usize) -> Request {
         let (key, value) = (Key::bare("k"), Bytes::from(vec![0; bytes]));

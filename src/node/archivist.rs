@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
+use kv_core::transfer::Objects;
+use kv_core::version::Record;
+use kv_storage::{Engine, Ranges, StorageError};
+use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
 
 use super::env::{Env, Moment, now};
 use super::pages::{SnapshotPages, whole_object};
 use super::replica::{Budget, KeyCache, Visited, Walk, page_bytes, put};
 use super::view::{RingView, SharedRing};
-use crate::core::id::{ClusterId, NodeId, Partition, Start, StoreId};
-use crate::core::transfer::Objects;
-use crate::core::version::Record;
-use crate::storage::{Engine, Ranges, StorageError};
-use crate::wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
 
 const SNAPSHOTS_MAX: usize = 4;
 const IDLE: Duration = Duration::from_secs(60);

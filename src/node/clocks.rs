@@ -1,7 +1,7 @@
 //! Detects clock skew between nodes and corrects this node's time.
 //!
 //! TTLs and last-write-wins depend on wall clocks, so each heartbeat response carries its sender's time. The time that
-//! a majority of nodes agrees on, this node included, is taken as correct ([`crate::core::skew`]). A node with a skewed
+//! a majority of nodes agrees on, this node included, is taken as correct ([`kv_core::skew`]). A node with a skewed
 //! clock is named in logs and reports, and uses the majority's time until its own clock is fixed.
 //!
 //! Each clock is stored as the wall time it implies for this machine's boot. Setting a wall clock does not affect the
@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use kv_core::id::{NodeId, StoreId};
+use kv_core::reap::horizon::{Horizon, majority_offset};
+use kv_core::ring::Member;
+use kv_core::skew::{APART_MS_MAX, agreed};
+use kv_wire::heartbeat::Told;
+
 use super::env::BootTime;
-use crate::core::id::{NodeId, StoreId};
-use crate::core::reap::horizon::{Horizon, majority_offset};
-use crate::core::ring::Member;
-use crate::core::skew::{APART_MS_MAX, agreed};
-use crate::wire::heartbeat::Told;
 
 /// A response with a longer round trip is too imprecise to use.
 const ROUND_TRIP_MS_MAX: u64 = APART_MS_MAX / 2;
@@ -193,8 +194,9 @@ fn millis(at: BootTime) -> i64 {
 mod tests {
     use std::time::Duration;
 
+    use kv_core::ring::StandIn;
+
     use super::*;
-    use crate::core::ring::StandIn;
 
     const HOUR: u64 = 3_600_000;
     const NOON: u64 = 1_800_000_000_000;

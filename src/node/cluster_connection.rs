@@ -8,6 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::Config;
+use kv_coordination::nookeeper::Nookeeper;
+use kv_coordination::registry::{self, Joiner, Verdict, View};
+use kv_coordination::status::SharedStatus;
+use kv_coordination::{Membership, SharedSession};
+use kv_core::access::Users;
+use kv_core::ring::Ring;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -20,13 +27,6 @@ use super::ring_manager::{NewMembership, RingManager};
 use super::start::{StartError, Stop};
 use super::transfer::{Presence, Watched};
 use super::view::{SharedRing, SharedUsers};
-use crate::config::Config;
-use crate::coordination::nookeeper::Nookeeper;
-use crate::coordination::registry::{self, Joiner, Verdict, View};
-use crate::coordination::status::SharedStatus;
-use crate::coordination::{Membership, SharedSession};
-use crate::core::access::Users;
-use crate::core::ring::Ring;
 
 const ALARM_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a starting node waits for the current users before it enforces the last known ones.

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use actix::Recipient;
 use bytes::Bytes;
+use kv_config::{StorageConfig, SyncPolicy};
+use kv_core::mutant;
+use kv_storage::{Batch, Engine, Space, StorageError, disk};
 use tokio::sync::Notify;
 
 use super::env::{Env, Moment, Purpose, now};
 use super::replica::messages::{Flushed, Unwritten};
 use super::stats::{Counter, Latency, Stats};
-use crate::config::{StorageConfig, SyncPolicy};
-use crate::mutant;
-use crate::storage::{Batch, Engine, Space, StorageError, disk};
 
 /// The sequence number of a batch, counted per replica.
 pub type Ticket = u64;

@@ -2,7 +2,7 @@
 //!
 //! In production, actors run on several actix arbiters (event-loop threads) and use the machine's clocks. In a
 //! simulation, everything runs on the simulated host's loop, time is virtual, and all randomness derives from one seed.
-//! Sockets are abstracted separately in [`crate::wire::net`], and storage is passed in.
+//! Sockets are abstracted separately in [`kv_wire::net`], and storage is passed in.
 
 use std::ops::Add;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -10,21 +10,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_coordination::clock;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::reap::horizon::Horizon;
+use kv_core::ring::{Member, Ring};
+use kv_core::version::{Dot, Object, Timestamp};
+use kv_wire::heartbeat::Told;
+use kv_wire::net;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng, TryRngCore};
 
 use super::clocks::Clocks;
 use super::watchdog::Watchdog;
 use super::workers::Workers;
-use crate::coordination::clock;
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::reap::horizon::Horizon;
-use crate::core::ring::{Member, Ring};
-use crate::core::version::{Dot, Object, Timestamp};
-use crate::node::hybrid::HybridClock;
-use crate::wire::heartbeat::Told;
-use crate::wire::net;
+use crate::hybrid::HybridClock;
 
 /// Monotonic time, which is virtual in a simulation.
 pub type Moment = tokio::time::Instant;
@@ -182,11 +182,11 @@ impl Env {
         matches!(self.placement, Placement::Arbiters(..))
     }
 
-    pub(crate) fn watchdog(&self) -> &Watchdog {
+    pub fn watchdog(&self) -> &Watchdog {
         &self.watchdog
     }
 
-    pub(crate) fn workers(&self) -> &Workers {
+    pub fn workers(&self) -> &Workers {
         &self.workers
     }
 
@@ -212,7 +212,7 @@ impl Env {
         self.clocks.horizon_ms(horizon, members, self.wall_ms(), self.boot_time())
     }
 
-    pub(crate) fn uptime(&self) -> Duration {
+    pub fn uptime(&self) -> Duration {
         self.made.elapsed()
     }
 

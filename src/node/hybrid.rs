@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use crate::core::version::{Timestamp, from_wall_us};
+use kv_core::version::{Timestamp, from_wall_us};
 
 /// How far ahead of the local wall clock a followed clock may be.
 pub(super) const AHEAD_MAX: Duration = Duration::from_secs(60);

@@ -8,6 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::collection::PageError;
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::request::{Answer, Failure, Request, Value};
+use kv_core::transfer::Versions;
+use kv_core::version::{Clock, Timestamp};
+use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
+use kv_wire::frame;
+use kv_wire::handshake::{VERSION_OF_ORDERING, VERSIONS};
+use kv_wire::heartbeat;
+use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::net::Stream;
+use kv_wire::redis::{ForwardedCommand, RedisRequest, RedisResponse};
+use kv_wire::sample::LATENCY_BOUNDS_US;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -22,19 +35,6 @@ use super::redis::FeatureGate;
 use super::redis::broker::Publication;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
-use crate::core::collection::PageError;
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::request::{Answer, Failure, Request, Value};
-use crate::core::transfer::Versions;
-use crate::core::version::{Clock, Timestamp};
-use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
-use crate::wire::frame;
-use crate::wire::handshake::{VERSION_OF_ORDERING, VERSIONS};
-use crate::wire::heartbeat;
-use crate::wire::message::{ToCoordinator, ToReplica};
-use crate::wire::net::Stream;
-use crate::wire::redis::{ForwardedCommand, RedisRequest, RedisResponse};
-use crate::wire::sample::LATENCY_BOUNDS_US;
 
 #[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
@@ -42,7 +42,7 @@ pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stre
 }
 
 /// Serves the link of a peer with this protocol `version` until it breaks.
-pub(crate) async fn serve_peer(
+pub async fn serve_peer(
     node: NodeHandle,
     arbiter: usize,
     from: StoreId,

@@ -16,8 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_core::mutant;
+
 use super::env::{BootTime, Env};
-use crate::mutant;
 
 /// One part in this many of the session timeout is reserved for clock drift.
 const MARGIN: u32 = 10;
@@ -62,7 +63,7 @@ impl Lease {
     /// Awaits `renewal` and extends the lease from the time at which it was sent. An error or cancellation leaves the
     /// lease unchanged. Drop this future before calling [`Lease::end`], or it could revive the lease.
     ///
-    /// `renewal` must do nothing until it is polled, like [`crate::coordination::api::Session::renew`].
+    /// `renewal` must do nothing until it is polled, like [`kv_coordination::api::Session::renew`].
     ///
     /// # Errors
     /// Those of `renewal`.
@@ -161,7 +162,7 @@ mod tests {
     #[cfg(feature = "mutants")]
     #[test]
     fn the_injected_bug_counts_from_the_reply() {
-        use crate::mutants::{Mutant, activate};
+        use kv_core::mutants::{Mutant, activate};
         activate(Some(Mutant::LeaseFromReply));
         let left = left_at_a_slow_confirmation();
         activate(None);

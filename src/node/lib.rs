@@ -53,26 +53,30 @@ pub mod lease;
 pub mod lister;
 pub mod membership_watcher;
 pub mod outbox;
-pub(crate) mod pages;
+pub mod pages;
 mod peer_calls;
 mod periodic;
 pub mod reap;
-pub(crate) mod redis;
+pub mod redis;
 pub mod replica;
 pub mod ring_manager;
-pub(crate) mod script_cache;
+pub mod script_cache;
 mod start;
 pub mod stats;
 pub mod stores;
 pub mod transfer;
 pub mod view;
-pub(crate) mod watchdog;
+pub mod watchdog;
 pub mod work;
-pub(crate) mod workers;
+pub mod workers;
 
 use std::sync::Arc;
 
 use actix::Addr;
+use kv_config::Config;
+use kv_core::id::{ClusterId, Partition, Start};
+use kv_core::request::{Interpret, Operation};
+pub use start::{Node, StartError};
 
 use self::access::Guard;
 use self::admission::Admission;
@@ -95,11 +99,6 @@ use self::stats::Stats;
 use self::stores::arbiter_of;
 use self::transfer::Mover;
 use self::view::SharedRing;
-use crate::config::Config;
-use crate::core::id::{ClusterId, Partition, Start};
-use crate::core::request::{Interpret, Operation};
-
-pub use start::{Node, StartError};
 
 /// The parts of a node that client and peer connections use. Cheap to clone.
 #[derive(Clone)]
@@ -120,8 +119,8 @@ pub struct NodeHandle {
     lister: Addr<Lister>,
     /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
     drained: tokio::sync::watch::Sender<bool>,
-    pub(crate) scripts: Arc<ScriptCache>,
-    pub(crate) redis: Arc<RedisState>,
+    pub scripts: Arc<ScriptCache>,
+    pub redis: Arc<RedisState>,
     interpret: Interpret,
     /// One per arbiter.
     peer_calls: Arc<Vec<Addr<PeerCalls>>>,
@@ -150,7 +149,7 @@ impl NodeHandle {
     /// Submits calls that are linearizable per key. Calls in flight at the same time may take effect in any order.
     ///
     /// A `Get` is answered with `Read`, and an `Edit` or a `Delete` without a context with `Edited`.
-    pub(crate) fn submit_ordered(&self, arbiter: usize, mut calls: Vec<OrderedCall>) {
+    pub fn submit_ordered(&self, arbiter: usize, mut calls: Vec<OrderedCall>) {
         for OrderedCall { call, constraints, .. } in &mut calls {
             if call.forwarded.is_none() && constraints.hold_change().is_none() {
                 constraints.after = self.redis.unresolved.limit(|| call.request.operation.key().token());

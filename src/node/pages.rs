@@ -1,4 +1,4 @@
-//! The stored pages of [collections](crate::core::collection).
+//! The stored pages of [collections](kv_core::collection).
 //!
 //! Only the replica of a key writes its pages, in the same batch as its record. Any thread may read them: a reader
 //! verifies each page against the hash in its parent, so it can miss a version but never mix two.
@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{BufMut, Bytes};
+use kv_core::allowance;
+use kv_core::collection::{self, PageError, PageResult, PageSource, patch};
+use kv_core::key::Key;
+use kv_core::version::Object;
+use kv_storage::{Engine, Ranges, Space, StorageError};
 
 use super::disk::Ticket;
-use crate::core::allowance;
-use crate::core::collection::{self, PageError, PageResult, PageSource, patch};
-use crate::core::key::Key;
-use crate::core::version::Object;
-use crate::storage::{Engine, Ranges, Space, StorageError};
 
 /// In [`Space::Meta`]. The length-prefixed bucket, the length-prefixed name and the slot follow.
 const PREFIX: &[u8] = b"pages/";
@@ -22,7 +22,7 @@ const SCAN_STEP: usize = 64;
 /// The work units of reading a page. Each of its bytes adds one, for what commands do with the elements.
 const READ_COST: usize = 512;
 
-pub(crate) struct PageStore {
+pub struct PageStore {
     engine: Arc<dyn Engine>,
     /// The writes that are on their way to the engine, by key prefix. The disk queue's limit bounds them.
     in_flight: Mutex<BTreeMap<Bytes, StagedWrites>>,
@@ -45,7 +45,7 @@ impl StagedWrites {
 }
 
 /// The pages of one version of a collection, which later writes do not affect.
-pub(crate) struct PageSnapshot {
+pub struct PageSnapshot {
     staged: StagedWrites,
     engine: Box<dyn Ranges>,
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_core::id::StoreId;
+use kv_wire::message::{ToCoordinator, ToReplica};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::NodeHandle;
 use super::stores::{Origin, PeerSend, StoreEvent};
 use super::view::SharedHealth;
-use crate::core::id::StoreId;
-use crate::wire::message::{ToCoordinator, ToReplica};
 
 impl NodeHandle {
     /// Sends a request to `peers`, or to all reachable ones, and returns their answers as they arrive. The channel

@@ -8,10 +8,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_wire::message::{ScriptRequest, ToCoordinator, ToReplica};
 use sha1::{Digest as _, Sha1};
 
 use super::NodeHandle;
-use crate::wire::message::{ScriptRequest, ToCoordinator, ToReplica};
 
 /// Beyond this size, the least recently used scripts are evicted.
 const BYTES_MAX: usize = 16 << 20;
@@ -41,13 +41,13 @@ fn format_digest(digest: &Digest) -> String {
 }
 
 /// The SHA-1 of `data` in lowercase hexadecimal.
-pub(crate) fn sha1_hex(data: &[u8]) -> String {
+pub fn sha1_hex(data: &[u8]) -> String {
     format_digest(&digest_of(data))
 }
 
 /// The scripts of one node, shared by all its connections.
 #[derive(Default)]
-pub(crate) struct ScriptCache(Mutex<Lru>);
+pub struct ScriptCache(Mutex<Lru>);
 
 #[derive(Default)]
 struct Lru {
@@ -91,14 +91,14 @@ impl Lru {
 
 impl ScriptCache {
     /// Stores a copy of `source` and returns its digest in hexadecimal.
-    pub(crate) fn insert(&self, source: &[u8]) -> String {
+    pub fn insert(&self, source: &[u8]) -> String {
         let digest = digest_of(source);
         self.lock().insert(digest, source);
         format_digest(&digest)
     }
 
     /// Looks up a hexadecimal digest, in either case, on this node only.
-    pub(crate) fn get(&self, digest: &[u8]) -> Option<Bytes> {
+    pub fn get(&self, digest: &[u8]) -> Option<Bytes> {
         self.lock().get(&parse_digest(digest)?)
     }
 
@@ -120,7 +120,7 @@ impl ScriptCache {
 
 impl NodeHandle {
     /// Looks up a hexadecimal digest on this node, then on every reachable peer.
-    pub(crate) async fn find_script(&self, digest: &[u8]) -> Option<Bytes> {
+    pub async fn find_script(&self, digest: &[u8]) -> Option<Bytes> {
         if let Some(source) = self.scripts.get(digest) {
             return Some(source);
         }
@@ -131,7 +131,7 @@ impl NodeHandle {
     }
 
     /// Empties the cache of this node and of every reachable peer.
-    pub(crate) async fn flush_scripts(&self) {
+    pub async fn flush_scripts(&self) {
         self.scripts.serve(ScriptRequest::Flush);
         self.broadcast(ScriptRequest::Flush).await;
     }

@@ -4,6 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_coordination::nookeeper::Nookeeper;
+use kv_core::hint::Budget;
+use kv_core::mutant;
+use kv_core::request::Interpret;
+use kv_storage::{Engine, StorageError};
 
 use super::NodeHandle;
 use super::access::Guard;
@@ -33,11 +38,6 @@ use super::stats::Stats;
 use super::stores::{AskThrough, Origin, StoreEvent};
 use super::transfer::{Mover, MoverParts, ToRegistry};
 use super::view::no_health;
-use crate::coordination::nookeeper::Nookeeper;
-use crate::core::hint::Budget;
-use crate::core::request::Interpret;
-use crate::mutant;
-use crate::storage::{Engine, StorageError};
 
 /// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]

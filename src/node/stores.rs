@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_core::collection::diff;
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::transfer::Whom;
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
 
 use super::env::{Moment, now};
 use super::replica::Replica;
 use super::replica::messages::{Envelope, OwnAnswer, OwnQuestion, ReplicaBatch, ReplicaSink};
-use crate::core::collection::diff;
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::transfer::Whom;
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use crate::wire::redis::{PageRequest, RedisRequest, RedisResponse};
 
 /// The actor that sent a request. It is encoded in the top byte of the request ID, which routes the reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -6,11 +6,10 @@
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-
-use crate::core::access::Users;
-use crate::core::bucket::Buckets;
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::{Ring, Route};
+use kv_core::access::Users;
+use kv_core::bucket::Buckets;
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::{Ring, Route};
 
 #[derive(Debug)]
 pub struct RingView {

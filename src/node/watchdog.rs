@@ -21,13 +21,13 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
 /// Counts the operations in progress in two generations. A new generation begins once the previous one has ended.
 #[derive(Debug, Default)]
-pub(crate) struct ProgressMonitor {
+pub struct ProgressMonitor {
     in_progress: [AtomicUsize; 2],
     current: AtomicUsize,
 }
 
 /// An operation in progress.
-pub(crate) struct Tracked<'a>(&'a ProgressMonitor, usize);
+pub struct Tracked<'a>(&'a ProgressMonitor, usize);
 
 impl ProgressMonitor {
     /// Returns the argument for [`Self::end`].
@@ -76,14 +76,14 @@ struct Heartbeat {
 }
 
 #[derive(Default)]
-pub(crate) struct Watchdog {
+pub struct Watchdog {
     loops: Mutex<Vec<Weak<Heartbeat>>>,
     stages: Arc<Mutex<Vec<Stage>>>,
 }
 
 impl Watchdog {
     /// The task to spawn on an event loop. The loop is watched until the task is dropped.
-    pub(crate) fn heartbeat(&self, name: String) -> impl Future<Output = ()> + use<> {
+    pub fn heartbeat(&self, name: String) -> impl Future<Output = ()> + use<> {
         let heartbeat = Arc::new(Heartbeat { name, last: Mutex::new(Instant::now()) });
         let mut watched = lock(&self.loops);
         watched.retain(|other| other.strong_count() > 0);
@@ -97,7 +97,7 @@ impl Watchdog {
     }
 
     /// Watches a stage whose operations end within `timeout`, until its monitor is dropped.
-    pub(crate) fn watch(&self, name: &'static str, monitor: &Arc<ProgressMonitor>, timeout: Duration) {
+    pub fn watch(&self, name: &'static str, monitor: &Arc<ProgressMonitor>, timeout: Duration) {
         let (monitor, duration_max) = (Arc::downgrade(monitor), timeout + OVERDUE_AFTER);
         lock(&self.stages).push(Stage { name, monitor, duration_max, oldest: Duration::ZERO });
     }
@@ -118,7 +118,7 @@ impl Watchdog {
     }
 
     /// The names of the loops and stages that are stuck.
-    pub(crate) async fn stuck(&self) -> Vec<String> {
+    pub async fn stuck(&self) -> Vec<String> {
         if !self.late_loops().is_empty() {
             sleep(RECHECK_AFTER).await;
         }

@@ -11,11 +11,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::allowance;
 use tokio::sync::Semaphore;
 
 use super::env::{Moment, now};
 use super::watchdog::ProgressMonitor;
-use crate::core::allowance;
 
 /// The work units of one attempt on an event loop.
 const ALLOWANCE: usize = 256 << 10;
@@ -32,7 +32,7 @@ thread_local! {
 }
 
 #[derive(Clone)]
-pub(crate) struct Workers {
+pub struct Workers {
     /// `None` in a simulation.
     threads: Option<Arc<Semaphore>>,
     running: Arc<ProgressMonitor>,
@@ -103,9 +103,9 @@ impl Workers {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use kv_core::allowance::spend;
 
     use super::*;
-    use crate::core::allowance::spend;
 
     fn workers() -> Workers {
         Workers::with_threads(1, Arc::default())

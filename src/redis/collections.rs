@@ -3,18 +3,18 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use kv_core::collection::{self, Collection, Contents, Environment, PageError, WRONG_TYPE};
+use kv_core::id::Epoch;
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Operation, Options, Request, Value};
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_node::coordinator::messages::{Answers, OrderedCall};
+use kv_wire::handshake::VERSION_OF_COLLECTIONS;
+use kv_wire::list::ListPage;
 use tokio::sync::oneshot;
 
-use super::resp::read_collection;
-use crate::core::collection::{self, Collection, Contents, Environment, PageError, WRONG_TYPE};
-use crate::core::id::Epoch;
-use crate::core::key::Key;
-use crate::core::request::{Answer, Failure, Operation, Options, Request, Value};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::node::coordinator::messages::{Answers, OrderedCall};
-use crate::wire::handshake::VERSION_OF_COLLECTIONS;
-use crate::wire::list::ListPage;
+use crate::store::read_collection;
 
 /// Attempts before a read gives up on a key that keeps changing its type.
 const ATTEMPTS_MAX: usize = 5;

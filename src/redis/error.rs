@@ -5,10 +5,10 @@
 
 use std::borrow::Cow;
 
-use super::protocol::Reply;
-use crate::core::access::Denied;
-use crate::core::collection::{PageError, WRONG_TYPE, is_wrong_type};
-use crate::core::request::Failure;
+use kv_core::access::Denied;
+use kv_core::collection::{PageError, WRONG_TYPE, is_wrong_type};
+use kv_core::request::Failure;
+use kv_resp::Reply;
 
 /// An error message quotes at most this much client input.
 pub const QUOTE_BYTES_MAX: usize = 128;
@@ -101,16 +101,15 @@ impl From<CommandError> for Reply {
     }
 }
 
-impl From<Failure> for Reply {
-    fn from(failure: Failure) -> Reply {
-        CommandError::Store(failure).into()
-    }
+pub fn failure_reply(failure: Failure) -> Reply {
+    CommandError::Store(failure).into()
 }
 
 #[cfg(test)]
 mod tests {
+    use kv_core::request::Kind;
+
     use super::*;
-    use crate::core::request::Kind;
 
     #[test]
     fn the_error_code_says_whether_to_retry() {

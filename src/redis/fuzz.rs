@@ -1,10 +1,10 @@
-//! What a Redis client sends, for [`crate::fuzzing`]: a byte that says how it arrives, then the stream.
+//! What a Redis client sends, for `kv::fuzzing`: a byte that says how it arrives, then the stream.
 
 use bytes::{Bytes, BytesMut};
+use kv_resp::{Parser, ParserLimits, ProtocolError};
+use kv_resp::{Protocol, Reply};
 
 use super::arguments::Arguments;
-use super::protocol::{Parser, ParserLimits, ProtocolError};
-use super::protocol::{Protocol, Reply};
 use super::semantics::glob::Pattern;
 
 /// Small enough to be reached.

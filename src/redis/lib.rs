@@ -1,5 +1,6 @@
 //! The Redis protocol front end. `docs/redis.md` describes what it promises to clients.
 //!
+//! The wire format is in `kv_resp`, and the script sandbox in `kv_lua`.
 //! Each module imports only modules below it in this table, which `tests/architecture.rs` enforces.
 //!
 //! | module | job |
@@ -10,11 +11,10 @@
 //! | `table` | every command's name, arity, keys, access class and handler |
 //! | `commands` | handlers that need the session or several requests |
 //! | `session` | a connection's user, database and protocol |
+//! | [`collections`] | reads of whole collections for the native and HTTP APIs |
 //! | `store` | asynchronous requests to the cluster, with admission control |
 //! | `semantics` | single-key commands as pure functions over a typed value |
-//! | `lua` | the script sandbox |
 //! | `arguments`, `error` | argument parsing and error replies |
-//! | `protocol` | the wire format |
 //! | `pacer` | tells long loops when to yield |
 //!
 //! # The path of a command
@@ -38,6 +38,7 @@
 //!    `tests/cluster/granted` and in the differential test in `tests/redis`.
 
 mod arguments;
+pub mod collections;
 mod commands;
 mod connection;
 mod error;
@@ -45,13 +46,10 @@ mod execution;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
 pub mod listener;
-mod lua;
 mod pacer;
-mod protocol;
 mod semantics;
 mod session;
 mod store;
 mod table;
 
 pub use execution::interpret;
-pub(crate) use store::read_collection;

@@ -5,6 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_config::{ListenError, Port};
+use kv_frontend::Frontend;
+use kv_node::access::Caller;
+use kv_node::admission::{Admission, EXTRA_TIME_MAX};
+use kv_node::stats::Counter;
+use kv_wire::net::{self, Listener, Socket, Stream};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -14,12 +20,6 @@ use super::connection::{Connection, Input, until_logged_in, until_served};
 use super::execution::Dispatcher;
 use super::session::Session;
 use super::store::{Channel, Shared};
-use crate::api::frontend::Frontend;
-use crate::config::{ListenError, Port};
-use crate::node::access::Caller;
-use crate::node::admission::{Admission, EXTRA_TIME_MAX};
-use crate::node::stats::Counter;
-use crate::wire::net::{self, Listener, Socket, Stream};
 
 /// The listener's name in logs and reports.
 const NAME: &str = "resp";

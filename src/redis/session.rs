@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::access::Denied;
+use kv_core::request::Options;
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_node::env::Purpose;
+use kv_resp::Protocol;
+use kv_wire::access::Login;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::protocol::Protocol;
 use super::store::{Channel, Client, bucket_of};
-use crate::core::access::Denied;
-use crate::core::request::Options;
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::node::env::Purpose;
-use crate::wire::access::Login;
 
 /// `EXEC` works on a clone, which replaces the original only if the transaction runs.
 #[derive(Clone)]

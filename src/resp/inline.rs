@@ -62,8 +62,9 @@ fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn words(line: &str) -> Option<Vec<String>> {
         split(line.as_bytes()).map(|words| words.iter().map(|word| word.escape_ascii().to_string()).collect())

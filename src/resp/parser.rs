@@ -6,9 +6,9 @@
 //! Arguments are copied. A key or value may end up in a cache, where a slice would keep the whole read buffer alive.
 
 use bytes::{Buf, Bytes, BytesMut};
+use kv_core::blob;
 
 use super::inline;
-use crate::core::blob;
 
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The longest line that states a length.
@@ -143,8 +143,9 @@ fn line(input: &mut BytesMut) -> Result<Option<BytesMut>, ProtocolError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const LIMITS: ParserLimits = ParserLimits { arguments_max: 8, bytes_max: 1000 };
 

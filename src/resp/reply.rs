@@ -3,9 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_wire::redis::TopicKind;
 use serde::{Deserialize, Serialize};
-
-use crate::wire::redis::TopicKind;
 
 /// A connection's protocol version, chosen with `HELLO`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -24,7 +23,7 @@ pub enum Reply {
     /// The first word is the error code.
     Error(Cow<'static, str>),
     Integer(i64),
-    Bulk(#[serde(with = "crate::core::blob")] Bytes),
+    Bulk(#[serde(with = "kv_core::blob")] Bytes),
     /// A verbatim string in the format `txt`.
     Text(String),
     Null,
@@ -33,9 +32,9 @@ pub enum Reply {
     /// A map with text keys.
     Map(Vec<(Cow<'static, str>, Reply)>),
     /// Already formatted.
-    Double(#[serde(with = "crate::core::blob")] Bytes),
+    Double(#[serde(with = "kv_core::blob")] Bytes),
     Boolean(bool),
-    BigNumber(#[serde(with = "crate::core::blob")] Bytes),
+    BigNumber(#[serde(with = "kv_core::blob")] Bytes),
     Set(Vec<Reply>),
     /// A map with arbitrary keys.
     Pairs(Vec<(Reply, Reply)>),
@@ -50,7 +49,7 @@ pub enum Reply {
     },
     Verbatim {
         format: [u8; 3],
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         text: Bytes,
     },
     /// A large reply that is already in its connection's protocol.
@@ -244,8 +243,9 @@ pub(super) fn head(out: &mut BytesMut, mark: u8, number: i64) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn written(reply: &Reply, protocol: Protocol) -> String {
         let mut out = BytesMut::new();

@@ -19,10 +19,10 @@ pub(super) trait Opener {
 /// Makes one test of each function of the suite.
 macro_rules! suite {
     ($opener:ty: $($case:ident)*) => {
-        $(#[test] fn $case() { crate::storage::conformance::$case(&<$opener as crate::storage::conformance::Opener>::fresh()); })*
+        $(#[test] fn $case() { crate::conformance::$case(&<$opener as crate::conformance::Opener>::fresh()); })*
     };
     ($opener:ty) => {
-        crate::storage::conformance::suite!($opener:
+        crate::conformance::suite!($opener:
             absent_keys_are_none puts_overwrites_and_removes spaces_are_apart later_changes_of_a_batch_win
             empty_and_binary_values scans_in_order scans_by_prefix_after_and_limit reopening_shows_everything_synced
             large_values many_keys refuses_what_it_cannot_store scans_see_whole_batches a_snapshot_stays_as_it_was behaves_like_a_map);

@@ -28,16 +28,16 @@ mod ring;
 mod spare;
 mod take;
 
-pub use beside::Note;
-pub use spare::has_room;
-
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use beside::Note;
+use kv_core::id::{NodeId, StoreId};
+pub use spare::has_room;
+
 use super::identity::{self, Identity, Joined};
 use super::{StorageError, disk};
-use crate::core::id::{NodeId, StoreId};
 
 const ENGINE: &str = "engine";
 const COORDINATION: &str = "coordination.redb";

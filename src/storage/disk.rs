@@ -10,7 +10,7 @@ use super::StorageError;
 
 /// Below this much free space an engine rejects every write, even a delete. A large reserve leaves more room for
 /// deletes.
-pub(crate) fn write_floor(reserve_bytes: u64) -> u64 {
+pub fn write_floor(reserve_bytes: u64) -> u64 {
     const BYTES_MAX: u64 = 64 << 20;
     (reserve_bytes / 4).min(BYTES_MAX)
 }

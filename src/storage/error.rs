@@ -3,8 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kv_core::id::{ClusterId, NodeId, StoreId};
+
 use super::{access, disk};
-use crate::core::id::{ClusterId, NodeId, StoreId};
 
 /// A storage error.
 ///

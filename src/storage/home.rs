@@ -17,11 +17,10 @@ pub mod memory;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::{Engine, Space, StorageError};
-use crate::core::id::StoreId;
+use kv_core::id::StoreId;
 
 pub use super::identity::{Identity, Joined};
+use super::{Engine, Space, StorageError};
 
 /// Returns the free bytes on a home's disk, if known.
 pub type FreeSpace = Box<dyn Fn() -> Option<u64> + Send>;

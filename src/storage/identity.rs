@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
+use kv_core::id::{ClusterId, NodeId, StoreId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::StorageError;
-use crate::core::id::{ClusterId, NodeId, StoreId};
 
 pub(super) const FILE: &str = "store.toml";
 

@@ -45,7 +45,7 @@ pub const VALUE_BYTES_MAX: usize = u32::MAX as usize;
 /// A named, ordered map of byte strings in an engine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Space {
-    /// Records, keyed by [`crate::core::key::Key::stored`].
+    /// Records, keyed by [`kv_core::key::Key::stored`].
     Objects,
     /// Hints, keyed by target store and key.
     Hints,
@@ -204,9 +204,11 @@ fn key_range(prefix: &[u8], after: Option<&[u8]>) -> Option<KeyRange> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::ops::RangeBounds;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     /// Short strings of extreme bytes, which often produce prefixes, neighbors and carries.
     fn edgy() -> impl Strategy<Value = Vec<u8>> {

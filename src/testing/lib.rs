@@ -1,31 +1,6 @@
-//! An in-process cluster for tests.
-//!
-//! [`Cluster::start`] runs complete nodes, with the same actors, sockets and files as `kv-server`, on free loopback
-//! ports and in a temporary directory. Each node has its own thread and event loop, independent of the test's runtime.
-//! Dropping the cluster stops the nodes and deletes their data.
-//!
-//! ```
-//! use kv::core::id::NodeId;
-//! use kv::testing::Cluster;
-//!
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let mut cluster = Cluster::start(3).await?;
-//! let client = cluster.client().await?;
-//! client.put("foo", "bar").w(3).await?;
-//!
-//! cluster.stop(NodeId(3)).await?;
-//! assert!(client.put("foo", "baz").w(3).strict().await.is_err());
-//! let read = client.get("foo").r(2).await?;
-//! assert_eq!(read.value().map(|value| &value[..]), Some(&b"bar"[..]));
-//!
-//! cluster.restart(NodeId(3)).await?;
-//! client.put("foo", "baz").w(3).strict().await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! A thread cannot be killed, so these nodes always shut down cleanly. Testing a crash needs real processes.
+//! An in-process cluster for tests. Its manual is in `src/facade/testing.rs`.
+
+#![warn(missing_docs)]
 
 mod links;
 mod node;
@@ -35,17 +10,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use kv_api::process::RunError;
+use kv_client::{self as client, Client, ClientError};
+use kv_config::{ClusterConfig, Config, CoordinationConfig, NodeEntry, SyncPolicy};
+use kv_core::id::NodeId;
+use kv_core::ring::REPLICATION_DEFAULT;
+pub use links::{wait_until_linked, wait_until_ready};
+pub use ports::free_addresses;
 use tempfile::TempDir;
 
 use self::node::Running;
-use crate::api::process::RunError;
-use crate::client::{self, Client, ClientError};
-use crate::config::{ClusterConfig, Config, CoordinationConfig, NodeEntry, SyncPolicy};
-use crate::core::id::NodeId;
-use crate::core::ring::REPLICATION_DEFAULT;
-
-pub use links::{wait_until_linked, wait_until_ready};
-pub use ports::free_addresses;
 
 const LINKED_WITHIN: Duration = Duration::from_secs(30);
 /// Short, so that restarted nodes reconnect quickly.

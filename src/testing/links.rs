@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_client::{Builder, Client};
+use kv_core::id::NodeId;
+use kv_wire::report::{Inspect, Inspection};
 use tokio::time::{Instant, sleep};
 
 use super::ClusterError;
-use crate::client::{Builder, Client};
-use crate::core::id::NodeId;
-use crate::wire::report::{Inspect, Inspection};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

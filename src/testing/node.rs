@@ -2,13 +2,13 @@
 
 use std::thread::{self, JoinHandle};
 
+use kv_api::process::{RunError, run_until};
+use kv_api::server::Server;
+use kv_config::Config;
+use kv_core::id::NodeId;
 use tokio::sync::{oneshot, watch};
 
 use super::ClusterError;
-use crate::api::process::{RunError, run_until};
-use crate::api::server::Server;
-use crate::config::Config;
-use crate::core::id::NodeId;
 
 /// Dropping it blocks until the node has stopped.
 pub(super) struct Running {

@@ -3,11 +3,10 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use kv_core::access::{Digest, Grants, UserChange, Users};
+use kv_core::id::NodeId;
 use rand::{Rng, TryRngCore};
 use serde::{Deserialize, Serialize};
-
-use crate::core::access::{Digest, Grants, UserChange, Users};
-use crate::core::id::NodeId;
 
 /// A user's password. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,10 +3,9 @@
 //! Actions are staged, reviewed as a plan, and committed with the version that was reviewed. Requests name nodes by ID;
 //! [`NodePlanReport`] and [`StoreProgress`] map stores to nodes.
 
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::ring::change::{Action, Direction, Hold, Origin, Refusal, Standing, Waits};
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::ring::change::{Action, Direction, Hold, Origin, Refusal, Standing, Waits};
 
 /// The most waiting partitions that a report lists. It only counts the rest.
 pub const WAITING_SHOWN_MAX: usize = 256;

@@ -13,15 +13,15 @@ use std::collections::VecDeque;
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kv_core::blob;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::frame::FrameError;
-use crate::core::blob;
 
-pub(crate) const LANES: usize = 2;
+pub const LANES: usize = 2;
 /// The most data in one chunk.
-pub(crate) const CHUNK_BYTES: usize = 32 << 10;
+pub const CHUNK_BYTES: usize = 32 << 10;
 
 const MARKER: u8 = 0xc1;
 /// Takes the place of the lane in an acknowledgement.
@@ -30,7 +30,7 @@ const HEADER: usize = 6;
 
 /// An encoded batch that shares its large byte strings with the messages, so that they are copied only piece by piece.
 #[derive(Default)]
-pub(crate) struct Encoded {
+pub struct Encoded {
     parts: VecDeque<Bytes>,
     /// Follows `parts` during encoding.
     tail: BytesMut,
@@ -89,7 +89,7 @@ impl io::Write for Encoded {
     }
 }
 
-pub(crate) fn put_acknowledgement(chunks: u32, out: &mut BytesMut) {
+pub fn put_acknowledgement(chunks: u32, out: &mut BytesMut) {
     put_header(ACKNOWLEDGEMENT, chunks, 0, out);
 }
 
@@ -101,7 +101,7 @@ fn put_header(lane: u8, number: u32, data_bytes: usize, out: &mut BytesMut) {
 
 /// The payload of a frame.
 #[derive(PartialEq, Debug)]
-pub(crate) enum Payload {
+pub enum Payload {
     Batch(Bytes),
     /// The last chunk of a batch yields the batch, and the time at which its first chunk arrived.
     Chunk(Option<(Instant, Bytes)>),
@@ -111,7 +111,7 @@ pub(crate) enum Payload {
 }
 
 /// Joins the chunks of each lane. It holds at most `message_bytes_max` per lane.
-pub(crate) struct Reassembler {
+pub struct Reassembler {
     lanes: [Option<Partial>; LANES],
     message_bytes_max: u32,
 }
@@ -157,7 +157,7 @@ fn malformed(reason: &str) -> FrameError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::message::Object;
+    use crate::message::Object;
 
     #[test]
     fn encoding_shares_large_byte_strings() {

@@ -1,17 +1,16 @@
-//! Native requests for keys that may hold a [collection](crate::core::collection). They need protocol version 4.
+//! Native requests for keys that may hold a [collection](kv_core::collection). They need protocol version 4.
 //!
 //! They are programs, so that they need no new message types. The node that receives a read serves it like a `Get`,
 //! with the read permission alone, and answers with `Answer::Read`. In that answer, and in listings, a collection has
 //! the metadata `collection::MARKER`. Its value is its encoded [`Contents`], or empty if the elements were left out.
 
 use bytes::Bytes;
+use kv_core::bucket::OnSiblings;
+use kv_core::collection::Contents;
+use kv_core::key::Key;
+use kv_core::msgpack;
+use kv_core::request::{Change, Condition, Edit, Failure, Operation};
 use serde::{Deserialize, Serialize};
-
-use crate::core::bucket::OnSiblings;
-use crate::core::collection::Contents;
-use crate::core::key::Key;
-use crate::core::msgpack;
-use crate::core::request::{Change, Condition, Edit, Failure, Operation};
 
 pub const NOT_UPGRADED: &str = "hashes, sets, sorted sets and lists need every node to be upgraded";
 
@@ -74,7 +73,7 @@ pub fn write(key: Key, contents: &Contents, expires_ms: Option<u64>, replaces: b
 }
 
 /// Runs Redis commands atomically, each without its key. All must be mergeable and reply a number.
-pub(crate) fn update(key: Key, commands: Vec<Vec<Bytes>>) -> Operation {
+pub fn update(key: Key, commands: Vec<Vec<Bytes>>) -> Operation {
     let steps = commands.into_iter().map(Step::Command).collect();
     let program = Program::Mergeable { key: key.name.clone(), mode: Mode::Atomic, steps };
     run(key, program.encode())
@@ -92,7 +91,7 @@ pub fn was_written(replies: &[u8]) -> Option<Result<bool, Failure>> {
 }
 
 /// The first error among the replies of a program, or else the last reply. `None` if they are malformed.
-pub(crate) fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
+pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
     let replies = msgpack::decode::<Vec<Reply>>(replies).ok()?;
     let is_partial = replies.iter().any(|reply| matches!(reply, Reply::Integer(_)));
     let error = replies.iter().find(|reply| matches!(reply, Reply::Error(_)));

@@ -1,6 +1,6 @@
 //! Replies of the anti-entropy protocol, with which two stores find and repair differences in a partition.
 //!
-//! 1. Both stores return their [Merkle leaves](crate::core::merkle). If these are equal, the session ends. A store
+//! 1. Both stores return their [Merkle leaves](kv_core::merkle). If these are equal, the session ends. A store
 //!    builds its leaves with one incremental scan of the partition, reports its progress until then, and maintains them
 //!    afterwards.
 //! 2. Both return the versions of the keys under the differing leaves, in pages.
@@ -10,14 +10,13 @@
 //! Primaries that are probably equal start from the 16-byte root instead ([`SumsAnswer`]) and descend to the differing
 //! leaves. A store that needs the whole partition first pulls all objects in key order.
 //!
-//! Keys travel in their [stored form](crate::core::key::Key::stored), which defines the scan order. A page's cursor is
+//! Keys travel in their [stored form](kv_core::key::Key::stored), which defines the scan order. A page's cursor is
 //! the last key scanned, and stays valid under concurrent writes. Replies contain only durable data. Paging is not a
 //! snapshot: it misses writes behind the cursor.
 
+use kv_core::merkle::Sums;
+use kv_core::transfer::Holding;
 use serde::{Deserialize, Serialize};
-
-use crate::core::merkle::Sums;
-use crate::core::transfer::Holding;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LeavesAnswer {
@@ -41,15 +40,15 @@ pub enum SumsAnswer {
 #[cfg(test)]
 mod tests {
     use bytes::{Bytes, BytesMut};
+    use kv_core::id::{Epoch, Partition};
+    use kv_core::key::Key;
+    use kv_core::merkle::{Leaves, leaf_count};
+    use kv_core::transfer::{Objects, Versions};
+    use kv_core::version::Clock;
 
     use super::*;
-    use crate::core::id::{Epoch, Partition};
-    use crate::core::key::Key;
-    use crate::core::merkle::{Leaves, leaf_count};
-    use crate::core::transfer::{Objects, Versions};
-    use crate::core::version::Clock;
-    use crate::wire::frame::{self, FrameLimits, Splitter};
-    use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+    use crate::frame::{self, FrameLimits, Splitter};
+    use crate::message::{ReplicaError, ToCoordinator, ToReplica};
 
     fn round_trip<T: Serialize + serde::de::DeserializeOwned>(messages: &[T]) -> Vec<T> {
         let (limits, mut bytes) = (FrameLimits::default(), BytesMut::new());

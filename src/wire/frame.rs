@@ -7,11 +7,10 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kv_core::{blob, msgpack};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-use crate::core::{blob, msgpack};
 
 const HEADER: usize = 4;
 /// Set in a header if the message continues in the next frame.
@@ -72,7 +71,7 @@ pub fn encode<T: Serialize + ?Sized>(message: &T, frame_bytes_max: u32, out: &mu
     }
 }
 
-pub(crate) fn put_header(length: usize, continues: bool, out: &mut BytesMut) {
+pub fn put_header(length: usize, continues: bool, out: &mut BytesMut) {
     out.put_u32(length as u32 | if continues { CONTINUES } else { 0 });
 }
 
@@ -176,7 +175,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Like [`FrameReader::read`], but also returns after input that completes no message.
-    pub(crate) async fn read_some(&mut self, messages: &mut Vec<Bytes>) -> io::Result<bool> {
+    pub async fn read_some(&mut self, messages: &mut Vec<Bytes>) -> io::Result<bool> {
         if self.split(messages)? {
             return Ok(true);
         }
@@ -200,7 +199,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Whether the last read ended with a part of a message.
-    pub(crate) fn is_inside_message(&self) -> bool {
+    pub fn is_inside_message(&self) -> bool {
         !self.buffer.is_empty() || self.splitter.mid_message()
     }
 
@@ -219,8 +218,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const SMALL: FrameLimits = FrameLimits { frame_bytes_max: 64, message_bytes_max: 1000 };
 

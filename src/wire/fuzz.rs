@@ -1,9 +1,12 @@
-//! The [`crate::fuzzing`] target for frames. An input is a byte that selects the message type, a byte that sets the
+//! The `kv::fuzzing` target for frames. An input is a byte that selects the message type, a byte that sets the
 //! read size, and the stream.
 
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::id::{Epoch, NodeId, Partition, Start, StoreId};
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Operation, Options, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,9 +18,6 @@ use super::list::ListRequest;
 use super::message::{ToClient, ToCoordinator, ToNode, ToReplica};
 use super::report::Inspect;
 use super::tree::TreeRequest;
-use crate::core::id::{Epoch, NodeId, Partition, Start, StoreId};
-use crate::core::key::Key;
-use crate::core::request::{Answer, Failure, Operation, Options, Request};
 
 /// Small enough for the fuzzer to find multi-frame messages.
 const LIMITS: FrameLimits = FrameLimits { frame_bytes_max: 1 << 10, message_bytes_max: 1 << 14 };

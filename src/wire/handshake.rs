@@ -1,13 +1,13 @@
 //! The first frame in each direction: identifies both ends and negotiates the protocol version.
 
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::access::Login;
-use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 
 /// The oldest and newest protocol versions supported. A release must support those of the previous release.
 ///
-/// Version 2 adds programs ([`crate::core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
+/// Version 2 adds programs ([`kv_core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
 /// ordered requests, claims and proposals, collections, pub/sub, requests to the script cache, and relayed connections.
 /// Version 5 adds chunks between nodes, and heartbeat replies to a client whose message is still arriving.
 pub const VERSIONS: (u16, u16) = (1, 5);
@@ -16,21 +16,19 @@ pub const VERSIONS: (u16, u16) = (1, 5);
 pub const VERSION_OF_USERS: u16 = 3;
 
 /// The first version that has ordered requests, claims and proposals.
-#[cfg(feature = "server")]
-pub(crate) const VERSION_OF_ORDERING: u16 = 4;
+pub const VERSION_OF_ORDERING: u16 = 4;
 
 /// The first version whose nodes can store collections.
-pub(crate) const VERSION_OF_COLLECTIONS: u16 = 4;
+pub const VERSION_OF_COLLECTIONS: u16 = 4;
 
 /// The first version whose forwarded commands carry [`super::redis::Constraints`].
-pub(crate) const VERSION_OF_CONSTRAINTS: u16 = 5;
+pub const VERSION_OF_CONSTRAINTS: u16 = 5;
 
 /// The first version that has [`super::redis::PageRequest`].
-pub(crate) const VERSION_OF_PAGE_COPIES: u16 = 5;
+pub const VERSION_OF_PAGE_COPIES: u16 = 5;
 
 /// The first version whose links between nodes carry chunks, and whose clients accept more `Pong`s than they asked for.
-#[cfg(feature = "server")]
-pub(crate) const VERSION_OF_CHUNKS: u16 = 5;
+pub const VERSION_OF_CHUNKS: u16 = 5;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";

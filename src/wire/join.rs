@@ -3,9 +3,8 @@
 //! The store opens a Raft link to any member, learns from the handshake whether a cluster exists, and sends [`Join`].
 //! The reply assigns its cluster, node ID and store ID.
 
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::{ClusterId, NodeId, Start, StoreId};
 
 /// A request to join, answered by [`Joined`]. Safe to retry on any member: the same start gets the same answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -62,8 +61,8 @@ mod tests {
             Join { node: before.0, start, address: "h:1".into(), zone: "z".into(), weight: 100, new_disk: false };
         let bytes = rmp_serde::to_vec(&join).unwrap();
         assert_eq!(bytes, rmp_serde::to_vec(&before).unwrap());
-        assert_eq!(crate::core::msgpack::decode::<Join>(&bytes).unwrap(), join);
+        assert_eq!(kv_core::msgpack::decode::<Join>(&bytes).unwrap(), join);
         let join = Join { new_disk: true, ..join };
-        assert_eq!(crate::core::msgpack::decode::<Join>(&rmp_serde::to_vec(&join).unwrap()).unwrap(), join);
+        assert_eq!(kv_core::msgpack::decode::<Join>(&rmp_serde::to_vec(&join).unwrap()).unwrap(), join);
     }
 }

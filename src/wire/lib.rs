@@ -8,10 +8,8 @@
 
 pub mod access;
 pub mod change;
-#[cfg(feature = "server")]
-pub(crate) mod chunk;
-#[cfg(feature = "client")]
-pub(crate) mod collection;
+pub mod chunk;
+pub mod collection;
 pub mod dial;
 pub mod exchange;
 pub mod frame;
@@ -23,14 +21,12 @@ pub mod join;
 pub mod list;
 pub mod message;
 pub mod net;
-#[cfg(feature = "client")]
-pub(crate) mod progress;
+pub mod progress;
 #[doc(hidden)]
 pub mod redis;
-#[cfg(feature = "client")]
-pub(crate) mod relay;
+pub mod relay;
 pub mod report;
-pub(crate) mod resolver;
+pub mod resolver;
 #[doc(hidden)]
 pub mod sample;
 pub mod servers;

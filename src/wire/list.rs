@@ -1,24 +1,24 @@
 //! Key listing: a client's request to any node, and that node's scans of the primaries.
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_core::key::Key;
+use kv_core::request::Value;
 use serde::{Deserialize, Serialize};
 
 use super::message::Object;
-use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::core::request::Value;
 
 /// Requests the next page of a bucket's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListRequest {
     /// Within a node, empty means all buckets. Each name is then prefixed with its bucket, as in [`Key::stored`].
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub bucket: Bytes,
     /// Empty matches every key.
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub prefix: Bytes,
     /// The previous page's [`ListPage::next`]; `None` for the first page.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "kv_core::blob::option")]
     pub cursor: Option<Bytes>,
     /// A page may have fewer keys, or none, even if more follow.
     pub keys_max: u32,
@@ -31,7 +31,7 @@ pub struct ListPage {
     /// Live keys, ordered by partition and then by name.
     pub keys: Vec<Listed>,
     /// The opaque cursor of the next page; `None` after the last page.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "kv_core::blob::option")]
     pub next: Option<Bytes>,
     /// Partitions listed completely so far.
     pub partitions_done: u32,
@@ -41,12 +41,12 @@ pub struct ListPage {
 /// A live key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Listed {
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub name: Bytes,
     /// All siblings, newest first; empty unless values were requested.
     pub values: Vec<Value>,
     /// The causal context; `None` unless values were requested.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "kv_core::blob::option")]
     pub context: Option<Bytes>,
 }
 
@@ -55,12 +55,12 @@ pub struct Listed {
 pub struct Scan {
     pub partition: Partition,
     /// As in [`ListRequest`].
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub bucket: Bytes,
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub prefix: Bytes,
     /// Exclusive lower bound of the names.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "kv_core::blob::option")]
     pub after: Option<Bytes>,
     pub keys_max: u32,
     /// If false, objects are returned without their value bytes.
@@ -73,14 +73,14 @@ pub struct Scanned {
     /// Sorted by name.
     pub entries: Vec<ScannedKey>,
     /// The last name scanned; `None` if the range is exhausted.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "kv_core::blob::option")]
     pub end: Option<Bytes>,
 }
 
 /// A key and its durable object, which may be a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ScannedKey {
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub name: Bytes,
     pub object: Object,
 }

@@ -7,6 +7,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::quorum::age::Reading;
+use kv_core::reap;
+use kv_core::request::{Answer, Failure, Request};
+use kv_core::transfer::{Objects, Versions};
+use kv_core::version::Timestamp;
+use kv_core::version::fence::Ballot;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessAnswer, AccessRequest};
@@ -16,14 +24,6 @@ use super::redis::{RedisRequest, RedisResponse};
 use super::report::{Inspect, Inspection};
 use super::sample::Sample;
 use super::tree::{TreeAnswer, TreeFailure, TreeRequest};
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::quorum::age::Reading;
-use crate::core::reap;
-use crate::core::request::{Answer, Failure, Request};
-use crate::core::transfer::{Objects, Versions};
-use crate::core::version::Timestamp;
-use crate::core::version::fence::Ballot;
 
 /// A request from a client to a node.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -95,7 +95,7 @@ pub enum ToReplica {
         deadline_ms: u32,
         key: Key,
         /// The whole object after the merge, encoded.
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         object: Bytes,
         /// Set when the receiver is a fallback: the primary for which it keeps the object as a hint.
         hint: Option<StoreId>,
@@ -187,7 +187,7 @@ pub enum ToReplica {
     Count {
         id: u64,
         partition: Partition,
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         bucket: Bytes,
     },
     /// Like `Count`, for every bucket. Answered by [`ToCoordinator::BucketsCounted`]. Since version 4.
@@ -226,7 +226,7 @@ pub enum ToReplica {
         deadline_ms: u32,
         key: Key,
         /// The whole object after the merge, encoded.
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         object: Bytes,
         /// The claim that the object was written under.
         ballot: Ballot,
@@ -417,10 +417,10 @@ pub enum ToCoordinator {
     Sample { id: u64, sample: Box<Sample> },
 }
 
-/// An encoded [`crate::core::version::Object`].
+/// An encoded [`kv_core::version::Object`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Object(#[serde(with = "crate::core::blob")] pub Bytes);
+pub struct Object(#[serde(with = "kv_core::blob")] pub Bytes);
 
 /// One replica's state for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

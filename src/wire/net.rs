@@ -92,7 +92,7 @@ pub async fn connect(address: &str) -> io::Result<Stream> {
 }
 
 /// A `host:port` whose name has been resolved. The lookup is a separate step, so that connect timeouts can exclude it.
-pub(crate) enum Destination<'a> {
+pub enum Destination<'a> {
     Real(Vec<SocketAddr>),
     Simulated(&'static dyn World, &'a str),
 }

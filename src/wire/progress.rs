@@ -8,7 +8,7 @@ use tokio::io::AsyncWrite;
 
 /// Reports each write that succeeds after the socket was full, which shows that the other end is reading. Other writes
 /// show nothing, because the local kernel accepts them even if the other end is dead.
-pub(crate) struct ProgressWriter<W, F> {
+pub struct ProgressWriter<W, F> {
     io: W,
     on_progress: F,
     was_full: bool,
@@ -39,14 +39,12 @@ impl<W: AsyncWrite + Unpin, F: Fn() + Unpin> AsyncWrite for ProgressWriter<W, F>
 }
 
 /// Decides when a receiver sends a heartbeat reply unasked, because the sender's pings are behind a long message.
-#[cfg(feature = "server")]
 #[derive(Default)]
-pub(crate) struct Keepalive {
+pub struct Keepalive {
     /// The start of the current interval without a complete message.
     since: Option<tokio::time::Instant>,
 }
 
-#[cfg(feature = "server")]
 impl Keepalive {
     const INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 

@@ -1,14 +1,14 @@
 //! Requests between nodes that serve the Redis API. Since version 4.
 
 use bytes::Bytes;
+use kv_core::collection::Kind;
+use kv_core::id::{Epoch, StoreId};
+use kv_core::key::Key;
+use kv_core::request::{Failure, Request, Value};
+use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_PAGE_COPIES};
-use crate::core::collection::Kind;
-use crate::core::id::{Epoch, StoreId};
-use crate::core::key::Key;
-use crate::core::request::{Failure, Request, Value};
-use crate::core::version::Timestamp;
 
 /// What a client subscribes to. Each kind has its own namespace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -19,7 +19,6 @@ pub enum TopicKind {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum RedisRequest {
     /// The sender knows that every member supports collections. Not answered, and repeated on each new link.
     EnableCollections,
@@ -29,7 +28,7 @@ pub enum RedisRequest {
     Query {
         key: Key,
         values: Vec<Value>,
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         program: Bytes,
     },
     /// Delivers a message to the receiver's subscribers. Answered by `Receivers`. Never resent.
@@ -46,7 +45,6 @@ pub enum RedisRequest {
 
 /// The requests with which one replica copies a large collection from another.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum PageRequest {
     /// Like `ToReplica::Store` of the newest object on `source`, from which the receiver fetches the pages that it
     /// lacks. The key's later writes wait for it. [`RedisResponse::Copied`] precedes the answer. If the receiver is the
@@ -61,7 +59,6 @@ pub enum PageRequest {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ForwardedCommand {
     pub epoch: Epoch,
     pub deadline_ms: u32,
@@ -75,7 +72,6 @@ pub struct ForwardedCommand {
 
 /// How a command must be ordered among the others on its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Constraints {
     /// An earlier write with an unknown outcome has at most this timestamp. The command must outrank it.
     pub after: Option<Timestamp>,
@@ -86,7 +82,6 @@ pub struct Constraints {
 
 /// While a key is held, its queue runs only the requests that have the holder's token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Hold {
     pub token: u64,
     pub action: HoldAction,
@@ -94,7 +89,6 @@ pub struct Hold {
 
 /// Only `Use` executes the request. A node of version 4 executes all, so the others come with an empty program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HoldAction {
     Acquire,
     Renew,
@@ -110,7 +104,6 @@ impl Constraints {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum RedisResponse {
     Evaluated(Result<Bytes, Failure>),
     Receivers(u64),

@@ -4,17 +4,17 @@
 //! Otherwise the callee follows its `Welcome` with a [`RelayAnswer`], and then copies bytes between the client and that
 //! node. The client starts again from the TLS handshake, so the second node authenticates the client itself.
 
+use kv_core::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::handshake::{Hello, Role};
-use crate::core::id::NodeId;
 
 /// Success, or why the node cannot be reached.
-pub(crate) type RelayAnswer = Result<(), String>;
+pub type RelayAnswer = Result<(), String>;
 
 /// A [`Hello`] with an optional last field. Nodes before protocol version 4 refuse it if that field is present.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct RelayHello {
+pub struct RelayHello {
     magic: String,
     oldest: u16,
     newest: u16,
@@ -29,17 +29,17 @@ impl RelayHello {
         RelayHello { magic, oldest, newest, cluster, role, target }
     }
 
-    #[cfg(feature = "server")]
     pub fn into_parts(self) -> (Hello, Option<NodeId>) {
         let RelayHello { magic, oldest, newest, cluster, role, target } = self;
         (Hello { magic, oldest, newest, cluster, role }, target)
     }
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 mod tests {
+    use kv_core::msgpack::decode;
+
     use super::*;
-    use crate::core::msgpack::decode;
 
     #[test]
     fn without_a_target_it_is_an_ordinary_hello() {

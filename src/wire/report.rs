@@ -9,20 +9,18 @@ mod service;
 mod tombstones;
 mod transfers;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
-use crate::core::bucket::Bucket;
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::ring::Ring;
-
 pub use anti_entropy::{AntiEntropyReport, ExchangeReport, RepairReport, UnsyncedReport};
 pub use backup::{BackupAnswer, BackupRequest, SnapshotReport};
+use bytes::Bytes;
 pub use cluster::{
     ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, SessionState, StoreFate, UnderReplicated,
 };
 pub use hints::{HintReport, HintsReport};
+use kv_core::bucket::Bucket;
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::ring::Ring;
+use serde::{Deserialize, Serialize};
 pub use service::{
     KeeperRole, NookeeperReport, ParticipantReport, SESSIONS_SHOWN_MAX, ServiceReport, SessionReport, ZooKeeperReport,
 };
@@ -49,7 +47,7 @@ pub enum Inspect {
     /// The hints that this node holds.
     Hints,
     /// This node's unreaped tombstones and expired values, optionally in one bucket.
-    Tombstones(#[serde(with = "crate::core::blob::name")] Option<Bytes>),
+    Tombstones(#[serde(with = "kv_core::blob::name")] Option<Bytes>),
     /// This node's anti-entropy progress.
     AntiEntropy,
     /// Takes, reads or releases a backup snapshot.
@@ -57,7 +55,7 @@ pub enum Inspect {
     /// Starts anti-entropy at once. Unlike the reports, this changes data; repeating it restarts the repair.
     Repair {
         /// Restricts the repair to one bucket.
-        #[serde(with = "crate::core::blob::name")]
+        #[serde(with = "kv_core::blob::name")]
         bucket: Option<Bytes>,
         /// Compare all of the node's partitions, not only the pairs that it leads.
         all: bool,

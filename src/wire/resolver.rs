@@ -22,11 +22,11 @@ const FIRST_WAIT: Duration = Duration::from_secs(12);
 /// Beyond this many names, the previous answers are dropped.
 const NAMES_MAX: usize = 4096;
 
-pub(crate) static SYSTEM: Resolver = Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.collect()));
+pub static SYSTEM: Resolver = Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.collect()));
 
 type Answer = Result<Vec<SocketAddr>, String>;
 
-pub(crate) struct Resolver {
+pub struct Resolver {
     look_up: fn(&str) -> io::Result<Vec<SocketAddr>>,
     names: Mutex<BTreeMap<String, Name>>,
 }
@@ -59,7 +59,6 @@ impl Resolver {
     }
 
     /// Whether connections to `host:port` are waiting for a lookup.
-    #[cfg(feature = "client")]
     pub fn is_waiting(&self, address: &str) -> bool {
         let names = self.names();
         let name = split(address).and_then(|(host, _)| names.get(host));

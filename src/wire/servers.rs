@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::core::id::NodeId;
+use kv_core::id::NodeId;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadAddress {
@@ -118,8 +118,9 @@ fn parse_server(entry: &str) -> Result<(NodeId, String), BadServers> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn server_list_keeps_its_order() {

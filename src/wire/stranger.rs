@@ -59,8 +59,8 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::wire::frame::{GREETING, encode};
-    use crate::wire::handshake::{Hello, Role};
+    use crate::frame::{GREETING, encode};
+    use crate::handshake::{Hello, Role};
 
     #[test]
     fn reply_in_another_protocol_is_explained() {

@@ -8,13 +8,12 @@
 mod failure;
 
 use bytes::Bytes;
+pub use failure::TreeFailure;
+use kv_core::bucket::Bucket;
+use kv_core::id::Epoch;
 use serde::{Deserialize, Serialize};
 
 use super::change::{ChangeAnswer, ChangeRequest};
-use crate::core::bucket::Bucket;
-use crate::core::id::Epoch;
-
-pub use failure::TreeFailure;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum TreeRequest {
@@ -29,7 +28,7 @@ pub enum TreeRequest {
     /// Creates a znode. Answered by [`TreeAnswer::Written`].
     Create {
         path: String,
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         data: Bytes,
         /// Whether the service appends a sequence number to the path.
         sequential: bool,
@@ -40,7 +39,7 @@ pub enum TreeRequest {
     /// Replaces a znode's data. Answered by [`TreeAnswer::Written`].
     Set {
         path: String,
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         data: Bytes,
         /// The required version; `None` accepts any.
         expected: Option<u64>,
@@ -151,7 +150,7 @@ impl TreeAnswer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TreeNode {
     pub path: String,
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub data: Bytes,
     pub stat: NodeStat,
     pub revision: u64,
@@ -197,7 +196,7 @@ pub struct Watched {
 pub struct WatchedNode {
     pub path: String,
     /// `None` in a subtree watch.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "kv_core::blob::option")]
     pub data: Option<Bytes>,
     pub stat: NodeStat,
 }

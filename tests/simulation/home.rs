@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kv::coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use kv::core::id::StoreId;
 use kv::storage::home::memory::{DatabaseFile, MemoryDirectory, MemoryHome, Snapshot};
 use kv::storage::home::{FreeSpace, Home, Identity, Joined};
 use kv::storage::memory::MemoryDisk;
 use kv::storage::{Engine, StorageError};
+use kv_coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use rand::rngs::StdRng;
 
 use crate::recorder::Recorder;

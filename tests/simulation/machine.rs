@@ -11,11 +11,11 @@ use kv::coordination::nookeeper::Nookeeper;
 use kv::core::hint;
 use kv::core::id::StoreId;
 use kv::core::key::Key;
-use kv::mutant;
 use kv::node::bootstrap::{Ending, SharedHome};
 use kv::node::env::{Env, Simulated};
 use kv::storage::home::Home;
 use kv::storage::{Ranges, Space};
+use kv_core::mutant;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
@@ -98,7 +98,7 @@ impl Machine {
         self.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
-    /// Erases the drive. Under [`Mutant::ContinueAfterWipe`](kv::mutants::Mutant), the store keeps its ID.
+    /// Erases the drive. Under [`Mutant::ContinueAfterWipe`](kv_core::mutants::Mutant), the store keeps its ID.
     pub fn wipe(&self) {
         if mutant!(ContinueAfterWipe) {
             self.drive.disk().wipe();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kv::core::id::NodeId;
 use kv::core::key::Key;
-use kv::mutants::Mutant;
+use kv_core::mutants::Mutant;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kv::mutants::{Mutant, activate};
+use kv_core::mutants::{Mutant, activate};
 
 use crate::history::{Fault, Quorums};
 use crate::nemesis::Kind;

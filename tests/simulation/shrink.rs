@@ -113,7 +113,7 @@ mod tests {
     #[test]
     #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
     fn a_broken_history_becomes_a_short_one() {
-        use kv::mutants::{Mutant, activate};
+        use kv_core::mutants::{Mutant, activate};
         activate(Some(Mutant::DropDot));
         let report = run(Plan::of(0));
         let (left, short) = smallest(|| Plan::of(0), &report).expect("it fails");

@@ -8,8 +8,8 @@ use std::time::Duration;
 use kv::client::{BlindWrite, Builder, ClientError};
 use kv::core::id::NodeId;
 use kv::core::key::Key;
-use kv::mutants::{Mutant, activate};
 use kv::wire::report::{Inspect, Inspection};
+use kv_core::mutants::{Mutant, activate};
 
 use crate::cluster::SimCluster;
 use crate::history::{Call, ClientId, Covering, History, Micros, Outcome, Quorums, What, WriteId};

@@ -13,16 +13,16 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use outcome::{MemorySample, Outcome};
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::task::JoinSet;
+use workload::{Command, MERGE_DATABASE, Operation, Workload};
 
 use crate::BenchError;
 use crate::driver::{Interface, RespConnection};
 use crate::machine;
 use crate::nodes::{Nodes, Sync};
-use outcome::{MemorySample, Outcome};
-use workload::{Command, MERGE_DATABASE, Operation, Workload};
 
 const SMALL_ELEMENTS: u32 = 10;
 /// Elements per command while collections are filled.

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv::wire::access::Login;
-use kv::wire::dial::dial;
-use kv::wire::frame::{self, FrameLimits, FrameReader};
-use kv::wire::handshake::{Hello, Role, Welcome};
-use kv::wire::message::{ToClient, ToNode};
-use kv::wire::net::Stream;
-use kv::wire::report::{Inspect, Inspection};
-use kv::wire::tls::{Tls, Transport};
+use kv_wire::access::Login;
+use kv_wire::dial::dial;
+use kv_wire::frame::{self, FrameLimits, FrameReader};
+use kv_wire::handshake::{Hello, Role, Welcome};
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::net::Stream;
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tls::{Tls, Transport};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use kv::core::id::{Epoch, NodeId, StoreId};
-use kv::core::key::Key;
-use kv::core::request::{Answer, Failure, Operation, Value};
-use kv::core::ring::{Member, Ring};
-use kv::wire::frame::{self, FrameLimits, FrameReader, GREETING};
-use kv::wire::handshake::{Hello, Welcome};
-use kv::wire::message::{ToClient, ToNode};
-use kv::wire::report::{Inspect, Inspection, RingReport};
+use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Operation, Value};
+use kv_core::ring::{Member, Ring};
+use kv_wire::frame::{self, FrameLimits, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Welcome};
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::report::{Inspect, Inspection, RingReport};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use kv::core::key::Key;
+use kv_core::key::Key;
 use rand::rngs::SmallRng;
 
 use super::line::{Line, Reply};

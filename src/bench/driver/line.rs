@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use kv::core::bucket::BlindWrite;
-use kv::core::key::Key;
-use kv::core::request::{Answer, Failure, Operation, Options, Request};
-use kv::wire::message::{ToClient, ToNode};
+use kv_core::bucket::BlindWrite;
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Operation, Options, Request};
+use kv_wire::message::{ToClient, ToNode};
 use serde::Serialize;
 
 use super::connection::{Connection, Credentials};

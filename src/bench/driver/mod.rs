@@ -20,24 +20,23 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use connection::Connection;
+pub use connection::Credentials;
 use indicatif::{ProgressBar, ProgressStyle};
-use kv::core::key::Key;
-use kv::core::request::Options;
-use kv::core::ring::Ring;
-use kv::wire::report::{Inspect, Inspection, RingReport, StatusReport};
+use keep_going::{Loop, Source};
+use kv_core::key::Key;
+use kv_core::request::Options;
+use kv_core::ring::Ring;
+use kv_wire::report::{Inspect, Inspection, RingReport, StatusReport};
+pub use line::{Interface, Line, kind};
+pub use mix::{Commands, Mix};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+pub use resp::RespConnection;
 use tokio::task::LocalSet;
 
 use crate::BenchError;
 use crate::measure::{Load, Measured, Recorder};
-use connection::Connection;
-use keep_going::{Loop, Source};
-
-pub use connection::Credentials;
-pub use line::{Interface, Line, kind};
-pub use mix::{Commands, Mix};
-pub use resp::RespConnection;
 
 /// Requests in flight per connection during the initial load.
 const LOAD_IN_FLIGHT: usize = 16;

@@ -6,9 +6,9 @@ use std::io;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv::core::key::Key;
-use kv::wire::access::Login;
-use kv::wire::net::Stream;
+use kv_core::key::Key;
+use kv_wire::access::Login;
+use kv_wire::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 

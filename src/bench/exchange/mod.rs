@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use kv::client::{Client, ClientError, Put};
-use kv::config::SyncPolicy;
-use kv::core::id::NodeId;
-use kv::testing::{Cluster, ClusterError};
-use kv::wire::report::{Inspect, Inspection, RepairReport};
+use kv_client::{Client, ClientError, Put};
+use kv_config::SyncPolicy;
+use kv_core::id::NodeId;
+use kv_testing::{Cluster, ClusterError};
+use kv_wire::report::{Inspect, Inspection, RepairReport};
 
 use crate::BenchError;
 

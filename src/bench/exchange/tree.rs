@@ -5,11 +5,11 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv::core::id::Partition;
-use kv::core::key::Key;
-use kv::core::merkle::{Leaves, leaf_count};
-use kv::core::ring::PARTITIONS_DEFAULT;
-use kv::core::version::{Actor, Dot, Object, Payload, Record, Sibling};
+use kv_core::id::Partition;
+use kv_core::key::Key;
+use kv_core::merkle::{Leaves, leaf_count};
+use kv_core::ring::PARTITIONS_DEFAULT;
+use kv_core::version::{Actor, Dot, Object, Payload, Record, Sibling};
 
 const WRITES: u32 = 200_000;
 /// The unit of CPU time in `/proc`.

@@ -12,11 +12,11 @@ pub mod node;
 use std::time::Duration;
 
 use clap::Args;
+use node::Processes;
 
 use crate::BenchError;
 use crate::measure::{Load, Measured};
 use crate::report::{self, Row};
-use node::Processes;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {

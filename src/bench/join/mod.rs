@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use kv::client::{Client, ClientError};
-use kv::core::id::NodeId;
-use kv::core::ring::change::Action;
-use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
-use kv::wire::report::{Inspect, Inspection};
+use kv_client::{Client, ClientError};
+use kv_core::id::NodeId;
+use kv_core::ring::change::Action;
+use kv_wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
+use kv_wire::report::{Inspect, Inspection};
+use outcome::{Copied, Outcome};
+use stretch::Stretch;
 use tokio::task::LocalSet;
 
 use crate::BenchError;
 use crate::load::{Load, Pace, Shape};
 use crate::nodes::{Nodes, Sync};
-use outcome::{Copied, Outcome};
-use stretch::Stretch;
 
 /// Unmeasured pause in which the nodes finish background work from the initial load or the last rebalance.
 const SETTLE_TIME: Duration = Duration::from_secs(10);

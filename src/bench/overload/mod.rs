@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv::client::Client;
+use kv_client::Client;
+use outcome::{Offered, Outcome};
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
@@ -19,7 +20,6 @@ use crate::BenchError;
 use crate::load::{Load, Pace, Shape, Window};
 use crate::machine;
 use crate::nodes::{Nodes, Sync};
-use outcome::{Offered, Outcome};
 
 /// Concurrency levels tried to find the peak throughput.
 const CALLERS: [u32; 3] = [64, 256, 1024];

@@ -11,14 +11,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use kv::core::request::Options;
+use kv_core::request::Options;
+use outcome::{Outcome, Turn};
+use servers::Servers;
 
 use crate::BenchError;
 use crate::driver::{Commands, Data, Driver, Interface, Mix};
 use crate::measure::Load;
 use crate::nodes::{Nodes, Sync};
-use outcome::{Outcome, Turn};
-use servers::Servers;
 
 const CLIENTS: usize = 50;
 const KEYS: usize = 10_000;

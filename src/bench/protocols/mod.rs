@@ -13,14 +13,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use kv::core::request::Options;
+use kv_core::request::Options;
+use outcome::{Cost, Outcome};
 
 use crate::BenchError;
 use crate::driver::{Data, Driver, Interface};
 use crate::machine;
 use crate::measure::Load;
 use crate::nodes::{Nodes, Sync};
-use outcome::{Cost, Outcome};
 
 const KEYS: usize = 10_000;
 const IN_FLIGHT: [usize; 2] = [1, 16];

@@ -7,11 +7,10 @@ use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use kv_config::{Config, ConfigError, Loader, Overrides};
+use kv_core::id::NodeId;
+use kv_wire::servers::entries;
 use tempfile::TempDir;
-
-use kv::config::{Config, ConfigError, Loader, Overrides};
-use kv::core::id::NodeId;
-use kv::wire::servers::entries;
 
 use crate::demo::Demo;
 use crate::logging::LogFormat;

@@ -9,8 +9,8 @@ use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use kv::api::signals;
-use kv::testing::free_addresses;
+use kv_common::signals;
+use kv_testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::health;
@@ -158,7 +158,7 @@ impl Drop for Nodes {
 /// Reads the addresses of an existing demo in `folder`.
 fn read_addresses(folder: &Path) -> Option<Addresses> {
     let node = |id: usize| {
-        let config = kv::config::Config::load(&folder.join(format!("node{id}.toml")), &Default::default()).ok()?;
+        let config = kv_config::Config::load(&folder.join(format!("node{id}.toml")), &Default::default()).ok()?;
         Some(vec![config.node.listen, config.node.http.listen?, config.node.resp.listen?])
     };
     (1..=NODES).map(node).collect()

@@ -1,6 +1,6 @@
 //! Raises the limit on open files. Each connection uses one file descriptor.
 
-use kv::config::NodeConfig;
+use kv_config::NodeConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors for the storage engine, plus a margin for the log, the coordination service and peer connections.

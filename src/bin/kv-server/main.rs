@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     for warning in config.warnings().into_iter().chain(files::raise_limit(&config.node)) {
         log::warn!("{warning}");
     }
-    match kv::api::process::run(config) {
+    match kv_api::process::run(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::error!("{error}");

@@ -3,9 +3,9 @@
 use std::io::{self, BufRead, Write};
 use std::process::ExitCode;
 
-use kv::api::recovery::{Recovery, RecoveryError};
-use kv::config::Config;
-use kv::coordination::nookeeper::store::Recovered;
+use kv_api::recovery::{Recovery, RecoveryError};
+use kv_config::Config;
+use kv_coordination::nookeeper::store::Recovered;
 
 const CONFIRMATION: &str = "recover";
 

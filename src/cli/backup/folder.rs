@@ -12,9 +12,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kv::core::collection::value_of;
-use kv::core::key::Key;
-use kv::core::version::Object;
+use kv_core::collection::value_of;
+use kv_core::key::Key;
+use kv_core::version::Object;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::manifest::{FORMAT, Manifest, MetadataSummary};

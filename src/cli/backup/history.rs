@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv::core::access::Users;
-use kv::core::id::ClusterId;
+use kv_core::access::Users;
+use kv_core::id::ClusterId;
 use serde::{Deserialize, Serialize};
 
 pub const HISTORY: &str = "/kv/restores";

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kv::client::Backup;
-use kv::core::bucket::Bucket;
-use kv::core::id::{ClusterId, NodeId, StoreId};
-use kv::wire::report::SnapshotReport;
+use kv_client::Backup;
+use kv_core::bucket::Bucket;
+use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_wire::report::SnapshotReport;
 use serde::{Deserialize, Serialize};
 
 use crate::text::count;

@@ -6,10 +6,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use kv::coordination::registry::{ROOT, USERS};
-use kv::coordination::tree::SEQUENCE_DIGITS;
-use kv::core::access::Users;
-use kv::core::id::ClusterId;
+use kv_coordination::registry::{ROOT, USERS};
+use kv_coordination::tree::SEQUENCE_DIGITS;
+use kv_core::access::Users;
+use kv_core::id::ClusterId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::history::{HISTORY, History};

@@ -1,7 +1,7 @@
 //! `kv-cli backup`: takes an online backup of a cluster.
 //!
 //! All nodes take a snapshot at the same time and keep serving. The snapshots are read together and merged, so the
-//! backup stores each key once rather than once per replica. See [`kv::client::Backup`].
+//! backup stores each key once rather than once per replica. See [`kv_client::Backup`].
 
 pub mod folder;
 pub mod history;
@@ -14,11 +14,11 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
-use kv::client::{Backup as BackupReader, Client};
-use kv::core::bucket::Bucket;
-use kv::core::id::NodeId;
-use kv::core::transfer::Pace;
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_client::{Backup as BackupReader, Client};
+use kv_core::bucket::Bucket;
+use kv_core::id::NodeId;
+use kv_core::transfer::Pace;
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -9,10 +9,10 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use kv::core::blob;
-use kv::core::key::Key;
-use kv::core::msgpack;
-use kv::wire::message::Object;
+use kv_core::blob;
+use kv_core::key::Key;
+use kv_core::msgpack;
+use kv_wire::message::Object;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::staging::create_private;

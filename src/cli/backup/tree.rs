@@ -1,8 +1,8 @@
 //! Reads and conditional writes of znodes, for backup and restore.
 
 use bytes::Bytes;
-use kv::client::{Client, ClientError};
-use kv::wire::tree::{TreeAnswer, TreeFailure, TreeNode, TreeRequest};
+use kv_client::{Client, ClientError};
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeNode, TreeRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use kv::wire::change::{ChangeAnswer, ChangeRequest};
+use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

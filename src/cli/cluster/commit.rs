@@ -1,10 +1,10 @@
 //! `kv-cli cluster commit`: starts a rebalance from the staged changes.
 
 use clap::Args;
-use kv::client::ClientError;
-use kv::core::ring::change::Action;
-use kv::wire::change::{ChangeAnswer, ChangeFailure, ChangeRequest, PlanReport};
-use kv::wire::tree::TreeFailure;
+use kv_client::ClientError;
+use kv_core::ring::change::Action;
+use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeRequest, PlanReport};
+use kv_wire::tree::TreeFailure;
 use serde_json::json;
 
 use super::plan;
@@ -108,10 +108,11 @@ async fn explain_conflict(error: CliError, changes: &RebalanceClient) -> CliErro
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+    use kv_core::ring::change::Refusal;
+
     use super::*;
     use crate::rebalance::placement::tests::plan_of;
-    use kv::core::id::NodeId;
-    use kv::core::ring::change::Refusal;
 
     #[test]
     fn force_overrides_only_safety_checks() {

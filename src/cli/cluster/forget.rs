@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv::client::ClientError;
-use kv::coordination::registry::StoreState;
-use kv::core::id::NodeId;
-use kv::core::ring::change::{Action, Direction};
-use kv::wire::change::{ChangeAnswer, ChangeRequest};
-use kv::wire::tree::TreeFailure;
+use kv_client::ClientError;
+use kv_coordination::registry::StoreState;
+use kv_core::id::NodeId;
+use kv_core::ring::change::{Action, Direction};
+use kv_wire::change::{ChangeAnswer, ChangeRequest};
+use kv_wire::tree::TreeFailure;
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -16,8 +16,8 @@ mod waits;
 mod watch;
 
 use clap::Subcommand;
-use kv::core::id::NodeId;
-use kv::core::ring::change::Action;
+use kv_core::id::NodeId;
+use kv_core::ring::change::Action;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kv::core::id::{NodeId, StoreId};
-use kv::core::ring::Ring;
-use kv::wire::change::ChangeReport;
+use kv_core::id::{NodeId, StoreId};
+use kv_core::ring::Ring;
+use kv_wire::change::ChangeReport;
 
 use crate::table;
 

@@ -1,9 +1,9 @@
 //! `kv-cli cluster plan`: previews the staged changes.
 
 use clap::Args;
-use kv::api::advice::remedies;
-use kv::core::ring::change::{Action, Standing};
-use kv::wire::change::{NodePlanReport, PlanReport};
+use kv_common::advice::remedies;
+use kv_core::ring::change::{Action, Standing};
+use kv_wire::change::{NodePlanReport, PlanReport};
 use serde_json::{Value, json};
 
 use crate::connection::ConnectOptions;
@@ -158,10 +158,11 @@ pub fn as_json(planned: &Preview) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+
     use super::*;
     use crate::rebalance::placement;
     use crate::rebalance::placement::tests::{plan_of, ring};
-    use kv::core::id::NodeId;
 
     fn planned(actions: &[Action]) -> Preview {
         let plan = plan_of(actions);
@@ -206,7 +207,7 @@ mod tests {
         assert!(text.contains("\n  Add a node in the same plan (`kv-cli -x cluster join`)"), "{text}");
         assert!(!text.contains("starts the rebalance"), "{text}");
         let text = shown(&planned(&[]));
-        let reason = kv::core::ring::change::Refusal::Nothing;
+        let reason = kv_core::ring::change::Refusal::Nothing;
         assert!(text.starts_with(&format!("\n* Impossible: {reason}.\n  Stage a change first")), "{text}");
     }
 

@@ -1,8 +1,8 @@
 //! The `kv-cli cluster` commands that edit the staged changes: `join`, `leave`, `remove`, `replace`, `set` and `clear`.
 
 use clap::Args;
-use kv::core::ring::change::Action;
-use kv::wire::change::{ChangeRequest, StagedReport};
+use kv_core::ring::change::Action;
+use kv_wire::change::{ChangeRequest, StagedReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -159,8 +159,9 @@ fn print(staged: &StagedReport, cluster: &str, output: &mut Output) {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+
     use super::*;
-    use kv::core::id::NodeId;
 
     #[test]
     fn superseded_actions_are_listed() {

@@ -1,9 +1,9 @@
 //! `kv-cli cluster status`: one node's view of membership, coordination and replication.
 
 use clap::Args;
-use kv::api::advice::{advise, has_leader, primaries_per_partition};
-use kv::core::id::NodeId;
-use kv::wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
+use kv_common::advice::{advise, has_leader, primaries_per_partition};
+use kv_core::id::NodeId;
+use kv_wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
-use kv::client::Client;
-use kv::coordination::registry::{LIVE, Live, STORES, StoreRecord, StoreState};
-use kv::core::id::{NodeId, StoreId};
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_client::Client;
+use kv_coordination::registry::{LIVE, Live, STORES, StoreRecord, StoreState};
+use kv_core::id::{NodeId, StoreId};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde::de::DeserializeOwned;
 
 use crate::exit::CliError;
@@ -87,7 +87,7 @@ async fn read<T: DeserializeOwned>(client: &Client, folder: &str, name: &str) ->
     match client.tree(TreeRequest::Get { path: format!("{folder}/{name}"), sync: false }).await {
         Ok(TreeAnswer::Node(node)) => Ok(serde_json::from_slice(&node.data).ok()),
         Ok(_) => Err(CliError::unexpected_response()),
-        Err(kv::client::ClientError::Tree(kv::wire::tree::TreeFailure::NoNode { .. })) => Ok(None),
+        Err(kv_client::ClientError::Tree(kv_wire::tree::TreeFailure::NoNode { .. })) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kv::core::id::{Partition, StoreId};
-use kv::core::ring::change::Waits;
-use kv::wire::change::WaitingReport;
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::change::Waits;
+use kv_wire::change::WaitingReport;
 
 use super::names::Names;
 
@@ -73,9 +73,10 @@ fn waiting_for(stores: &[(StoreId, bool)], task: &str, remedy: &str, names: &Nam
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::Epoch;
+
     use super::super::names::tests::names;
     use super::*;
-    use kv::core::id::Epoch;
 
     fn words(waits: Waits) -> String {
         describe(&waits, &names(&[1, 2, 4]))

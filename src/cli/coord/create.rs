@@ -1,8 +1,8 @@
 //! `kv-cli coord create`: creates a znode, and keeps an ephemeral one alive.
 
 use clap::Args;
-use kv::client::Client;
-use kv::wire::tree::TreeRequest;
+use kv_client::Client;
+use kv_wire::tree::TreeRequest;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::watch::Watcher;

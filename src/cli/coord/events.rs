@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv::wire::tree::{Watched, WatchedNode};
+use kv_wire::tree::{Watched, WatchedNode};
 use serde_json::json;
 
 use super::data;
@@ -103,8 +103,9 @@ impl Event<'_> {
 
 #[cfg(test)]
 mod tests {
+    use kv_wire::tree::{NodeStat, Seen};
+
     use super::*;
-    use kv::wire::tree::{NodeStat, Seen};
 
     fn node(path: &str, created: u64, modified: u64) -> WatchedNode {
         let version = modified - created;

@@ -11,8 +11,8 @@ mod watch;
 mod write;
 
 use clap::Subcommand;
-use kv::coordination::registry::ROOT;
-use kv::wire::tree::{NodeStat, TreeAnswer};
+use kv_coordination::registry::ROOT;
+use kv_wire::tree::{NodeStat, TreeAnswer};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;

@@ -1,7 +1,7 @@
 //! `kv-cli coord ls` and `kv-cli coord get`.
 
 use clap::Args;
-use kv::wire::tree::{TreeAnswer, TreeNode, TreeRequest};
+use kv_wire::tree::{TreeAnswer, TreeNode, TreeRequest};
 use serde_json::json;
 
 use super::print_stat;

@@ -1,10 +1,10 @@
 //! `kv-cli coord status`: the leader, voters and sessions of the coordination service.
 
 use clap::Args;
-use kv::client::ClientError;
-use kv::core::id::NodeId;
-use kv::core::ring::Member;
-use kv::wire::report::{
+use kv_client::ClientError;
+use kv_core::id::NodeId;
+use kv_core::ring::Member;
+use kv_wire::report::{
     Inspect, Inspection, KeeperRole, NookeeperReport, ParticipantReport, ServiceReport, SessionReport, ZooKeeperReport,
 };
 use serde_json::json;

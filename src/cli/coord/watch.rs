@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use kv::client::Client;
-use kv::wire::tree::{Seen, TreeAnswer, TreeRequest, Watched};
+use kv_client::Client;
+use kv_wire::tree::{Seen, TreeAnswer, TreeRequest, Watched};
 use tokio::time::sleep;
 
 use super::events::events;

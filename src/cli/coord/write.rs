@@ -1,7 +1,7 @@
 //! `kv-cli coord set` and `kv-cli coord delete`.
 
 use clap::Args;
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 
 use super::{data, guard, print_written};

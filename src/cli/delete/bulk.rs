@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use kv::client::{Client, ClientError, Listing};
+use kv_client::{Client, ClientError, Listing};
 use serde_json::json;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use kv::client::Contents;
+use kv_client::Contents;
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;

@@ -5,8 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use kv::client::Contents;
-use kv::core::key::{DEFAULT_BUCKET, Key};
+use kv_client::Contents;
+use kv_core::key::{DEFAULT_BUCKET, Key};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -204,7 +204,7 @@ pub fn now_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use kv::client::{AnyEntry, AnyValue};
+    use kv_client::{AnyEntry, AnyValue};
 
     use super::*;
     use crate::export_format::ExportedKey;
@@ -227,7 +227,7 @@ mod tests {
     fn an_export_round_trips() {
         for bytes in [&b"plain"[..], b"", b"\x00\x01", b"\xff\xfe", "\u{1f980}\"\\".as_bytes(), br#"{"base64":"eA=="}"#]
         {
-            let value = |expires_ms: Option<u64>| kv::client::Value {
+            let value = |expires_ms: Option<u64>| kv_client::Value {
                 bytes: Bytes::copy_from_slice(bytes),
                 metadata: expires_ms.map(|_| Bytes::copy_from_slice(bytes)),
                 written_ms: 5,

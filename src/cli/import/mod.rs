@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use kv::client::Client;
+use kv_client::Client;
 
 use self::entry::{Entry, ParseError};
 use self::redis::server::{Server, TlsOptions, is_url};

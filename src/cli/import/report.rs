@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv::client::ClientError;
+use kv_client::ClientError;
 use serde_json::json;
 
 use super::entry::{Entry, NOT_UTF8, ParseError};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Instant;
 
-use kv::client::{Client, ClientError};
-use kv::core::key::Token;
+use kv_client::{Client, ClientError};
+use kv_core::key::Token;
 use tokio::task::JoinSet;
 
 use super::entry::Entry;

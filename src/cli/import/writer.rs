@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv::client::{BlindWrite, Client, ClientError, Failure};
+use kv_client::{BlindWrite, Client, ClientError, Failure};
 use tokio::time::sleep;
 
 use super::entry::{Data, Entry, Value, now_ms};

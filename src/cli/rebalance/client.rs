@@ -1,9 +1,9 @@
 //! Sends rebalance requests and attaches advice to their errors.
 
-use kv::api::advice::remedies;
-use kv::client::{Client, ClientError};
-use kv::wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
-use kv::wire::tree::TreeFailure;
+use kv_client::{Client, ClientError};
+use kv_common::advice::remedies;
+use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
+use kv_wire::tree::TreeFailure;
 
 use crate::connection::ConnectOptions;
 use crate::exit::CliError;
@@ -72,10 +72,11 @@ fn advised(error: ClientError, cluster: &str) -> CliError {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+    use kv_core::ring::change::{Origin, Refusal};
+
     use super::*;
     use crate::exit::Exit;
-    use kv::core::id::NodeId;
-    use kv::core::ring::change::{Origin, Refusal};
 
     #[test]
     fn each_failure_suggests_a_command() {

@@ -1,8 +1,8 @@
 //! Estimates the size of a partition.
 
-use kv::client::ClientError;
-use kv::core::ring::{Member, Ring};
-use kv::wire::report::{Inspection, StatusReport};
+use kv_client::ClientError;
+use kv_core::ring::{Member, Ring};
+use kv_wire::report::{Inspection, StatusReport};
 
 use super::placement::shares;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kv::core::id::{NodeId, Partition, StoreId};
-use kv::core::ring::assign::{Explanation, explain};
-use kv::core::ring::{Member, Ring};
-use kv::wire::change::PlanReport;
+use kv_core::id::{NodeId, Partition, StoreId};
+use kv_core::ring::assign::{Explanation, explain};
+use kv_core::ring::{Member, Ring};
+use kv_wire::change::PlanReport;
 
 /// For each node, counts the partitions for which it is a primary and those where it is first in the preference list.
 pub fn shares(ring: &Ring) -> BTreeMap<NodeId, (u32, u32)> {
@@ -57,10 +57,11 @@ fn stores(ring: &Ring, numbers: &[u16]) -> Vec<StoreId> {
 
 #[cfg(test)]
 pub mod tests {
+    use kv_core::id::Epoch;
+    use kv_core::ring::change::{Action, Party, Situation, Standing, plan};
+    use kv_wire::change::{NodePlanReport, RefusalReport};
+
     use super::*;
-    use kv::core::id::Epoch;
-    use kv::core::ring::change::{Action, Party, Situation, Standing, plan};
-    use kv::wire::change::{NodePlanReport, RefusalReport};
 
     fn store(node: u32) -> StoreId {
         StoreId(u128::from(node))
@@ -97,7 +98,7 @@ pub mod tests {
             heirs: Default::default(),
         };
         let plan = plan(&situation, actions);
-        let node = |node: &kv::core::ring::change::NodePlan| NodePlanReport {
+        let node = |node: &kv_core::ring::change::NodePlan| NodePlanReport {
             node: node.before.node,
             store: node.before.store,
             is_live: true,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kv::client::Client;
-use kv::core::ring::assign::Explanation;
-use kv::wire::change::PlanReport;
-use kv::wire::report::{Inspect, Inspection, RingReport};
+use kv_client::Client;
+use kv_core::ring::assign::Explanation;
+use kv_wire::change::PlanReport;
+use kv_wire::report::{Inspect, Inspection, RingReport};
 use tokio::time::sleep;
 
 use super::client::RebalanceClient;

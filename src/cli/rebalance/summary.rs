@@ -1,7 +1,7 @@
 //! One-line descriptions of a rebalance.
 
-use kv::core::ring::change::{Direction, Origin, Standing};
-use kv::wire::change::{ChangeReport, Phases};
+use kv_core::ring::change::{Direction, Origin, Standing};
+use kv_wire::change::{ChangeReport, Phases};
 
 use crate::table::list;
 
@@ -46,9 +46,10 @@ pub fn standing(standing: Standing) -> &'static str {
 
 #[cfg(test)]
 pub mod tests {
+    use kv_core::id::{Epoch, NodeId, StoreId};
+    use kv_wire::change::StoreProgress;
+
     use super::*;
-    use kv::core::id::{Epoch, NodeId, StoreId};
-    use kv::wire::change::StoreProgress;
 
     /// A half-finished rebalance in which node 4 joins and takes partitions from node 1.
     pub fn joining() -> ChangeReport {
@@ -63,7 +64,7 @@ pub mod tests {
             number: 3,
             origin: Origin::Operator,
             through: NodeId(2),
-            actions: vec![kv::core::ring::change::Action::Join { node: NodeId(4) }],
+            actions: vec![kv_core::ring::change::Action::Join { node: NodeId(4) }],
             direction: Direction::Forward,
             committed_ms: 1_000,
             ended_ms: None,

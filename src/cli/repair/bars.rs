@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kv::core::id::NodeId;
+use kv_core::id::NodeId;
 
 use super::progress::RepairProgress;
 use crate::table::bytes;

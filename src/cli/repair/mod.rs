@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
+use kv_client::Client;
+use kv_core::id::NodeId;
+use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
 use self::bars::Bars;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection, RepairReport};
+use kv_client::Client;
+use kv_core::id::NodeId;
+use kv_wire::report::{Inspect, Inspection, RepairReport};
 use serde_json::{Value, json};
 
 use crate::status::failure_reason;

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
-use kv::client::{Backup, Client};
-use kv::coordination::registry::{BUCKETS, BucketRecord, all_properties, properties};
-use kv::core::bucket::{Bucket, CollectionMode, Conflict, QuorumSize};
-use kv::core::id::Epoch;
-use kv::core::key::DEFAULT_BUCKET;
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_client::{Backup, Client};
+use kv_coordination::registry::{BUCKETS, BucketRecord, all_properties, properties};
+use kv_core::bucket::{Bucket, CollectionMode, Conflict, QuorumSize};
+use kv_core::id::Epoch;
+use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use percent_encoding::percent_decode_str;
 
 use super::siblings::has_siblings;

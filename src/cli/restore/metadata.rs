@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kv::coordination::registry::USERS;
-use kv::core::access::{Denied, Users};
-use kv::core::id::ClusterId;
+use kv_coordination::registry::USERS;
+use kv_core::access::{Denied, Users};
+use kv_core::id::ClusterId;
 
 use super::{Policy, Report, znodes};
 use crate::backup::Manifest;

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv::client::{Client, ClientError, Failure};
-use kv::core::key::Key;
+use kv_client::{Client, ClientError, Failure};
+use kv_core::key::Key;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::backup::objects::{Chunk, Reader, Totals};

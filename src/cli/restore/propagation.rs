@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use kv::client::{Client, ClientError};
-use kv::core::id::{Epoch, NodeId};
-use kv::wire::report::{Inspect, Inspection, Liveness};
+use kv_client::{Client, ClientError};
+use kv_core::id::{Epoch, NodeId};
+use kv_wire::report::{Inspect, Inspection, Liveness};
 use tokio::time::sleep;
 
 use crate::exit::CliError;

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use kv::core::bucket::{Buckets, Conflict};
-use kv::core::version::Object;
+use kv_core::bucket::{Buckets, Conflict};
+use kv_core::version::Object;
 
 use super::buckets::ByName;
 use crate::backup::objects::Chunk;

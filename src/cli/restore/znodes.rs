@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
-use kv::client::ClientError;
-use kv::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use kv_client::ClientError;
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 use super::{Policy, Report};
 use crate::backup::metadata::{Znode, sequence_number};

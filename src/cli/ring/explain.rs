@@ -1,8 +1,8 @@
 //! `kv-cli ring --explain`: why each node has its share of the partitions.
 
-use kv::core::id::NodeId;
-use kv::core::ring::assign::{Explanation, Forced, NodeShare, ZoneShare};
-use kv::wire::change::PlanReport;
+use kv_core::id::NodeId;
+use kv_core::ring::assign::{Explanation, Forced, NodeShare, ZoneShare};
+use kv_wire::change::PlanReport;
 
 use super::moves;
 use crate::connection::ConnectOptions;
@@ -147,9 +147,10 @@ fn forced(zone: &ZoneShare) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::ring::change::Action;
+
     use super::*;
     use crate::rebalance::placement::tests::{plan_of, ring};
-    use kv::core::ring::change::Action;
 
     fn shown(explanation: &Explanation) -> String {
         let mut output = Output::new(false);

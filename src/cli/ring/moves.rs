@@ -1,7 +1,7 @@
 //! Describes the partitions that a rebalance is moving.
 
-use kv::core::id::{NodeId, Partition};
-use kv::core::ring::{Motion, Ring, Slice};
+use kv_core::id::{NodeId, Partition};
+use kv_core::ring::{Motion, Ring, Slice};
 use serde_json::{Value, json};
 
 use crate::table::list;
@@ -63,9 +63,10 @@ fn named(ring: &Ring, numbers: &[u16]) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::{Epoch, StoreId};
+    use kv_core::ring::Member;
+
     use super::*;
-    use kv::core::id::{Epoch, StoreId};
-    use kv::core::ring::Member;
 
     fn ring(slices: [&str; 4]) -> Ring {
         let member = |node: u32| Member {

@@ -8,6 +8,20 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::collection::value_of;
+use kv_core::id::{NodeId, StoreId};
+use kv_core::request::Operation;
+use kv_core::version::Object;
+use kv_wire::access::Login;
+use kv_wire::collection;
+use kv_wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::net::{Destination, Stream};
+use kv_wire::progress::ProgressWriter;
+use kv_wire::relay::{RelayAnswer, RelayHello};
+use kv_wire::stranger;
+use kv_wire::tls::Transport;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
@@ -17,21 +31,7 @@ use tokio::time::{sleep, timeout};
 use super::health::Health;
 use super::in_flight::InFlight;
 use super::{LinkRequest, LinkResponse, Queued, Relay};
-use crate::client::error::TLS_FAILURE;
-use crate::core::collection::value_of;
-use crate::core::id::{NodeId, StoreId};
-use crate::core::request::Operation;
-use crate::core::version::Object;
-use crate::wire::access::Login;
-use crate::wire::collection;
-use crate::wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
-use crate::wire::handshake::{Hello, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
-use crate::wire::message::{ToClient, ToNode};
-use crate::wire::net::{Destination, Stream};
-use crate::wire::progress::ProgressWriter;
-use crate::wire::relay::{RelayAnswer, RelayHello};
-use crate::wire::stranger;
-use crate::wire::tls::Transport;
+use crate::error::TLS_FAILURE;
 
 /// A batch is sent at this size, which bounds how long a small request waits behind large ones.
 const BATCH_BYTES: usize = 256 << 10;
@@ -389,7 +389,7 @@ fn has_collection(operation: &Operation) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::ClientError;
+    use crate::ClientError;
 
     #[test]
     fn socket_and_frame_errors_are_not_tls_failures() {

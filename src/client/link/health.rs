@@ -3,9 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kv_core::id::NodeId;
 use tokio::time::Instant;
-
-use crate::core::id::NodeId;
 
 /// How long a node ranks as slow after a timeout.
 const SLOW_FOR: Duration = Duration::from_secs(2);

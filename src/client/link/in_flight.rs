@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kv_wire::message::ToNode;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{LinkError, LinkResponse, Queued};
-use crate::wire::message::ToNode;
 
 /// Shared by a connection's reader, writer and liveness check. The lock is never held across an await.
 pub(super) struct InFlight {

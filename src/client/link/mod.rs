@@ -16,21 +16,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
-
-use crate::core::id::{Epoch, NodeId};
-use crate::core::request::{Answer, Failure, Operation, Request};
-use crate::wire::access::{AccessAnswer, AccessRequest};
-use crate::wire::list::{ListPage, ListRequest};
-use crate::wire::message::ToNode;
-use crate::wire::report::{Inspect, Inspection};
-use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
-
 pub(crate) use connection::ConnectOptions;
 use health::Health;
 pub(crate) use health::Rank;
+use kv_core::id::{Epoch, NodeId};
+use kv_core::request::{Answer, Failure, Operation, Request};
+use kv_wire::access::{AccessAnswer, AccessRequest};
+use kv_wire::list::{ListPage, ListRequest};
+use kv_wire::message::ToNode;
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 pub(crate) use relay::Relay;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 /// Queued requests per node. When the queue is full, callers wait until their deadline.
 const QUEUE: usize = 1024;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kv_core::id::{NodeId, StoreId};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::connection::{ConnectOptions, Connection, dial_directly, dial_relayed};
-use crate::core::id::{NodeId, StoreId};
 
 /// The second route to a member.
 #[derive(Clone)]

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kv_core::id::NodeId;
+use kv_core::ring::change::{Hold, Refusal};
+use kv_wire::change::DownReport;
+use kv_wire::report::ClusterReport;
+
 use super::format::{count, millis};
 use super::{Advice, primaries_per_partition, remedies};
-use crate::core::id::NodeId;
-use crate::core::ring::change::{Hold, Refusal};
-use crate::wire::change::DownReport;
-use crate::wire::report::ClusterReport;
 
 /// `down` is `None` if the coordination service was not queried or has not detected the failure yet.
 pub fn advise(
@@ -73,8 +74,9 @@ fn removal(down: &DownReport, obstacle: Option<Refusal>, cluster: &str) -> (Stri
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::StoreId;
+
     use super::*;
-    use crate::core::id::StoreId;
 
     const NODE: NodeId = NodeId(3);
 

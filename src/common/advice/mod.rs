@@ -4,11 +4,12 @@ mod down;
 pub mod format;
 pub mod remedies;
 
+use kv_coordination::registry::ALARMS;
+use kv_core::id::StoreId;
+use kv_core::ring::change::Standing;
+use kv_wire::report::{ClusterReport, Finding, StoreFate};
+
 use self::format::{count, millis};
-use crate::coordination::registry::ALARMS;
-use crate::core::id::StoreId;
-use crate::core::ring::change::Standing;
-use crate::wire::report::{ClusterReport, Finding, StoreFate};
 
 pub struct Advice {
     pub summary: String,

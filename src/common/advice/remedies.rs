@@ -1,7 +1,7 @@
 //! Suggested fixes for a rejected plan and for a blocked automatic removal.
 
-use crate::core::id::NodeId;
-use crate::core::ring::change::{Hold, Refusal};
+use kv_core::id::NodeId;
+use kv_core::ring::change::{Hold, Refusal};
 
 /// `cluster` holds the connection options to repeat in suggested commands.
 pub fn for_refusal(refusal: &Refusal, cluster: &str) -> String {

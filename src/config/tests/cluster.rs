@@ -1,7 +1,8 @@
 //! The cluster file.
 
+use kv_core::bucket::{Conflict, QuorumSize};
+
 use super::*;
-use crate::core::bucket::{Conflict, QuorumSize};
 
 #[test]
 fn omitted_keys_have_their_defaults() {

@@ -11,9 +11,10 @@ mod syntax;
 use std::fs;
 use std::path::Path;
 
+use kv_core::bucket::Bucket;
+use kv_core::id::NodeId;
+
 use super::*;
-use crate::core::bucket::Bucket;
-use crate::core::id::NodeId;
 
 /// A valid cluster file.
 const CLUSTER: &str = r#"name = "t"

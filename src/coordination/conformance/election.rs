@@ -6,9 +6,9 @@
 use bytes::Bytes;
 
 use super::{Harness, Stage, told};
-use crate::coordination::api::Session;
-use crate::coordination::tree::{CreateMode, Path};
-use crate::coordination::watch::Watched;
+use crate::api::Session;
+use crate::tree::{CreateMode, Path};
+use crate::watch::Watched;
 
 struct Candidate {
     session: Box<dyn Session>,

@@ -16,16 +16,15 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::api::{Answer, Error, Service, Session, Watch};
-use super::tree::{CreateMode, Path, Refusal, Stat};
-use super::watch::Watched;
-
 pub use election::*;
 pub use nodes::*;
 pub use sessions::*;
 pub use watches::*;
 pub use writes::*;
+
+use super::api::{Answer, Error, Service, Session, Watch};
+use super::tree::{CreateMode, Path, Refusal, Stat};
+use super::watch::Watched;
 
 /// How long a case waits for an expected event.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -57,7 +56,7 @@ macro_rules! coordination_suite {
         $(
             #[test]
             fn $case() {
-                $run(|harness| Box::pin($crate::coordination::conformance::$case(harness)));
+                $run(|harness| Box::pin($crate::conformance::$case(harness)));
             }
         )*
     };
@@ -65,7 +64,7 @@ macro_rules! coordination_suite {
         $(
             #[tokio::test]
             async fn $case() {
-                $crate::coordination::conformance::$case(&$harness).await;
+                $crate::conformance::$case(&$harness).await;
             }
         )*
     };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Harness, Stage, refused};
-use crate::coordination::tree::{CreateMode, Path, Refusal, SEQUENCE_DIGITS};
+use crate::tree::{CreateMode, Path, Refusal, SEQUENCE_DIGITS};
 
 /// A new znode is readable and has version 0.
 pub async fn created_nodes_are_read(harness: &dyn Harness) {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{Harness, PATIENCE, Stage};
-use crate::coordination::api::{Error, Session, SessionState};
-use crate::coordination::tree::{Change, CreateMode};
-use crate::coordination::watch::Watched;
+use crate::api::{Error, Session, SessionState};
+use crate::tree::{Change, CreateMode};
+use crate::watch::Watched;
 
 /// Creates one ephemeral and one persistent znode.
 async fn make_both(stage: &Stage<'_>, session: &dyn Session) {

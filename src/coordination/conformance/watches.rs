@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{Harness, Stage, told};
-use crate::coordination::api::{Error, Session, Watch};
-use crate::coordination::tree::{Change, CreateMode, Path};
-use crate::coordination::watch::Watched;
+use crate::api::{Error, Session, Watch};
+use crate::tree::{Change, CreateMode, Path};
+use crate::watch::Watched;
 
 /// Waits until the watch has fired and the change is readable.
 async fn notice(stage: &Stage<'_>, watch: &mut dyn Watch, is_seen: impl AsyncFn(&Stage<'_>) -> bool) {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{Harness, Stage, refused};
-use crate::coordination::api::{Error, Session};
-use crate::coordination::tree::{Change, CreateMode, Outcome, Path, Refusal};
+use crate::api::{Error, Session};
+use crate::tree::{Change, CreateMode, Outcome, Path, Refusal};
 
 fn create(path: &Path) -> Change {
     Change::Create { path: path.clone(), data: Bytes::new(), mode: CreateMode::Persistent }

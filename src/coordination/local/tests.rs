@@ -1,8 +1,8 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::coordination::conformance::{Harness, Killed};
-use crate::coordination::tree::{CreateMode, Refusal};
+use crate::conformance::{Harness, Killed};
+use crate::tree::{CreateMode, Refusal};
 
 /// Time advances only to expire a session.
 #[derive(Default)]

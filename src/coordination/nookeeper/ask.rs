@@ -12,7 +12,7 @@ use super::link::{CallError, Links};
 use super::store::Replica;
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Types};
-use crate::coordination::state::Reply;
+use crate::state::Reply;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Completion {

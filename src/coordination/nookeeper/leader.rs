@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::mutant;
 use openraft::error::RaftError;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
@@ -11,8 +12,7 @@ use super::link::message::{LeaderReply, LeaderRequest};
 use super::store::Replica;
 use super::timing::Timing;
 use super::types::{RaftId, Types};
-use crate::coordination::state::{Action, Answer, Command};
-use crate::mutant;
+use crate::state::{Action, Answer, Command};
 
 /// The limit on pending commands. Further ones are refused.
 const COMMANDS_MAX: usize = 1024;

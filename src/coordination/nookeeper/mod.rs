@@ -48,8 +48,7 @@ pub mod types;
 
 use std::sync::Arc;
 
-use crate::wire::handshake::{Keeper, Refusal};
-
+use kv_wire::handshake::{Keeper, Refusal};
 pub use service::{FoundError, Nookeeper, Parts, StartError};
 pub use status::{SessionStatus, Status};
 pub use timing::Timing;

@@ -180,8 +180,9 @@ fn change(step: Step) -> ChangeMembers<RaftId, Endpoint> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::StoreId;
+
     use super::*;
-    use crate::core::id::StoreId;
 
     fn id(store: u128) -> RaftId {
         RaftId { generation: 0, store: StoreId(store) }

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_wire::handshake::{Keeper, Refusal};
+use kv_wire::net::Detached;
+use kv_wire::tls::Transport;
 use openraft::error::{InitializeError, RaftError};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -23,11 +26,8 @@ use super::store::{self, OpenError};
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Roster, Types};
 use super::{Judge, elections, roster};
-use crate::coordination::api::{self, Service, Session};
-use crate::coordination::state::State;
-use crate::wire::handshake::{Keeper, Refusal};
-use crate::wire::net::Detached;
-use crate::wire::tls::Transport;
+use crate::api::{self, Service, Session};
+use crate::state::State;
 
 /// The arguments of [`Nookeeper::start`].
 pub struct Parts {

@@ -3,15 +3,15 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kv_core::mutant;
 use tokio::sync::watch;
 
 use super::ask::{CallFailure, Completion, LeaderClient};
 use super::link::message::LeaderRequest;
-use crate::coordination::api::{self, Error, Read, Session, SessionState, Watch};
-use crate::coordination::state::{Action, Answer, Numbered, Sequences};
-use crate::coordination::tree::{Change, Content, Listing, Outcome, Path, Refusal, SessionId, Stat, Tree};
-use crate::coordination::watch::{WatchId, Watched};
-use crate::mutant;
+use crate::api::{self, Error, Read, Session, SessionState, Watch};
+use crate::state::{Action, Answer, Numbered, Sequences};
+use crate::tree::{Change, Content, Listing, Outcome, Path, Refusal, SessionId, Stat, Tree};
+use crate::watch::{WatchId, Watched};
 
 pub(super) async fn open(asker: Arc<LeaderClient>, timeout: Duration) -> Result<Box<dyn Session>, Error> {
     let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ask::LeaderClient;
 use super::service::Nookeeper;
 use super::types::{Endpoint, RaftId};
-use crate::coordination::tree::{Revision, SessionId};
+use crate::tree::{Revision, SessionId};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {

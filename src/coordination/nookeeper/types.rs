@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Cursor;
 
+use kv_core::id::{NodeId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::runtime::SeededRuntime;
-use crate::coordination::state::{Command, Reply};
-use crate::core::id::{NodeId, StoreId};
+use crate::state::{Command, Reply};
 
 /// A Raft node ID. It names a store, so that a node that lost its log never votes under its old ID, and a generation,
 /// so that IDs change after a forced recovery.

@@ -4,10 +4,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::coordination::api::{self, Session};
-use crate::coordination::tree::{Change, CreateMode, Path, Refusal, Stat};
-
 use super::error::Error;
+use crate::api::{self, Session};
+use crate::tree::{Change, CreateMode, Path, Refusal, Stat};
 
 /// The retry limit for a contended update. Each conflict means that another writer made progress.
 const ATTEMPTS_MAX: usize = 256;

@@ -1,13 +1,13 @@
 //! Alarms, which report rejected copies of a store to operators.
 
-use crate::coordination::api::{self, Session};
-use crate::coordination::tree::{CreateMode, Refusal};
-use crate::core::id::StoreId;
+use kv_core::id::StoreId;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::Alarm;
+use crate::api::{self, Session};
+use crate::tree::{CreateMode, Refusal};
 
 /// Raises an alarm about a store, replacing any earlier one. Repeating the same alarm writes nothing.
 pub async fn raise(session: &dyn Session, store: StoreId, alarm: Alarm) -> Result<(), Error> {

@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::CreateMode;
-use crate::core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
-use crate::core::key::DEFAULT_BUCKET;
-use crate::core::limits::Limits;
+use kv_core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
+use kv_core::key::DEFAULT_BUCKET;
+use kv_core::limits::Limits;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingRecord};
+use crate::api::Session;
+use crate::tree::CreateMode;
 
 /// A partial update of a [`Bucket`]. `None` keeps the current value.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

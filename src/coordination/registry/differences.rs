@@ -1,7 +1,7 @@
 //! Compares a node's configuration with the registry.
 
-use crate::config::{ClusterConfig, CoordinationConfig};
-use crate::core::bucket::Buckets;
+use kv_config::{ClusterConfig, CoordinationConfig};
+use kv_core::bucket::Buckets;
 
 use super::records::RingMember;
 use super::view::View;

@@ -1,10 +1,11 @@
 //! Registry errors.
 
-use crate::coordination::api;
-use crate::coordination::tree::Path;
-use crate::core::id::{ClusterId, NodeId, StoreId};
-use crate::wire::change::ChangeFailure;
-use crate::wire::handshake;
+use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_wire::change::ChangeFailure;
+use kv_wire::handshake;
+
+use crate::api;
+use crate::tree::Path;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {

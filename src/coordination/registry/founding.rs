@@ -3,19 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::config::NodeEntry;
-use crate::coordination::api::Session;
-use crate::coordination::tree::{Change, CreateMode};
-use crate::core::bucket::Bucket;
-use crate::core::id::{ClusterId, Epoch, NodeId, StoreId};
-use crate::core::key::DEFAULT_BUCKET;
-use crate::core::ring::{Ring, Slice};
+use kv_config::NodeEntry;
+use kv_core::bucket::Bucket;
+use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
+use kv_core::key::DEFAULT_BUCKET;
+use kv_core::ring::{Ring, Slice};
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingMember, RingRecord, Standing, StoreRecord, StoreState};
+use crate::api::Session;
+use crate::tree::{Change, CreateMode};
 
 /// The epoch of a cluster's first ring.
 const FIRST: Epoch = Epoch { generation: 0, counter: 1 };

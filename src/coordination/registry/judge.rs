@@ -8,14 +8,14 @@
 //! was replicated. A copy of the latest start looks like a restart. Never restore a voter from a backup; start it with
 //! an empty directory.
 
-use crate::coordination::tree::Tree;
-use crate::core::id::Start;
-use crate::mutant;
+use kv_core::id::Start;
+use kv_core::mutant;
 
 use super::access;
 use super::error::{Error, Verdict};
 use super::paths;
 use super::records::{StoreRecord, StoreState};
+use crate::tree::Tree;
 
 /// Checks a start against its store's record. A later start is accepted, since it is about to be registered. Both a
 /// clone and a restored backup are reported as rolled back.

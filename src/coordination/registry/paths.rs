@@ -1,11 +1,10 @@
 //! The znode paths of the registry.
 
+use kv_core::id::{NodeId, StoreId};
 use percent_encoding::percent_decode_str;
 
-use crate::coordination::tree::Path;
-use crate::core::id::{NodeId, StoreId};
-
 use super::error::Error;
+use crate::tree::Path;
 
 /// The root of the registry. Every node watches this subtree.
 pub const ROOT: &str = "/kv";
@@ -81,8 +80,9 @@ pub(super) fn unescape(escaped: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::NodeEntry;
-use crate::core::id::{NodeId, StoreId};
+use kv_config::NodeEntry;
+use kv_core::id::{NodeId, StoreId};
 
 use super::access::Record;
 use super::error::{Error, Verdict};

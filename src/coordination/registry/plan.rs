@@ -1,9 +1,7 @@
 //! Computes the writes that register a store.
 
-use crate::coordination::tree::{Change, CreateMode, SessionId};
-use crate::core::id::{NodeId, Start, StoreId};
-
-use crate::config::NodeEntry;
+use kv_config::NodeEntry;
+use kv_core::id::{NodeId, Start, StoreId};
 
 use super::access::{self, Record};
 use super::error::{Error, Verdict};
@@ -12,6 +10,7 @@ use super::paths;
 use super::place::{JoinKind, RegistryState};
 use super::records::{Alarm, AlarmKind, Live, Rest, RingMember, RingRecord, Standing, StoreRecord, StoreState, Was};
 use super::register::{Admitted, Joiner};
+use crate::tree::{Change, CreateMode, SessionId};
 
 pub(super) enum Plan {
     /// The store is already registered.

@@ -1,7 +1,6 @@
 //! Finds the store that a node would replace by registering an empty data directory.
 
-use crate::coordination::api::Session;
-use crate::core::id::{NodeId, StoreId};
+use kv_core::id::{NodeId, StoreId};
 
 use super::access;
 use super::error::Error;
@@ -9,6 +8,7 @@ use super::paths;
 use super::place::{RegistryState, place};
 use super::records::{Live, StoreRecord, StoreState};
 use super::register::{Joiner, read};
+use crate::api::Session;
 
 /// A node's previous store, whose disk may be lost or merely not mounted yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,10 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::{Path, Revision, Stat};
-use crate::core::access::Users;
-use crate::core::id::{NodeId, StoreId};
+use kv_core::access::Users;
+use kv_core::id::{NodeId, StoreId};
 
 use super::access::{self, Attempts, Record};
 use super::change::{self, ChangeRecord, PlanRecord, TransferRecord};
@@ -17,6 +15,8 @@ use super::error::Error;
 use super::paths;
 use super::records::{Alarm, BucketRecord, Live, RingRecord, StoreRecord};
 use super::view::{Staged, View};
+use crate::api::Session;
+use crate::tree::{Path, Revision, Stat};
 
 /// The znode versions behind a view, for conditional writes. `None` means that the znode was absent.
 pub(super) struct Versions {

@@ -5,13 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use kv_core::bucket::Bucket;
+use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
+pub use kv_core::ring::change::Standing;
+use kv_core::ring::{Member, Ring, Slice, StandIn};
 use serde::{Deserialize, Serialize};
-
-use crate::core::bucket::Bucket;
-use crate::core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
-use crate::core::ring::{Member, Ring, Slice, StandIn};
-
-pub use crate::core::ring::change::Standing;
 
 /// The fields that this release does not know.
 pub type Rest = serde_json::Map<String, serde_json::Value>;

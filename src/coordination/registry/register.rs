@@ -3,8 +3,7 @@
 //! The pure functions in `place` and `plan` identify the store and compute the writes. This module runs the loop around
 //! them: read, decide, write conditionally, and repeat until nothing is left to write.
 
-use crate::coordination::api::Session;
-use crate::core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
+use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
 
 use super::access::{self, Attempts};
 use super::alarms;
@@ -13,6 +12,7 @@ use super::paths;
 use super::place::{RegistryState, place};
 use super::plan::{Plan, Rejection, plan};
 use super::records::{Live, Standing};
+use crate::api::Session;
 
 /// A store's request to register.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,10 +2,10 @@
 //!
 //! The file is JSON. Its format number is decoded first, so that a newer file is not reported as damaged.
 
+use kv_core::access::Users;
 use serde::{Deserialize, Serialize};
 
-use crate::coordination::Membership;
-use crate::core::access::Users;
+use crate::Membership;
 
 /// The format that this release writes, and the newest that it reads.
 const FORMAT: u32 = 1;
@@ -48,11 +48,12 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
 mod tests {
     use std::collections::BTreeMap;
 
+    use kv_core::access::{Grant, Right, Scope, UserChange};
+    use kv_core::bucket::Bucket;
+    use kv_core::id::{Epoch, NodeId, StoreId};
+    use kv_core::ring::Member;
+
     use super::*;
-    use crate::core::access::{Grant, Right, Scope, UserChange};
-    use crate::core::bucket::Bucket;
-    use crate::core::id::{Epoch, NodeId, StoreId};
-    use crate::core::ring::Member;
 
     #[test]
     fn stored_membership_round_trips() {

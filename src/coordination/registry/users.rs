@@ -3,17 +3,17 @@
 //! All users are in one record, so a node applies each version atomically. After persisting a version, a node publishes
 //! its number in its live entry.
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::{Change, CreateMode};
-use crate::core::access::{UserChange, Users};
-use crate::core::id::NodeId;
-use crate::mutant;
+use kv_core::access::{UserChange, Users};
+use kv_core::id::NodeId;
+use kv_core::mutant;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::records::StoreState;
 use super::view::View;
 use super::{paths, register};
+use crate::api::Session;
+use crate::tree::{Change, CreateMode};
 
 /// The record's size limit, well below every provider's limit for one write.
 const RECORD_BYTES_MAX: usize = 512 << 10;

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::coordination::Membership;
-use crate::coordination::nookeeper::types::{Endpoint, Roster};
-use crate::coordination::tree::Revision;
-use crate::core::bucket::{Bucket, Buckets};
-use crate::core::id::{NodeId, Start, StoreId};
+use kv_core::bucket::{Bucket, Buckets};
+use kv_core::id::{NodeId, Start, StoreId};
 
 use super::change::{ChangeRecord, PlanRecord, TransferRecord};
 use super::records::{Alarm, ClusterRecord, Live, RingMember, RingRecord, StoreRecord, StoreState};
+use crate::Membership;
+use crate::nookeeper::types::{Endpoint, Roster};
+use crate::tree::Revision;
 
 /// The registry's contents as one node read them.
 ///

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::coordination::tree::{Change, Event, Limits, Outcome, Refusal, SessionId};
+use crate::tree::{Change, Event, Limits, Outcome, Refusal, SessionId};
 
 /// A log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

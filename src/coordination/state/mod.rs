@@ -22,15 +22,14 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
-use serde::{Deserialize, Serialize};
-
 pub use command::{Action, Answer, Applied, Command, Reply};
 pub use recover::GenerationError;
 pub use sequences::{Numbered, Sequences};
+use serde::{Deserialize, Serialize};
+use sessions::{Sessions, WriteStatus};
 pub use snapshot::SnapshotError;
 
-use crate::coordination::tree::{Change, Event, Limits, SessionId, Tree};
-use sessions::{Sessions, WriteStatus};
+use crate::tree::{Change, Event, Limits, SessionId, Tree};
 
 /// How far a write's sequence number may be ahead of its session's oldest unanswered write. Also bounds the cached
 /// replies per session.

@@ -1,7 +1,7 @@
 //! Forced recovery of the state machine after the majority is lost.
 
 use super::State;
-use crate::coordination::tree::{GENERATION_MAX, SessionId, generation_of};
+use crate::tree::{GENERATION_MAX, SessionId, generation_of};
 
 /// An invalid generation for a recovery. The state is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

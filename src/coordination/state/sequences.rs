@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::IN_FLIGHT_MAX;
-use crate::coordination::tree::{Limit, Refusal};
+use crate::tree::{Limit, Refusal};
 
 /// Numbers one session's writes and tracks those in flight.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::IN_FLIGHT_MAX;
 use super::command::Reply;
-use crate::coordination::tree::{Limit, Limits, Refusal, SessionId, in_generation};
+use crate::tree::{Limit, Limits, Refusal, SessionId, in_generation};
 
 /// The open sessions and the leader's clock.
 ///

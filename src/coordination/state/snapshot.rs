@@ -1,9 +1,9 @@
 //! Snapshots of the state machine, for a replica that lacks the Raft log entries that produced it.
 
 use bytes::Bytes;
+use kv_core::msgpack;
 
 use super::State;
-use crate::core::msgpack;
 
 /// The first byte of a snapshot. It changes when older releases could not read the rest.
 const FORMAT: u8 = 1;

@@ -14,14 +14,14 @@ pub enum Change {
     Create {
         /// For a sequential znode, the prefix to which the number is appended.
         path: Path,
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         data: Bytes,
         mode: CreateMode,
     },
     /// Replaces a znode's data and increments its version.
     Set {
         path: Path,
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "kv_core::blob")]
         data: Bytes,
         expected: Option<u64>,
     },

@@ -23,14 +23,12 @@ mod transaction;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
 pub use change::{Change, Event, EventKind, Outcome, Refusal};
 pub use generation::{GENERATION_MAX, generation_of, in_generation};
 pub use limits::{Limit, Limits};
+use node::Node;
 pub use node::{Content, CreateMode, Listing, Revision, SessionId, Stat};
 pub use path::{Path, PathError, SEQUENCE_DIGITS};
-
-use node::Node;
 use transaction::Transaction;
 
 /// The fixed overhead per znode in [`Tree::bytes`].

@@ -66,7 +66,7 @@ pub struct Stat {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Content {
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub data: Bytes,
     pub stat: Stat,
 }
@@ -83,7 +83,7 @@ pub struct Listing {
 /// A stored znode. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Node {
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub data: Bytes,
     pub version: u64,
     pub children_version: u64,

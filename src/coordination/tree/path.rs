@@ -207,8 +207,8 @@ mod tests {
     #[test]
     fn decoding_checks_as_well() {
         let bytes = rmp_serde::to_vec("/a/../b").unwrap();
-        assert!(crate::core::msgpack::decode::<Path>(&bytes).is_err());
+        assert!(kv_core::msgpack::decode::<Path>(&bytes).is_err());
         let bytes = rmp_serde::to_vec(&path("/a/b")).unwrap();
-        assert_eq!(crate::core::msgpack::decode::<Path>(&bytes).unwrap(), path("/a/b"));
+        assert_eq!(kv_core::msgpack::decode::<Path>(&bytes).unwrap(), path("/a/b"));
     }
 }

@@ -1,9 +1,10 @@
 //! Serialization of the tree for snapshots. Only the revision and the znodes are stored. Decoding validates them and
 //! rebuilds the derived fields.
 
+use std::collections::BTreeMap;
+
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeMap;
 
 use super::Tree;
 use super::node::{Node, Revision};

@@ -1,5 +1,6 @@
+use kv_core::msgpack;
+
 use super::*;
-use crate::core::msgpack;
 
 const ME: SessionId = SessionId(1);
 

@@ -1,7 +1,7 @@
 //! Conversions between this crate's types and the ZooKeeper client's.
 
 use super::zk;
-use crate::coordination::tree::{Change, CreateMode, Limit, Path, Refusal, Revision, SessionId, Stat};
+use crate::tree::{Change, CreateMode, Limit, Path, Refusal, Revision, SessionId, Stat};
 
 /// The largest request that a server accepts: the default `jute.maxbuffer`.
 const REQUEST_BYTES_MAX: u64 = 0xf_ffff;

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::link::{CloseRequest, Link, Phase, patience};
 use super::{Ensemble, request, zk};
-use crate::coordination::api::{Error, SessionState};
+use crate::api::{Error, SessionState};
 
 /// The attempts to close a session, since another of its connections can interfere.
 const CLOSE_ATTEMPTS: usize = 3;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Ensemble, zk};
-use crate::coordination::api::{Error, SessionState};
+use crate::api::{Error, SessionState};
 
 /// The cap on the time that a call waits for a connection.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);

@@ -42,12 +42,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::zookeeper_client as zk;
+use keeper::Keeper;
+use session::ZooKeeperSession;
 
 use super::api::{Answer, Error, Service, Session};
 use super::clock;
 use super::tree::Path;
-use keeper::Keeper;
-use session::ZooKeeperSession;
 
 /// The shortest timeout to request. The library must connect within it.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);

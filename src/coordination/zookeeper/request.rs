@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::link::Link;
 use super::{convert, zk};
-use crate::coordination::api::Error;
-use crate::coordination::tree::{Change, Outcome, Path, Revision};
+use crate::api::Error;
+use crate::tree::{Change, Outcome, Path, Revision};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 

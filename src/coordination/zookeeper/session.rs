@@ -9,10 +9,10 @@ use super::link::Link;
 use super::renewal::{Liveness, Moment, Touch};
 use super::watch::ZooKeeperWatch;
 use super::{convert, request, zk};
-use crate::coordination::api::{Answer, Error, Read, Session, SessionState, Watch};
-use crate::coordination::clock;
-use crate::coordination::tree::{Change, Content, Listing, Outcome, Path, Refusal, Revision, SessionId, Stat};
-use crate::coordination::watch::Watched;
+use crate::api::{Answer, Error, Read, Session, SessionState, Watch};
+use crate::clock;
+use crate::tree::{Change, Content, Listing, Outcome, Path, Refusal, Revision, SessionId, Stat};
+use crate::watch::Watched;
 
 pub(super) struct ZooKeeperSession {
     link: Link,

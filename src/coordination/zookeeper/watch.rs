@@ -13,9 +13,9 @@ use tokio::sync::watch;
 
 use super::link::{Link, Phase, connected};
 use super::{request, zk};
-use crate::coordination::api::{Answer, Error, Watch};
-use crate::coordination::tree::Path;
-use crate::coordination::watch::Watched;
+use crate::api::{Answer, Error, Watch};
+use crate::tree::Path;
+use crate::watch::Watched;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -5,8 +5,8 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::core::key::{DEFAULT_BUCKET, Key};
-use crate::core::request::Operation;
+use crate::key::{DEFAULT_BUCKET, Key};
+use crate::request::Operation;
 
 /// Names in messages are truncated to this length, because they are untrusted input.
 const SHOWN_BYTES_MAX: usize = 128;
@@ -43,9 +43,9 @@ impl fmt::Display for Right {
 /// A set of keys, limited by bucket, prefix or both. The default is all keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Scope {
-    #[serde(with = "crate::core::blob::name")]
+    #[serde(with = "crate::blob::name")]
     pub bucket: Option<Bytes>,
-    #[serde(with = "crate::core::blob::name")]
+    #[serde(with = "crate::blob::name")]
     pub prefix: Option<Bytes>,
 }
 

@@ -1,6 +1,6 @@
 //! Finds the differing leaves of two Merkle trees, from the root down.
 
-use crate::core::merkle::{Leaves, Sums};
+use crate::merkle::{Leaves, Sums};
 use crate::mutant;
 
 /// Compares a peer's tree, level by level, with a snapshot of the local tree. Each level requests only the children of
@@ -57,7 +57,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::version::Clock;
+    use crate::version::Clock;
 
     fn leaves(count: usize, held: &[u16]) -> Leaves {
         let mut leaves = Leaves::new(count);

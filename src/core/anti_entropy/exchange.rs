@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::descent::{Descent, DescentStep};
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::transfer::join::{Difference, Join, NextPage};
-use crate::core::transfer::work::{left_of, page_of};
-use crate::core::transfer::{Ask, Checkpoint, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};
-use crate::core::version::{Clock, Object};
+use crate::id::StoreId;
+use crate::key::Key;
+use crate::transfer::join::{Difference, Join, NextPage};
+use crate::transfer::work::{left_of, page_of};
+use crate::transfer::{Ask, Checkpoint, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};
+use crate::version::{Clock, Object};
 
 /// Failed attempts to store a batch before it is split or skipped, so that one bad object cannot block the rest.
 const ATTEMPTS_MAX: u32 = 3;

@@ -6,7 +6,7 @@
 //! 1. [`Schedule`] picks the next pair of primaries. One of the two leads each pair, so that routine work is not
 //!    duplicated. A pair is due immediately if the partition is marked as needing repair, after an unclean shutdown,
 //!    when the peer returns, or on an operator's request. Otherwise it is due once per round.
-//! 2. An [`Exchange`] is the comparison, a [`Work`](crate::core::transfer::Work) like a partition transfer. It fetches
+//! 2. An [`Exchange`] is the comparison, a [`Work`](crate::transfer::Work) like a partition transfer. It fetches
 //!    the 16-byte root of the peer's Merkle tree and stops if that matches. Otherwise it descends to the differing
 //!    leaves, compares the versions of their keys, and merges each object into the side that lacks it.
 //! 3. [`Throttle`] limits the rate and [`QuietHours`] pauses rounds. [`Rounds`] picks the partitions to rescan for bit
@@ -17,7 +17,7 @@
 //! persisted.
 //!
 //! **Rebalancing.** Rounds skip a partition that is being moved, because transfers and drains compare it anyway
-//! ([`crate::core::transfer`]) and are more urgent. A marked store still exchanges with the primaries that serve reads,
+//! ([`crate::transfer`]) and are more urgent. A marked store still exchanges with the primaries that serve reads,
 //! because the new primary needs a repaired source. This is correct before and after the switch, since every
 //! acknowledged write has a quorum among the primaries that serve reads. When the partition's ownership changes, its
 //! exchanges are cancelled and their progress towards clearing a mark is discarded.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::ring::Ring;
+use crate::id::{Epoch, Partition, StoreId};
+use crate::ring::Ring;
 
 /// The delay after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(500);

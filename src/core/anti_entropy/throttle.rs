@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::transfer::Pace;
+use crate::transfer::Pace;
 
 /// The largest factor by which load reduces the rate. Repair must continue even on a busy cluster.
 const SLOWEST: u64 = 10;

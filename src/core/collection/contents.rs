@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::patch::Attachments;
 use super::{Collection, End, Kind, PageError, PageResult, PageSource};
-use crate::core::key::Key;
-use crate::core::msgpack;
+use crate::key::Key;
+use crate::msgpack;
 
 /// Nodes and clients exchange this, so variant names must not change.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

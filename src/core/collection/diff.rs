@@ -11,7 +11,7 @@ use super::page::{self, PageId, Reference, put_number, put_string};
 use super::patch::{self, walk};
 use super::tree::Load;
 use super::{PageError, PageResult, paged_value};
-use crate::core::version::Object;
+use crate::version::Object;
 
 /// A collection of up to this size travels whole, which saves several round trips.
 const WHOLE_BYTES_MAX: usize = 16 << 10;
@@ -141,9 +141,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::collection::patch::Attachments;
-    use crate::core::collection::{Collection, Contents, PageSource};
-    use crate::core::key::Key;
+    use crate::collection::patch::Attachments;
+    use crate::collection::{Collection, Contents, PageSource};
+    use crate::key::Key;
 
     fn member(number: u32) -> Bytes {
         format!("member-{number:060}").into()

@@ -20,8 +20,7 @@
 //! one. It may also have one [mergeable](merge) value, but only one of the two has pages.
 
 mod contents;
-#[cfg(feature = "server")]
-pub(crate) mod diff;
+pub mod diff;
 pub mod merge;
 mod page;
 pub mod patch;
@@ -35,12 +34,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 pub use contents::Contents;
-#[cfg(feature = "server")]
-pub(crate) use root::is_reduction;
+pub use root::is_reduction;
 pub use root::{Collection, Reservation};
+use serde::{Deserialize, Serialize};
 pub use typed::{End, Member, ORDERED_LEN_MAX, ScoredMember};
 
 use super::id::NodeId;

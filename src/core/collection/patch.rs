@@ -11,7 +11,7 @@ use super::page::{self, PageId, Reader, Reference, put_number, put_string};
 use super::root::Parts;
 use super::tree::Load;
 use super::{PageError, PageResult, PageSource};
-use crate::core::key::Key;
+use crate::key::Key;
 use crate::mutant;
 
 /// The pages that a value carries, by slot.

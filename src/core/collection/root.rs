@@ -11,7 +11,7 @@ use super::page::{Item, Reader, put_number, put_string};
 use super::tree::{Place, Tree};
 use super::typed::End;
 use super::{Kind, PageError, PageResult, PageSource};
-use crate::core::key::Key;
+use crate::key::Key;
 
 /// Set in the byte of the kind if any tree has pages besides its root.
 pub(super) const PAGED: u8 = 0x80;
@@ -243,8 +243,7 @@ impl Collection {
 }
 
 /// Whether `new` is the collection `old` with fewer elements, or with only another expiry. Reads only their roots.
-#[cfg(feature = "server")]
-pub(crate) fn is_reduction(old: &Bytes, new: &Bytes) -> bool {
+pub fn is_reduction(old: &Bytes, new: &Bytes) -> bool {
     let size = |value| {
         let collection = Collection::decode(value, || None).ok()?;
         Some((collection.len() + collection.reservations.len(), collection.bytes()))

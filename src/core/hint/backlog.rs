@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Entry;
-use crate::core::id::StoreId;
+use crate::id::StoreId;
 
 /// Ages are tracked per minute, so memory grows with a target's downtime and not with the number of hints.
 const AGE_STEP_MS: u64 = 60_000;
@@ -102,8 +102,9 @@ impl Backlogs {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const A: StoreId = StoreId(1);
     const B: StoreId = StoreId(2);

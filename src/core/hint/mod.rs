@@ -6,12 +6,11 @@
 mod backlog;
 mod entry;
 
-use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::core::id::StoreId;
-
 pub use backlog::{Backlog, Backlogs, Budget, Full};
+use bytes::{BufMut, Bytes, BytesMut};
 pub use entry::Entry;
+
+use crate::id::StoreId;
 
 const TARGET_BYTES: usize = 16;
 

@@ -1,7 +1,7 @@
 //! The quorum state machine for one page of a listing.
 
 use super::OwnerPage;
-use crate::core::id::StoreId;
+use crate::id::StoreId;
 
 /// Tracks which primaries of a partition have been asked for a page.
 ///
@@ -112,8 +112,9 @@ impl Coverage {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const OWNERS: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 

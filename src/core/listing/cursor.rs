@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::core::id::Partition;
+use crate::id::Partition;
 
 /// The first byte of an encoded cursor: its format version.
 const FORMAT: u8 = 1;
@@ -79,8 +79,9 @@ impl Cursor {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::core::bucket::Conflict;
-use crate::core::collection::merge;
-use crate::core::version::{Object, Payload};
+use crate::bucket::Conflict;
+use crate::collection::merge;
+use crate::version::{Object, Payload};
 
 /// One primary's keys of a bucket and partition, starting after the cursor.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -75,9 +75,10 @@ pub fn outline(mut object: Object) -> Object {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::*;
-    use crate::core::version::{Actor, Dot, Sibling};
     use proptest::prelude::*;
+
+    use super::*;
+    use crate::version::{Actor, Dot, Sibling};
 
     /// For each name, the last event seen and whether it was a delete. All events have one actor, so a higher one
     /// supersedes a lower one.

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::msgpack;
+use crate::msgpack;
 
 type Contents = BTreeMap<u16, u8>;
 
@@ -131,8 +131,8 @@ fn a_record_that_cannot_be_read_differs_from_one_that_can_and_from_none() {
 
 #[test]
 fn keys_of_one_partition_spread_over_all_leaves() {
-    use crate::core::id::Partition;
-    use crate::core::key::Key;
+    use crate::id::Partition;
+    use crate::key::Key;
     let (leaves, mut counts) = (Leaves::new(COUNT), [0; COUNT]);
     let keys = (0..1_000_000u32).map(|i| Key::bare(i.to_string()));
     let of_one = keys.filter(|key| key.token().partition(64) == Partition(5));

@@ -14,7 +14,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::id::Epoch;
+use crate::id::Epoch;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {

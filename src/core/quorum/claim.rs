@@ -1,15 +1,15 @@
 //! The prepare phase of a read-modify-write: collecting grants for a claim on one key.
 //!
 //! The coordinator asks every live primary. Each grant carries the replica's object, so a granted claim is also a
-//! quorum read. [`crate::core::version::fence`] is the replica's side.
+//! quorum read. [`crate::version::fence`] is the replica's side.
 
 use bytes::Bytes;
 
 use super::Shortfall;
 use super::write::Live;
-use crate::core::bucket::Conflict;
-use crate::core::id::StoreId;
-use crate::core::version::{Malformed, Object, Timestamp};
+use crate::bucket::Conflict;
+use crate::id::StoreId;
+use crate::version::{Malformed, Object, Timestamp};
 
 #[derive(Debug, PartialEq, Eq)]
 enum Vote {
@@ -20,7 +20,7 @@ enum Vote {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ClaimOutcome {
+pub enum ClaimOutcome {
     Granted,
     /// Another claim or a newer write is in the way. A retry needs a ballot above this one.
     Contended(Timestamp),
@@ -28,7 +28,7 @@ pub(crate) enum ClaimOutcome {
 }
 
 #[derive(Debug)]
-pub(crate) struct ClaimMachine {
+pub struct ClaimMachine {
     coordinator: StoreId,
     needed: u8,
     conflict: Conflict,

@@ -15,14 +15,12 @@
 //! The code calls a primary replica an *owner*.
 
 pub mod age;
-#[cfg(feature = "server")]
-pub(crate) mod claim;
+pub mod claim;
 pub mod read;
 pub mod size;
 pub mod tally;
 pub mod write;
-#[cfg(feature = "server")]
-pub(crate) mod write_back;
+pub mod write_back;
 
 use super::id::StoreId;
 

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use super::Shortfall;
 use super::size::QuorumSizes;
 use super::tally::{Tally, Verdict};
-use crate::core::bucket::{Bucket, Conflict};
-use crate::core::id::StoreId;
-use crate::core::request::Options;
-use crate::core::version::{Malformed, Object};
+use crate::bucket::{Bucket, Conflict};
+use crate::id::StoreId;
+use crate::request::Options;
+use crate::version::{Malformed, Object};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadAction {
@@ -91,7 +91,7 @@ pub struct ReadMachine {
     not_found: NotFound,
     /// Whether fallbacks are contacts only if too few primaries can answer. Otherwise a fallback also replaces a slow
     /// primary, which may be the only live one that has the latest write.
-    pub(crate) prefers_primaries: bool,
+    pub prefers_primaries: bool,
     contacts: Vec<Contact>,
     /// Live primaries that have not been contacted yet.
     next: VecDeque<StoreId>,
@@ -213,8 +213,7 @@ impl ReadMachine {
     }
 
     /// The replicas that answered, each with its encoded object.
-    #[cfg(feature = "server")]
-    pub(crate) fn objects(&self) -> impl Iterator<Item = (StoreId, &Option<Bytes>)> + Clone {
+    pub fn objects(&self) -> impl Iterator<Item = (StoreId, &Option<Bytes>)> + Clone {
         self.contacts.iter().filter_map(|contact| match &contact.state {
             State::Answered { object, .. } => Some((contact.store, object)),
             _ => None,

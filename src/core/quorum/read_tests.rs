@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::version::{Actor, Context, Dot, Payload, Sibling, VersionVector};
+use crate::version::{Actor, Context, Dot, Payload, Sibling, VersionVector};
 
 #[derive(Clone, Debug)]
 struct Setting {

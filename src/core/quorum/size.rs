@@ -1,7 +1,7 @@
 //! Resolves a request's options and its bucket's defaults to quorum sizes.
 
-use crate::core::bucket::Bucket;
-use crate::core::request::{Failure, Options};
+use crate::bucket::Bucket;
+use crate::request::{Failure, Options};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuorumSizes {
@@ -75,7 +75,7 @@ fn sizes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::bucket::QuorumSize::*;
+    use crate::bucket::QuorumSize::*;
 
     fn refused(options: Options) -> String {
         write_sizes(&options, &Bucket::default(), 3).unwrap_err().to_string()

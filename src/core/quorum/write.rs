@@ -17,9 +17,9 @@ use std::sync::Arc;
 use super::Shortfall;
 use super::size::QuorumSizes;
 use super::tally::{Tally, Verdict};
-use crate::core::id::StoreId;
-use crate::core::ring::Route;
+use crate::id::StoreId;
 use crate::mutant;
+use crate::ring::Route;
 
 /// What the coordinator does next. A `hint` is the primary for which the receiving store is a fallback.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,7 +86,7 @@ pub struct WriteMachine {
     answered: bool,
     /// Whether a write that has its quorum through fallbacks still waits for a majority of primaries, while it can get
     /// one. A read of primaries could otherwise miss it.
-    pub(crate) prefers_primaries: bool,
+    pub prefers_primaries: bool,
 }
 
 impl WriteMachine {

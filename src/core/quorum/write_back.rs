@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use super::tally::Verdict;
 use super::write::Live;
-use crate::core::id::StoreId;
-use crate::core::ring::Route;
-use crate::core::version::Object;
+use crate::id::StoreId;
+use crate::ring::Route;
+use crate::version::Object;
 
 #[derive(Debug)]
-pub(crate) struct WriteBack {
+pub struct WriteBack {
     route: Arc<Route>,
     n: u8,
     object: Bytes,
@@ -80,7 +80,7 @@ impl WriteBack {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::id::{Epoch, Partition};
+    use crate::id::{Epoch, Partition};
 
     /// Stores 1 to 3 are the primaries. Each answer says whether that store has the object.
     fn plan(arriving: &[u128], answers: &[(u128, bool)]) -> Option<WriteBack> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::id::{Epoch, Partition};
+use crate::id::{Epoch, Partition};
 
 #[derive(Clone, Debug)]
 struct Setting {

@@ -5,7 +5,7 @@
 //!
 //! A clock is given as its *offset*: the wall time minus this machine's time since boot, which cannot be set.
 
-use crate::core::skew::APART_MS_MAX;
+use crate::skew::APART_MS_MAX;
 
 /// Covers a coordinator whose clock is slow but not yet corrected, and the error of a clock sample.
 const MARGIN_MS: u64 = 2 * APART_MS_MAX;

@@ -7,7 +7,7 @@
 //!
 //! # Protocol
 //!
-//! Let `c` be the [clock](crate::core::version::Clock) of a record with no readable value. Each primary keeps a [queue]
+//! Let `c` be the [clock](crate::version::Clock) of a record with no readable value. Each primary keeps a [queue]
 //! of such records and processes one partition per [`Round`]:
 //!
 //! 1. *First check.* The partition must not be rebalancing. Every ring member, and every removed store that may return,
@@ -52,7 +52,7 @@
 //!
 //! A delayed tombstone covers the events in its context, so a write after the removal must not reuse one of them. It
 //! cannot: the mark is stored only in the record and is removed with it, so the write starts a new actor
-//! ([`crate::core::version::mint`]). A write during the round changes the clock, and the conditional removal skips the
+//! ([`crate::version::mint`]). A write during the round changes the clock, and the conditional removal skips the
 //! key. Pruning also drops the mark, because the pruned actor's counter would otherwise restart from its first dot.
 //!
 //! # Cost
@@ -67,8 +67,7 @@
 //! but all primaries must still agree.
 
 mod grace;
-#[cfg(feature = "server")]
-pub(crate) mod horizon;
+pub mod horizon;
 mod question;
 pub mod queue;
 mod round;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::core::id::StoreId;
-use crate::core::version::Clock;
+use crate::id::StoreId;
+use crate::version::Clock;
 
 /// A request about one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -6,9 +6,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::core::version::{Clock, Record, Summary};
+use crate::id::Partition;
+use crate::key::Key;
+use crate::version::{Clock, Record, Summary};
 
 /// The prefix of all queue keys in the store's metadata space.
 const PREFIX: &[u8] = b"reap/";

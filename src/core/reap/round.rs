@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::question::{ReapAnswer, ReapQuestion, Removal, Standing, Stray, Vouched};
-use crate::core::id::{Epoch, StoreId};
-use crate::core::version::Clock;
+use crate::id::{Epoch, StoreId};
 use crate::mutant;
+use crate::version::Clock;
 
 /// Why a round cannot continue. The next round starts again from the first check.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

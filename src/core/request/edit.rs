@@ -7,16 +7,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Failure, Operation, Value};
-use crate::core::bucket::OnSiblings;
-use crate::core::collection::merge::{self, Counter};
-use crate::core::collection::{self, Collection, Environment, Kind, PageError};
-use crate::core::key::Key;
-use crate::core::limits::Limits;
-use crate::core::version::Context;
+use crate::bucket::OnSiblings;
+use crate::collection::merge::{self, Counter};
+use crate::collection::{self, Collection, Environment, Kind, PageError};
+use crate::key::Key;
+use crate::limits::Limits;
 use crate::mutant;
+use crate::version::Context;
 
 /// How a program starts if all its commands only read or can be merged with concurrent ones.
-#[cfg(feature = "server")]
 const MERGEABLE_PROGRAM: &[u8] = b"\x81\xa9Mergeable";
 
 /// A conditional change of one key.
@@ -38,7 +37,7 @@ pub enum Condition {
     /// The key has not been written since an earlier read (compare-and-set).
     Unchanged {
         /// The context of that read; `None` if no replica knew the key.
-        #[serde(with = "crate::core::blob::option")]
+        #[serde(with = "crate::blob::option")]
         since: Option<Bytes>,
     },
 }
@@ -47,17 +46,17 @@ pub enum Condition {
 pub enum Change {
     /// Replaces the value.
     Put {
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "crate::blob")]
         value: Bytes,
         /// As in [`Operation::Put`]. The changes that modify a value in place keep its metadata.
-        #[serde(with = "crate::core::blob::option")]
+        #[serde(with = "crate::blob::option")]
         metadata: Option<Bytes>,
         lifetime: Lifetime,
     },
     Delete,
     /// Appends to the value. A missing value counts as empty.
     Append {
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "crate::blob")]
         bytes: Bytes,
     },
     /// Adds to the value, which must be a decimal integer. A missing value counts as 0.
@@ -71,7 +70,7 @@ pub enum Change {
     /// Runs a program that can read and change the value. Needs protocol version 2.
     Run {
         /// Input for the executing node's [`Interpret`].
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "crate::blob")]
         program: Bytes,
     },
 }
@@ -103,13 +102,13 @@ pub struct Edited {
     /// False if the condition did not hold or there was nothing to change.
     pub done: bool,
     /// The previous value if [`Edit::fetch`] was set, or the reply of a program.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "crate::blob::option")]
     pub before: Option<Bytes>,
     /// The sum after an `Add`; the length of the value after any other change.
     pub number: i64,
     /// The causal context of the write. `None` if nothing changed, or if later edits share the write: the context would
     /// cover changes that the caller has not seen.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "crate::blob::option")]
     pub context: Option<Bytes>,
 }
 
@@ -380,7 +379,7 @@ impl KeyState {
     }
 
     /// Also returns the counter that the write stores.
-    pub(crate) fn into_write(self, now_ms: u64) -> (Operation, Option<Counter>) {
+    pub fn into_write(self, now_ms: u64) -> (Operation, Option<Counter>) {
         let writer = self.writer();
         let KeyState { key, context, mut value, mut metadata, expires_ms, collections, .. } = self;
         let mut counter = collections.counter.filter(Counter::has_entries);
@@ -448,8 +447,7 @@ impl Edit {
     }
 
     /// Whether the edit promises no exclusivity, so that it needs no majority if its key is mergeable.
-    #[cfg(feature = "server")]
-    pub(crate) fn is_mergeable(&self) -> bool {
+    pub fn is_mergeable(&self) -> bool {
         let is_unconditional = self.condition == Condition::Always && !self.fetch;
         is_unconditional
             && match &self.change {
@@ -469,9 +467,10 @@ impl Edit {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::core::version::{Actor, Dot};
     use proptest::prelude::*;
+
+    use super::*;
+    use crate::version::{Actor, Dot};
 
     const NOW_MS: u64 = 1000;
     const METADATA: &[u8] = b"text/plain";

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::Kind;
-use crate::core::access::is_denial;
-use crate::core::id::{Epoch, NodeId, Partition};
+use crate::access::is_denial;
+use crate::id::{Epoch, NodeId, Partition};
 
 /// Why a request failed.
 ///

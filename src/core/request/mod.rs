@@ -6,6 +6,10 @@ mod edit;
 mod failure;
 
 use bytes::Bytes;
+#[doc(hidden)]
+pub use edit::KeyState as Held;
+pub use edit::{Change, Condition, Edit, Edited, Interpret, KeyState, Lifetime, Setting};
+pub use failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{BlindWrite, QuorumSize};
@@ -13,11 +17,6 @@ use super::collection::merge::{self, Counter};
 use super::id::NodeId;
 use super::key::Key;
 use super::version::{Object, Payload, Sibling};
-
-#[doc(hidden)]
-pub use edit::KeyState as Held;
-pub use edit::{Change, Condition, Edit, Edited, Interpret, KeyState, Lifetime, Setting};
-pub use failure::Failure;
 
 /// A request's consistency level and timeout. `None` selects the bucket's setting.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -53,13 +52,13 @@ pub enum Operation {
     Get { key: Key },
     Put {
         key: Key,
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "crate::blob")]
         value: Bytes,
         /// Opaque bytes that an API stores with the value, such as HTTP headers.
-        #[serde(with = "crate::core::blob::option")]
+        #[serde(with = "crate::blob::option")]
         metadata: Option<Bytes>,
         /// The causal context of an earlier read. The value replaces exactly the versions that it covers.
-        #[serde(with = "crate::core::blob::option")]
+        #[serde(with = "crate::blob::option")]
         context: Option<Bytes>,
         ttl_ms: Option<u64>,
         /// What the write replaces if it has no context. `None` selects the bucket's `blind_write`.
@@ -69,14 +68,14 @@ pub enum Operation {
     Delete {
         key: Key,
         /// The causal context of an earlier read. `None` deletes what the coordinating replica has.
-        #[serde(with = "crate::core::blob::option")]
+        #[serde(with = "crate::blob::option")]
         context: Option<Bytes>,
     },
     /// Merges an object from a backup into the current one. Idempotent, and never replaces a newer version.
     Merge {
         key: Key,
         /// The whole object, encoded.
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "crate::blob")]
         object: Bytes,
         /// When the backup was taken, in Unix milliseconds. The merge is refused if tombstones written since may have
         /// been reaped. `None` skips the check.
@@ -115,7 +114,7 @@ impl Operation {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
     pub operation: Operation,
-    #[serde(deserialize_with = "crate::core::msgpack::array_or_map")]
+    #[serde(deserialize_with = "crate::msgpack::array_or_map")]
     pub options: Options,
 }
 
@@ -135,9 +134,9 @@ impl Request {
 /// One sibling, as a read returns it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Value {
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "crate::blob")]
     pub bytes: Bytes,
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "crate::blob::option")]
     pub metadata: Option<Bytes>,
     /// Unix milliseconds, by the hybrid clock of the write's coordinator.
     pub written_ms: u64,
@@ -179,7 +178,7 @@ pub enum Answer {
         /// Newest first.
         values: Vec<Value>,
         /// The causal context to pass to the next write. `None` if no replica knows the key.
-        #[serde(with = "crate::core::blob::option")]
+        #[serde(with = "crate::blob::option")]
         context: Option<Bytes>,
         /// The nodes that answered.
         replicas: Vec<NodeId>,
@@ -187,7 +186,7 @@ pub enum Answer {
     /// A quorum has persisted the write.
     Written {
         /// Covers this write and all that it replaced. Pass it to the next write to replace this one.
-        #[serde(with = "crate::core::blob")]
+        #[serde(with = "crate::blob")]
         context: Bytes,
         /// The number of live values: zero after a delete, more than one after concurrent writes.
         siblings: u32,

@@ -21,15 +21,14 @@ pub mod route;
 mod share;
 pub mod slice;
 
-use serde::{Deserialize, Serialize};
-
-use super::id::{Epoch, NodeId, Partition, StoreId};
-use super::key::Key;
-
 pub use assign::{AssignError, assign};
 pub use preference::PreferenceList;
 pub use route::Route;
+use serde::{Deserialize, Serialize};
 pub use slice::{Motion, Slice};
+
+use super::id::{Epoch, NodeId, Partition, StoreId};
+use super::key::Key;
 
 pub const PARTITIONS_DEFAULT: u32 = 256;
 pub const PARTITIONS_MAX: u32 = 1 << 16;

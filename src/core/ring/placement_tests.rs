@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::super::fixture::{member, ring};
 use super::*;
-use crate::core::id::StoreId;
+use crate::id::StoreId;
 
 /// Members with the given (zone, weight), stores 1, 2, …
 fn members(of: &[(u8, u32)]) -> Vec<Member> {

@@ -55,9 +55,10 @@ impl Ring {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::super::fixture::{member, ring};
     use super::*;
-    use proptest::prelude::*;
 
     proptest! {
         #[test]

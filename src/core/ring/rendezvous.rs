@@ -67,9 +67,10 @@ fn negative_log2(hash: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::super::fixture::member;
     use super::*;
-    use proptest::prelude::*;
 
     const ONE: u64 = 1 << FRACTION_BITS;
 

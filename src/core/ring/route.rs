@@ -1,6 +1,6 @@
 //! The routing information for one partition.
 
-use crate::core::id::{Epoch, Partition, StoreId};
+use crate::id::{Epoch, Partition, StoreId};
 
 /// The stores that a request for a partition involves, at one epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -116,8 +116,9 @@ fn divide(total: u64, claims: &[Claim]) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn claim(weight: u64, least: u64, most: u64) -> Claim {
         Claim { weight, least, most }

@@ -18,7 +18,7 @@ use std::str::FromStr;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::core::id::{Epoch, StoreId};
+use crate::id::{Epoch, StoreId};
 
 /// The replicas of a partition. `M` is a store ID or, inside a ring or record, an index into its member list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -157,8 +157,9 @@ impl<'de> Deserialize<'de> for Slice<u16> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn some_members() -> impl Strategy<Value = Vec<u16>> {
         proptest::collection::vec(any::<u16>(), 0..4)

@@ -3,8 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::msgpack;
+use crate::id::{Epoch, Partition, StoreId};
+use crate::msgpack;
 
 /// The prefix of all checkpoint keys in the store's metadata space.
 const PREFIX: &[u8] = b"transfer/";
@@ -80,8 +80,9 @@ impl Checkpoint {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -6,9 +6,9 @@ use super::checkpoint::{Checkpoint, TransferId};
 use super::join::{Difference, Join, NextPage};
 use super::missing::UnreadableKeys;
 use super::work::{Ask, Holding, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep, left_of, page_of};
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::merkle::Leaves;
+use crate::id::StoreId;
+use crate::key::Key;
+use crate::merkle::Leaves;
 use crate::mutant;
 
 /// A checkpoint is saved after this many bytes or `CHECKPOINT_PAGES` pages, which bounds the work repeated after a
@@ -118,8 +118,7 @@ impl Transfer {
     }
 
     /// Discards what has been received but not stored, and resumes from the checkpoint.
-    #[cfg(feature = "server")]
-    pub(crate) fn restart(&mut self) {
+    pub fn restart(&mut self) {
         (self.stage, self.storing) = (Stage::Freeze, vec![]);
     }
 

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::checkpoint::Checkpoint;
 use super::work::{Ask, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep, left_of, page_of};
-use crate::core::id::{Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::merkle::{Leaves, leaf_count};
-use crate::core::ring::Slice;
-use crate::core::version::Clock;
+use crate::id::{Partition, StoreId};
+use crate::key::Key;
+use crate::merkle::{Leaves, leaf_count};
 use crate::mutant;
+use crate::ring::Slice;
+use crate::version::Clock;
 
 /// The approximate number of keys per pass, which bounds a drain's memory. A larger partition takes several passes,
 /// each over a range of leaves.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::work::Versions;
-use crate::core::version::Clock;
+use crate::version::Clock;
 
 /// How far a listing has been read.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,7 +17,7 @@ enum Reach {
 
 /// A key whose versions differ. For each side, `None` means no record and `Some(None)` an unreadable one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::core) struct Difference {
+pub(crate) struct Difference {
     pub stored: Bytes,
     pub theirs: Option<Option<Clock>>,
     pub ours: Option<Option<Clock>>,
@@ -25,7 +25,7 @@ pub(in crate::core) struct Difference {
 
 /// Compares a peer's listing with the local one, keeping about one page of each in memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::core) struct Join {
+pub(crate) struct Join {
     theirs: Vec<(Bytes, Option<Clock>)>,
     theirs_reach: Reach,
     ours: BTreeMap<Bytes, Option<Clock>>,
@@ -35,7 +35,7 @@ pub(in crate::core) struct Join {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::core) enum NextPage {
+pub(crate) enum NextPage {
     /// The peer's next page, after this key.
     Theirs(Option<Bytes>),
     /// The next local page, after this key.
@@ -122,8 +122,9 @@ impl Join {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     type Listing = BTreeMap<u8, Option<u8>>;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::work::{Objects, left_of};
-use crate::core::key::Key;
+use crate::key::Key;
 
 /// Attempts per primary. An unavailable primary must not block a transfer over a corrupt record.
 const ATTEMPTS_MAX: u32 = 3;
@@ -81,7 +81,7 @@ impl UnreadableKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::id::Partition;
+    use crate::id::Partition;
 
     fn stored(name: &'static str) -> Bytes {
         Key::bare(name).stored(Partition(3))

@@ -70,7 +70,7 @@ impl Share {
 mod tests {
     use super::*;
 
-    const STORE: Whom = Whom::Peer(crate::core::id::StoreId(7));
+    const STORE: Whom = Whom::Peer(crate::id::StoreId(7));
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)

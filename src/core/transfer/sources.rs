@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::core::id::StoreId;
-use crate::core::ring::{Motion, Slice};
+use crate::id::StoreId;
+use crate::ring::{Motion, Slice};
 
 /// Whether a store can be a source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

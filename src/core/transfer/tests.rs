@@ -2,4 +2,4 @@
 
 mod copying;
 mod draining;
-pub(in crate::core) mod world;
+pub(crate) mod world;

@@ -46,7 +46,7 @@ pub fn turn<I: Copy + Ord>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::id::StoreId;
+    use crate::id::StoreId;
 
     fn candidate(id: u32, store: u128, is_begun: bool) -> Candidate<u32> {
         let burdens = Whom::Peer(StoreId(store));

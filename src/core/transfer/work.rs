@@ -1,26 +1,26 @@
 //! The interface between the transfer, drain and anti-entropy state machines and their executor.
 //!
-//! Keys are given in their [stored form](crate::core::key::Key::stored), which is also the scan order of a partition.
+//! Keys are given in their [stored form](crate::key::Key::stored), which is also the scan order of a partition.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::Checkpoint;
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::merkle::{Leaves, Sums};
-use crate::core::version::Clock;
+use crate::id::StoreId;
+use crate::key::Key;
+use crate::merkle::{Leaves, Sums};
+use crate::version::Clock;
 
 /// Keys per request.
 const KEYS_MAX: usize = 512;
 
 /// As many leading keys as fit in one request.
-pub(in crate::core) fn page_of(keys: &[Bytes]) -> Vec<Bytes> {
+pub(crate) fn page_of(keys: &[Bytes]) -> Vec<Bytes> {
     keys[..keys.len().min(KEYS_MAX)].to_vec()
 }
 
 /// The keys still to fetch after one request: those that did not fit in the response, then those not yet requested.
-pub(in crate::core) fn left_of(keys: &[Bytes], left_over: Vec<Bytes>) -> Vec<Bytes> {
+pub(crate) fn left_of(keys: &[Bytes], left_over: Vec<Bytes>) -> Vec<Bytes> {
     let unasked = &keys[keys.len().min(KEYS_MAX)..];
     left_over.into_iter().chain(unasked.iter().cloned()).collect()
 }
@@ -139,6 +139,6 @@ pub trait Work {
 
     /// Reports that the step failed. [`Work::next`] then returns the step to try after a delay, usually the same one.
     /// Objects bound for a peer are read again, because a version must not be sent long after it was read
-    /// ([`crate::core::reap`]). Incoming transfer data need not be, because a partition is not reaped while it moves.
+    /// ([`crate::reap`]). Incoming transfer data need not be, because a partition is not reaped while it moves.
     fn failed(&mut self);
 }

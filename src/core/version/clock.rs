@@ -15,7 +15,7 @@ pub fn from_wall_us(now_us: u64) -> Timestamp {
     (now_us / 1000) << MS_BITS | (now_us % 1000 * 256 / 1000) << 8
 }
 
-pub(crate) fn wall_ms(time: Timestamp) -> u64 {
+pub fn wall_ms(time: Timestamp) -> u64 {
     time >> MS_BITS
 }
 

@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::actor::COMMANDS;
 use super::form::Form;
 use super::{Dot, Timestamp, VersionVector, clock};
-use crate::core::key::Key;
-use crate::core::msgpack;
+use crate::key::Key;
+use crate::msgpack;
 
 /// The format version, and first byte, of an encoded context.
 pub(super) const FORMAT: u8 = 1;

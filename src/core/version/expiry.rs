@@ -9,12 +9,12 @@
 use bytes::Bytes;
 
 use super::{Object, Payload, Sibling};
-use crate::core::collection::merge;
+use crate::collection::merge;
 
 const STRIPPED_EXPIRY_MS: Option<u64> = Some(0);
 
 impl Sibling {
-    pub(crate) fn is_stripped(&self) -> bool {
+    pub fn is_stripped(&self) -> bool {
         self.expires_ms == STRIPPED_EXPIRY_MS && (self.value_bytes() == 0 || merge::value_of(self).is_some())
     }
 
@@ -29,17 +29,17 @@ impl Sibling {
 
 impl Object {
     /// Whether any sibling still stores a value, expired or not.
-    pub(crate) fn has_value(&self) -> bool {
+    pub fn has_value(&self) -> bool {
         self.siblings.iter().any(Sibling::has_value)
     }
 
     /// Whether [`Object::strip`] would change anything.
-    pub(crate) fn is_strippable(&self, until_ms: u64) -> bool {
+    pub fn is_strippable(&self, until_ms: u64) -> bool {
         self.siblings.iter().any(|sibling| sibling.is_strippable(until_ms))
     }
 
     /// Strips the values that expired at or before `until_ms`. Returns the latest of their expiry times, if any.
-    pub(crate) fn strip(&mut self, until_ms: u64) -> Option<u64> {
+    pub fn strip(&mut self, until_ms: u64) -> Option<u64> {
         let mut latest = None;
         for sibling in self.siblings.iter_mut().filter(|sibling| sibling.is_strippable(until_ms)) {
             latest = latest.max(std::mem::replace(&mut sibling.expires_ms, STRIPPED_EXPIRY_MS));
@@ -54,8 +54,8 @@ impl Object {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::bucket::Conflict;
-    use crate::core::version::{Actor, Dot};
+    use crate::bucket::Conflict;
+    use crate::version::{Actor, Dot};
 
     /// Concurrent writes, each with its actor's number and its expiry.
     fn object(writes: &[(u64, Option<u64>)]) -> Object {

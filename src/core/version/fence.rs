@@ -16,8 +16,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
-use crate::core::id::{Partition, StoreId};
-use crate::core::key::Key;
+use crate::id::{Partition, StoreId};
+use crate::key::Key;
 use crate::mutant;
 
 /// Memory for the claims of one replica. Older claims are folded into [`Fence::floor`].
@@ -32,12 +32,12 @@ const LEGACY_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The claim under which a write is proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ballot {
-    pub(crate) time: Timestamp,
+    pub time: Timestamp,
     /// Whether an earlier proposal has succeeded under this claim.
-    pub(crate) is_retained: bool,
+    pub is_retained: bool,
 }
 
-pub(crate) struct ClaimRequest {
+pub struct ClaimRequest {
     pub ballot: Timestamp,
     pub by: StoreId,
     /// The highest timestamp in the replica's object.
@@ -49,7 +49,7 @@ pub(crate) struct ClaimRequest {
 
 /// A replica's decision on a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Decision {
+pub enum Decision {
     Accept,
     /// A higher ballot may have been granted, and its coordinator may have read the proposal from another replica.
     Fenced,
@@ -95,7 +95,7 @@ impl Fence {
     }
 
     /// The fence of a replica that granted ballots up to `ceiling` before it restarted.
-    pub(crate) fn after_restart(memory: Duration, ceiling: Timestamp) -> Fence {
+    pub fn after_restart(memory: Duration, ceiling: Timestamp) -> Fence {
         Fence {
             memory,
             claims: HashMap::new(),
@@ -109,7 +109,7 @@ impl Fence {
     }
 
     /// Grants a claim and locks the key, or returns the ballot that a retry must exceed.
-    pub(crate) fn grant(&mut self, key: &Bytes, request: ClaimRequest, now: Duration) -> Result<(), Timestamp> {
+    pub fn grant(&mut self, key: &Bytes, request: ClaimRequest, now: Duration) -> Result<(), Timestamp> {
         let ClaimRequest { ballot, by, written, is_plausible } = request;
         self.forget(now);
         let current = self.claims.get(key);
@@ -134,13 +134,13 @@ impl Fence {
     }
 
     /// Ends a claim's lock; its promise remains. Returns whether this is the key's latest claim.
-    pub(crate) fn unlock(&mut self, key: &[u8], ballot: Timestamp, by: StoreId) -> bool {
+    pub fn unlock(&mut self, key: &[u8], ballot: Timestamp, by: StoreId) -> bool {
         let claim = self.claims.get_mut(key).filter(|claim| (claim.ballot, claim.by) == (ballot, by));
         claim.map(|claim| claim.locked_until = Duration::ZERO).is_some()
     }
 
     /// Decides on a proposal for a key whose newest command has the timestamp `newest`.
-    pub(crate) fn accept(&mut self, key: &Bytes, ballot: Ballot, by: StoreId, newest: Timestamp) -> Decision {
+    pub fn accept(&mut self, key: &Bytes, ballot: Ballot, by: StoreId, newest: Timestamp) -> Decision {
         if mutant!(IgnoreClaims) || ballot.is_retained && mutant!(ContinueFencedClaim) {
             return Decision::Accept;
         }

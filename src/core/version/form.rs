@@ -320,7 +320,7 @@ mod tests {
             prop_assert_eq!(Object::begins(&Bytes::copy_from_slice(&bytes[..at])), None);
             bytes[at] = with;
             if let Some(read) = Object::begins(&Bytes::copy_from_slice(&bytes)) {
-                prop_assert_eq!(Some(read), crate::core::msgpack::decode(&bytes).ok());
+                prop_assert_eq!(Some(read), crate::msgpack::decode(&bytes).ok());
             }
         }
     }

@@ -1,13 +1,13 @@
-//! The [`crate::fuzzing`] target for contexts and objects. The input is a mode byte followed by up to three objects.
+//! The `kv::fuzzing` target for contexts and objects. The input is a mode byte followed by up to three objects.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::mint::{Life, Time, Write};
 use super::{BadContext, Context, Dot, Object, Payload, Record, Sibling, clock, context, object};
-use crate::core::bucket::{BlindWrite, Conflict};
-use crate::core::key::Key;
-use crate::core::limits::Limits;
-use crate::core::msgpack;
+use crate::bucket::{BlindWrite, Conflict};
+use crate::key::Key;
+use crate::limits::Limits;
+use crate::msgpack;
 
 /// Decodes contexts and objects, and merges and mints with them as a replica would.
 pub fn check(input: &[u8]) {

@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::fence::Ballot;
 use super::{Actor, Context, Dot, Merged, Object, Payload, Record, Sibling, Timestamp, clock};
-use crate::core::bucket::{BlindWrite, Conflict};
-use crate::core::collection::{self, merge};
-use crate::core::limits::Limits;
-use crate::core::request::Failure;
+use crate::bucket::{BlindWrite, Conflict};
+use crate::collection::{self, merge};
+use crate::limits::Limits;
 use crate::mutant;
+use crate::request::Failure;
 
 /// An incarnation of a replica: a period in which it cannot have lost a write.
 ///
@@ -108,14 +108,13 @@ pub struct Doubt {
 
 impl Record {
     /// The dot of this replica's next write. A new actor is reserved for the caller.
-    pub(crate) fn next_dot(&self, life: &mut Life) -> Dot {
+    pub fn next_dot(&self, life: &mut Life) -> Dot {
         let actor = life.actor(self.mark, &self.object.context);
         Dot { actor, counter: self.object.context.vector.get(actor) + 1 }
     }
 
     /// Whether a write that was computed from the version `seen`, with a dot from [`Record::next_dot`], is still valid.
-    #[cfg(any(feature = "server", test))]
-    pub(crate) fn accepts(&self, dot: Dot, seen: &Context, life: &Life) -> bool {
+    pub fn accepts(&self, dot: Dot, seen: &Context, life: &Life) -> bool {
         let context = &self.object.context;
         dot.actor.incarnation == life.incarnation
             && (dot.counter == 1 || self.mark == Some(dot.actor))

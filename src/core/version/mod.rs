@@ -18,14 +18,12 @@
 //! commands, the last one by [hybrid logical clock](Timestamp) wins. A write with a causal context and a concurrent
 //! command are kept as siblings.
 //!
-//! A [mergeable](crate::core::collection::merge) value is neither: concurrent ones are joined into one sibling.
+//! A [mergeable](crate::collection::merge) value is neither: concurrent ones are joined into one sibling.
 
 mod actor;
 mod clock;
 mod context;
-#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node strips expired values"))]
 mod expiry;
-#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node accepts proposals"))]
 pub mod fence;
 mod form;
 #[cfg(feature = "fuzzing")]
@@ -36,7 +34,7 @@ mod record;
 mod vector;
 
 pub use actor::{Actor, Dot};
-pub(crate) use clock::wall_ms;
+pub use clock::wall_ms;
 pub use clock::{Timestamp, from_wall_us, is_edit, next_edit};
 pub use context::{BadContext, Context};
 pub use object::{Clock, Malformed, Merged, Object, Payload, Sibling};

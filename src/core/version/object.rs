@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::actor::COMMANDS;
 use super::form::{Form, Out};
 use super::{Actor, Context, Dot, Timestamp, clock};
-use crate::core::blob;
-use crate::core::bucket::Conflict;
-use crate::core::collection::merge;
-use crate::core::hash::Pieces;
-use crate::core::msgpack;
+use crate::blob;
+use crate::bucket::Conflict;
+use crate::collection::merge;
+use crate::hash::Pieces;
+use crate::msgpack;
 use crate::mutant;
 
 /// The format version, and first byte, of an encoded object.
@@ -20,7 +20,7 @@ pub(super) const FORMAT: u8 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Payload {
-    Value(#[serde(with = "crate::core::blob")] Bytes),
+    Value(#[serde(with = "crate::blob")] Bytes),
     Tombstone,
 }
 
@@ -31,7 +31,7 @@ pub struct Sibling {
     pub time: Timestamp,
     pub payload: Payload,
     /// Opaque data that the writer's API stores with the value, such as its content type.
-    #[serde(with = "crate::core::blob::option")]
+    #[serde(with = "crate::blob::option")]
     pub metadata: Option<Bytes>,
     /// The Unix time in milliseconds from which readers treat the value as a tombstone.
     pub expires_ms: Option<u64>,
@@ -44,7 +44,7 @@ impl Sibling {
     }
 
     /// Whether a plain write or an edit made it. Of such siblings a merge keeps only the newest.
-    pub(crate) fn is_command(&self) -> bool {
+    pub fn is_command(&self) -> bool {
         clock::is_command(self.time)
     }
 
@@ -192,7 +192,7 @@ impl Object {
 
     /// When `sibling` was written, in milliseconds since 1970. A write under a retained claim has the claim's
     /// timestamp, and records its own time in the context.
-    pub(crate) fn written_ms(&self, sibling: &Sibling) -> u64 {
+    pub fn written_ms(&self, sibling: &Sibling) -> u64 {
         let is_only_edit = self.siblings.len() == 1 && clock::is_edit(sibling.time);
         clock::wall_ms(if is_only_edit { self.context.time } else { sibling.time })
     }
@@ -246,7 +246,7 @@ impl Object {
     }
 
     /// Removes the idle entries. Safe only if no store or message has a write that they cover; see
-    /// [`crate::core::reap`].
+    /// [`crate::reap`].
     pub fn prune(&mut self) {
         let mut context = std::mem::take(&mut self.context);
         context.retain(self.needed_actors());

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::form::Out;
 use super::{Actor, Clock, Malformed, Object};
-use crate::core::{blob, collection};
+use crate::{blob, collection};
 
 /// Header flag: a mark follows.
 const MARKED: u8 = 1;

@@ -4,9 +4,9 @@ use actix_web::http::header::CONTENT_SECURITY_POLICY;
 use actix_web::{HttpRequest, HttpResponse, web};
 use rand::{Rng, TryRngCore};
 
-use crate::api::http::auth::authenticate_if_required;
-use crate::api::http::backend::Backend;
-use crate::api::http::error::HttpError;
+use crate::auth::authenticate_if_required;
+use crate::backend::Backend;
+use crate::error::HttpError;
 
 macro_rules! embed {
     ($($name:literal),* $(,)?) => {

@@ -1,22 +1,25 @@
 //! The reports of `kv-cli`, as the JSON of its `--json`.
 
 use actix_web::{HttpResponse, web};
+use kv_core::access::{Need, Right};
+use kv_node::NodeHandle;
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::sample::{LATENCY_BOUNDS_US, Sample};
 use serde::Serialize;
 use serde_json::json;
 
 use super::problems::{self, Problem};
 use super::query::Query;
-use crate::api::http::backend::Backend;
-use crate::api::http::error::HttpError;
-use crate::api::http::object::unexpected_answer;
-use crate::core::access::{Need, Right};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::wire::report::{Inspect, Inspection};
-use crate::wire::sample::{LATENCY_BOUNDS_US, Sample};
+use crate::auth::Authenticated;
+use crate::backend::Backend;
+use crate::error::HttpError;
+use crate::object::unexpected_answer;
 
 /// The page polls this to learn whether its node is alive, and whether the costlier reports have changed.
-pub async fn session(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+pub async fn session(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+) -> Result<HttpResponse, HttpError> {
     let node = backend.with_node(NodeHandle::clone)?;
     let unreachable = node.unreachable_nodes(&caller).await;
     Ok(HttpResponse::Ok().json(json!({
@@ -29,7 +32,10 @@ pub async fn session(backend: web::Data<Backend>, caller: Caller) -> Result<Http
     })))
 }
 
-pub async fn cluster(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+pub async fn cluster(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+) -> Result<HttpResponse, HttpError> {
     let node = backend.with_node(NodeHandle::clone)?;
     let Inspection::Cluster(report) = node.show(&caller, Inspect::Cluster).await? else {
         return Err(unexpected_answer());
@@ -50,14 +56,20 @@ struct Nodes {
     problems: Vec<Problem>,
 }
 
-pub async fn nodes(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+pub async fn nodes(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+) -> Result<HttpResponse, HttpError> {
     let node = backend.with_node(NodeHandle::clone)?;
     let (nodes, options) = (node.samples(&caller).await?, problems::cli_options(&node));
     let problems = nodes.iter().flat_map(|sample| problems::of_node(sample, &options)).collect();
     Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, problems }))
 }
 
-pub async fn ring(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+pub async fn ring(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+) -> Result<HttpResponse, HttpError> {
     let node = backend.with_node(NodeHandle::clone)?;
     let Inspection::Ring(report) = node.show(&caller, Inspect::Ring).await? else { return Err(unexpected_answer()) };
     let mut document = json!(report.ring);
@@ -65,7 +77,11 @@ pub async fn ring(backend: web::Data<Backend>, caller: Caller) -> Result<HttpRes
     Ok(HttpResponse::Ok().json(document))
 }
 
-pub async fn locate(backend: web::Data<Backend>, caller: Caller, query: Query) -> Result<HttpResponse, HttpError> {
+pub async fn locate(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+    query: Query,
+) -> Result<HttpResponse, HttpError> {
     let (node, key) = (backend.with_node(NodeHandle::clone)?, query.key()?);
     node.config.node.limits.object.check_key(&key)?;
     let Inspection::Located(report) = node.show(&caller, Inspect::Locate(key)).await? else {

@@ -7,8 +7,8 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::middleware::Next;
 use actix_web::{Error, ResponseError};
 
-use crate::api::http::cors::is_same_origin;
-use crate::api::http::error::HttpError;
+use crate::cors::is_same_origin;
+use crate::error::HttpError;
 
 /// For everything but the page.
 const POLICY: &str = "default-src 'none'; frame-ancestors 'none'";

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
+use kv_node::env::now;
+use kv_wire::list::ListRequest;
 use serde_json::json;
 
 use super::query::Query;
-use crate::api::http::backend::Backend;
-use crate::api::http::error::HttpError;
-use crate::api::http::name_source::{BucketNames, NameSource};
-use crate::api::http::target::escape;
-use crate::node::access::Caller;
-use crate::node::env::now;
-use crate::wire::list::ListRequest;
+use crate::auth::Authenticated;
+use crate::backend::Backend;
+use crate::error::HttpError;
+use crate::name_source::{BucketNames, NameSource};
+use crate::target::escape;
 
 const KEYS_MAX: usize = 200;
 const KEYS_TIME: Duration = Duration::from_millis(500);
@@ -21,7 +21,10 @@ const BUCKETS_MAX: usize = 1000;
 /// Large buckets have keys in every partition, so they are found first.
 const BUCKETS_TIME: Duration = Duration::from_secs(1);
 
-pub async fn buckets(backend: web::Data<Backend>, caller: Caller) -> Result<HttpResponse, HttpError> {
+pub async fn buckets(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+) -> Result<HttpResponse, HttpError> {
     let (mut source, until) = (BucketNames::new(backend, caller, None, None), now() + BUCKETS_TIME);
     let mut names = BTreeSet::new();
     let is_complete = loop {
@@ -34,7 +37,11 @@ pub async fn buckets(backend: web::Data<Backend>, caller: Caller) -> Result<Http
     Ok(HttpResponse::Ok().json(json!({ "buckets": names, "complete": is_complete })))
 }
 
-pub async fn keys(backend: web::Data<Backend>, caller: Caller, query: Query) -> Result<HttpResponse, HttpError> {
+pub async fn keys(
+    backend: web::Data<Backend>,
+    Authenticated(caller): Authenticated,
+    query: Query,
+) -> Result<HttpResponse, HttpError> {
     let (bucket, prefix) = (query.require("bucket")?, query.get("prefix").unwrap_or_default());
     let mut request = ListRequest { bucket, prefix, cursor: query.get("cursor"), keys_max: 0, values: false };
     let (mut keys, until) = (vec![], now() + KEYS_TIME);

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::api::http::openapi::{body, operation};
+use crate::openapi::{body, operation};
 
 pub fn paths() -> impl Iterator<Item = (String, Value)> {
     let read = ["r", "pr", "sloppy_quorum"];

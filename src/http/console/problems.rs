@@ -1,12 +1,11 @@
 //! What the overview lists first: everything that `kv-cli cluster status` and `kv-cli status` would point out.
 
+use kv_common::advice::format::{expiry, quoted};
+use kv_common::advice::{Advice, advise, primaries_per_partition};
+use kv_node::NodeHandle;
+use kv_wire::report::{ClusterReport, Finding};
+use kv_wire::sample::Sample;
 use serde::Serialize;
-
-use crate::api::advice::format::{expiry, quoted};
-use crate::api::advice::{Advice, advise, primaries_per_partition};
-use crate::node::NodeHandle;
-use crate::wire::report::{ClusterReport, Finding};
-use crate::wire::sample::Sample;
 
 #[derive(Serialize)]
 pub struct Problem {

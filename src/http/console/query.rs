@@ -7,10 +7,10 @@ use std::future::{Ready, ready};
 use actix_web::dev::Payload;
 use actix_web::{FromRequest, HttpRequest};
 use bytes::Bytes;
+use kv_core::key::Key;
 
-use crate::api::http::error::HttpError;
-use crate::api::http::target::unescape;
-use crate::core::key::Key;
+use crate::error::HttpError;
+use crate::target::unescape;
 
 /// Values are arbitrary bytes.
 pub struct Query(Vec<(String, Bytes)>);

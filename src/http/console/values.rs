@@ -4,22 +4,23 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_DISPOSITION, LINK};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
+use kv_core::access::{Need, Right};
+use kv_core::collection::Contents;
+use kv_core::key::Key;
+use kv_core::request::{Operation, Value};
+use kv_node::access::Caller;
+use kv_redis::collections::is_collection;
 use serde_json::json;
 
 use super::query::Query;
-use crate::api::collections::is_collection;
-use crate::api::http::backend::Backend;
-use crate::api::http::error::HttpError;
-use crate::api::http::metadata::Metadata;
-use crate::api::http::object::{ObjectRequest, context, no_content, to_json, unexpected_answer};
-use crate::api::http::parameters::Parameters;
-use crate::api::http::read_result::{VCLOCK, encode, vtag};
-use crate::api::http::target::{Form, escape};
-use crate::core::access::{Need, Right};
-use crate::core::collection::Contents;
-use crate::core::key::Key;
-use crate::core::request::{Operation, Value};
-use crate::node::access::Caller;
+use crate::auth::Authenticated;
+use crate::backend::Backend;
+use crate::error::HttpError;
+use crate::metadata::Metadata;
+use crate::object::{ObjectRequest, context, no_content, to_json, unexpected_answer};
+use crate::parameters::Parameters;
+use crate::read_result::{VCLOCK, encode, vtag};
+use crate::target::{Form, escape};
 
 /// How much of a value is shown. The page offers the whole as a download.
 const PREVIEW_BYTES: usize = 64 << 10;
@@ -39,7 +40,7 @@ fn open<'r>(
 /// All siblings with their metadata. A missing key has none.
 pub async fn describe(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
@@ -95,7 +96,7 @@ fn preview_collection(contents: &Contents) -> Bytes {
 /// The string with the tag `vtag`, or else the key's collection as JSON. It is never served with its own content type.
 pub async fn download(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
@@ -113,7 +114,7 @@ pub async fn download(
 /// With `vtag`, this is an edit of that sibling: it keeps the other metadata, and the TTL unless `ttl_ms` is given.
 pub async fn write(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
     body: web::Payload,
@@ -141,7 +142,7 @@ pub async fn write(
 /// Replaces the siblings that the context covers with one of them, including its metadata and TTL.
 pub async fn resolve(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
@@ -156,7 +157,7 @@ pub async fn resolve(
 
 pub async fn delete(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {

@@ -8,6 +8,13 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::LOCATION;
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
+use kv_core::access::{Need, Right};
+use kv_core::collection::WRONG_TYPE;
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Options};
+use kv_redis::collections::is_collection;
+use kv_wire::collection::{last_number, update};
+pub use operation::is_data_type;
 use serde_json::json;
 
 use self::operation::{DataType, Update, parse, to_json_members};
@@ -16,14 +23,6 @@ use super::object::{ObjectRequest, no_content, random_key};
 use super::read_result::encode;
 use super::target::{Form, bucket_path, escape};
 use super::{object, properties};
-use crate::api::collections::is_collection;
-use crate::core::access::{Need, Right};
-use crate::core::collection::WRONG_TYPE;
-use crate::core::key::Key;
-use crate::core::request::{Answer, Failure, Options};
-use crate::wire::collection::{last_number, update};
-
-pub use operation::is_data_type;
 
 const JSON: &str = "application/json";
 

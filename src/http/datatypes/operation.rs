@@ -6,14 +6,14 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use kv_core::collection::Contents;
+use kv_core::key::Key;
+use kv_core::request::Failure;
+use kv_core::version::Context;
 use serde_json::{Map, Value, json};
 
 use super::parse_counter;
-use crate::api::http::error::HttpError;
-use crate::core::collection::Contents;
-use crate::core::key::Key;
-use crate::core::request::Failure;
-use crate::core::version::Context;
+use crate::error::HttpError;
 
 const REGISTER: &str = "_register";
 const COUNTER: &str = "_counter";

@@ -2,15 +2,15 @@
 
 use std::fmt;
 
+use kv_core::request::Kind;
+use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
+use kv_wire::report::HintReport;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
 use super::gauges::GAUGES;
 use super::snapshot::Snapshot;
-use crate::core::request::Kind;
-use crate::node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
-use crate::wire::report::HintReport;
 
 /// Histogram bucket bounds of latencies.
 const BOUNDS_US: [u64; 16] = [

@@ -1,8 +1,10 @@
-//! Gauges that are computed at scrape time, in addition to those in [`crate::node::stats`].
+//! Gauges that are computed at scrape time, in addition to those in [`kv_node::stats`].
+
+use kv_frontend::memory::resident_bytes;
+use kv_wire::list::KeyCount;
+use kv_wire::report::ServiceReport;
 
 use super::snapshot::Snapshot;
-use crate::wire::list::KeyCount;
-use crate::wire::report::ServiceReport;
 
 pub struct DerivedGauge {
     pub name: &'static str,
@@ -85,10 +87,3 @@ pub const GAUGES: [DerivedGauge; 24] = [
         number(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)
     }),
 ];
-
-/// The process's resident memory; `None` without `/proc`.
-pub fn resident_bytes() -> Option<f64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kilobytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    number(kilobytes.trim().trim_end_matches("kB").trim().parse::<u64>().ok()? * 1024)
-}

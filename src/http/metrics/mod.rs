@@ -13,19 +13,18 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
-pub use self::gauges::resident_bytes;
 use self::snapshot::Snapshot;
 use super::accept::Accept;
 use super::backend::Backend;
 use super::error::HttpError;
-use crate::node::access::Caller;
+use crate::auth::Authenticated;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub async fn metrics(
     backend: web::Data<Backend>,
-    caller: Caller,
+    Authenticated(caller): Authenticated,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let snapshot = Snapshot::gather(&backend, &caller).await?;
@@ -50,8 +49,9 @@ fn asks_for_open_metrics(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use actix_web::http::header::{ACCEPT, HeaderValue};
+
+    use super::*;
 
     #[test]
     fn open_metrics_is_negotiated() {

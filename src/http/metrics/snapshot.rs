@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::api::http::backend::Backend;
-use crate::api::http::error::HttpError;
-use crate::core::id::NodeId;
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::node::lister::keyspace::{self, Keyspace};
-use crate::node::stats::Stats;
-use crate::wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
+use kv_core::id::NodeId;
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_node::lister::keyspace::{self, Keyspace};
+use kv_node::stats::Stats;
+use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
+
+use crate::backend::Backend;
+use crate::error::HttpError;
 
 /// The node's state at the time of one scrape.
 #[derive(Debug)]

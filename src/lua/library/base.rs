@@ -1,6 +1,6 @@
 //! Replacements for global functions.
 
-use crate::api::resp::lua::vm::{Error, GLOBALS, Lua, REGISTRY, Result, Value, upvalue};
+use crate::vm::{Error, GLOBALS, Lua, REGISTRY, Result, Value, upvalue};
 
 pub(super) fn install(lua: &Lua) {
     lua.define("pcall", pcall);

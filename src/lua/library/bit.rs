@@ -1,6 +1,6 @@
 //! `bit`: the interface of Lua BitOp, on signed 32-bit integers.
 
-use crate::api::resp::lua::vm::{Lua, Result};
+use crate::vm::{Lua, Result};
 
 pub(super) fn install(lua: &Lua) {
     lua.define("tobit", |lua| result(lua, operand(lua, 1)?));

@@ -1,6 +1,6 @@
 //! `coroutine.wrap`, on the guarded `create` and `resume`. Lua's own version would bypass their guards.
 
-use crate::api::resp::lua::vm::{Error, Lua, Result, Value, upvalue};
+use crate::vm::{Error, Lua, Result, Value, upvalue};
 
 pub(super) fn install(lua: &Lua) {
     lua.push_field(-1, "create");

@@ -1,7 +1,7 @@
 //! Checks that run before some of Lua's own functions.
 
-use crate::api::resp::lua::budget::{Limit, OBJECT_BYTES_MAX};
-use crate::api::resp::lua::vm::{Error, GLOBALS, Guard, Lua, REGISTRY, Result, Value, upvalue};
+use crate::budget::{Limit, OBJECT_BYTES_MAX};
+use crate::vm::{Error, GLOBALS, Guard, Lua, REGISTRY, Result, Value, upvalue};
 
 pub const READONLY: &str = "Attempt to modify a readonly table";
 

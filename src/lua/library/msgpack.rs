@@ -1,7 +1,7 @@
 //! `cmsgpack`: the interface of lua-cmsgpack 0.4.0, which has neither binary nor extension types.
 
-use crate::api::resp::lua::number;
-use crate::api::resp::lua::vm::{Error, Lua, Result, Value};
+use crate::number;
+use crate::vm::{Error, Lua, Result, Value};
 
 /// As in Redis, deeper tables are packed as nil, which also ends cycles.
 const PACK_DEPTH_MAX: u32 = 16;

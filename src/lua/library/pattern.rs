@@ -4,8 +4,8 @@
 
 use std::ops::Range;
 
-use crate::api::resp::lua::budget::Meter;
-use crate::api::resp::lua::vm::Result;
+use crate::budget::Meter;
+use crate::vm::Result;
 
 const CAPTURES_MAX: usize = 32;
 /// Each repeated or optional item of a pattern needs at most one choice.

@@ -1,6 +1,6 @@
 //! `math.random` on POSIX's `lrand48` generator, so that a seed gives the same numbers as in Redis.
 
-use crate::api::resp::lua::vm::{Lua, Result};
+use crate::vm::{Lua, Result};
 
 pub(super) fn install(lua: &Lua) {
     lua.define("random", random);

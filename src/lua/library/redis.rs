@@ -1,13 +1,13 @@
 //! The `redis` table.
 
 use bytes::Bytes;
+use kv_resp::{Protocol, Reply};
 
-use crate::api::resp::lua::budget::{Limit, MEMORY_BYTES_MAX};
-use crate::api::resp::lua::convert::{push_reply, push_tagged, trim_line_breaks};
-use crate::api::resp::lua::number;
-use crate::api::resp::lua::vm::{Error, Lua, Result, Value};
-use crate::api::resp::protocol::{Protocol, Reply};
-use crate::node::script_cache::sha1_hex;
+use crate::budget::{Limit, MEMORY_BYTES_MAX};
+use crate::convert::{push_reply, push_tagged, trim_line_breaks};
+use crate::number;
+use crate::sha1_hex;
+use crate::vm::{Error, Lua, Result, Value};
 
 const STEPS_PER_COMMAND: usize = 20;
 const HASHED_BYTES_PER_STEP: usize = 4;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::pattern::{Capture, Matcher};
-use crate::api::resp::lua::vm::{Error, Lua, Result, Value, upvalue};
+use crate::vm::{Error, Lua, Result, Value, upvalue};
 
 pub(super) fn install(lua: &Lua) {
     lua.define("find", find);

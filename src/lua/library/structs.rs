@@ -1,7 +1,7 @@
 //! `struct`: packs values into binary records. The defaults are those of Redis on x86-64, on every node.
 
-use crate::api::resp::lua::number;
-use crate::api::resp::lua::vm::{Error, Lua, Result};
+use crate::number;
+use crate::vm::{Error, Lua, Result};
 
 const INTEGER_BYTES_MAX: usize = 32;
 

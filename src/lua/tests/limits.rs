@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{assert_true, run, run_with};
-use crate::api::resp::lua::budget::{Budget, thread_cpu_time};
+use crate::budget::{Budget, thread_cpu_time};
 
 const HELPERS: &str = "
     local function copies(value, count) local t = {} for i = 1, count do t[i] = value end return t end

@@ -3,8 +3,9 @@
 mod limits;
 mod patterns;
 
+use kv_resp::Protocol;
+
 use super::*;
-use crate::api::resp::protocol::Protocol;
 
 fn commands(arguments: &[Bytes]) -> Reply {
     match &arguments[0][..] {

@@ -6,7 +6,7 @@ use std::mem::transmute;
 use mlua::ffi::{self, lua_State};
 
 use super::{Error, Lua, Result, Value};
-use crate::api::resp::lua::budget::Meter;
+use crate::budget::Meter;
 
 /// The compiler is quadratic on some input, so it gets the source in small pieces and is metered between them.
 const SOURCE_PIECE_BYTES: usize = 128;

@@ -7,7 +7,7 @@ use std::ptr::null_mut;
 
 use super::rehash::{self, HashParts};
 use super::{Lua, Shared};
-use crate::api::resp::lua::budget::{Limit, MEMORY_BYTES_MAX, OBJECT_BYTES_MAX};
+use crate::budget::{Limit, MEMORY_BYTES_MAX, OBJECT_BYTES_MAX};
 
 const ALIGNMENT: usize = 8;
 const BYTES_PER_STEP: usize = 1024;

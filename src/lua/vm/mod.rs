@@ -22,6 +22,7 @@ use std::ptr::{NonNull, null_mut};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kv_resp::Reply;
 use mlua::ffi;
 
 pub(super) use self::calls::{Function, Guard, upvalue};
@@ -29,7 +30,6 @@ use self::heap::Heap;
 pub(super) use self::stack::{GLOBALS, REGISTRY, Value};
 use super::budget::{Budget, Limit, Meter};
 use super::run_state::RunState;
-use crate::api::resp::protocol::Reply;
 
 pub(super) type Result<T = ()> = std::result::Result<T, Error>;
 

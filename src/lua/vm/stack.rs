@@ -11,7 +11,7 @@ use std::ptr::null_mut;
 use mlua::ffi;
 
 use super::{Lua, Result};
-use crate::api::resp::lua::budget::{Limit, MEMORY_BYTES_MAX};
+use crate::budget::{Limit, MEMORY_BYTES_MAX};
 
 pub const REGISTRY: i32 = ffi::LUA_REGISTRYINDEX;
 pub const GLOBALS: i32 = ffi::LUA_GLOBALSINDEX;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::node::env::{Moment, now};
-use crate::node::stats::{Counter, Stats};
+use crate::env::{Moment, now};
+use crate::stats::{Counter, Stats};
 
 const TARGET: &str = "kv::audit";
 const WINDOW: Duration = Duration::from_secs(1);

@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 
 use bytes::Bytes;
+use kv_core::access::{Denied, Digest, Grants, Need, Users, is_name};
+use kv_core::mutant;
+use kv_wire::access::{Login, Straggler};
+use kv_wire::net::Stream;
+use kv_wire::tls::Holder;
 
 use super::Guard;
 use super::audit::Event;
-use crate::core::access::{Denied, Digest, Grants, Need, Users, is_name};
-use crate::mutant;
-use crate::wire::access::{Login, Straggler};
-use crate::wire::net::Stream;
-use crate::wire::tls::Holder;
 
 /// A client's self-reported program name is truncated to this length.
 const PROGRAM_CHARS_MAX: usize = 64;
@@ -82,7 +82,7 @@ impl Caller {
         }
     }
 
-    /// See [`NodeHandle::log_in`](crate::node::NodeHandle::log_in).
+    /// See [`NodeHandle::log_in`](crate::NodeHandle::log_in).
     pub(super) fn log_in(&self, cluster: &str, program: &str, login: Option<&Login>) -> Result<Caller, Denied> {
         self.is_heard()?;
         let Connection { guard, holder, .. } = &*self.0.connection;

@@ -21,16 +21,16 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+pub use caller::Caller;
+use kv_config::NodeConfig;
+use kv_core::access::Grants;
+use kv_wire::access::DoorsReport;
+use kv_wire::tls::Tls;
+
 use self::audit::{Audit, Event};
 use self::stragglers::Stragglers;
 use super::stats::Stats;
 use super::view::SharedUsers;
-use crate::config::NodeConfig;
-use crate::core::access::Grants;
-use crate::wire::access::DoorsReport;
-use crate::wire::tls::Tls;
-
-pub use caller::Caller;
 
 /// The access control state that all of a node's listeners share.
 pub struct Guard {

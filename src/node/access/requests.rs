@@ -7,27 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::access::{Denied, Need, Right};
+use kv_core::bucket::Bucket;
+use kv_core::id::{NodeId, Partition};
+use kv_core::listing::Cursor;
+use kv_core::request::{Failure, Operation, Request};
+use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
+use kv_wire::list::{ListPage, ListRequest};
+use kv_wire::report::{BackupRequest, Inspect, Inspection};
+use kv_wire::sample::Sample;
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 use super::Caller;
-use crate::core::access::{Denied, Need, Right};
-use crate::core::bucket::Bucket;
-use crate::core::id::{NodeId, Partition};
-use crate::core::listing::Cursor;
-use crate::core::request::{Failure, Operation, Request};
-use crate::node::NodeHandle;
-use crate::node::admission::extra_time;
-use crate::node::admission::overloaded;
-use crate::node::coordinator::messages::{Answers, Call};
-use crate::node::env::{Moment, now};
-use crate::node::gateway::GatewayConnection;
-use crate::node::inspector::Show;
-use crate::node::lister::messages::{Count, Counted, List};
-use crate::node::stats::Counter;
-use crate::wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
-use crate::wire::list::{ListPage, ListRequest};
-use crate::wire::report::{BackupRequest, Inspect, Inspection};
-use crate::wire::sample::Sample;
-use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use crate::NodeHandle;
+use crate::admission::extra_time;
+use crate::admission::overloaded;
+use crate::coordinator::messages::{Answers, Call};
+use crate::env::{Moment, now};
+use crate::gateway::GatewayConnection;
+use crate::inspector::Show;
+use crate::lister::messages::{Count, Counted, List};
+use crate::stats::Counter;
 
 const ADMIN: Need = Need::All(Right::Admin);
 const WATCH: Need = Need::All(Right::Watch);
@@ -61,7 +61,7 @@ impl NodeHandle {
     }
 
     /// Like [`NodeHandle::admit`], for an edit whose program is known to need only one permission.
-    pub(crate) fn admit_with(
+    pub fn admit_with(
         &self,
         right: Right,
         caller: &Caller,
@@ -172,13 +172,13 @@ impl NodeHandle {
     }
 
     /// The status and traffic of every node that answers.
-    pub(crate) async fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, Denied> {
+    pub async fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, Denied> {
         caller.may(WATCH)?;
         Ok(self.collect_samples().await)
     }
 
     /// The nodes that this one cannot reach; `None` if the caller may not see that.
-    pub(crate) async fn unreachable_nodes(&self, caller: &Caller) -> Option<BTreeSet<NodeId>> {
+    pub async fn unreachable_nodes(&self, caller: &Caller) -> Option<BTreeSet<NodeId>> {
         if caller.could(Need::Progress) { Some(self.peers_without_link().await) } else { None }
     }
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::node::env::{Moment, now};
-use crate::wire::access::{Straggler, StragglerReport};
+use kv_wire::access::{Straggler, StragglerReport};
+
+use crate::env::{Moment, now};
 
 /// How long a client stays listed after its last connection closed. Some clients connect once per request.
 const REMEMBERED: Duration = Duration::from_secs(600);

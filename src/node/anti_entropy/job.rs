@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::core::anti_entropy::{Cause, Due, Ended, Exchange};
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::transfer::{Whom, Work};
-use crate::node::work::{AsWork, Id, Task};
-use crate::wire::report::ExchangeReport;
+use kv_core::anti_entropy::{Cause, Due, Ended, Exchange};
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::transfer::{Whom, Work};
+use kv_wire::report::ExchangeReport;
+
+use crate::work::{AsWork, Id, Task};
 
 /// After this many consecutive failures an exchange is postponed, to free its slot.
 const FAILURES_MAX: u32 = 4;

@@ -2,8 +2,7 @@
 
 use actix::prelude::*;
 use bytes::Bytes;
-
-use crate::wire::report::AntiEntropyReport;
+use kv_wire::report::AntiEntropyReport;
 
 /// Starts a repair now, even during quiet hours. Returns the number of pairs to compare.
 #[derive(Message, Clone, Debug)]

@@ -22,6 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::{AntiEntropyConfig, Config};
+use kv_core::anti_entropy::{Cause, Look, Mark, Rounds, Schedule, Throttle};
+use kv_core::id::{Partition, StoreId};
+use kv_storage::{Batch, Engine};
 
 use self::job::{ExchangeId, Job};
 use self::messages::{LookAgain, ReportAntiEntropy, StartRepair};
@@ -38,10 +42,6 @@ use super::stores::{AskThrough, Origin, StoreEvent, Stores};
 use super::transfer::{Reports, Watched};
 use super::view::{SharedHealth, SharedRing};
 use super::work::Works;
-use crate::config::{AntiEntropyConfig, Config};
-use crate::core::anti_entropy::{Cause, Look, Mark, Rounds, Schedule, Throttle};
-use crate::core::id::{Partition, StoreId};
-use crate::storage::{Batch, Engine};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the marks are reported again while the coordination service disagrees.
@@ -115,7 +115,7 @@ impl AntiEntropy {
 
     /// The least urgent cause for which an exchange may start now.
     fn at_least(&self) -> Cause {
-        let is_quiet = |hours: &crate::core::anti_entropy::QuietHours| hours.contain(self.parts.env.wall_ms());
+        let is_quiet = |hours: &kv_core::anti_entropy::QuietHours| hours.contain(self.parts.env.wall_ms());
         match self.config() {
             AntiEntropyConfig { enabled: false, .. } => Cause::Asked,
             config if config.quiet_hours.as_ref().is_some_and(is_quiet) => Cause::Marked,

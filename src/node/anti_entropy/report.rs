@@ -1,10 +1,11 @@
 //! The anti-entropy status report.
 
+use kv_core::anti_entropy::Cause;
+use kv_wire::report::{AntiEntropyReport, UnsyncedReport};
+
 use super::AntiEntropy;
 use super::job::cause_label;
-use crate::core::anti_entropy::Cause;
-use crate::node::stats::{Counter, Gauge};
-use crate::wire::report::{AntiEntropyReport, UnsyncedReport};
+use crate::stats::{Counter, Gauge};
 
 impl AntiEntropy {
     pub(super) fn report(&self) -> AntiEntropyReport {

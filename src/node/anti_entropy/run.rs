@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::core::anti_entropy::{Exchanged, PairId, Schedule};
-use crate::wire::report::RepairReport;
+use kv_core::anti_entropy::{Exchanged, PairId, Schedule};
+use kv_wire::report::RepairReport;
 
 /// One requested repair. A new request replaces it.
 #[derive(Debug)]

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_core::anti_entropy::{Cause, Due, Exchange, Exchanged, PairId};
+use kv_core::transfer::Whom;
 
 use super::AntiEntropy;
 use super::job::{ExchangeId, Job};
-use crate::core::anti_entropy::{Cause, Due, Exchange, Exchanged, PairId};
-use crate::core::transfer::Whom;
-use crate::node::stats::Counter;
-use crate::node::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, weight};
+use crate::stats::Counter;
+use crate::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, weight};
 
 /// Bytes of objects per request.
 const PAGE_BYTES_MAX: u32 = 1 << 20;

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use actix::{Addr, System};
 use bytes::Bytes;
+use kv_config::Config;
+use kv_core::ring::{Motion, Slice};
+use kv_wire::report::AntiEntropyReport;
 
 use super::AntiEntropy;
 use super::messages::{ReportAntiEntropy, StartRepair};
-use crate::config::Config;
-use crate::core::ring::{Motion, Slice};
-use crate::node::stats::Counter;
-use crate::node::transfer::tests::world::{NEW, OLD, PARTITION, Place, SINCE, STAYS, World, keys, object};
-use crate::wire::report::AntiEntropyReport;
+use crate::stats::Counter;
+use crate::transfer::tests::world::{NEW, OLD, PARTITION, Place, SINCE, STAYS, World, keys, object};
 
 fn run(test: impl Future<Output = ()>) {
     System::new().block_on(test);
@@ -25,7 +25,7 @@ fn world(slice: Slice) -> World {
     World::new(slice, |_| {})
 }
 
-fn owners() -> [crate::core::id::StoreId; 3] {
+fn owners() -> [kv_core::id::StoreId; 3] {
     [OLD, STAYS, Place::Third.store()]
 }
 

@@ -4,15 +4,15 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kv_coordination::nookeeper::types::RaftId;
+use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::handshake::Keeper;
+use kv_wire::join::{Admission, Join, Joined};
+use kv_wire::net::{Detached, Stream};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::{Reception, register};
-use crate::coordination::nookeeper::types::RaftId;
-use crate::wire::frame::{self, FrameReader, GREETING};
-use crate::wire::handshake::Keeper;
-use crate::wire::join::{Admission, Join, Joined};
-use crate::wire::net::{Detached, Stream};
 
 /// A joining node sends its request right after the handshake. A probe sends none.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);

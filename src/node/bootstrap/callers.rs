@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::core::id::{Start, StoreId};
-use crate::wire::handshake::Refusal;
+use kv_core::id::{Start, StoreId};
+use kv_wire::handshake::Refusal;
 
 /// The stores with open links, each with the start that opened them.
 #[derive(Clone, Default)]

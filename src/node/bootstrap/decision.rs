@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::id::{ClusterId, NodeId, StoreId};
+use kv_core::id::{ClusterId, NodeId, StoreId};
 
 /// The result of probing a configured node.
 #[derive(Clone, PartialEq, Eq, Debug)]

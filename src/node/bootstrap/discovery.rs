@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use kv_config::NodeEntry;
+use kv_core::id::{NodeId, StoreId};
+use kv_wire::dial::DialError;
+use kv_wire::handshake::Keeper;
+
 use super::decision::{Decision, Probe};
-use crate::config::NodeEntry;
-use crate::core::id::{NodeId, StoreId};
-use crate::wire::dial::DialError;
-use crate::wire::handshake::Keeper;
 
 pub struct Discovery {
     pub decision: Decision,

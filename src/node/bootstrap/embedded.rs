@@ -3,6 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_config::{CoordinationConfig, NodeEntry};
+use kv_coordination::api::Service;
+use kv_coordination::nookeeper::types::{Endpoint, RaftId};
+use kv_coordination::nookeeper::{self, Nookeeper};
+use kv_coordination::registry;
+use kv_coordination::tree::Path;
+use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_wire::join::{Admission, Join, Joined};
 use rand::Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -11,14 +19,6 @@ use super::decision::{Decision, Probe, decide};
 use super::discovery::Discovery;
 use super::join_client::JoinClient;
 use super::{Bootstrap, BootstrapError, founding, lock};
-use crate::config::{CoordinationConfig, NodeEntry};
-use crate::coordination::api::Service;
-use crate::coordination::nookeeper::types::{Endpoint, RaftId};
-use crate::coordination::nookeeper::{self, Nookeeper};
-use crate::coordination::registry;
-use crate::coordination::tree::Path;
-use crate::core::id::{ClusterId, NodeId, StoreId};
-use crate::wire::join::{Admission, Join, Joined};
 
 /// The mean delay between rounds of probing.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);

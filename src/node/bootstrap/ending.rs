@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use kv_coordination::registry::Verdict;
+use kv_core::id::{NodeId, StoreId};
+use kv_storage::StorageError;
+use kv_storage::home::Home;
+use kv_wire::handshake::Refusal;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::coordination::registry::Verdict;
-use crate::core::id::{NodeId, StoreId};
-use crate::storage::StorageError;
-use crate::storage::home::Home;
-use crate::wire::handshake::Refusal;
 
 /// A clone is refused for as long as the original runs. A restarted store is refused only until its old links time out,
 /// which takes less than this.
@@ -153,8 +152,9 @@ pub async fn refused_for_good(mut refused: watch::Receiver<Option<Refusal>>) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use tokio::time::{advance, timeout};
+
+    use super::*;
 
     fn cloned() -> Option<Refusal> {
         Some(Refusal::Cloned { store: StoreId(1), address: "a:1".into() })

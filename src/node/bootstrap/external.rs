@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_coordination::api::{self, Service, Session};
+use kv_coordination::registry;
+use kv_coordination::tree::PathError;
+use kv_coordination::zookeeper::ZooKeeper;
+use kv_core::id::ClusterId;
+use kv_wire::join::Admission;
 use rand::Rng;
 
 use super::{Bootstrap, BootstrapError, draw, founding, register};
-use crate::coordination::api::{self, Service, Session};
-use crate::coordination::registry;
-use crate::coordination::tree::PathError;
-use crate::coordination::zookeeper::ZooKeeper;
-use crate::core::id::ClusterId;
-use crate::wire::join::Admission;
 
 impl Bootstrap {
     pub(super) fn zookeeper(&self) -> Result<ZooKeeper, BootstrapError> {
@@ -77,13 +77,14 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::{Arc, Mutex};
 
+    use kv_config::{Config, Overrides};
+    use kv_coordination::api::Answer;
+    use kv_coordination::local::Local;
+    use kv_core::id::StoreId;
+    use kv_storage::home::memory::MemoryDirectory;
+
     use super::*;
-    use crate::config::{Config, Overrides};
-    use crate::coordination::api::Answer;
-    use crate::coordination::local::Local;
-    use crate::core::id::StoreId;
-    use crate::node::env::Env;
-    use crate::storage::home::memory::MemoryDirectory;
+    use crate::env::Env;
 
     /// A service whose first session expires before it is used.
     #[derive(Default)]

@@ -4,15 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kv_wire::dial::{DialError, dial};
+use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv_wire::join::{Join, Joined};
+use kv_wire::net::Stream;
+use kv_wire::tls::Transport;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
-
-use crate::wire::dial::{DialError, dial};
-use crate::wire::frame::{self, FrameReader, GREETING};
-use crate::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
-use crate::wire::join::{Join, Joined};
-use crate::wire::net::Stream;
-use crate::wire::tls::Transport;
 
 /// A member answers a join request after three Raft writes, which take seconds between distant nodes.
 const ADMISSION_TIMEOUT_MIN: Duration = Duration::from_secs(10);

@@ -29,27 +29,25 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rand::Rng;
-use rand::rngs::StdRng;
-
 pub use callers::Present;
 pub use ending::{Ending, refused_for_good};
+use kv_config::{ClusterConfig, Config, CoordinationKind, NodeEntry};
+use kv_coordination::api::{Service, Session};
+use kv_coordination::registry::{self, Admitted, Founding, Joiner};
+use kv_coordination::status::{SharedStatus, Status, ZooKeeperStatus};
+use kv_coordination::{SharedSession, nookeeper};
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+use kv_storage::StorageError;
+use kv_storage::home::{Home, Joined};
+use kv_wire::handshake::Keeper;
+use kv_wire::join::{Admission, Join};
+use rand::Rng;
+use rand::rngs::StdRng;
 pub use reception::Reception;
 pub use thread::Thread;
-
 use vacancy::Vacancies;
 
 use super::env::{Env, Purpose};
-use crate::config::{ClusterConfig, Config, CoordinationKind, NodeEntry};
-use crate::coordination::api::{Service, Session};
-use crate::coordination::registry::{self, Admitted, Founding, Joiner};
-use crate::coordination::status::{SharedStatus, Status, ZooKeeperStatus};
-use crate::coordination::{SharedSession, nookeeper};
-use crate::core::id::{ClusterId, NodeId, Start, StoreId};
-use crate::storage::StorageError;
-use crate::storage::home::{Home, Joined};
-use crate::wire::handshake::Keeper;
-use crate::wire::join::{Admission, Join};
 
 /// The data directory, shared by the node and its coordination thread.
 pub type SharedHome = Arc<Mutex<Box<dyn Home>>>;

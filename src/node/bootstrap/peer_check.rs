@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_coordination::registry;
+use kv_storage::StorageError;
+use kv_wire::dial::DialError;
+use kv_wire::handshake::Refusal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::ending::CLONE_CONFIRMED_AFTER;
 use super::{Bootstrap, BootstrapError, Ending, SharedHome, lock};
-use crate::coordination::registry;
-use crate::storage::StorageError;
-use crate::wire::dial::DialError;
-use crate::wire::handshake::Refusal;
 
 /// Handshake results by address, for the peers that responded.
 type Answers = BTreeMap<String, Result<(), Refusal>>;

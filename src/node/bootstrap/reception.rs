@@ -6,16 +6,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use kv_coordination::api::Service;
+use kv_coordination::nookeeper::Nookeeper;
+use kv_coordination::registry::{self, StoreRecord, Verdict};
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+use kv_wire::handshake::{Keeper, Refusal};
 use tokio::time::Instant;
 
 use super::callers::{Callers, Present};
 use super::suspects::Suspects;
 use super::vacancy::Vacancies;
-use crate::coordination::api::Service;
-use crate::coordination::nookeeper::Nookeeper;
-use crate::coordination::registry::{self, StoreRecord, Verdict};
-use crate::core::id::{ClusterId, NodeId, Start, StoreId};
-use crate::wire::handshake::{Keeper, Refusal};
 
 /// The wait reason is sent in a handshake, which has a small size limit.
 const REASON_BYTES_MAX: usize = 700;

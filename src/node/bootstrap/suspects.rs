@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kv_coordination::registry::{Alarm, AlarmKind, Rest};
+use kv_core::id::{NodeId, StoreId};
+use kv_wire::handshake::{Keeper, Refusal};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-
-use crate::coordination::registry::{Alarm, AlarmKind, Rest};
-use crate::core::id::{NodeId, StoreId};
-use crate::wire::handshake::{Keeper, Refusal};
 
 /// A clone is reported only after being refused for this long. Until then it may be a node that restarted before its
 /// old links timed out.
@@ -106,9 +105,10 @@ impl Suspects {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::core::id::{ClusterId, Start};
+    use kv_core::id::{ClusterId, Start};
     use tokio::time::{advance, timeout};
+
+    use super::*;
 
     fn caller(number: u64) -> Keeper {
         Keeper {

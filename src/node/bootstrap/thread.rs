@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::node::env::Env;
+use crate::env::Env;
 
 /// A handle to the coordination thread. The thread stops when the last clone is dropped.
 #[derive(Clone)]

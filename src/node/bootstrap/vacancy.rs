@@ -9,10 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use kv_coordination::registry::Predecessor;
+use kv_core::id::StoreId;
 use tokio::time::Instant;
-
-use crate::coordination::registry::Predecessor;
-use crate::core::id::StoreId;
 
 /// A longer gap between join requests restarts the wait.
 const REQUEST_GAP_MAX: Duration = Duration::from_secs(30);
@@ -65,9 +64,10 @@ impl Vacancies {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::core::id::NodeId;
+    use kv_core::id::NodeId;
     use tokio::time::advance;
+
+    use super::*;
 
     const OLD: Predecessor = Predecessor { store: StoreId(1), node: NodeId(3), is_held_elsewhere: true };
 

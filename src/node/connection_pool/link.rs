@@ -9,6 +9,17 @@ use std::time::Duration;
 
 use actix::Recipient;
 use bytes::Bytes;
+use kv_core::key::Key;
+use kv_core::reap::ReapQuestion;
+use kv_core::ring::Member;
+use kv_wire::dial::dial;
+use kv_wire::frame;
+use kv_wire::handshake::{Hello, Role, Welcome};
+use kv_wire::heartbeat;
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::net::Stream;
+use kv_wire::progress::ProgressWriter;
+use kv_wire::redis::RedisRequest;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
@@ -17,20 +28,9 @@ use tokio::time::{sleep, timeout};
 
 use super::messages::LinkEvent;
 use super::{LinkReader, PoolParts, Routes};
-use crate::core::key::Key;
-use crate::core::reap::ReapQuestion;
-use crate::core::ring::Member;
-use crate::node::env::Moment;
-use crate::node::outbox::{Order, Outbox, Weigh};
-use crate::node::stores::{Origin, StoreEvent};
-use crate::wire::dial::dial;
-use crate::wire::frame;
-use crate::wire::handshake::{Hello, Role, Welcome};
-use crate::wire::heartbeat;
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use crate::wire::net::Stream;
-use crate::wire::progress::ProgressWriter;
-use crate::wire::redis::RedisRequest;
+use crate::env::Moment;
+use crate::outbox::{Order, Outbox, Weigh};
+use crate::stores::{Origin, StoreEvent};
 
 /// Checks per ping interval while a reply is overdue.
 const OVERDUE_CHECKS: u32 = 5;

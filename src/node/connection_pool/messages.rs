@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use actix::prelude::*;
+use kv_core::id::StoreId;
+use kv_wire::message::ToReplica;
+use kv_wire::report::PeerReport;
 use tokio::sync::oneshot;
 
-use crate::core::id::StoreId;
-use crate::node::outbox::Outbox;
-use crate::wire::message::ToReplica;
-use crate::wire::report::PeerReport;
+use crate::outbox::Outbox;
 
 /// From a link to its pool.
 #[derive(Message)]

@@ -18,6 +18,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::prelude::*;
+use kv_config::Config;
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+use kv_core::ring::Member;
+use kv_wire::handshake::VERSION_OF_COLLECTIONS;
+use kv_wire::message::{ReplicaError, ToReplica};
+use kv_wire::redis::RedisRequest;
+use kv_wire::report::PeerReport;
 use tokio::sync::Notify;
 
 use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeers};
@@ -29,13 +36,6 @@ use super::ring_manager::RingChanged;
 use super::stats::{Counter, Stats};
 use super::stores::{Origin, PeerSend, StoreEvent};
 use super::view::{SharedHealth, SharedRing};
-use crate::config::Config;
-use crate::core::id::{ClusterId, NodeId, Start, StoreId};
-use crate::core::ring::Member;
-use crate::wire::handshake::VERSION_OF_COLLECTIONS;
-use crate::wire::message::{ReplicaError, ToReplica};
-use crate::wire::redis::RedisRequest;
-use crate::wire::report::PeerReport;
 
 /// The recipient of replies for each request origin.
 pub type Routes = BTreeMap<Origin, Recipient<StoreEvent>>;

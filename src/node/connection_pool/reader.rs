@@ -3,13 +3,13 @@
 use std::io;
 
 use bytes::Bytes;
+use kv_wire::chunk::{Payload, Reassembler};
+use kv_wire::frame::{FrameLimits, FrameReader};
+use kv_wire::progress::Keepalive;
 use tokio::io::AsyncRead;
 
-use crate::node::env::{Moment, now};
-use crate::node::outbox::{Outbox, Weigh};
-use crate::wire::chunk::{Payload, Reassembler};
-use crate::wire::frame::{FrameLimits, FrameReader};
-use crate::wire::progress::Keepalive;
+use crate::env::{Moment, now};
+use crate::outbox::{Outbox, Weigh};
 
 pub(crate) struct LinkReader<R> {
     frames: FrameReader<R>,

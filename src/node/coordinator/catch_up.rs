@@ -1,16 +1,16 @@
-//! Prepares the local replica for a round that may write a [mergeable](crate::core::collection::merge) value.
+//! Prepares the local replica for a round that may write a [mergeable](kv_core::collection::merge) value.
 //!
 //! Such a round starts from the local version: only a replica can join concurrent values, and the new entries need the
 //! dot that this replica will mint. The replica first fetches each version that the round has read and it
 //! lacks.
 
 use bytes::Bytes;
+use kv_core::id::StoreId;
+use kv_core::version::Context;
 
 use super::request::Header;
-use crate::core::id::StoreId;
-use crate::core::version::Context;
-use crate::node::replica::messages::OwnQuestion;
-use crate::node::stores::{Stores, store_from};
+use crate::replica::messages::OwnQuestion;
+use crate::stores::{Stores, store_from};
 
 pub struct CatchUpOp {
     /// What the local version must cover.

@@ -4,28 +4,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_config::{Config, NodeConfig};
+use kv_core::collection::diff;
+use kv_core::id::{NodeId, StoreId};
+use kv_core::key::Key;
+use kv_core::quorum::Shortfall;
+use kv_core::quorum::size::QuorumSizes;
+use kv_core::request::{Failure, Interpret, Kind};
+use kv_core::version::{Timestamp, wall_ms};
+use kv_wire::handshake::VERSION_OF_PAGE_COPIES;
+use kv_wire::message::ReplicaError;
 
 use super::latency::Latencies;
 use super::peers::Peers;
 use super::request::Header;
-use crate::config::{Config, NodeConfig};
-use crate::core::collection::diff;
-use crate::core::id::{NodeId, StoreId};
-use crate::core::key::Key;
-use crate::core::quorum::Shortfall;
-use crate::core::quorum::size::QuorumSizes;
-use crate::core::request::{Failure, Interpret, Kind};
-use crate::core::version::{Timestamp, wall_ms};
-use crate::node::admission::{Admission, overloaded};
-use crate::node::disk::Gate;
-use crate::node::env::Env;
-use crate::node::lease::{Lease, Term};
-use crate::node::pages::whole_object;
-use crate::node::redis::RedisState;
-use crate::node::stats::Stats;
-use crate::node::view::{RingView, SharedHealth, SharedRing};
-use crate::wire::handshake::VERSION_OF_PAGE_COPIES;
-use crate::wire::message::ReplicaError;
+use crate::admission::{Admission, overloaded};
+use crate::disk::Gate;
+use crate::env::Env;
+use crate::lease::{Lease, Term};
+use crate::pages::whole_object;
+use crate::redis::RedisState;
+use crate::stats::Stats;
+use crate::view::{RingView, SharedHealth, SharedRing};
 
 /// The dependencies of a Coordinator.
 #[derive(Clone)]

@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
+use kv_core::id::{Epoch, StoreId};
+use kv_core::quorum::size::QuorumSizes;
+use kv_core::request::Failure;
+use kv_core::ring::Route;
+use kv_core::version::{Timestamp, from_wall_us};
+use kv_wire::handshake::VERSION_OF_CONSTRAINTS;
+use kv_wire::message::ToReplica;
+use kv_wire::redis::{Constraints, ForwardedCommand, RedisRequest};
+
 use super::cluster::ClusterView;
 use super::peers::Peers;
 use super::request::{Header, Job};
-use crate::core::id::{Epoch, StoreId};
-use crate::core::quorum::size::QuorumSizes;
-use crate::core::request::Failure;
-use crate::core::ring::Route;
-use crate::core::version::{Timestamp, from_wall_us};
-use crate::node::admission::extra_time;
-use crate::node::stores::{Stores, millis_left};
-use crate::wire::handshake::VERSION_OF_CONSTRAINTS;
-use crate::wire::message::ToReplica;
-use crate::wire::redis::{Constraints, ForwardedCommand, RedisRequest};
+use crate::admission::extra_time;
+use crate::stores::{Stores, millis_left};
 
 /// The time in which a primary should begin a forwarded write, besides the time for the network. A shorter one returns
 /// more writes to their senders. A longer one delays the next command after an unknown outcome.

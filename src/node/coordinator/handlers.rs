@@ -1,14 +1,14 @@
 //! The Coordinator's actix message handlers.
 
 use actix::prelude::*;
+use kv_core::mutant;
 
 use super::Coordinator;
 use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, ReportLatencies};
 use super::ordering::executor::Executed;
-use crate::mutant;
-use crate::node::connection_pool::messages::PeerConnected;
-use crate::node::ring_manager::RingChanged;
-use crate::node::stores::StoreEvent;
+use crate::connection_pool::messages::PeerConnected;
+use crate::ring_manager::RingChanged;
+use crate::stores::StoreEvent;
 
 impl Actor for Coordinator {
     type Context = Context<Self>;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
 
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::node::env::{Moment, now};
+use crate::env::{Moment, now};
 
 /// Forgetting a replica only delays or repeats its copy.
 const ENTRIES_MAX: usize = 1024;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::core::id::StoreId;
+use kv_core::id::StoreId;
 
 /// Samples per replica.
 const WINDOW: usize = 128;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use actix::prelude::*;
+use kv_core::id::{Epoch, StoreId};
+use kv_core::request::{Answer, Failure, Request};
+use kv_core::version::Timestamp;
+use kv_wire::redis::Constraints;
 
-use crate::core::id::{Epoch, StoreId};
-use crate::core::request::{Answer, Failure, Request};
-use crate::core::version::Timestamp;
-use crate::node::admission::{Permit, overloaded};
-use crate::node::env::Moment;
-use crate::wire::redis::Constraints;
+use crate::admission::{Permit, overloaded};
+use crate::env::Moment;
 
 /// Calls that arrived together.
 #[derive(Message)]
@@ -36,7 +36,7 @@ pub struct Call {
 pub(crate) struct OrderedCalls(pub Vec<OrderedCall>);
 
 /// A call that takes part in its key's total order.
-pub(crate) struct OrderedCall {
+pub struct OrderedCall {
     pub call: Call,
     /// For a `Put`: when the value expires, in Unix milliseconds. Unlike a TTL, this does not drift in a queue.
     pub expires_ms: Option<u64>,

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use kv_core::id::{NodeId, StoreId};
+use kv_core::request::{Failure, Kind};
+
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome};
-use crate::core::id::{NodeId, StoreId};
-use crate::core::request::{Failure, Kind};
-use crate::node::env::{Moment, now};
-use crate::node::stats::{Counter, Latency, Stats};
+use crate::env::{Moment, now};
+use crate::stats::{Counter, Latency, Stats};
 
 /// Operators' log filters match on this name.
 const LOG_TARGET: &str = "kv::node::coordinator::telling";

@@ -1,7 +1,7 @@
 //! The Coordinator actor: runs client requests against the replicas of their keys.
 //!
 //! Each arbiter (event-loop thread) has one Coordinator, which serves that arbiter's connections. An operation in
-//! flight is a table entry with a state machine from [`crate::core::quorum`], not a future, so any number of them share
+//! flight is a table entry with a state machine from [`kv_core::quorum`], not a future, so any number of them share
 //! one timer. No handler waits. The requests to replicas that result from a whole mailbox of messages leave as one
 //! batch per [store](super::stores).
 //!
@@ -46,12 +46,18 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::collection;
+use kv_core::id::{Partition, StoreId};
+use kv_core::quorum::claim::ClaimMachine;
+use kv_core::request::{Failure, Kind, Operation as Requested};
+use kv_wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::redis::RedisResponse;
 
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
 use self::messages::{Call, Flush, OrderedCall};
 use self::operations::Operations;
-pub(crate) use self::ordering::holds::HOLD_TIMEOUT;
+pub use self::ordering::holds::HOLD_TIMEOUT;
 use self::ordering::sequencer::Sequencer;
 use self::request::{Continuation, Job, PendingRequest, ReplyTo};
 use self::router::Router;
@@ -65,12 +71,6 @@ use super::replica::Replica;
 use super::replica::messages::OwnAnswer;
 use super::stats::Counter;
 use super::stores::{Origin, Stores};
-use crate::core::collection;
-use crate::core::id::{Partition, StoreId};
-use crate::core::quorum::claim::ClaimMachine;
-use crate::core::request::{Failure, Kind, Operation as Requested};
-use crate::wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
-use crate::wire::redis::RedisResponse;
 
 /// Coordinates the requests of one arbiter.
 pub struct Coordinator {

@@ -6,17 +6,17 @@
 //! above it. This happens only while replicas disagree or when two writes race; other writes pay nothing for it.
 
 use bytes::Bytes;
+use kv_core::bucket::QuorumSize;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::quorum::read::{Candidates, ReadAction, ReadMachine};
+use kv_core::quorum::size::QuorumSizes;
+use kv_core::quorum::write::WriteMachine;
+use kv_core::request::{Answer, Operation, Options, Request};
+use kv_core::version::{Object, Payload, Sibling, Timestamp};
 
 use super::request::{Continuation, Header, Job, PendingRequest, ReplyTo};
-use crate::core::bucket::QuorumSize;
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::quorum::read::{Candidates, ReadAction, ReadMachine};
-use crate::core::quorum::size::QuorumSizes;
-use crate::core::quorum::write::WriteMachine;
-use crate::core::request::{Answer, Operation, Options, Request};
-use crate::core::version::{Object, Payload, Sibling, Timestamp};
-use crate::mutant;
 
 /// The write to repeat, and the read of the newer version that precedes it.
 pub struct Overtaken {

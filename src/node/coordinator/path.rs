@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use kv_core::bucket::{BlindWrite, QuorumSize};
+use kv_core::id::StoreId;
+use kv_core::mutant;
+use kv_core::quorum::size::{read_sizes, write_sizes};
+use kv_core::request::{self, Failure, Kind, Options};
+use kv_core::ring::Route;
+
 use super::cluster::ClusterView;
 use super::request::{Job, MergeQuorums, Requirements};
-use crate::core::bucket::{BlindWrite, QuorumSize};
-use crate::core::id::StoreId;
-use crate::core::quorum::size::{read_sizes, write_sizes};
-use crate::core::request::{self, Failure, Kind, Options};
-use crate::core::ring::Route;
-use crate::mutant;
-use crate::node::view::RingView;
+use crate::view::RingView;
 
 /// How often a request checks whether a starting node's links are up.
 const LINK_POLL: Duration = Duration::from_millis(10);

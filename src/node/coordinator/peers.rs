@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::core::id::StoreId;
-use crate::node::env::{Moment, now};
-use crate::wire::handshake::VERSION_OF_ORDERING;
+use kv_core::id::StoreId;
+use kv_wire::handshake::VERSION_OF_ORDERING;
+
+use crate::env::{Moment, now};
 
 /// Time for other nodes to notice that this one is back and to finish the rounds that they ran in its place.
 const SETTLING_TIME: Duration = Duration::from_secs(2);

@@ -2,23 +2,24 @@
 
 use std::time::Duration;
 
+use kv_core::collection::{self, merge};
+use kv_core::id::StoreId;
+use kv_core::mutant;
+use kv_core::quorum::age::Reading;
+use kv_core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
+use kv_core::quorum::size::{QuorumSizes, read_sizes};
+use kv_core::quorum::write_back::WriteBack;
+use kv_core::request::{Answer, Failure, Kind, Options, Value};
+use kv_core::ring::{Motion, Route};
+use kv_wire::message::ToReplica;
+
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome, ReplyTo};
-use crate::core::collection::{self, merge};
-use crate::core::id::StoreId;
-use crate::core::quorum::age::Reading;
-use crate::core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
-use crate::core::quorum::size::{QuorumSizes, read_sizes};
-use crate::core::quorum::write_back::WriteBack;
-use crate::core::request::{Answer, Failure, Kind, Options, Value};
-use crate::core::ring::{Motion, Route};
-use crate::mutant;
-use crate::node::env::{Moment, now};
-use crate::node::lease::Term;
-use crate::node::stats::{Counter, Size};
-use crate::node::stores::{Stores, millis};
-use crate::node::view::RingView;
-use crate::wire::message::ToReplica;
+use crate::env::{Moment, now};
+use crate::lease::Term;
+use crate::stats::{Counter, Size};
+use crate::stores::{Stores, millis};
+use crate::view::RingView;
 
 /// No operation has this ID, so replies to it are dropped.
 const NO_OPERATION: u64 = 0;

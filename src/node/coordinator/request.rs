@@ -4,22 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::key::{Key, Token};
+use kv_core::quorum::age::Reading;
+use kv_core::quorum::size::QuorumSizes;
+use kv_core::request::{Answer, Edited, Failure, Kind, Operation, Request};
+use kv_core::ring::Route;
+use kv_core::version::Timestamp;
+use kv_core::version::fence::Ballot;
+use kv_core::version::mint::Time;
+use kv_wire::message::ToReplica;
+use kv_wire::redis::Constraints;
 
 use super::messages::Answers;
-use crate::core::id::{Epoch, NodeId, StoreId};
-use crate::core::key::{Key, Token};
-use crate::core::quorum::age::Reading;
-use crate::core::quorum::size::QuorumSizes;
-use crate::core::request::{Answer, Edited, Failure, Kind, Operation, Request};
-use crate::core::ring::Route;
-use crate::core::version::Timestamp;
-use crate::core::version::fence::Ballot;
-use crate::core::version::mint::Time;
-use crate::node::admission::{Permit, Room};
-use crate::node::env::{Moment, now};
-use crate::node::stores::{copy_request, millis_left};
-use crate::wire::message::ToReplica;
-use crate::wire::redis::Constraints;
+use crate::admission::{Permit, Room};
+use crate::env::{Moment, now};
+use crate::stores::{copy_request, millis_left};
 
 /// A request with its routing state.
 pub struct Job {

@@ -13,6 +13,13 @@
 //! If a replica names a ring that this node does not have yet, the operation waits for that ring until its deadline.
 //! A node without a lease may never get it, so there the replica counts as failed and the operation continues.
 
+use kv_core::id::{Epoch, StoreId};
+use kv_core::mutant;
+use kv_core::request::{self, Answer, Failure, Kind, Request};
+use kv_core::version::Context;
+use kv_core::version::mint::Time;
+use kv_wire::message::ReplicaError;
+
 use super::forward::ForwardOp;
 use super::operations::Operations;
 use super::ordering::queue::Queues;
@@ -20,14 +27,8 @@ use super::path::Path;
 use super::read;
 use super::request::{Continuation, Header, Job, Outcome, PendingRequest, Queued, ReplyTo, Requirements, changed};
 use super::table::{Alarm, Operation, OperationKind};
-use crate::core::id::{Epoch, StoreId};
-use crate::core::request::{self, Answer, Failure, Kind, Request};
-use crate::core::version::Context;
-use crate::core::version::mint::Time;
-use crate::mutant;
-use crate::node::env::now;
-use crate::node::stats::Counter;
-use crate::wire::message::ReplicaError;
+use crate::env::now;
+use crate::stats::Counter;
 
 /// Borrows the two places in which a request can end up. It has no state of its own.
 pub struct Router<'a> {

@@ -1,7 +1,7 @@
 //! Load shedding: refuses some requests on arrival when the event loop is overloaded.
 //!
 //! A probe timer measures the queueing delay: it fires late by as long as the arbiter's other work takes. That excludes
-//! the time spent waiting for replicas, so a slow peer causes no shedding. [`crate::core::shedding`] turns the delay
+//! the time spent waiting for replicas, so a slow peer causes no shedding. [`kv_core::shedding`] turns the delay
 //! into a fraction to refuse.
 //!
 //! Nothing is refused while few calls are in flight. The delay then comes from other work on the machine, which
@@ -11,11 +11,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::NodeLimits;
-use crate::core::request::Failure;
-use crate::core::shedding::{MEASURE_EVERY, Shedding};
-use crate::node::admission::Admission;
-use crate::node::env::{Moment, now};
+use kv_config::NodeLimits;
+use kv_core::request::Failure;
+use kv_core::shedding::{MEASURE_EVERY, Shedding};
+
+use crate::admission::Admission;
+use crate::env::{Moment, now};
 
 /// The threshold in calls in flight on the node, per second until the caller's deadline. With the default timeout of
 /// five seconds this allows two connections their full windows.

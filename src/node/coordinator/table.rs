@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use kv_core::id::{Epoch, StoreId};
+use kv_core::quorum::claim::ClaimMachine;
+use kv_core::quorum::read::ReadMachine;
+use kv_core::request::Kind;
+
 use super::catch_up::CatchUpOp;
 use super::forward::ForwardOp;
 use super::request::{Header, Job, Lingering, PendingRequest, Queued};
 use super::write::WriteOp;
 use super::write_back::WriteBackOp;
-use crate::core::id::{Epoch, StoreId};
-use crate::core::quorum::claim::ClaimMachine;
-use crate::core::quorum::read::ReadMachine;
-use crate::core::request::Kind;
-use crate::node::admission::Room;
-use crate::node::env::Moment;
+use crate::admission::Room;
+use crate::env::Moment;
 
 /// A timed event of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

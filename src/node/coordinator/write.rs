@@ -8,25 +8,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::{BlindWrite, Bucket};
+use kv_core::collection::{self, diff, merge, patch};
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::quorum::write::{Live, WriteAction, WriteMachine};
+use kv_core::request::{Answer, Failure, Kind, Operation};
+use kv_core::ring::Route;
+use kv_core::version::fence::Ballot;
+use kv_core::version::mint::{Time, Write};
+use kv_core::version::{Context, Object, Payload, Timestamp};
+use kv_wire::message::{ReplicaError, ToReplica};
 
 use super::cluster::ClusterView;
 use super::overtaken::Overtaken;
 use super::peers::Peers;
 use super::request::{Header, Job, Outcome};
-use crate::core::bucket::{BlindWrite, Bucket};
-use crate::core::collection::{self, diff, merge, patch};
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::quorum::write::{Live, WriteAction, WriteMachine};
-use crate::core::request::{Answer, Failure, Kind, Operation};
-use crate::core::ring::Route;
-use crate::core::version::fence::Ballot;
-use crate::core::version::mint::{Time, Write};
-use crate::core::version::{Context, Object, Payload, Timestamp};
-use crate::mutant;
-use crate::node::env::{Moment, now};
-use crate::node::stores::millis_left;
-use crate::wire::message::{ReplicaError, ToReplica};
+use crate::env::{Moment, now};
+use crate::stores::millis_left;
 
 /// Long enough to reconnect to a node that is up.
 pub const RESEND_PAUSE: Duration = Duration::from_millis(100);

@@ -1,16 +1,17 @@
 //! Holds back the result of a linearizable read until a majority stores the version that it read.
 
+use kv_core::collection::{PageError, is_marker, merge};
+use kv_core::id::StoreId;
+use kv_core::quorum::tally::Verdict;
+use kv_core::quorum::write_back::WriteBack;
+use kv_core::request::{Answer, Failure};
+use kv_wire::message::{ReplicaError, ToReplica};
+
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome};
-use crate::core::collection::{PageError, is_marker, merge};
-use crate::core::id::StoreId;
-use crate::core::quorum::tally::Verdict;
-use crate::core::quorum::write_back::WriteBack;
-use crate::core::request::{Answer, Failure};
-use crate::node::admission::overloaded;
-use crate::node::stats::Counter;
-use crate::node::stores::Stores;
-use crate::wire::message::{ReplicaError, ToReplica};
+use crate::admission::overloaded;
+use crate::stats::Counter;
+use crate::stores::Stores;
 
 pub struct WriteBackOp {
     machine: WriteBack,

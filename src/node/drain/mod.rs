@@ -5,19 +5,19 @@
 //! cycles slowly through the other partitions and checks each for keys. It ignores hinted keys, which hinted handoff
 //! removes.
 //!
-//! [`super::transfer`] then runs a normal [`crate::core::transfer::Drain`], which drops a version only when every
+//! [`super::transfer`] then runs a normal [`kv_core::transfer::Drain`], which drops a version only when every
 //! primary has it or a newer one.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::hint;
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::Ring;
+use kv_core::version::Record;
+use kv_storage::{Engine, Space, StorageError};
 
 use super::replica::HintGauge;
-use crate::core::hint;
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::Ring;
-use crate::core::version::Record;
-use crate::storage::{Engine, Space, StorageError};
 
 /// Keys per storage scan.
 const SCAN: usize = 64;
@@ -112,13 +112,14 @@ pub(super) fn is_hinted(engine: &dyn Engine, stored: &[u8], targets: &[StoreId])
 
 #[cfg(test)]
 mod tests {
+    use kv_core::hint::Budget;
+    use kv_core::id::{Epoch, NodeId};
+    use kv_core::key::Key;
+    use kv_core::ring::{Member, Slice};
+    use kv_storage::Batch;
+    use kv_storage::memory::MemoryDisk;
+
     use super::*;
-    use crate::core::hint::Budget;
-    use crate::core::id::{Epoch, NodeId};
-    use crate::core::key::Key;
-    use crate::core::ring::{Member, Slice};
-    use crate::storage::Batch;
-    use crate::storage::memory::MemoryDisk;
 
     const OWN: StoreId = StoreId(9);
     const OTHER: StoreId = StoreId(1);

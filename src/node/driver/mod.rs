@@ -15,18 +15,17 @@ mod turn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_coordination::SharedSession;
+use kv_coordination::api::Session;
+use kv_coordination::registry::View;
+use kv_coordination::registry::change::{self, Driven, Settings};
+use kv_core::id::StoreId;
+use kv_core::ring::change::WINDOW_DEFAULT;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use turn::{Turn, delay};
 
 use super::env::{Env, now};
-use crate::coordination::SharedSession;
-use crate::coordination::api::Session;
-use crate::coordination::registry::View;
-use crate::coordination::registry::change::{self, Driven, Settings};
-use crate::core::id::StoreId;
-use crate::core::ring::change::WINDOW_DEFAULT;
-
-use turn::{Turn, delay};
 
 /// The batching delay. Each new ring costs every node a few milliseconds.
 const GATHER: Duration = Duration::from_millis(250);

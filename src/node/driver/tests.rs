@@ -2,18 +2,18 @@
 
 use std::sync::atomic::AtomicU64;
 
+use kv_config::NodeEntry;
+use kv_coordination::api::Service;
+use kv_coordination::local::Local;
+use kv_coordination::registry::{self, Founding, Joiner, Standing};
+use kv_core::id::{ClusterId, NodeId, Partition, Start};
+use kv_core::key::Key;
+use kv_core::ring::change::{Action, Marks, arrivals};
+use kv_core::version::{Dot, Object};
 use tokio::task::{LocalSet, spawn_local};
 
 use super::*;
-use crate::config::NodeEntry;
-use crate::coordination::api::Service;
-use crate::coordination::local::Local;
-use crate::coordination::registry::{self, Founding, Joiner, Standing};
-use crate::core::id::{ClusterId, NodeId, Partition, Start};
-use crate::core::key::Key;
-use crate::core::ring::change::{Action, Marks, arrivals};
-use crate::core::version::{Dot, Object};
-use crate::node::env::{Moment, Observer, Simulated};
+use crate::env::{Moment, Observer, Simulated};
 
 /// How often a simulated node polls the registry.
 const LOOK: Duration = Duration::from_millis(50);

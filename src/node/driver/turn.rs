@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::coordination::registry::View;
-use crate::core::id::{Epoch, NodeId};
-use crate::node::env::Moment;
+use kv_coordination::registry::View;
+use kv_core::id::{Epoch, NodeId};
+
+use crate::env::Moment;
 
 /// The extra delay per live node with a lower ID: enough for that node's write to complete.
 const STAGGER: Duration = Duration::from_secs(1);

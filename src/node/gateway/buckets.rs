@@ -1,9 +1,10 @@
 //! Reads and sets bucket properties in the coordination service. The registry validates them.
 
+use kv_coordination::api::Session;
+use kv_coordination::registry::{self, BucketChanges};
+use kv_wire::tree::{BucketsReport, TreeAnswer, TreeFailure};
+
 use super::Gateway;
-use crate::coordination::api::Session;
-use crate::coordination::registry::{self, BucketChanges};
-use crate::wire::tree::{BucketsReport, TreeAnswer, TreeFailure};
 
 /// More than the number of properties that a bucket has.
 const PROPERTIES_MAX: usize = 16;

@@ -1,10 +1,11 @@
 //! Operator requests to stage, commit and inspect rebalances. The registry validates them.
 
+use kv_coordination::api::Session;
+use kv_coordination::registry::{self, change};
+use kv_wire::change::{ChangeAnswer, ChangeRequest};
+use kv_wire::tree::{TreeAnswer, TreeFailure};
+
 use super::Gateway;
-use crate::coordination::api::Session;
-use crate::coordination::registry::{self, change};
-use crate::wire::change::{ChangeAnswer, ChangeRequest};
-use crate::wire::tree::{TreeAnswer, TreeFailure};
 
 impl Gateway {
     pub(super) async fn change(

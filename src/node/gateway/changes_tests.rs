@@ -1,14 +1,15 @@
 //! Tests of rebalance requests through the gateway, with an in-process coordination service.
 
+use kv_coordination::api::{Service, Session};
+use kv_coordination::local::Local;
+use kv_coordination::registry::{self, Joiner};
+use kv_core::id::{NodeId, Start, StoreId};
+use kv_core::ring::change::{Action, Direction, Origin, Refusal};
+use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+
 use super::connection::GatewayConnection;
 use super::tests::{SECOND, connection, done, found, refused};
-use crate::coordination::api::{Service, Session};
-use crate::coordination::local::Local;
-use crate::coordination::registry::{self, Joiner};
-use crate::core::id::{NodeId, Start, StoreId};
-use crate::core::ring::change::{Action, Direction, Origin, Refusal};
-use crate::wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
-use crate::wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 
 /// Three nodes and a member without partitions, all live while the returned sessions exist.
 async fn cluster(service: &Local) -> Vec<Box<dyn Session>> {

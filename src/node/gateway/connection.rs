@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_coordination::api::Session;
+use kv_coordination::tree::{CreateMode, Path, Stat};
+use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::ephemeral::{self, EphemeralNode, EphemeralNodes};
 use super::failure::path;
 use super::{Gateway, read, watching};
-use crate::coordination::api::Session;
-use crate::coordination::tree::{CreateMode, Path, Stat};
-use crate::node::admission::Admission;
-use crate::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
+use crate::admission::Admission;
 
 /// Concurrent watches per connection.
 pub(super) const WATCHES_MAX: u32 = 16;

@@ -5,8 +5,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::{Path, Revision, SessionId};
+use kv_coordination::api::Session;
+use kv_coordination::tree::{Path, Revision, SessionId};
 
 /// `created` distinguishes this znode from a later one at the same path.
 #[derive(Clone, PartialEq, Eq, Debug)]

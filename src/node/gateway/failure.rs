@@ -1,14 +1,14 @@
 //! Converts coordination service errors into the failures that clients receive.
 
+use kv_coordination::api::{Error, Session};
+use kv_coordination::registry;
+use kv_coordination::tree::{Path, Refusal};
+use kv_wire::tree::TreeFailure;
+
 use super::Gateway;
-use crate::coordination::api::{Error, Session};
-use crate::coordination::registry;
-use crate::coordination::tree::{Path, Refusal};
-use crate::wire::tree::TreeFailure;
 
 pub(super) fn path(text: &str) -> Result<Path, TreeFailure> {
-    text.parse()
-        .map_err(|error: crate::coordination::tree::PathError| TreeFailure::Invalid { reason: error.to_string() })
+    text.parse().map_err(|error: kv_coordination::tree::PathError| TreeFailure::Invalid { reason: error.to_string() })
 }
 
 impl Gateway {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_coordination::api::{self, Session};
+use kv_coordination::registry::{self, View};
+use kv_coordination::tree::Path;
+use kv_core::id::NodeId;
+use kv_wire::report::{ServiceReport, SessionState};
 use tokio::time::timeout;
 
 use super::Gateway;
-use crate::coordination::api::{self, Session};
-use crate::coordination::registry::{self, View};
-use crate::coordination::tree::Path;
-use crate::core::id::NodeId;
-use crate::wire::report::{ServiceReport, SessionState};
 
 /// The timeout for reading the registry. A status report matters most when something is unresponsive.
 const WITHIN: Duration = Duration::from_secs(2);

@@ -23,16 +23,16 @@ mod watching;
 
 use std::sync::Arc;
 
-use super::admission::{Admission, Permit};
-use crate::coordination::SharedSession;
-use crate::coordination::api::Session;
-use crate::coordination::status::SharedStatus;
-use crate::core::id::NodeId;
-use crate::wire::report::ServiceReport;
-use crate::wire::tree::TreeFailure;
-
 pub use connection::GatewayConnection;
 pub use knowledge::{Knowledge, Registry};
+use kv_coordination::SharedSession;
+use kv_coordination::api::Session;
+use kv_coordination::status::SharedStatus;
+use kv_core::id::NodeId;
+use kv_wire::report::ServiceReport;
+use kv_wire::tree::TreeFailure;
+
+use super::admission::{Admission, Permit};
 
 /// Concurrent requests across all connections. Each may hold a watch in the coordination service.
 const REQUESTS_MAX: u32 = 256;

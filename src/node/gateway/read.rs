@@ -1,8 +1,8 @@
 //! Reads a znode, its children or its whole subtree.
 
-use crate::coordination::api::{Error, Session};
-use crate::coordination::tree::{Path, Refusal, Revision, Stat};
-use crate::wire::tree::{NodeStat, TreeAnswer, TreeNode};
+use kv_coordination::api::{Error, Session};
+use kv_coordination::tree::{Path, Refusal, Revision, Stat};
+use kv_wire::tree::{NodeStat, TreeAnswer, TreeNode};
 
 /// Names per recursive listing or watch.
 pub(super) const LISTED_MAX: usize = 10_000;

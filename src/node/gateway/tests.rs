@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_config::NodeEntry;
+use kv_coordination::SharedSession;
+use kv_coordination::api::Service;
+use kv_coordination::local::Local;
+use kv_coordination::registry::{self, Founding};
+use kv_coordination::status::SharedStatus;
+use kv_core::bucket::QuorumSize;
+use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
+use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest, Watched};
 
 use super::{Gateway, GatewayConnection};
-use crate::config::NodeEntry;
-use crate::coordination::SharedSession;
-use crate::coordination::api::Service;
-use crate::coordination::local::Local;
-use crate::coordination::registry::{self, Founding};
-use crate::coordination::status::SharedStatus;
-use crate::core::bucket::QuorumSize;
-use crate::core::id::{ClusterId, Epoch, NodeId, StoreId};
-use crate::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest, Watched};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Longer than any test should take.

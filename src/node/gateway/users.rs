@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_coordination::registry::{self, Reader};
+use kv_core::access::{UserChange, Users};
+use kv_core::id::NodeId;
+use kv_wire::tree::TreeFailure;
 use tokio::time::{sleep, timeout_at};
 
 use super::Gateway;
-use crate::coordination::registry::{self, Reader};
-use crate::core::access::{UserChange, Users};
-use crate::core::id::NodeId;
-use crate::node::env::Moment;
-use crate::wire::tree::TreeFailure;
+use crate::env::Moment;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LATE: &str = "timed out";
 
 impl Gateway {
     /// Reads all users, including every change acknowledged before the call.
-    pub(in crate::node) async fn users(&self, until: Moment) -> Result<Arc<Users>, TreeFailure> {
+    pub(crate) async fn users(&self, until: Moment) -> Result<Arc<Users>, TreeFailure> {
         let (_permit, session) = (self.admit()?, self.session()?);
         let read = async {
             session.sync().await?;
@@ -28,7 +28,7 @@ impl Gateway {
     }
 
     /// Changes one user and returns the resulting set of users.
-    pub(in crate::node) async fn change_user(
+    pub(crate) async fn change_user(
         &self,
         name: &str,
         change: &UserChange,
@@ -42,7 +42,7 @@ impl Gateway {
     }
 
     /// The nodes that may not have applied `version` yet. With `wait`, polls until there are none or `until` passes.
-    pub(in crate::node) async fn missing(
+    pub(crate) async fn missing(
         &self,
         version: u64,
         wait: bool,

@@ -3,13 +3,13 @@
 //! The watch is set before the read, so a change between the read and the wait is not missed. Changes are detected by
 //! comparing digests, so spurious wake-ups and reverted changes are not reported.
 
+use kv_coordination::api::{Error, Session, Watch};
+use kv_coordination::tree::{Path, Refusal};
+use kv_coordination::watch::Watched as Scope;
+use kv_wire::tree::{NodeStat, Seen, TreeFailure, Watched, WatchedNode};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::read::{stat, walk};
-use crate::coordination::api::{Error, Session, Watch};
-use crate::coordination::tree::{Path, Refusal};
-use crate::coordination::watch::Watched as Scope;
-use crate::wire::tree::{NodeStat, Seen, TreeFailure, Watched, WatchedNode};
 
 /// The largest subtree that can be watched. The whole subtree is read again on each change.
 pub(super) const WATCHED_MAX: usize = 1_000;

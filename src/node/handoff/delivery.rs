@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::id::{Epoch, StoreId};
+use kv_core::key::Key;
+use kv_core::version::Clock;
 
-use crate::core::id::{Epoch, StoreId};
-use crate::core::key::Key;
-use crate::core::version::Clock;
-use crate::node::env::Moment;
-use crate::node::transfer::Presence;
-use crate::node::view::RingView;
+use crate::env::Moment;
+use crate::transfer::Presence;
+use crate::view::RingView;
 
 /// New hints for an unreachable target cause a rescan of all its hints no sooner than this.
 const RESCAN_DELAY_MIN: Duration = Duration::from_secs(10);
@@ -134,10 +134,11 @@ fn places(view: &RingView, key: &Key) -> BTreeSet<StoreId> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::bucket::Buckets;
+    use kv_core::id::{Epoch, NodeId};
+    use kv_core::ring::{Member, Motion, Ring, Slice};
+
     use super::*;
-    use crate::core::bucket::Buckets;
-    use crate::core::id::{Epoch, NodeId};
-    use crate::core::ring::{Member, Motion, Ring, Slice};
 
     fn view(slice: Slice<u16>) -> RingView {
         let member = |i: u128| Member {
@@ -159,7 +160,7 @@ mod tests {
 
     #[test]
     fn unseen_hints_trigger_a_rescan() {
-        let (begun, epoch) = (crate::node::env::now(), Epoch { generation: 0, counter: 5 });
+        let (begun, epoch) = (crate::env::now(), Epoch { generation: 0, counter: 5 });
         let mut delivery = Delivery::new(epoch, begun, begun);
         delivery.kept = 3;
         let ended = begun + Duration::from_secs(2);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::StandIn;
+use kv_wire::message::ToReplica;
+
 use super::Handoff;
 use super::delivery::is_down;
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::StandIn;
-use crate::node::replica::messages::OwnQuestion;
-use crate::wire::message::ToReplica;
+use crate::replica::messages::OwnQuestion;
 
 /// Notices per target and round.
 const NOTICES_MAX: usize = 64;

@@ -26,6 +26,12 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_config::Config;
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::StandIn;
+use kv_core::transfer::Pace;
+use kv_wire::message::{ToCoordinator, ToReplica};
+pub use report::ReportHints;
 
 use self::delivery::{CompletedScan, Delivery, SentHint, around, is_down, recipients};
 use self::missed_writes::PendingNotices;
@@ -38,13 +44,6 @@ use super::stats::{Counter, Stats};
 use super::stores::{AskThrough, Origin, StoreEvent, Stores, copied_bytes, millis, store_from};
 use super::transfer::Watched;
 use super::view::{SharedHealth, SharedRing};
-use crate::config::Config;
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::StandIn;
-use crate::core::transfer::Pace;
-use crate::wire::message::{ToCoordinator, ToReplica};
-
-pub use report::ReportHints;
 
 /// Hints per page.
 const PAGE: usize = 64;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use actix::prelude::*;
+use kv_core::id::StoreId;
+use kv_wire::report::{HintReport, HintsReport};
 
 use super::Handoff;
-use crate::core::id::StoreId;
-use crate::node::env::now;
-use crate::node::stats::Counter;
-use crate::wire::report::{HintReport, HintsReport};
+use crate::env::now;
+use crate::stats::Counter;
 
 #[derive(Message, Clone, Copy)]
 #[rtype(result = "HintsReport")]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::env::Moment;
+use crate::env::Moment;
 
 /// The delay after the first failure.
 const FIRST: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_longest() {
-        let (now, longest) = (crate::node::env::now(), Duration::from_secs(5));
+        let (now, longest) = (crate::env::now(), Duration::from_secs(5));
         let (mut last, mut pauses) = (None, vec![]);
         for _ in 0..40 {
             let retry = Retry::after(last.as_ref(), "refused".into(), now, longest);

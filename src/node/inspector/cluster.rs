@@ -10,17 +10,18 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::coordination::registry::change::{down_report, progress};
-use crate::coordination::registry::{AlarmKind, Standing, View};
-use crate::core::id::{NodeId, Partition, StoreId};
-use crate::core::ring::Member;
-use crate::core::ring::change::Action;
-use crate::node::gateway::{Knowledge, Registry};
-use crate::node::view::RingView;
-use crate::wire::report::{
+use kv_coordination::registry::change::{down_report, progress};
+use kv_coordination::registry::{AlarmKind, Standing, View};
+use kv_core::id::{NodeId, Partition, StoreId};
+use kv_core::ring::Member;
+use kv_core::ring::change::Action;
+use kv_wire::report::{
     ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, NookeeperReport, PeerReport, ServiceReport,
     StoreFate, UnderReplicated,
 };
+
+use crate::gateway::{Knowledge, Registry};
+use crate::view::RingView;
 
 /// The inputs of the report.
 pub(super) struct Facts<'a> {

@@ -1,12 +1,13 @@
 //! Converts internal state into the types used in reports.
 
-use crate::core::collection::{is_marker, patch};
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::{Member, Motion, Route, Slice};
-use crate::core::version::{Context, Object, Payload};
-use crate::node::view::RingView;
-use crate::wire::message::Examined;
-use crate::wire::report::{HeldReport, PeerReport, Phase, ReplicaReport, Role, SiblingReport};
+use kv_core::collection::{is_marker, patch};
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::{Member, Motion, Route, Slice};
+use kv_core::version::{Context, Object, Payload};
+use kv_wire::message::Examined;
+use kv_wire::report::{HeldReport, PeerReport, Phase, ReplicaReport, Role, SiblingReport};
+
+use crate::view::RingView;
 
 /// Merges one event loop's links into `peers`. A peer is reported with the state of its worst link.
 pub fn add_links(peers: &mut Vec<PeerReport>, links: Vec<PeerReport>) {
@@ -95,8 +96,9 @@ fn held(object: &Object) -> HeldReport {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::Epoch;
+
     use super::*;
-    use crate::core::id::Epoch;
 
     fn stores(of: &[u128]) -> Vec<StoreId> {
         of.iter().copied().map(StoreId).collect()

@@ -10,6 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::Config;
+use kv_core::id::{Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::ring::Member;
+use kv_storage::{self as storage, Engine};
+use kv_wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::report::{
+    AntiEntropyReport, BackupAnswer, BackupRequest, HintsReport, Inspect, Inspection, LocateReport, PeerReport,
+    RingReport, Role, StatsReport, StatusReport, TransfersReport,
+};
 use tokio::sync::oneshot;
 
 use self::cluster::Facts;
@@ -33,16 +43,6 @@ use super::stores::{Origin, StoreEvent, Stores};
 use super::transfer::Mover;
 use super::transfer::messages::ReportTransfers;
 use super::view::SharedRing;
-use crate::config::Config;
-use crate::core::id::{Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::ring::Member;
-use crate::storage::{self, Engine};
-use crate::wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
-use crate::wire::report::{
-    AntiEntropyReport, BackupAnswer, BackupRequest, HintsReport, Inspect, Inspection, LocateReport, PeerReport,
-    RingReport, Role, StatsReport, StatusReport, TransfersReport,
-};
 
 /// Requests a report.
 #[derive(Message)]

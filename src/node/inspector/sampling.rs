@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_core::id::NodeId;
+use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::sample::Sample;
 
 use super::{Inspector, InspectorParts};
-use crate::core::id::NodeId;
-use crate::node::NodeHandle;
-use crate::node::connection_pool::messages::ReportPeers;
-use crate::node::env::now;
-use crate::wire::message::{ToCoordinator, ToReplica};
-use crate::wire::sample::Sample;
+use crate::NodeHandle;
+use crate::connection_pool::messages::ReportPeers;
+use crate::env::now;
 
 /// Measuring the disk usage visits every file of the store, so the result is reused for this long.
 const DISK_USAGE_LIFETIME: Duration = Duration::from_secs(10);
@@ -61,12 +61,12 @@ impl InspectorParts {
 
 impl NodeHandle {
     /// `None` if the node is stopping.
-    pub(crate) async fn own_sample(&self) -> Option<Sample> {
+    pub async fn own_sample(&self) -> Option<Sample> {
         self.inspector.send(TakeSample).await.ok()
     }
 
     /// The samples of this node and of the peers that answer, in node order.
-    pub(in crate::node) async fn collect_samples(&self) -> Vec<Sample> {
+    pub(crate) async fn collect_samples(&self) -> Vec<Sample> {
         let (mut samples, own) = tokio::join!(self.peer_samples(), self.own_sample());
         samples.extend(own);
         samples.sort_by_key(|sample| sample.status.node);
@@ -74,7 +74,7 @@ impl NodeHandle {
     }
 
     /// The samples of the peers that answer.
-    pub(crate) async fn peer_samples(&self) -> Vec<Sample> {
+    pub async fn peer_samples(&self) -> Vec<Sample> {
         let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
         let mut samples = vec![];
         while let Some(answer) = answers.recv().await {
@@ -86,7 +86,7 @@ impl NodeHandle {
     }
 
     /// The peers to which some event loop has no link.
-    pub(in crate::node) async fn peers_without_link(&self) -> BTreeSet<NodeId> {
+    pub(crate) async fn peers_without_link(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         for pool in self.pools.iter() {
             let links = pool.send(ReportPeers).await.map(|report| report.0).unwrap_or_default();

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::reap::queue::{self, Entry};
+use kv_storage::{Space, StorageError};
+use kv_wire::report::{Inspection, ReapReport, TombstonesReport};
 
 use super::{Inspector, InspectorParts};
-use crate::core::reap::queue::{self, Entry};
-use crate::node::reap::messages::ReportReaping;
-use crate::node::stats::Counter;
-use crate::storage::{Space, StorageError};
-use crate::wire::report::{Inspection, ReapReport, TombstonesReport};
+use crate::reap::messages::ReportReaping;
+use crate::stats::Counter;
 
 /// Queue entries read before yielding to the event loop.
 const SCAN: usize = 1024;

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::id::{Partition, StoreId};
+use kv_wire::list::KeyCount;
+use kv_wire::message::ToReplica;
 use tokio::sync::oneshot;
 
 use super::{Lister, reading_set};
-use crate::core::id::{Partition, StoreId};
-use crate::node::env::{Moment, now};
-use crate::wire::list::KeyCount;
-use crate::wire::message::ToReplica;
+use crate::env::{Moment, now};
 
 /// Requests the number of keys in every bucket.
 #[derive(Message)]

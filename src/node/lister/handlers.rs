@@ -2,14 +2,14 @@
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::request::Failure;
+use kv_wire::list::KeyCount;
+use kv_wire::message::ToCoordinator;
 
 use super::counting::{BucketCounts, CountBuckets};
 use super::messages::{Count, Counted, List};
 use super::{Lister, Outcome};
-use crate::core::request::Failure;
-use crate::node::stores::{AskThrough, StoreEvent};
-use crate::wire::list::KeyCount;
-use crate::wire::message::ToCoordinator;
+use crate::stores::{AskThrough, StoreEvent};
 
 impl Actor for Lister {
     type Context = Context<Self>;

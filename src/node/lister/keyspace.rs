@@ -10,22 +10,22 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_wire::list::KeyCount;
 use tokio::sync::Mutex;
 
 use super::Lister;
 use super::counting::{BucketCounts, CountBuckets};
-use crate::node::NodeHandle;
-use crate::node::env::{Moment, now};
-use crate::wire::list::KeyCount;
+use crate::NodeHandle;
+use crate::env::{Moment, now};
 
 /// The age of a count that is good enough for monitoring.
-pub(crate) const RECENT: Duration = Duration::from_secs(1);
+pub const RECENT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait for replicas that are building their Merkle trees.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// `None` if no partition could be counted.
-pub(crate) type Keyspace = Option<Arc<BTreeMap<Bytes, KeyCount>>>;
+pub type Keyspace = Option<Arc<BTreeMap<Bytes, KeyCount>>>;
 
 /// The last count and when it began. Locked during a count.
 pub(super) type LastCount = Rc<Mutex<Option<(Moment, Keyspace)>>>;
@@ -38,7 +38,7 @@ struct CountKeyspace {
 
 impl NodeHandle {
     /// The caller must have checked the `watch` permission.
-    pub(crate) async fn keyspace(&self, age_max: Duration) -> Keyspace {
+    pub async fn keyspace(&self, age_max: Duration) -> Keyspace {
         self.lister.send(CountKeyspace { age_max }).await.ok()?
     }
 }
@@ -89,8 +89,9 @@ fn estimate(BucketCounts { mut buckets, unknown }: BucketCounts, partitions: u32
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::Partition;
+
     use super::*;
-    use crate::core::id::Partition;
 
     #[test]
     fn unknown_partitions_are_estimated_from_the_others() {

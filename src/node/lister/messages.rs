@@ -2,12 +2,12 @@
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_core::request::Failure;
+use kv_wire::list::{ListPage, ListRequest};
 
-use crate::core::id::Partition;
-use crate::core::request::Failure;
-use crate::node::admission::Permit;
-use crate::node::env::Moment;
-use crate::wire::list::{ListPage, ListRequest};
+use crate::admission::Permit;
+use crate::env::Moment;
 
 /// Requests one page of a listing. Fails with [`Failure::NotCovered`] if too few primaries respond; retrying is safe.
 #[derive(Message)]

@@ -14,7 +14,7 @@
 
 mod counting;
 mod handlers;
-pub(crate) mod keyspace;
+pub mod keyspace;
 pub mod messages;
 mod page;
 
@@ -23,6 +23,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::Config;
+use kv_core::id::{Partition, StoreId};
+use kv_core::listing::{Coverage, CoverageStep};
+use kv_core::quorum::size::read_sizes;
+use kv_core::request::{Failure, Options};
+use kv_wire::list::{ListPage, ListRequest, Scanned};
+use kv_wire::message::ReplicaError;
 use tokio::sync::oneshot;
 
 use self::counting::PendingCount;
@@ -33,13 +40,6 @@ use super::replica::Replica;
 use super::stats::{Counter, Stats};
 use super::stores::{Origin, Stores, millis_left};
 use super::view::{RingView, SharedHealth, SharedRing};
-use crate::config::Config;
-use crate::core::id::{Partition, StoreId};
-use crate::core::listing::{Coverage, CoverageStep};
-use crate::core::quorum::size::read_sizes;
-use crate::core::request::{Failure, Options};
-use crate::wire::list::{ListPage, ListRequest, Scanned};
-use crate::wire::message::ReplicaError;
 
 /// The retry delay suggested when `limits.listings_max` is reached.
 const BUSY_MS: u32 = 50;

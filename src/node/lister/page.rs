@@ -1,16 +1,16 @@
 //! Validates a listing request, turns it into replica scans, and builds the page from their results.
 
 use bytes::Bytes;
+use kv_core::id::Epoch;
+use kv_core::key::Key;
+use kv_core::limits::Limits;
+use kv_core::listing::{Cursor, OwnerPage, PAGE_KEYS_MAX, Shortfall, live, merge};
+use kv_core::request::{Failure, Value};
+use kv_core::version::{Malformed, Object};
+use kv_wire::list::{ListPage, ListRequest, Listed, Scan, Scanned, ScannedKey};
+use kv_wire::message::{ReplicaError, ToReplica};
 
-use crate::core::id::Epoch;
-use crate::core::key::Key;
-use crate::core::limits::Limits;
-use crate::core::listing::{Cursor, OwnerPage, PAGE_KEYS_MAX, Shortfall, live, merge};
-use crate::core::request::{Failure, Value};
-use crate::core::version::{Malformed, Object};
-use crate::node::view::RingView;
-use crate::wire::list::{ListPage, ListRequest, Listed, Scan, Scanned, ScannedKey};
-use crate::wire::message::{ReplicaError, ToReplica};
+use crate::view::RingView;
 
 /// What the primaries are asked for.
 enum Stage {

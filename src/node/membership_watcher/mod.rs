@@ -28,17 +28,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::Config;
+use kv_coordination::api::Service;
+use kv_coordination::registry::{Joiner, Verdict, View};
+use kv_coordination::{Membership, SharedSession};
+use kv_core::access::Users;
 use tokio::sync::oneshot;
 
 use super::env::Env;
 use super::lease::Lease;
 use super::ring_manager::RingManager;
 use super::view::SharedUsers;
-use crate::config::Config;
-use crate::coordination::api::Service;
-use crate::coordination::registry::{Joiner, Verdict, View};
-use crate::coordination::{Membership, SharedSession};
-use crate::core::access::Users;
 
 /// How long [`Leave`] waits for the session to close. After that the session is left to expire.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);

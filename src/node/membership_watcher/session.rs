@@ -4,18 +4,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_coordination::api::{self, Session, SessionState, Watch};
+use kv_coordination::registry::{self, Admitted, Error, View};
+use kv_coordination::watch::Watched;
+use kv_core::id::{Epoch, Start};
+use kv_core::mutant;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::WatcherParts;
-use crate::coordination::api::{self, Session, SessionState, Watch};
-use crate::coordination::registry::{self, Admitted, Error, View};
-use crate::coordination::watch::Watched;
-use crate::core::id::{Epoch, Start};
-use crate::mutant;
-use crate::node::env::{Purpose, now};
-use crate::node::ring_manager::{Adopt, NewMembership};
+use crate::env::{Purpose, now};
+use crate::ring_manager::{Adopt, NewMembership};
 
 /// The delay after a first failure. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -46,7 +46,7 @@ enum SessionEnd {
     )]
     Behind(Duration),
     #[error("{0}")]
-    Ring(#[from] crate::node::ring_manager::NotPublished),
+    Ring(#[from] crate::ring_manager::NotPublished),
     #[error("the node is stopping")]
     Stopping(#[from] actix::MailboxError),
 }

@@ -7,6 +7,7 @@
 //! Between nodes the outbox is *interleaved*: large messages travel in chunks, and small ones overtake them unless
 //! their `Order` forbids it. `queue` keeps those orders, and `window` limits the chunks in flight.
 
+mod client_answers;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,8 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kv_core::mutant;
+use kv_wire::handshake::VERSION_OF_CHUNKS;
 use serde::Serialize;
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
@@ -25,8 +28,6 @@ use self::queue::Queue;
 use self::window::Window;
 use self::writer::Writer;
 use super::env::now;
-use crate::mutant;
-use crate::wire::handshake::VERSION_OF_CHUNKS;
 
 /// The target size of a frame in bytes. A single message may exceed it.
 const FRAME_TARGET: usize = 256 << 10;
@@ -142,7 +143,7 @@ impl<M: Weigh> Outbox<M> {
         self.len() == 0
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.lock().queue.bytes()
     }
 

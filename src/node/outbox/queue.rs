@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use kv_wire::chunk;
+
 use super::{FRAME_TARGET, Order, OutboxLimits, Weigh};
-use crate::node::env::Moment;
-use crate::wire::chunk;
+use crate::env::Moment;
 
 pub(super) const WHOLE: usize = 0;
 const LANES: usize = 1 + chunk::LANES;

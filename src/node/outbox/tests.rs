@@ -2,15 +2,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use kv_wire::frame::{self, FrameLimits};
 use proptest::prelude::*;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, duplex, split};
 use tokio::time::sleep;
 
 use super::*;
-use crate::node::connection_pool::LinkReader;
-use crate::node::env::Moment;
-use crate::wire::frame::{self, FrameLimits};
+use crate::connection_pool::LinkReader;
+use crate::env::Moment;
 
 const SMALL: usize = 10;
 const MEDIUM: usize = 300 << 10;
@@ -24,7 +24,7 @@ struct Message {
     /// 0 is [`Order::Any`] and 1 is [`Order::Last`].
     group: u64,
     waited_ms: u64,
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     data: Bytes,
 }
 

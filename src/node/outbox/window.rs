@@ -7,8 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::node::env::Moment;
-use crate::wire::chunk::CHUNK_BYTES;
+use kv_wire::chunk::CHUNK_BYTES;
+
+use crate::env::Moment;
 
 const QUEUEING: Duration = Duration::from_millis(50);
 const INITIAL_BYTES: usize = 256 << 10;
@@ -70,7 +71,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::env::now;
+    use crate::env::now;
 
     /// Saturates a link for 20 s. Returns the share of its bandwidth in use and the longest queueing, in the last 5 s.
     fn saturate(window: &mut Window, clock: &mut Moment, bits_per_s: f64, round_trip_ms: u64) -> (f64, Duration) {

@@ -4,6 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kv_wire::chunk::{self, Encoded};
+use kv_wire::frame;
 use serde::Serialize;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
@@ -11,9 +13,7 @@ use tokio::time::timeout;
 
 use super::queue::WHOLE;
 use super::{FRAME_TARGET, Outbox, Weigh};
-use crate::node::env::now;
-use crate::wire::chunk::{self, Encoded};
-use crate::wire::frame;
+use crate::env::now;
 
 pub(super) struct Writer<'a, M, W> {
     outbox: &'a Outbox<M>,

@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::core::id::Partition;
-use crate::core::reap::{Candidate, queue};
-use crate::core::version::Record;
-use crate::storage::{Engine, Space, StorageError};
+use kv_core::id::Partition;
+use kv_core::reap::{Candidate, queue};
+use kv_core::version::Record;
+use kv_storage::{Engine, Space, StorageError};
 
 /// Records per storage scan while their size is unknown. The engine reads whole records, however large.
 const CHUNK: usize = 8;

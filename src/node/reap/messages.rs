@@ -1,8 +1,7 @@
 //! Messages of the reaper.
 
 use actix::prelude::*;
-
-use crate::wire::report::ReapReport;
+use kv_wire::report::ReapReport;
 
 /// Requests the reaper's status, including what blocks it.
 #[derive(Message, Clone, Copy)]

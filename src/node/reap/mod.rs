@@ -1,4 +1,4 @@
-//! Purges tombstones once the deleted values can no longer reappear. [`crate::core::reap`] explains the protocol.
+//! Purges tombstones once the deleted values can no longer reappear. [`kv_core::reap`] explains the protocol.
 //!
 //! Each second the reaper checks some of this store's partitions for candidates (`due`): tombstones and expired values
 //! past their grace period, and causal contexts to prune. A partition with candidates gets a [`Round`], whose requests
@@ -21,6 +21,12 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_config::Config;
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::reap::{Block, Round};
+use kv_core::ring::Ring;
+use kv_core::transfer::Pace;
+use kv_storage::Engine;
 
 use self::due::{PruneCriteria, Search};
 use self::messages::ReportReaping;
@@ -33,12 +39,6 @@ use super::stats::{Counter, Gauge, Stats};
 use super::stores::{AskThrough, Origin, StoreEvent, Stores, arbiter_of};
 use super::transfer::Watched;
 use super::view::SharedRing;
-use crate::config::Config;
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::reap::{Block, Round};
-use crate::core::ring::Ring;
-use crate::core::transfer::Pace;
-use crate::storage::Engine;
 
 /// The interval at which a share of the partitions is checked.
 const TICK: Duration = Duration::from_secs(1);

@@ -1,10 +1,11 @@
 //! The reaper's status report.
 
+use kv_core::id::StoreId;
+use kv_core::reap::{Block, Stray};
+use kv_core::ring::Ring;
+use kv_wire::report::ReapReport;
+
 use super::Reaper;
-use crate::core::id::StoreId;
-use crate::core::reap::{Block, Stray};
-use crate::core::ring::Ring;
-use crate::wire::report::ReapReport;
 
 impl Reaper {
     pub(super) fn report(&self) -> ReapReport {

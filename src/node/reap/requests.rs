@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::ReapConfig;
+use kv_core::id::{Partition, StoreId};
+use kv_core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
+use kv_storage::{Batch, Space, StorageError};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 use super::{Reaper, due};
-use crate::config::ReapConfig;
-use crate::core::id::{Partition, StoreId};
-use crate::core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
-use crate::storage::{Batch, Space, StorageError};
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 type Response = Result<ReapAnswer, ReplicaError>;
 

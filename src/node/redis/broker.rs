@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
+use kv_core::access::{Need, Right};
+use kv_wire::redis::TopicKind;
 
-use crate::core::access::{Need, Right};
-use crate::node::access::Caller;
-use crate::wire::redis::TopicKind;
+use crate::access::Caller;
 
 /// Channels are authorized as the keys of this bucket.
 const CHANNEL_BUCKET: &[u8] = b"redis-channels";
@@ -27,15 +27,15 @@ const SLICE_COST_MAX: usize = 256 << 10;
 const VISIT_COST: usize = 64;
 
 /// The permission to publish (`Write`) or to subscribe (`Read`) to a channel.
-pub(crate) fn need(right: Right, channel: &[u8]) -> Need<'_> {
+pub fn need(right: Right, channel: &[u8]) -> Need<'_> {
     Need::Key(right, CHANNEL_BUCKET, channel)
 }
 
-pub(crate) type Matcher = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+pub type Matcher = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// What a connection sends to its subscriber. Confirmations queue with messages, which keeps them in order.
 #[derive(Clone, Debug)]
-pub(crate) enum Event {
+pub enum Event {
     Message {
         kind: TopicKind,
         topic: Bytes,
@@ -56,7 +56,7 @@ pub(crate) enum Event {
 }
 
 /// The events that one connection has not taken yet.
-pub(crate) struct Mailbox {
+pub struct Mailbox {
     bytes_max: usize,
     state: Mutex<MailboxState>,
 }
@@ -102,7 +102,7 @@ struct Topic {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Broker {
+pub struct Broker {
     topics: Arc<Mutex<[BTreeMap<Bytes, Topic>; 3]>>,
     backlog: Arc<Mutex<Backlog>>,
 }
@@ -116,7 +116,7 @@ struct Backlog {
 }
 
 /// A published message.
-pub(crate) struct Publication {
+pub struct Publication {
     pub kind: TopicKind,
     pub channel: Bytes,
     pub payload: Bytes,
@@ -160,7 +160,7 @@ impl Delivery {
 }
 
 /// A connection's subscription to one topic.
-pub(crate) struct Subscription<'a> {
+pub struct Subscription<'a> {
     pub connection: u64,
     pub mailbox: &'a Arc<Mailbox>,
     pub kind: TopicKind,

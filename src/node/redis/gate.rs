@@ -7,9 +7,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::node::env::{Moment, now};
-use crate::storage::{Batch, Engine, Space, StorageError};
-use crate::wire::handshake::VERSION_OF_COLLECTIONS;
+use kv_storage::{Batch, Engine, Space, StorageError};
+use kv_wire::handshake::VERSION_OF_COLLECTIONS;
+
+use crate::env::{Moment, now};
 
 /// In [`Space::Meta`]; present once collections are enabled.
 const KEY: &[u8] = b"collections-enabled";
@@ -17,7 +18,7 @@ const KEY: &[u8] = b"collections-enabled";
 const STARTUP_TIME: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(20);
 
-pub(crate) struct FeatureGate {
+pub struct FeatureGate {
     is_enabled: AtomicBool,
     is_unsaved: AtomicBool,
     started: Moment,

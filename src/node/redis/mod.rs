@@ -7,28 +7,29 @@
 //! | `waiters` | the clients that are blocked on a key |
 //! | `broker` | this node's pub/sub subscriptions |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
-//! | `requests` | both ends of the [requests](crate::wire::redis) between nodes |
+//! | `requests` | both ends of the [requests](kv_wire::redis) between nodes |
 
-pub(crate) mod broker;
+pub mod broker;
 mod gate;
 mod older_peers;
 mod requests;
 mod unresolved;
-pub(crate) mod waiters;
+pub mod waiters;
 
 use std::sync::Arc;
 
+use kv_config::NodeConfig;
+use kv_core::collection::Environment;
+use kv_storage::{Engine, StorageError};
+
 use self::broker::Broker;
-pub(crate) use self::gate::FeatureGate;
+pub use self::gate::FeatureGate;
 use self::older_peers::OlderPeers;
 use self::unresolved::UnresolvedWrites;
 use self::waiters::Waiters;
 use super::pages::PageStore;
-use crate::config::NodeConfig;
-use crate::core::collection::Environment;
-use crate::storage::{Engine, StorageError};
 
-pub(crate) struct RedisState {
+pub struct RedisState {
     pub pages: Arc<PageStore>,
     pub gate: FeatureGate,
     pub older_peers: OlderPeers,

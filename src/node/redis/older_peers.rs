@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::core::id::StoreId;
-use crate::core::ring::Ring;
-use crate::wire::handshake::VERSION_OF_PAGE_COPIES;
+use kv_core::id::StoreId;
+use kv_core::ring::Ring;
+use kv_wire::handshake::VERSION_OF_PAGE_COPIES;
 
 #[derive(Default)]
-pub(crate) struct OlderPeers(Mutex<BTreeSet<StoreId>>);
+pub struct OlderPeers(Mutex<BTreeSet<StoreId>>);
 
 impl OlderPeers {
     /// A link in either direction has completed its handshake.

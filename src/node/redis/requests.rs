@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::collection::{Environment, PageError};
+use kv_core::id::{NodeId, StoreId};
+use kv_core::key::Key;
+use kv_core::request::{Failure, KeyState, Setting, Value};
+use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
 use tokio::sync::oneshot;
 
 use super::broker::Publication;
-use crate::core::collection::{Environment, PageError};
-use crate::core::id::{NodeId, StoreId};
-use crate::core::key::Key;
-use crate::core::request::{Failure, KeyState, Setting, Value};
-use crate::node::NodeHandle;
-use crate::node::replica::VerifyPages;
-use crate::node::stores::arbiter_of;
-use crate::wire::message::{ToCoordinator, ToReplica};
-use crate::wire::redis::{RedisRequest, RedisResponse, TopicKind};
+use crate::NodeHandle;
+use crate::replica::VerifyPages;
+use crate::stores::arbiter_of;
 
 /// The subscribers of a peer that takes longer are not counted. They may still receive the message.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeHandle {
-    pub(crate) fn collection_environment(&self) -> Environment {
+    pub fn collection_environment(&self) -> Environment {
         self.redis.environment(&self.config.node, self.env.timestamp())
     }
 
     /// Waits out the moment after a node's first start in which it cannot know whether its peers support collections.
-    pub(crate) async fn await_collections(&self) {
+    pub async fn await_collections(&self) {
         self.redis.gate.settled().await;
     }
 
@@ -34,7 +34,7 @@ impl NodeHandle {
     ///
     /// # Errors
     /// Those of the program, or [`PageError::Missing`] if the replica lacks the version or does not answer.
-    pub(crate) async fn query(
+    pub async fn query(
         &self,
         arbiter: usize,
         key: Key,
@@ -55,13 +55,13 @@ impl NodeHandle {
     }
 
     /// Has the local replica read all pages of a collection, so that it notices the damage and is repaired.
-    pub(crate) fn verify_collection(&self, key: &Key) {
+    pub fn verify_collection(&self, key: &Key) {
         let partition = self.ring.load().ring.partition_of(key);
         self.replicas[arbiter_of(partition, self.replicas.len())].do_send(VerifyPages(key.clone()));
     }
 
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
-    pub(crate) async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {
+    pub async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {
         let (done, local) = oneshot::channel();
         let message = Publication { kind, channel: channel.clone(), payload: payload.clone() };
         self.deliver(message, move |receivers| _ = done.send(receivers));
@@ -72,17 +72,12 @@ impl NodeHandle {
     }
 
     /// Delivers a message to this node's subscribers, and then calls `on_done` with their number.
-    pub(in crate::node) fn deliver(&self, message: Publication, on_done: impl FnOnce(u64) + Send + 'static) {
+    pub(crate) fn deliver(&self, message: Publication, on_done: impl FnOnce(u64) + Send + 'static) {
         self.redis.broker.deliver(message, self.config.node.limits.link_queue_bytes_max as usize, on_done);
     }
 
     /// The subscriber counts in the cluster of the named topics, which must be distinct, or of all.
-    pub(crate) async fn topics(
-        &self,
-        arbiter: usize,
-        kind: TopicKind,
-        names: Option<Vec<Bytes>>,
-    ) -> BTreeMap<Bytes, u64> {
+    pub async fn topics(&self, arbiter: usize, kind: TopicKind, names: Option<Vec<Bytes>>) -> BTreeMap<Bytes, u64> {
         let mut counts = BTreeMap::from_iter(self.redis.broker.topics(kind, names.as_deref()));
         for response in self.ask_redis(arbiter, None, RedisRequest::Topics { kind, names }, PUBSUB_TIMEOUT).await {
             let RedisResponse::Topics(topics) = response else { continue };
@@ -109,7 +104,7 @@ impl NodeHandle {
     }
 
     /// Serves a peer's request. Only a query takes long.
-    pub(in crate::node) fn serve_redis(&self, request: RedisRequest) -> Option<RedisResponse> {
+    pub(crate) fn serve_redis(&self, request: RedisRequest) -> Option<RedisResponse> {
         let redis = &self.redis;
         match request {
             RedisRequest::EnableCollections => _ = redis.gate.enable(),

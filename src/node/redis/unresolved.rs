@@ -15,14 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::core::key::Token;
-use crate::core::version::Timestamp;
+use kv_core::key::Token;
+use kv_core::version::Timestamp;
 
 /// About 8 MiB. At this limit the older half is forgotten.
 const KEYS_MAX: usize = 256 << 10;
 
 #[derive(Default)]
-pub(crate) struct UnresolvedWrites {
+pub struct UnresolvedWrites {
     /// Spares most requests the lock.
     is_in_use: AtomicBool,
     limits: Mutex<BTreeMap<Token, Timestamp>>,

@@ -14,13 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kv_core::collection::Kind;
+use kv_core::key::Key;
 use tokio::sync::Notify;
 
-use crate::core::collection::Kind;
-use crate::core::key::Key;
-
 #[derive(Default)]
-pub(crate) struct Waiters(Mutex<Queues>);
+pub struct Waiters(Mutex<Queues>);
 
 #[derive(Default)]
 struct Queues {
@@ -100,7 +99,7 @@ impl Waiters {
 }
 
 /// One blocked command. Dropping it ends the wait. An `index` refers to the keys that it was registered with.
-pub(crate) struct Waiter<'a> {
+pub struct Waiter<'a> {
     waiters: &'a Waiters,
     id: u64,
     keys: Vec<(Key, u8)>,

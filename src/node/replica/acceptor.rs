@@ -1,21 +1,21 @@
 //! The replica as a Paxos acceptor: it grants claims and accepts proposals by the rules of
-//! [`crate::core::version::fence`].
+//! [`kv_core::version::fence`].
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::collection::merge;
+use kv_core::id::StoreId;
+use kv_core::mutant;
+use kv_core::version::fence::{Ballot, ClaimRequest, Decision, Fence};
+use kv_core::version::{self, Context, Object, Timestamp, from_wall_us};
+use kv_storage::Space;
 
 use super::parts::ReplicaParts;
 use super::turn::Turn;
-use crate::core::collection::merge;
-use crate::core::id::StoreId;
-use crate::core::version::fence::{Ballot, ClaimRequest, Decision, Fence};
-use crate::core::version::{self, Context, Object, Timestamp, from_wall_us};
-use crate::mutant;
-use crate::node::disk::Ticket;
-use crate::node::env::{Env, Moment, now};
-use crate::node::hybrid::AHEAD_MAX;
-use crate::storage::Space;
+use crate::disk::Ticket;
+use crate::env::{Env, Moment, now};
+use crate::hybrid::AHEAD_MAX;
 
 /// Followed by the arbiter's number; the value is a big-endian timestamp.
 const CEILING_PREFIX: &[u8] = b"ballot-ceiling/";

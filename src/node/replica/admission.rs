@@ -8,20 +8,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::collection;
+use kv_core::id::{Epoch, StoreId};
+use kv_core::request::Value;
+use kv_core::ring::StandIn;
+use kv_core::version::{self, Object};
+use kv_storage::{Batch, Engine, Space};
+use kv_wire::message::ReplicaError;
 
 use super::parts::ReplicaParts;
 use super::turn::{Check, Turn};
-use crate::core::collection;
-use crate::core::id::{Epoch, StoreId};
-use crate::core::request::Value;
-use crate::core::ring::StandIn;
-use crate::core::version::{self, Object};
-use crate::node::disk::{Disk, Gate};
-use crate::node::env::Moment;
-use crate::node::stats::{Counter, Stats};
-use crate::node::view::SharedRing;
-use crate::storage::{Batch, Engine, Space};
-use crate::wire::message::ReplicaError;
+use crate::disk::{Disk, Gate};
+use crate::env::Moment;
+use crate::stats::{Counter, Stats};
+use crate::view::SharedRing;
 
 /// The key of the departure epoch in [`Space::Meta`].
 const DEPARTURE_KEY: &[u8] = b"farewell";

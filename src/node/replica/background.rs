@@ -1,13 +1,14 @@
-//! Defers background requests so that client requests go first, by the rules of [`crate::core::yielding`].
+//! Defers background requests so that client requests go first, by the rules of [`kv_core::yielding`].
 //!
 //! Transfers, anti-entropy, handoff and reaping all pass through this queue, whichever node runs them, so each node
 //! protects its own latency.
 
 use std::collections::VecDeque;
 
+use kv_core::yielding::{IDLE, Shown, UNPAUSED_MAX};
+
 use super::messages::ReplicaBatch;
-use crate::core::yielding::{IDLE, Shown, UNPAUSED_MAX};
-use crate::node::env::{Moment, now};
+use crate::env::{Moment, now};
 
 /// Requests executed together. A batch can hold a whole page of objects, which would take ten times a step's budget.
 const CHUNK_MAX: usize = 8;

@@ -10,12 +10,12 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use bytes::Bytes;
+use kv_core::blob;
+use kv_core::merkle::UNREADABLE;
+use kv_core::version::{Record, Summary};
+use kv_storage::{Engine, Space, StorageError};
 
-use crate::core::blob;
-use crate::core::merkle::UNREADABLE;
-use crate::core::version::{Record, Summary};
-use crate::node::disk::Ticket;
-use crate::storage::{Engine, Space, StorageError};
+use crate::disk::Ticket;
 
 /// An encoded record, or `None` if the key has none.
 pub type Stored = Option<Bytes>;

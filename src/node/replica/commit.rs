@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kv_storage::Batch;
+use kv_wire::message::ToCoordinator;
 use tokio::sync::oneshot;
 
 use super::messages::ReplicaSink;
-use crate::node::disk::Ticket;
-use crate::storage::Batch;
-use crate::wire::message::ToCoordinator;
+use crate::disk::Ticket;
 
 type Replies = (Arc<dyn ReplicaSink>, Vec<ToCoordinator>);
 

@@ -1,7 +1,7 @@
 //! Brings a large collection up to date without blocking the event loop.
 //!
 //! A replica that is behind gets only a root. It opens a [snapshot](super::snapshots) on the store that has that
-//! version, fetches the pages that differ ([`crate::core::collection::diff`]), and stores the result like any other
+//! version, fetches the pages that differ ([`kv_core::collection::diff`]), and stores the result like any other
 //! object. A join of large mergeable values, and a check of all local pages, run in the same way.
 //!
 //! Meanwhile the key's writes wait, in order. The local pages therefore stay as they are, and the patches of later
@@ -12,6 +12,12 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_config::NodeLimits;
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::version::Object;
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
 use tokio::sync::Semaphore;
 
 use super::Replica;
@@ -20,14 +26,8 @@ use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink
 use super::parking::payload_bytes;
 use super::records::object_of;
 use super::turn::{Check, Outcome, Reply};
-use crate::config::NodeLimits;
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::version::Object;
-use crate::node::env::{Moment, now};
-use crate::node::peer_calls::PeerCaller;
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use crate::wire::redis::{PageRequest, RedisRequest, RedisResponse};
+use crate::env::{Moment, now};
+use crate::peer_calls::PeerCaller;
 
 /// A request that ends as a store request, once its object has been prepared.
 pub(super) struct PendingStore {
@@ -198,7 +198,7 @@ impl Handler<CopyEnded> for Replica {
 /// Has a replica read all pages of a collection. If one is lost, the record is marked as corrupt and repaired.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(in crate::node) struct VerifyPages(pub Key);
+pub(crate) struct VerifyPages(pub Key);
 
 impl Handler<VerifyPages> for Replica {
     type Result = ();

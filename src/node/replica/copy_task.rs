@@ -6,21 +6,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use kv_core::bucket::Conflict;
+use kv_core::collection::diff::PageDiff;
+use kv_core::collection::{self, PageError, PageSource, merge, patch};
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::version::Object;
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
 use tokio::sync::Semaphore;
 
 use super::snapshots::READ_BYTES_MAX;
 use super::turn::malformed;
-use crate::core::bucket::Conflict;
-use crate::core::collection::diff::PageDiff;
-use crate::core::collection::{self, PageError, PageSource, merge, patch};
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::version::Object;
-use crate::node::pages::{PageStore, whole_object};
-use crate::node::peer_calls::PeerCaller;
-use crate::node::workers::Workers;
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
-use crate::wire::redis::{PageRequest, RedisRequest, RedisResponse};
+use crate::pages::{PageStore, whole_object};
+use crate::peer_calls::PeerCaller;
+use crate::workers::Workers;
 
 /// The size of the collections that one replica fetches at a time. A larger one is fetched alone.
 pub(super) const FETCH_BYTES_MAX: usize = 128 << 20;

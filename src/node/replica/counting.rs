@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_wire::list::KeyCount;
+use kv_wire::message::ReplicaError;
 
 use super::Replica;
 use super::expiry::CHUNK;
 use super::merkle::count_of;
 use super::turn::{Turn, unreadable};
-use crate::core::id::Partition;
-use crate::wire::list::KeyCount;
-use crate::wire::message::ReplicaError;
 
 /// The reap queue entries that a count of all partitions may read. Any more expired keys count until they are stripped.
 const ENTRIES_MAX: usize = 32 << 10;

@@ -1,8 +1,8 @@
 //! Tracks corrupt records and marks their partitions for repair.
 //!
-//! Anti-entropy ([`crate::core::anti_entropy`]) repairs a marked partition at once, and an object from another primary
+//! Anti-entropy ([`kv_core::anti_entropy`]) repairs a marked partition at once, and an object from another primary
 //! replaces the corrupt record. The record also named this store's actor for the key, so the next write here starts a
-//! new actor ([`crate::core::version::mint`]).
+//! new actor ([`kv_core::version::mint`]).
 //!
 //! A record that no primary can replace is found again and again, but marks its partition only once per start.
 
@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_storage::Batch;
 
 use super::cache::KeyCache;
 use super::needs_sync::{Change, NeedsSync, Why};
-use crate::core::id::Partition;
-use crate::node::stats::{Counter, Stats};
-use crate::storage::Batch;
+use crate::stats::{Counter, Stats};
 
 /// How many corrupt keys are remembered. Any others are reported each time they are read.
 const KEYS_MAX: usize = 4096;

@@ -1,24 +1,24 @@
-//! Reads pages of a partition for anti-entropy and transfers; see [`crate::wire::exchange`].
+//! Reads pages of a partition for anti-entropy and transfers; see [`kv_wire::exchange`].
 //!
 //! Each call does a bounded amount of work, so that client requests do not wait for it, and returns where to resume.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_core::key::Key;
+use kv_core::merkle::{Leaves, UNREADABLE};
+use kv_core::transfer::{Objects, Versions};
+use kv_core::version::{Object, Record};
+use kv_core::yielding::STEP;
+use kv_storage::Space;
+use kv_wire::message::ReplicaError;
 
 use super::merkle::version;
 use super::records::{RecordStore, page_bytes};
 use super::turn::{Turn, unreadable};
 use super::walk::{Budget, Visited};
-use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::core::merkle::{Leaves, UNREADABLE};
-use crate::core::transfer::{Objects, Versions};
-use crate::core::version::{Object, Record};
-use crate::core::yielding::STEP;
-use crate::node::disk::Ticket;
-use crate::storage::Space;
-use crate::wire::message::ReplicaError;
+use crate::disk::Ticket;
 
 /// How much one call reads at most.
 pub(super) const BUDGET: Budget = Budget { keys: 1024, bytes: 256 << 10, time: STEP };

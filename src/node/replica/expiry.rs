@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::id::{NodeId, Partition};
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::reap::horizon::Horizon;
+use kv_core::reap::queue::{self, Entry};
+use kv_core::version::Summary;
+use kv_core::yielding::{PAUSE, PUT_OFF_MAX, STEP};
+use kv_storage::{Engine, Space, StorageError};
+use kv_wire::message::ReplicaError;
 
 use super::cache::CachedRecord;
 use super::turn::Turn;
 use super::{Replica, when_quiet};
-use crate::core::id::{NodeId, Partition};
-use crate::core::key::Key;
-use crate::core::reap::horizon::Horizon;
-use crate::core::reap::queue::{self, Entry};
-use crate::core::version::Summary;
-use crate::core::yielding::{PAUSE, PUT_OFF_MAX, STEP};
-use crate::mutant;
-use crate::node::env::{Moment, now};
-use crate::storage::{Engine, Space, StorageError};
-use crate::wire::message::ReplicaError;
+use crate::env::{Moment, now};
 
 /// How often a replica looks for expired values.
 pub(super) const TICK: Duration = Duration::from_millis(500);
@@ -230,10 +230,11 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::version::Clock;
+    use kv_storage::Batch;
+    use kv_storage::memory::MemoryDisk;
+
     use super::*;
-    use crate::core::version::Clock;
-    use crate::storage::Batch;
-    use crate::storage::memory::MemoryDisk;
 
     #[test]
     fn a_cursor_returns_each_expired_value_once_in_time_order() {

@@ -5,6 +5,13 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use kv_core::hint::{self, Backlogs, Budget, Entry, Full};
+use kv_core::id::{Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::version::{Clock, Object, Record};
+use kv_storage::{Engine, Space, StorageError};
+use kv_wire::message::ReplicaError;
 
 use super::cache::{CachedRecord, KeyCache};
 use super::messages::HeldHint;
@@ -12,16 +19,9 @@ use super::missed::Missed;
 use super::placement::Placement;
 use super::records::{RecordStore, object_of, page_bytes};
 use super::turn::{Check, Turn, malformed, unreadable};
-use crate::core::hint::{self, Backlogs, Budget, Entry, Full};
-use crate::core::id::{Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::version::{Clock, Object, Record};
-use crate::mutant;
-use crate::node::disk::Ticket;
-use crate::node::env::Env;
-use crate::node::stats::{Counter, Stats};
-use crate::storage::{Engine, Space, StorageError};
-use crate::wire::message::ReplicaError;
+use crate::disk::Ticket;
+use crate::env::Env;
+use crate::stats::{Counter, Stats};
 
 /// A scan ends with the copy that reaches this size.
 const SCAN_BYTES_MAX: usize = 16 << 20;

@@ -5,14 +5,14 @@
 //! durable record of any key with a write in flight.
 
 use bytes::Bytes;
+use kv_core::listing::{PAGE_BYTES_MAX, PAGE_KEYS_MAX, outline};
+use kv_core::version::{Object, Record};
+use kv_storage::Space;
+use kv_wire::list::{Scan, Scanned, ScannedKey};
+use kv_wire::message::{self, ReplicaError};
 
 use super::records::RecordStore;
 use super::turn::{malformed, unreadable};
-use crate::core::listing::{PAGE_BYTES_MAX, PAGE_KEYS_MAX, outline};
-use crate::core::version::{Object, Record};
-use crate::storage::Space;
-use crate::wire::list::{Scan, Scanned, ScannedKey};
-use crate::wire::message::{self, ReplicaError};
 
 /// Entries in the first step: few, since they may be large.
 pub(super) const FIRST_STEP: usize = 8;
@@ -99,8 +99,9 @@ impl Page {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::Partition;
+
     use super::*;
-    use crate::core::id::Partition;
 
     fn page(keys_max: u32) -> Page {
         let (bucket, prefix) = (Bytes::from_static(b"b"), Bytes::new());

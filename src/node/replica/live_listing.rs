@@ -1,16 +1,16 @@
 //! Reads listing pages without the tombstones, and looks up the keys on which such pages disagree.
 
 use bytes::Bytes;
+use kv_core::listing::PAGE_KEYS_MAX;
+use kv_core::version::Record;
+use kv_storage::Space;
+use kv_wire::list::{Scan, Scanned};
+use kv_wire::message::ReplicaError;
 
 use super::gaps::Gaps;
 use super::listing::{FIRST_STEP, Page};
 use super::records::RecordStore;
 use super::turn::{malformed, unreadable};
-use crate::core::listing::PAGE_KEYS_MAX;
-use crate::core::version::Record;
-use crate::storage::Space;
-use crate::wire::list::{Scan, Scanned};
-use crate::wire::message::ReplicaError;
 
 /// Tombstones read per page, which bounds its time on the event loop.
 const SKIPPED_MAX: usize = 4096;

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::request::Failure;
+use kv_core::version::mint::Write;
+use kv_core::version::{Clock, Dot};
+use kv_wire::message::{ToCoordinator, ToReplica};
 
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::request::Failure;
-use crate::core::version::mint::Write;
-use crate::core::version::{Clock, Dot};
-use crate::node::disk::Ticket;
-use crate::node::env::{Moment, now};
-use crate::node::stores::Origin;
-use crate::wire::message::{ToCoordinator, ToReplica};
+use crate::disk::Ticket;
+use crate::env::{Moment, now};
+use crate::stores::Origin;
 
 /// Requests for one replica. The replies go to `sink` in batches, in any order.
 #[derive(Message)]

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::id::{Partition, StoreId};
+use kv_storage::{Engine, Space, StorageError};
 
 use super::needs_sync::Change;
-use crate::core::id::{Partition, StoreId};
-use crate::storage::{Engine, Space, StorageError};
 
 /// Followed by the target's store ID in 16 bytes and the partition in two, both big-endian.
 const PREFIX: &[u8] = b"missed/";
@@ -102,9 +102,10 @@ fn parse(key: &[u8]) -> Option<(StoreId, Partition)> {
 
 #[cfg(test)]
 mod tests {
+    use kv_storage::Batch;
+    use kv_storage::memory::MemoryDisk;
+
     use super::*;
-    use crate::storage::Batch;
-    use crate::storage::memory::MemoryDisk;
 
     const TARGET: StoreId = StoreId(7);
 

@@ -1,7 +1,7 @@
 //! The replica actor, which serves reads and writes of this node's store.
 //!
 //! A node runs one replica per event-loop thread (arbiter), and each partition is pinned to one of them. A replica
-//! reads from the engine inline and merges versions with [`crate::core::version`]. It collects the writes of all
+//! reads from the engine inline and merges versions with [`kv_core::version`]. It collects the writes of all
 //! requests in its mailbox into one batch for the [disk writer](super::disk). Three rules hold:
 //!
 //! - A write is acknowledged only once its batch is durable.
@@ -65,8 +65,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+pub(crate) use cache::KeyCache;
+pub(crate) use copies::VerifyPages;
+pub(crate) use exchange::put;
+pub(crate) use expiry::StripExpired;
+pub use hints::HintGauge;
+use kv_core::id::{Partition, StoreId};
+use kv_core::mutant;
+use kv_core::quorum::age::Judgement;
+use kv_core::version::mint::Life;
+use kv_core::yielding::{self, PAUSE, STEP, Shown};
+use kv_storage::Batch;
+use kv_wire::message::{ReplicaError, ToCoordinator};
+pub use merkle::SavedTrees;
+#[doc(hidden)]
+pub use merkle::SavedTrees as KeptTrees;
+pub use missed::Missed;
+pub use parts::{ReapTimes, ReplicaParts};
 use rand::Rng;
 use rand::rngs::StdRng;
+pub(crate) use records::page_bytes;
+pub(crate) use walk::{Budget, Visited, Walk};
 
 use self::acceptor::Acceptor;
 use self::admission::Admission;
@@ -86,26 +105,6 @@ use super::env::{Moment, Purpose, now};
 use super::redis::RedisState;
 use super::ring_manager::RingChanged;
 use super::stats::Counter;
-use crate::core::id::{Partition, StoreId};
-use crate::core::quorum::age::Judgement;
-use crate::core::version::mint::Life;
-use crate::core::yielding::{self, PAUSE, STEP, Shown};
-use crate::mutant;
-use crate::storage::Batch;
-use crate::wire::message::{ReplicaError, ToCoordinator};
-
-pub(in crate::node) use cache::KeyCache;
-pub(in crate::node) use copies::VerifyPages;
-pub(in crate::node) use exchange::put;
-pub(in crate::node) use expiry::StripExpired;
-pub use hints::HintGauge;
-pub use merkle::SavedTrees;
-#[doc(hidden)]
-pub use merkle::SavedTrees as KeptTrees;
-pub use missed::Missed;
-pub use parts::{ReapTimes, ReplicaParts};
-pub(in crate::node) use records::page_bytes;
-pub(in crate::node) use walk::{Budget, Visited, Walk};
 
 /// Serves the partitions that are pinned to one event-loop thread.
 pub struct Replica {

@@ -17,10 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-
-use crate::core::anti_entropy::Mark;
-use crate::core::id::Partition;
-use crate::storage::{Engine, Space, StorageError};
+use kv_core::anti_entropy::Mark;
+use kv_core::id::Partition;
+use kv_storage::{Engine, Space, StorageError};
 
 /// Followed by the partition number in two big-endian bytes.
 const PREFIX: &[u8] = b"needs-sync/";
@@ -149,9 +148,10 @@ fn partition_of(stored: &[u8]) -> Option<Partition> {
 
 #[cfg(test)]
 mod tests {
+    use kv_storage::Batch;
+    use kv_storage::memory::MemoryDisk;
+
     use super::*;
-    use crate::storage::Batch;
-    use crate::storage::memory::MemoryDisk;
 
     #[test]
     fn marks_survive_a_restart() {

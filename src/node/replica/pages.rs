@@ -4,16 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::collection::patch::{self, Plan};
+use kv_core::collection::{self, PageError, PageResult, PageSource};
+use kv_core::key::Key;
+use kv_core::version::Record;
+use kv_storage::Space;
+use kv_wire::message::ReplicaError;
 
 use super::turn::Turn;
-use crate::core::collection::patch::{self, Plan};
-use crate::core::collection::{self, PageError, PageResult, PageSource};
-use crate::core::key::Key;
-use crate::core::version::Record;
-use crate::node::disk::{Chain, Ticket};
-use crate::node::pages::{PageStore, prefix_of};
-use crate::storage::Space;
-use crate::wire::message::ReplicaError;
+use crate::disk::{Chain, Ticket};
+use crate::pages::{PageStore, prefix_of};
 
 const LARGE_PATCH_BYTES: usize = 1 << 20;
 

@@ -1,22 +1,22 @@
 //! Holds requests that were routed by a newer ring than this node has.
 //!
-//! [`crate::core::quorum::age`] decides whether a request is served, rejected or parked. A parked request waits until
+//! [`kv_core::quorum::age`] decides whether a request is served, rejected or parked. A parked request waits until
 //! the ring arrives or its deadline passes. The queue is bounded in requests and in bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use actix::prelude::*;
+use kv_config::NodeLimits;
+use kv_core::quorum::age::{Asked, Judgement, Reading};
+use kv_wire::message::{ReplicaError, ToReplica};
+use kv_wire::redis::{PageRequest, RedisRequest};
 
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
 use super::placement::Placement;
 use super::turn::Check;
-use crate::config::NodeLimits;
-use crate::core::quorum::age::{Asked, Judgement, Reading};
-use crate::node::env::{Moment, now};
-use crate::node::stats::{Counter, Stats};
-use crate::wire::message::{ReplicaError, ToReplica};
-use crate::wire::redis::{PageRequest, RedisRequest};
+use crate::env::{Moment, now};
+use crate::stats::{Counter, Stats};
 
 /// Checks a request's ring epoch against this node's ring. Requests without an epoch are valid under any ring.
 pub(super) fn judge(envelope: &Envelope, placement: &Placement) -> Judgement {

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_config::{NodeConfig, NodeLimits};
+use kv_core::id::StoreId;
+use kv_core::reap::Grace;
+use kv_storage::Engine;
+
 use super::hints::HintGauge;
 use super::merkle::SavedTrees;
 use super::missed::Missed;
 use super::needs_sync::NeedsSync;
-use crate::config::{NodeConfig, NodeLimits};
-use crate::core::id::StoreId;
-use crate::core::reap::Grace;
-use crate::node::disk::{Disk, Gate};
-use crate::node::env::Env;
-use crate::node::lease::Lease;
-use crate::node::stats::Stats;
-use crate::node::view::SharedRing;
-use crate::storage::Engine;
+use crate::disk::{Disk, Gate};
+use crate::env::Env;
+use crate::lease::Lease;
+use crate::stats::Stats;
+use crate::view::SharedRing;
 
 /// What all replicas of a node share.
 #[derive(Clone)]

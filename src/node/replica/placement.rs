@@ -1,13 +1,14 @@
 //! This replica's role for a partition or key, according to the current ring.
 
+use kv_core::id::{Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::merkle::leaf_count;
+use kv_core::quorum::age::{PartitionState, Role};
+use kv_wire::message::ReplicaError;
+
 use super::turn::Check;
-use crate::core::id::{Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::merkle::leaf_count;
-use crate::core::quorum::age::{PartitionState, Role};
-use crate::node::stores::arbiter_of;
-use crate::node::view::SharedRing;
-use crate::wire::message::ReplicaError;
+use crate::stores::arbiter_of;
+use crate::view::SharedRing;
 
 pub(super) struct Placement {
     store: StoreId,

@@ -1,10 +1,18 @@
-//! The replica's side of tombstone reaping; [`crate::core::reap`] describes the protocol.
+//! The replica's side of tombstone reaping; [`kv_core::reap`] describes the protocol.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::id::{Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::reap::{Removal, Standing, Stray, Vouched, queue};
+use kv_core::ring::Ring;
+use kv_core::version::Clock;
+use kv_storage::{Engine, Space, StorageError};
+use kv_wire::message::ReplicaError;
 
 use super::cache::CachedRecord;
 use super::hints::HintStore;
@@ -12,16 +20,8 @@ use super::needs_sync::NeedsSync;
 use super::parts::{ReapTimes, ReplicaParts};
 use super::records::{RecordStore, reap_gauge};
 use super::turn::{Turn, unreadable};
-use crate::core::id::{Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::reap::{Removal, Standing, Stray, Vouched, queue};
-use crate::core::ring::Ring;
-use crate::core::version::Clock;
-use crate::mutant;
-use crate::node::env::{Env, Moment, now};
-use crate::node::stats::{Counter, Stats};
-use crate::storage::{Engine, Space, StorageError};
-use crate::wire::message::ReplicaError;
+use crate::env::{Env, Moment, now};
+use crate::stats::{Counter, Stats};
 
 /// Queue entries per engine scan when counting them.
 const SCAN: usize = 1024;

@@ -3,6 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::collection::{self, PageError, diff, merge, patch};
+use kv_core::id::Partition;
+use kv_core::key::Key;
+use kv_core::reap::queue;
+use kv_core::version::{Context, Object, Record, Summary};
+use kv_storage::{Batch, Engine, Space, StorageError};
+use kv_wire::message::ReplicaError;
 
 use super::cache::{CachedRecord, KeyCache, Slot};
 use super::damage::DamageTracker;
@@ -13,17 +20,10 @@ use super::needs_sync::NeedsSync;
 use super::pages::{PageChanges, PageWriter, replica_error};
 use super::turn::{Turn, malformed, unreadable};
 use super::walk::{Budget, Walk};
-use crate::core::collection::{self, PageError, diff, merge, patch};
-use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::core::reap::queue;
-use crate::core::version::{Context, Object, Record, Summary};
-use crate::node::disk::{Chain, Ticket};
-use crate::node::pages::{PageStore, whole_object};
-use crate::node::redis::RedisState;
-use crate::node::stats::{Counter, Gauge, Stats};
-use crate::storage::{Batch, Engine, Space, StorageError};
-use crate::wire::message::ReplicaError;
+use crate::disk::{Chain, Ticket};
+use crate::pages::{PageStore, whole_object};
+use crate::redis::RedisState;
+use crate::stats::{Counter, Gauge, Stats};
 
 /// Any method that finds a corrupt record reports it, which marks the partition for repair.
 pub(super) struct RecordStore {
@@ -396,7 +396,7 @@ pub(super) fn reap_gauge(entry: &queue::Entry) -> Gauge {
 }
 
 /// Roughly what the pages of a record's collection add to its size.
-pub(in crate::node) fn page_bytes(record: &Bytes) -> usize {
+pub(crate) fn page_bytes(record: &Bytes) -> usize {
     let record = Some(record).filter(|record| Record::is_paged(record)).and_then(|record| Record::decode(record).ok());
     record
         .as_ref()

@@ -5,6 +5,17 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::collection::{self, merge};
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::reap::{ReapAnswer, ReapQuestion};
+use kv_core::version::fence::{Ballot, Decision};
+use kv_core::version::mint::{Doubt, Time, Write};
+use kv_core::version::{Clock, Merged, Object, Payload, Sibling, Timestamp};
+use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
+use kv_wire::message::{self, Examined, ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::redis::{PageRequest, RedisRequest};
 
 use super::admission::adds_data;
 use super::cache::{CachedRecord, Slot};
@@ -16,20 +27,9 @@ use super::pages::PageChanges;
 use super::records::{MergeBase, needs_long_join, object_of};
 use super::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
 use super::{Replica, acceptor, exchange, listing, live_listing, missed};
-use crate::core::collection::{self, merge};
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::reap::{ReapAnswer, ReapQuestion};
-use crate::core::version::fence::{Ballot, Decision};
-use crate::core::version::mint::{Doubt, Time, Write};
-use crate::core::version::{Clock, Merged, Object, Payload, Sibling, Timestamp};
-use crate::mutant;
-use crate::node::disk::Ticket;
-use crate::node::env::Moment;
-use crate::node::stats::Counter;
-use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
-use crate::wire::message::{self, Examined, ReplicaError, ToCoordinator, ToReplica};
-use crate::wire::redis::{PageRequest, RedisRequest};
+use crate::disk::Ticket;
+use crate::env::Moment;
+use crate::stats::Counter;
 
 /// The fields that all requests have.
 #[derive(Clone, Copy)]

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_core::collection::{PageSource, diff};
+use kv_core::id::Partition;
+use kv_core::key::Key;
+use kv_wire::message::{ReplicaError, ToCoordinator};
+use kv_wire::redis::RedisResponse;
 
 use super::messages::ReplicaSink;
 use super::turn::{Outcome, Reply, Turn, unreadable};
 use super::{Replica, VerifyPages};
-use crate::core::collection::{PageSource, diff};
-use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::node::env::{Moment, now};
-use crate::node::pages::PageSnapshot;
-use crate::wire::message::{ReplicaError, ToCoordinator};
-use crate::wire::redis::RedisResponse;
+use crate::env::{Moment, now};
+use crate::pages::PageSnapshot;
 
 /// A snapshot keeps the engine from freeing space, so an unused one is dropped after this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,12 +1,13 @@
 //! What a replica's request handlers share: the current turn and the type of their result.
 
+use kv_core::id::StoreId;
+use kv_core::version::Malformed;
+use kv_storage::{Batch, StorageError};
+use kv_wire::message::{ReplicaError, ToCoordinator};
+
 use super::messages::OwnAnswer;
-use crate::core::id::StoreId;
-use crate::core::version::Malformed;
-use crate::node::disk::Ticket;
-use crate::node::env::Moment;
-use crate::storage::{Batch, StorageError};
-use crate::wire::message::{ReplicaError, ToCoordinator};
+use crate::disk::Ticket;
+use crate::env::Moment;
 
 /// One turn of the actor: the handling of one batch of requests.
 pub(super) struct Turn {

@@ -8,11 +8,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_storage::{self as storage, Ranges, Space, StorageError};
 
 use super::cache::KeyCache;
-use crate::core::id::Partition;
-use crate::node::env::now;
-use crate::storage::{self, Ranges, Space, StorageError};
+use crate::env::now;
 
 /// Entries per engine scan. The engine loads values of any size, so this bounds peak memory.
 const CHUNK_MAX: usize = 64;

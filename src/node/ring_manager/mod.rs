@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use arc_swap::ArcSwap;
+use kv_coordination::Membership;
+use kv_core::id::Epoch;
+use kv_core::ring::{Ring, RingError};
 use tokio::sync::oneshot;
 
 use super::replica::messages::Settle;
 use super::view::{RingView, SharedRing};
-use crate::coordination::Membership;
-use crate::core::id::Epoch;
-use crate::core::ring::{Ring, RingError};
 
 /// Publishes the ring for a membership. When the reply arrives, all readers see a ring of that epoch.
 #[derive(Message)]
@@ -174,10 +174,11 @@ impl Handler<Adopt> for RingManager {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::bucket::Buckets;
+    use kv_core::id::{NodeId, StoreId};
+    use kv_core::ring::Member;
+
     use super::*;
-    use crate::core::bucket::Buckets;
-    use crate::core::id::{NodeId, StoreId};
-    use crate::core::ring::Member;
 
     fn membership(generation: u32, counter: u64, weights: &[u32]) -> Membership {
         let member = |(i, weight): (usize, &u32)| Member {

@@ -8,12 +8,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use kv_core::request::{Answer, Failure, Kind};
+use kv_wire::report::LatencyReport;
+pub use names::{Counter, Gauge, Latency, Outcome, Size};
 
 use self::traffic::Traffic;
-use crate::core::request::{Answer, Failure, Kind};
-use crate::wire::report::LatencyReport;
-
-pub use names::{Counter, Gauge, Latency, Outcome, Size};
 
 /// Larger latencies are recorded as this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
@@ -54,7 +53,7 @@ pub struct Stats {
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
     expired_keys: AtomicU64,
-    pub(crate) traffic: Traffic,
+    pub traffic: Traffic,
 }
 
 impl Default for Stats {
@@ -121,7 +120,7 @@ impl Stats {
     }
 
     /// Reads that found a value, and reads that found none.
-    pub(crate) fn hits_and_misses(&self) -> (u64, u64) {
+    pub fn hits_and_misses(&self) -> (u64, u64) {
         (self.requests(Kind::Read, Outcome::Ok), self.requests(Kind::Read, Outcome::NotFound))
     }
 
@@ -130,7 +129,7 @@ impl Stats {
     }
 
     /// How often this node has stripped expired values from a key.
-    pub(crate) fn expired_keys(&self) -> u64 {
+    pub fn expired_keys(&self) -> u64 {
         self.expired_keys.load(Ordering::Relaxed)
     }
 

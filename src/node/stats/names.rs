@@ -1,6 +1,6 @@
 //! The node's metrics. A variant's doc comment is its help text in `/metrics` and in `docs/metrics.md`.
 
-use crate::core::request::{Answer, Failure};
+use kv_core::request::{Answer, Failure};
 
 macro_rules! named {
     ($(#[$doc:meta])* $type:ident { $($(#[doc = $help:literal])* $variant:ident => $name:literal,)* }) => {

@@ -4,12 +4,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_core::request::{Answer, Failure, Kind};
+use kv_wire::sample::{LATENCY_BOUNDS_US, TrafficReport};
+
 use super::Outcome;
-use crate::core::request::{Answer, Failure, Kind};
-use crate::wire::sample::{LATENCY_BOUNDS_US, TrafficReport};
 
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+pub struct Traffic {
     reads: [AtomicU64; LATENCY_BOUNDS_US.len()],
     writes: [AtomicU64; LATENCY_BOUNDS_US.len()],
     errors: AtomicU64,

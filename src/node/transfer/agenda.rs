@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::mutant;
+use kv_core::ring::{Ring, Slice, StandIn};
+use kv_core::transfer::{Condition, Sources, TransferId, arrival_place, has_arrived, sources};
+
 use super::presence::Presence;
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::ring::{Ring, Slice, StandIn};
-use crate::core::transfer::{Condition, Sources, TransferId, arrival_place, has_arrived, sources};
-use crate::mutant;
 
 /// A partition with the epoch of its last ownership change.
 pub type Aged = (Partition, Epoch);
@@ -163,9 +164,10 @@ impl AgendaInputs<'_> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::NodeId;
+    use kv_core::ring::{Member, Motion};
+
     use super::*;
-    use crate::core::id::NodeId;
-    use crate::core::ring::{Member, Motion};
 
     const SINCE: Epoch = Epoch { generation: 0, counter: 5 };
 

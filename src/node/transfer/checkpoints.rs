@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::Recipient;
+use kv_core::transfer::{Checkpoint, TransferId};
+use kv_storage::{Batch, Engine, Space, StorageError};
 
-use crate::core::transfer::{Checkpoint, TransferId};
-use crate::node::disk::{Disk, Ticket};
-use crate::node::replica::messages::Flushed;
-use crate::storage::{Batch, Engine, Space, StorageError};
+use crate::disk::{Disk, Ticket};
+use crate::replica::messages::Flushed;
 
 /// Checkpoints per storage scan.
 const SCAN: usize = 1024;

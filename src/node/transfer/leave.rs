@@ -6,11 +6,11 @@
 //! must leave enough others.
 
 use actix::prelude::*;
+use kv_core::ring::StandIn;
 
 use super::Mover;
-use crate::core::ring::StandIn;
-use crate::node::drain;
-use crate::node::replica::messages::Settle;
+use crate::drain;
+use crate::replica::messages::Settle;
 
 impl Mover {
     /// Whether this store must become empty. The sweep then checks all partitions at once.

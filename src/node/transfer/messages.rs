@@ -1,8 +1,7 @@
 //! Messages of the mover.
 
 use actix::prelude::*;
-
-use crate::wire::report::TransfersReport;
+use kv_wire::report::TransfersReport;
 
 /// The ring or node liveness may have changed.
 #[derive(Message, Clone, Copy)]

@@ -2,7 +2,7 @@
 //!
 //! Whenever the ring or node liveness changes, the [`Mover`] recomputes its [`agenda`]: the partitions to copy to this
 //! store, and those to drain from it ([`super::drain`] finds the ones that the ring does not list). Each gets a task
-//! with a [`crate::core::transfer::Work`] state machine, whose steps [`super::work`] executes at the configured rate
+//! with a [`kv_core::transfer::Work`] state machine, whose steps [`super::work`] executes at the configured rate
 //! (`steps`). Copied objects are stored like any other write, so an acknowledgement means that they are durable.
 //!
 //! A failed step is retried with backoff, and a blocked task reports its reason. Completed transfers and drains are
@@ -27,6 +27,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_config::Config;
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::Ring;
+use kv_core::transfer::{Drain, Pace, Share, Transfer, TransferId};
+use kv_storage::{Engine, StorageError};
+use kv_wire::report::{TransferPhase, TransferReport, TransfersReport};
+pub use presence::Presence;
+pub use reports::{Reports, ToRegistry};
 use tokio::sync::watch;
 
 use self::agenda::{Aged, Agenda, ArrivalState};
@@ -43,15 +51,6 @@ use super::stats::Stats;
 use super::stores::{AskThrough, Origin, StoreEvent, Stores};
 use super::view::SharedRing;
 use super::work::{Task, Works};
-use crate::config::Config;
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::Ring;
-use crate::core::transfer::{Drain, Pace, Share, Transfer, TransferId};
-use crate::storage::{Engine, StorageError};
-use crate::wire::report::{TransferPhase, TransferReport, TransfersReport};
-
-pub use presence::Presence;
-pub use reports::{Reports, ToRegistry};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often completed work is reported again.

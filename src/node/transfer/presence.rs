@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordination::registry::{View, change};
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::transfer::Condition;
+use kv_coordination::registry::{View, change};
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::transfer::Condition;
 
 /// The state of each store according to the registry. A store is live if its node has a session.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use kv_coordination::SharedSession;
+use kv_coordination::registry::change::{report_arrived, report_drained, report_emptied, report_unsynced};
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::change::Marks;
 use tokio::time::sleep;
 
 use super::agenda::Aged;
-use crate::coordination::SharedSession;
-use crate::coordination::registry::change::{report_arrived, report_drained, report_emptied, report_unsynced};
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::change::Marks;
 
 /// The destination of progress reports. Called on an event loop, so it must not block. Callers repeat their reports, so
 /// one may be dropped.

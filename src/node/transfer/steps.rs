@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use actix::prelude::*;
+use kv_core::transfer::{Checkpoint, Drain, Drained, Haste, Progress, Whom};
+use kv_wire::message::ReplicaError;
 
 use super::Mover;
 use super::task::{Job, TaskId};
-use crate::core::transfer::{Checkpoint, Drain, Drained, Haste, Progress, Whom};
-use crate::node::replica::messages::OwnQuestion;
-use crate::node::stats::Counter;
-use crate::node::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Terms, weight};
-use crate::wire::message::ReplicaError;
+use crate::replica::messages::OwnQuestion;
+use crate::stats::Counter;
+use crate::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Terms, weight};
 
 /// A snapshot of a task's progress, for updating the metrics.
 enum Tally {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use kv_core::id::{Epoch, NodeId, Partition};
+use kv_core::transfer::{Drain, Phase, Transfer, TransferId, Whom, Work};
+use kv_wire::report::{DrainReport, TransferPhase, TransferReport};
+
 use super::agenda::Aged;
-use crate::core::id::{Epoch, NodeId, Partition};
-use crate::core::transfer::{Drain, Phase, Transfer, TransferId, Whom, Work};
-use crate::node::work::{AsWork, Id, Task};
-use crate::wire::report::{DrainReport, TransferPhase, TransferReport};
+use crate::work::{AsWork, Id, Task};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum TaskId {

@@ -1,17 +1,17 @@
 //! Tests of the mover with real replicas, in-memory disks, a fixed ring and a fake connection pool.
 
-pub(in crate::node) mod world;
+pub(crate) mod world;
 
 use std::time::Duration;
 
 use actix::System;
+use kv_core::ring::{Motion, Slice};
+use kv_core::transfer::TransferId;
+use kv_storage::Space;
+use kv_wire::report::{TransferPhase, TransferReport};
 
 use self::world::{NEW, OLD, PARTITION, Place, SINCE, STAYS, SWITCHED, World, keys, object};
-use crate::core::ring::{Motion, Slice};
-use crate::core::transfer::TransferId;
-use crate::node::stats::Counter;
-use crate::storage::Space;
-use crate::wire::report::{TransferPhase, TransferReport};
+use crate::stats::Counter;
 
 fn run(test: impl Future<Output = ()>) {
     System::new().block_on(test);

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::core::id::{Epoch, Partition};
-use crate::core::transfer::{Ask, Whom, WorkAnswer, WorkStep};
-use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv_core::id::{Epoch, Partition};
+use kv_core::transfer::{Ask, Whom, WorkAnswer, WorkStep};
+use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 
 /// Versions per request. A replica may return fewer.
 const CLOCKS_MAX: u32 = 1024;

@@ -1,13 +1,13 @@
 //! Answers the state machines' lookups from the current ring and the local store.
 
 use bytes::Bytes;
+use kv_core::key::Key;
+use kv_core::transfer::KeyLookup;
+use kv_storage::Engine;
 
-use crate::core::key::Key;
-use crate::core::transfer::KeyLookup;
-use crate::node::drain;
-use crate::node::replica::HintGauge;
-use crate::node::view::RingView;
-use crate::storage::Engine;
+use crate::drain;
+use crate::replica::HintGauge;
+use crate::view::RingView;
 
 pub struct StoreLookup<'a> {
     pub view: &'a RingView,

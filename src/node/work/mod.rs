@@ -1,6 +1,6 @@
 //! The step executor shared by partition transfers, drains and anti-entropy.
 //!
-//! A [`Work`](crate::core::transfer::Work) is a state machine that returns its next step and is given the result.
+//! A [`Work`](kv_core::transfer::Work) is a state machine that returns its next step and is given the result.
 //! [`Works`] turns each step into requests to [stores](super::stores) and collects the responses. The actor that owns
 //! it applies the rate limits, feeds in the responses and handles the [finished steps](Landed).
 //!
@@ -14,18 +14,18 @@ mod task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use self::flight::Flight;
-use super::replica::messages::OwnQuestion;
-use super::stores::{StoreEvent, Stores, copied_bytes, millis, store_from};
-use crate::core::id::StoreId;
-use crate::core::transfer::{Whom, WorkAnswer, WorkStep, turn};
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
-
 pub use flight::{Outcome, Response};
+use kv_core::id::StoreId;
+use kv_core::transfer::{Whom, WorkAnswer, WorkStep, turn};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 pub use lookup::StoreLookup;
 pub use task::{AsWork, Id, Task};
 #[doc(hidden)]
 pub use {flight::Response as Came, lookup::StoreLookup as LookedUp};
+
+use self::flight::Flight;
+use super::replica::messages::OwnQuestion;
+use super::stores::{StoreEvent, Stores, copied_bytes, millis, store_from};
 
 /// An actor's tasks and their steps in flight.
 pub struct Works<I, J> {

@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use crate::core::id::{Epoch, Partition};
-use crate::core::transfer::{Candidate, Whom, Work};
+use kv_core::id::{Epoch, Partition};
+use kv_core::transfer::{Candidate, Whom, Work};
 
 /// The delay after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -1,13 +1,13 @@
 //! Commands about the connection itself.
 
 use bytes::Bytes;
+use kv_core::access::{Denied, Need};
+use kv_resp::{Protocol, Reply};
+use kv_wire::access::Login;
 
-use crate::api::resp::arguments::{Arguments, Keyword, parse_integer};
-use crate::api::resp::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
-use crate::api::resp::protocol::{Protocol, Reply};
-use crate::api::resp::session::Session;
-use crate::core::access::{Denied, Need};
-use crate::wire::access::Login;
+use crate::arguments::{Arguments, Keyword, parse_integer};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::session::Session;
 
 const DEFAULT_USER: &str = "default";
 

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use kv_core::access::Right;
+use kv_core::key::Key;
+use kv_core::request::{Change, Condition, Failure, Lifetime, Operation, Value};
+use kv_resp::Reply;
 
 use super::connection::parse_database;
 use super::task::{Scope, Task};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::transfer::{Dump, restore_arguments};
-use crate::api::resp::session::Session;
-use crate::api::resp::store::program::{Program, is_unsupported};
-use crate::api::resp::store::{Backoff, Client, Route, bucket_of};
-use crate::core::access::Right;
-use crate::core::key::Key;
-use crate::core::request::{Change, Condition, Failure, Lifetime, Operation, Value};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::transfer::{Dump, restore_arguments};
+use crate::session::Session;
+use crate::store::program::{Program, is_unsupported};
+use crate::store::{Backoff, Client, Route, bucket_of};
 
 /// What to do if the destination exists.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,29 +4,28 @@
 //! is valid on every node and never expires. If its last key was deleted and purged, the keys of one partition may
 //! repeat.
 
-use std::time::Duration;
-
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use kv_core::access::{Need, Right};
+use kv_core::allowance::BYTES_PER_WORK_UNIT;
+use kv_core::id::Partition;
+use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
+use kv_core::request::Failure;
+use kv_node::env::Purpose;
+use kv_resp::Reply;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::task::{Scope, Task};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::glob::{self, Pattern};
-use crate::api::resp::session::Session;
-use crate::api::resp::store::{Client, ScanCursor, bucket_of};
-use crate::core::access::{Need, Right};
-use crate::core::allowance::BYTES_PER_WORK_UNIT;
-use crate::core::id::Partition;
-use crate::core::listing::{Cursor, PAGE_KEYS_MAX};
-use crate::core::request::Failure;
-use crate::node::env::Purpose;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::glob::{self, Pattern};
+use crate::session::Session;
+use crate::store::{Client, ScanCursor, bucket_of};
 
 /// Used even for a smaller `COUNT`, so that most partitions take one page.
 const PAGE_KEYS_MIN: u32 = 100;

@@ -1,12 +1,12 @@
 //! `LCS`: the longest common subsequence of two strings.
 
 use futures_util::future::try_join;
+use kv_resp::Reply;
 
 use super::task::{Scope, Task};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::session::Session;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::session::Session;
 
 /// The limit on the product of the two lengths. Each cell takes one bit.
 const CELLS_MAX: usize = 16 << 20;
@@ -119,7 +119,7 @@ impl Format {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::resp::arguments::split;
+    use crate::arguments::split;
 
     fn answer(options: &str) -> String {
         let format = Format::parse(&mut Arguments::new("lcs", &split(options))).unwrap();

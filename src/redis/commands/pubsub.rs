@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_core::access::Right;
+use kv_core::limits::Limits;
+use kv_node::redis::broker::need;
+use kv_resp::Reply;
+use kv_wire::redis::TopicKind;
 
 use super::task::{Scope, Task};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::pacer::Pacer;
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::glob::Pattern;
-use crate::api::resp::session::Session;
-use crate::api::resp::store::Client;
-use crate::core::access::Right;
-use crate::core::limits::Limits;
-use crate::node::redis::broker::need;
-use crate::wire::redis::TopicKind;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::pacer::Pacer;
+use crate::semantics::glob::Pattern;
+use crate::session::Session;
+use crate::store::Client;
 
 /// Channels and patterns have the size limit of keys, which also bounds the cost of matching.
 pub fn check_topic(topic: &[u8], limits: &Limits) -> CommandResult<()> {

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_config::SyncPolicy;
+use kv_core::access::{Need, Right};
+use kv_core::request;
+use kv_frontend::memory::resident_bytes;
+use kv_node::NodeHandle;
+use kv_node::lister::keyspace;
+use kv_node::stats::{Counter, Outcome};
+use kv_resp::Reply;
+
 use super::task::{Scope, Task};
-use crate::api::http::metrics::resident_bytes;
-use crate::api::resp::arguments::{Arguments, weight};
-use crate::api::resp::error::CommandResult;
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::glob::{self, Pattern};
-use crate::api::resp::session::Session;
-use crate::api::resp::store::bucket_of;
-use crate::config::SyncPolicy;
-use crate::core::access::{Need, Right};
-use crate::core::request;
-use crate::node::NodeHandle;
-use crate::node::lister::keyspace;
-use crate::node::stats::{Counter, Outcome};
+use crate::arguments::{Arguments, weight};
+use crate::error::CommandResult;
+use crate::semantics::glob::{self, Pattern};
+use crate::session::Session;
+use crate::store::bucket_of;
 
 /// Clients choose their commands by this version.
 const REDIS_VERSION: &str = "7.0.0";

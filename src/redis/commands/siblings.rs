@@ -4,18 +4,18 @@
 //! from the bucket.
 
 use bytes::Bytes;
+use kv_core::access::Right;
+use kv_core::bucket::QuorumSize;
+use kv_core::key::Key;
+use kv_core::request::{Answer, Operation, Options};
+use kv_resp::Reply;
 
 use super::task::{Scope, Task};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::expiry::TimeFormat;
-use crate::api::resp::session::Session;
-use crate::api::resp::store::{Client, Route, Snapshot, unexpected_answer};
-use crate::core::access::Right;
-use crate::core::bucket::QuorumSize;
-use crate::core::key::Key;
-use crate::core::request::{Answer, Operation, Options};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::semantics::expiry::TimeFormat;
+use crate::session::Session;
+use crate::store::{Client, Route, Snapshot, unexpected_answer};
 
 /// Replies the context, or null for an unknown key, and all siblings.
 pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {

@@ -2,10 +2,10 @@
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use kv_core::key::Key;
+use kv_resp::Reply;
 
-use crate::api::resp::error::CommandResult;
-use crate::api::resp::protocol::Reply;
-use crate::core::key::Key;
+use crate::error::CommandResult;
 
 /// The keys that a task may touch. Earlier commands on them finish before it starts, and later ones wait for it.
 pub enum Scope {

@@ -3,14 +3,16 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use kv_core::key::Key;
+use kv_core::request::Failure;
+use kv_resp::Reply;
+
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
-use crate::api::resp::commands::Task;
-use crate::api::resp::execution::{self, Step};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::store::program::Mode;
-use crate::api::resp::store::{Client, unexpected_answer};
-use crate::core::key::Key;
-use crate::core::request::Failure;
+use crate::commands::Task;
+use crate::error::failure_reply;
+use crate::execution::{self, Step};
+use crate::store::program::Mode;
+use crate::store::{Client, unexpected_answer};
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -92,7 +94,7 @@ async fn execute(jobs: &mut [Job]) -> Vec<Reply> {
         jobs.iter_mut().for_each(|job| job.runs_alone = true);
         return vec![];
     }
-    vec![failure.into(); jobs.len()]
+    vec![failure_reply(failure); jobs.len()]
 }
 
 /// A batch may need more than its commands do: `GET` and `SET` work without a majority, but their program does not.

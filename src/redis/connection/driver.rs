@@ -15,6 +15,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use kv_frontend::wrong_port;
+use kv_node::redis::broker::{Event, Mailbox};
+use kv_node::stats::Counter;
+use kv_resp::{self as protocol, Reply};
+use kv_wire::net::Stream;
+use kv_wire::stranger::Protocol;
 use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
@@ -23,19 +29,13 @@ use super::batch::{Job, Work};
 use super::pipeline::Pipeline;
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use super::socket::{Input, Socket};
-use crate::api::resp::arguments::{memory, weight};
-use crate::api::resp::commands::{Scope, Task};
-use crate::api::resp::execution::{Dispatch, Dispatcher, Plan, Split, Step, run_blocking};
-use crate::api::resp::pacer::Pacer;
-use crate::api::resp::protocol::{self, Reply};
-use crate::api::resp::session::Session;
-use crate::api::resp::store::Channel;
-use crate::api::resp::table::Call;
-use crate::api::wrong_port;
-use crate::node::redis::broker::{Event, Mailbox};
-use crate::node::stats::Counter;
-use crate::wire::net::Stream;
-use crate::wire::stranger::Protocol;
+use crate::arguments::{memory, weight};
+use crate::commands::{Scope, Task};
+use crate::execution::{Dispatch, Dispatcher, Plan, Split, Step, push_reply, run_blocking};
+use crate::pacer::Pacer;
+use crate::session::Session;
+use crate::store::Channel;
+use crate::table::Call;
 
 const LOG_TARGET: &str = "kv::api::resp::connection";
 /// A multi-key command queues this many keys without waiting, so that a repeated key normally shares one request.
@@ -289,7 +289,7 @@ impl Background {
             let fits =
                 !matches!(event, Event::Message { .. }) || replies.bytes() <= limits.link_queue_bytes_max as usize;
             if fits {
-                replies.push(event.into(), *protocol);
+                replies.push(push_reply(event), *protocol);
             }
             fits
         };

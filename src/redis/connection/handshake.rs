@@ -4,20 +4,20 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kv_config::NodeLimits;
+use kv_frontend::wrong_port;
+use kv_frontend::{Frontend, SEE_LOG};
+use kv_node::NodeHandle;
+use kv_node::env::now;
+use kv_resp::{self as protocol, Reply};
+use kv_wire::net::{self, Stream};
+use kv_wire::stranger::Protocol;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 use tokio::time::{timeout, timeout_at};
 
 use super::socket::Input;
-use crate::api::frontend::{Frontend, SEE_LOG};
-use crate::api::resp::execution::{Dispatch, Dispatcher, Plan, is_http};
-use crate::api::resp::protocol::{self, Reply};
-use crate::api::wrong_port;
-use crate::config::NodeLimits;
-use crate::node::NodeHandle;
-use crate::node::env::now;
-use crate::wire::net::{self, Stream};
-use crate::wire::stranger::Protocol;
+use crate::execution::{Dispatch, Dispatcher, Plan, is_http};
 
 /// A client that has sent a command gets this long to authenticate, because a person may be typing.
 const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,14 +6,14 @@ use std::task::{Context, Poll};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use kv_config::NodeLimits;
+use kv_resp::Reply;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{self, Job};
 use super::queues::{KeyQueues, QueueId};
 use super::replies::{Replies, Ticket};
-use crate::api::resp::commands::pubsub::publish_from_script;
-use crate::api::resp::protocol::Reply;
-use crate::config::NodeLimits;
+use crate::commands::pubsub::publish_from_script;
 
 enum Finished {
     Batch { queue: QueueId, jobs: Vec<Job>, replies: Vec<Reply> },

@@ -52,8 +52,9 @@ impl<T> KeyQueues<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         /// The model is one list per key. Batches have any length, finish in any order and run any prefix.

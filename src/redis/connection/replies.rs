@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
+use kv_node::workers::Workers;
+use kv_resp::{Output, Protocol, Reply};
 
-use crate::api::resp::error::CommandError;
-use crate::api::resp::execution::Joiner;
-use crate::api::resp::protocol::{Output, Protocol, Reply};
-use crate::api::resp::table::Join;
-use crate::node::workers::Workers;
+use crate::error::CommandError;
+use crate::execution::Joiner;
+use crate::table::Join;
 
 /// Whether a reply has so many elements that it should pass through [`encode_on_worker`].
 pub fn is_slow_to_encode(reply: &Reply) -> bool {
@@ -152,8 +152,9 @@ impl Replies {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

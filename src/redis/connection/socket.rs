@@ -9,12 +9,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kv_config::NodeLimits;
+use kv_resp::{Output, Parser, ParserLimits, ProtocolError};
+use kv_wire::net::{self, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Sleep, sleep};
-
-use crate::api::resp::protocol::{Output, Parser, ParserLimits, ProtocolError};
-use crate::config::NodeLimits;
-use crate::wire::net::{self, Stream};
 
 const IDLE_BUFFER_BYTES: usize = 4 << 10;
 const BUSY_BUFFER_BYTES: usize = 64 << 10;

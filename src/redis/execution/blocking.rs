@@ -1,5 +1,5 @@
 //! Blocking pops. The connection repeats the non-blocking form of the command when one of its keys is
-//! [woken](crate::node::redis::waiters). Only these attempts remove elements, so a cancelled wait consumes nothing.
+//! [woken](kv_node::redis::waiters). Only these attempts remove elements, so a cancelled wait consumes nothing.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -7,23 +7,23 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::collection::Kind;
+use kv_core::key::Key;
+use kv_node::env::now;
+use kv_node::redis::waiters::Waiter;
+use kv_resp::Reply;
 use tokio::time::{sleep, sleep_until};
 
 use super::plan::{Plan, authorize, plan};
 use super::runner::run;
 use super::scripts::StagedScripts;
 use super::step::{KeyCall, Step};
-use crate::api::resp::arguments::weight;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::session::Session;
-use crate::api::resp::store::program::Mode;
-use crate::api::resp::store::{Client, only_reply, unexpected_answer};
-use crate::api::resp::table::Call;
-use crate::core::collection::Kind;
-use crate::core::key::Key;
-use crate::node::env::now;
-use crate::node::redis::waiters::Waiter;
+use crate::arguments::weight;
+use crate::error::{CommandError, CommandResult};
+use crate::session::Session;
+use crate::store::program::Mode;
+use crate::store::{Client, only_reply, unexpected_answer};
+use crate::table::Call;
 
 /// Finds elements that arrive without a wake-up: from a restore, a repair or a move that was abandoned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::access::Need;
+use kv_node::redis::broker::Mailbox;
+use kv_resp::{Protocol, Reply};
 
 use super::plan::{Plan, authorize, plan};
 use super::schedule::aborted;
@@ -10,12 +13,9 @@ use super::scripts::{StagedScripts, needs_peers, prefetch};
 use super::subscriptions::Subscriptions;
 use super::transaction::Transaction;
 use super::watch::WatchedKeys;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::{Protocol, Reply};
-use crate::api::resp::session::Session;
-use crate::api::resp::table::{self, Call, Control, Flag, Handler};
-use crate::core::access::Need;
-use crate::node::redis::broker::Mailbox;
+use crate::error::{CommandError, CommandResult};
+use crate::session::Session;
+use crate::table::{self, Call, Control, Flag, Handler};
 
 pub enum Dispatch {
     Planned(Plan),

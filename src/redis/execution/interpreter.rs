@@ -2,21 +2,21 @@
 //! also ends when it has spent its [`allowance`].
 
 use bytes::Bytes;
+use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
+use kv_core::mutant;
+use kv_core::request::{Failure, KeyState, Setting};
+use kv_lua::{self as lua, Budget, Invocation};
+use kv_resp::{Protocol, Reply};
+use kv_wire::redis::TopicKind;
 
 use super::join::Joiner;
 use super::one_key;
 use super::step::{Decomposed, Step, decompose};
-use crate::api::resp::arguments::weight;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::lua::{self, Budget, Invocation};
-use crate::api::resp::protocol::{Protocol, Reply};
-use crate::api::resp::semantics::Entry;
-use crate::api::resp::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
-use crate::api::resp::table::{self, Access, Flag, Handler};
-use crate::core::allowance::{self, BYTES_PER_WORK_UNIT};
-use crate::core::request::{Failure, KeyState, Setting};
-use crate::mutant;
-use crate::wire::redis::TopicKind;
+use crate::arguments::weight;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::Entry;
+use crate::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
+use crate::table::{self, Access, Flag, Handler};
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
 const WORK_BYTES_MAX: usize = 256 << 20;
@@ -198,15 +198,16 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, publish
 
 #[cfg(test)]
 mod tests {
+    use kv_core::bucket::OnSiblings;
+    use kv_core::collection::{Contents, Environment, PageError, PageResult, PageSource};
+    use kv_core::id::NodeId;
+    use kv_core::key::Key;
+    use kv_core::limits::Limits;
+    use kv_core::request::{Operation, Value};
+
     use super::*;
-    use crate::api::resp::arguments::split;
-    use crate::api::resp::store::program::{decode_replies, is_unsupported};
-    use crate::core::bucket::OnSiblings;
-    use crate::core::collection::{Contents, Environment, PageError, PageResult, PageSource};
-    use crate::core::id::NodeId;
-    use crate::core::key::Key;
-    use crate::core::limits::Limits;
-    use crate::core::request::{Operation, Value};
+    use crate::arguments::split;
+    use crate::store::program::{decode_replies, is_unsupported};
 
     struct NoPages;
 

@@ -1,8 +1,9 @@
 //! Combines the per-key replies of a command, which may arrive in any order.
 
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::table::Join;
-use crate::core::collection::WRONG_TYPE;
+use kv_core::collection::WRONG_TYPE;
+use kv_resp::Reply;
+
+use crate::table::Join;
 
 /// An error for one key fails the command: an unreadable key must not look like a missing one.
 pub struct Joiner {

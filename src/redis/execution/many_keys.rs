@@ -5,18 +5,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use kv_node::workers::Workers;
 use rand::Rng;
 
 use super::runner::run;
 use super::step::{KeyCall, Step};
-use crate::api::resp::commands::multi::{Keyspace, MultiFunction};
-use crate::api::resp::commands::{Scope, Task};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::session::Session;
-use crate::api::resp::store::program::{Mode, is_unsupported};
-use crate::api::resp::store::{Client, only_reply};
-use crate::api::resp::table::{Call, Flag};
-use crate::node::workers::Workers;
+use crate::commands::multi::{Keyspace, MultiFunction};
+use crate::commands::{Scope, Task};
+use crate::error::{CommandError, CommandResult};
+use crate::session::Session;
+use crate::store::program::{Mode, is_unsupported};
+use crate::store::{Client, only_reply};
+use crate::table::{Call, Flag};
 
 /// `call` must have been authorized.
 pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task {

@@ -26,3 +26,4 @@ pub use join::Joiner;
 pub use plan::Plan;
 pub use runner::run;
 pub use step::{Split, Step};
+pub use subscriptions::push_reply;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use kv_node::workers::Workers;
 
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::commands::multi::{Keyspace, MultiFunction};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::semantics::Entry;
-use crate::api::resp::table::{self, Command, Handler};
-use crate::node::workers::Workers;
+use crate::arguments::Arguments;
+use crate::commands::multi::{Keyspace, MultiFunction};
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::Entry;
+use crate::table::{self, Command, Handler};
 
 /// Every key among the arguments refers to `entry`.
 pub fn apply(function: MultiFunction, arguments: Arguments, entry: &mut Entry) -> CommandResult {

@@ -1,23 +1,23 @@
 //! Authorizes a call and decides how it runs. Neither has an effect on the store.
 
 use bytes::Bytes;
+use kv_core::access::{Denied, Need, Right};
+use kv_resp::Reply;
 use rand::Rng;
 
 use super::interpreter::{run_script, script_budget};
 use super::many_keys;
 use super::scripts::StagedScripts;
 use super::step::{Decomposed, Split, Step, decompose};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::commands::pubsub::publish_from_script;
-use crate::api::resp::commands::{Scope, Task};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::Entry;
-use crate::api::resp::session::Session;
-use crate::api::resp::store::Client;
-use crate::api::resp::store::program::{Script, ScriptCall};
-use crate::api::resp::table::{Access, Call, Flag, Handler, Scripting, introspect};
-use crate::core::access::{Denied, Need, Right};
+use crate::arguments::Arguments;
+use crate::commands::pubsub::publish_from_script;
+use crate::commands::{Scope, Task};
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::Entry;
+use crate::session::Session;
+use crate::store::Client;
+use crate::store::program::{Script, ScriptCall};
+use crate::table::{Access, Call, Flag, Handler, Scripting, introspect};
 
 pub enum Plan {
     Reply(Reply),

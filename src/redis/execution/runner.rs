@@ -8,20 +8,20 @@
 //! | anything else | a program |
 
 use bytes::Bytes;
+use kv_core::access::{Need, Right};
+use kv_core::collection::PageError;
+use kv_core::key::Key;
+use kv_core::request::{Change, Condition, Failure, KeyState};
+use kv_node::admission::overloaded;
+use kv_resp::Reply;
 
 use super::interpreter::evaluate;
 use super::step::Step;
-use crate::api::resp::error::CommandError;
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::{Entry, Primitive, Record, Value};
-use crate::api::resp::store::program::{Mode, Program, is_unsupported, malformed};
-use crate::api::resp::store::{Backoff, Client, Snapshot, unexpected_answer};
-use crate::api::resp::table::Access;
-use crate::core::access::{Need, Right};
-use crate::core::collection::PageError;
-use crate::core::key::Key;
-use crate::core::request::{Change, Condition, Failure, KeyState};
-use crate::node::admission::overloaded;
+use crate::error::CommandError;
+use crate::semantics::{Entry, Primitive, Record, Value};
+use crate::store::program::{Mode, Program, is_unsupported, malformed};
+use crate::store::{Backoff, Client, Snapshot, unexpected_answer};
+use crate::table::Access;
 
 /// Steps on a string that touch at most this many bytes, and have at most this many arguments each, are not metered.
 const LIGHT_WORK_BYTES: usize = 256 << 10;

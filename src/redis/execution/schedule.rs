@@ -9,6 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use kv_core::access::Right;
+use kv_core::key::Key;
+use kv_core::request::Failure;
+use kv_resp::Reply;
 
 use super::interpreter::check_limit;
 use super::join::Joiner;
@@ -16,17 +20,13 @@ use super::plan::Plan;
 use super::runner::{run, run_program};
 use super::step::Step;
 use super::watch::WatchedKeys;
-use crate::api::resp::commands::pubsub::publish_from_script;
-use crate::api::resp::commands::{Scope, Task};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::pacer::Pacer;
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::store::Client;
-use crate::api::resp::store::program::Mode;
-use crate::api::resp::table::Join;
-use crate::core::access::Right;
-use crate::core::key::Key;
-use crate::core::request::Failure;
+use crate::commands::pubsub::publish_from_script;
+use crate::commands::{Scope, Task};
+use crate::error::{CommandError, CommandResult, failure_reply};
+use crate::pacer::Pacer;
+use crate::store::Client;
+use crate::store::program::Mode;
+use crate::table::Join;
 
 /// A group is encoded, decoded and evaluated without yielding.
 const GROUP_STEPS_MAX: usize = 100_000;
@@ -183,7 +183,7 @@ impl Schedule {
     }
 
     async fn record_group(&mut self, group: Group, result: Result<Vec<Reply>, Failure>) {
-        let replies = result.unwrap_or_else(|failure| vec![failure.into(); group.steps.len()]);
+        let replies = result.unwrap_or_else(|failure| vec![failure_reply(failure); group.steps.len()]);
         for ((position, _), reply) in group.steps.into_iter().zip(replies) {
             if !matches!(reply, Reply::Publishing { .. }) || !self.fits(&reply) {
                 self.record(position, reply).await;

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_lua as lua;
+use kv_node::NodeHandle;
+use kv_node::script_cache::sha1_hex;
+use kv_resp::Reply;
 
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::lua;
-use crate::api::resp::pacer::Pacer;
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::store::program::Script;
-use crate::api::resp::table::{Access, Call, Handler, Scripting};
-use crate::node::NodeHandle;
-use crate::node::script_cache::sha1_hex;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::pacer::Pacer;
+use crate::store::program::Script;
+use crate::table::{Access, Call, Handler, Scripting};
 
 const DIGEST_BYTES: usize = 40;
 const NO_SCRIPT: CommandError =

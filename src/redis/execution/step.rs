@@ -1,15 +1,15 @@
 //! Steps: the unit of work on one key.
 
 use bytes::Bytes;
+use kv_core::allowance;
+use kv_core::request::Failure;
 
 use super::one_key;
-use crate::api::resp::arguments::{Arguments, weight};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::semantics::{Entry, sorted_sets};
-use crate::api::resp::store::program::{ScriptCall, WireStep, malformed};
-use crate::api::resp::table::{self, Access, Call, Command, Flag, Handler, Join};
-use crate::core::allowance;
-use crate::core::request::Failure;
+use crate::arguments::{Arguments, weight};
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::{Entry, sorted_sets};
+use crate::store::program::{ScriptCall, WireStep, malformed};
+use crate::table::{self, Access, Call, Command, Flag, Handler, Join};
 
 /// The work units of each argument, which may be an element to add.
 const ARGUMENT_COST: usize = 128;

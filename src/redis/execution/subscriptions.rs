@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::access::Right;
+use kv_node::redis::RedisState;
+use kv_node::redis::broker::{Event, Mailbox, Matcher, Subscription, need};
+use kv_resp::Reply;
+use kv_wire::redis::TopicKind;
 
-use crate::api::resp::commands::pubsub::check_topic;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::pacer::Pacer;
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::glob::Pattern;
-use crate::api::resp::session::Session;
-use crate::core::access::Right;
-use crate::node::redis::RedisState;
-use crate::node::redis::broker::{Event, Mailbox, Matcher, Subscription, need};
-use crate::wire::redis::TopicKind;
+use crate::commands::pubsub::check_topic;
+use crate::error::{CommandError, CommandResult};
+use crate::pacer::Pacer;
+use crate::semantics::glob::Pattern;
+use crate::session::Session;
 
 const KINDS: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
 /// A subscription's share of the maps here and in the broker.
@@ -134,21 +134,19 @@ fn weight(topic: &Bytes, pattern: Option<&Pattern>) -> usize {
     SUBSCRIPTION_BYTES + bytes + bytes / 4
 }
 
-impl From<Event> for Reply {
-    fn from(event: Event) -> Reply {
-        let name = |names: [&'static str; 3], kind: TopicKind| Reply::Bulk(names[kind as usize].into());
-        Reply::Push(match event {
-            Event::Message { kind, topic, channel, payload } => {
-                let parts = (kind == TopicKind::Pattern).then_some(topic).into_iter().chain([channel, payload]);
-                [name(["message", "pmessage", "smessage"], kind)].into_iter().chain(parts.map(Reply::Bulk)).collect()
-            }
-            Event::Subscribed { kind, topic, remaining } => {
-                vec![name(["subscribe", "psubscribe", "ssubscribe"], kind), Reply::Bulk(topic), Reply::count(remaining)]
-            }
-            Event::Unsubscribed { kind, topic, remaining } => {
-                let name = name(["unsubscribe", "punsubscribe", "sunsubscribe"], kind);
-                vec![name, Reply::maybe(topic), Reply::count(remaining)]
-            }
-        })
-    }
+pub fn push_reply(event: Event) -> Reply {
+    let name = |names: [&'static str; 3], kind: TopicKind| Reply::Bulk(names[kind as usize].into());
+    Reply::Push(match event {
+        Event::Message { kind, topic, channel, payload } => {
+            let parts = (kind == TopicKind::Pattern).then_some(topic).into_iter().chain([channel, payload]);
+            [name(["message", "pmessage", "smessage"], kind)].into_iter().chain(parts.map(Reply::Bulk)).collect()
+        }
+        Event::Subscribed { kind, topic, remaining } => {
+            vec![name(["subscribe", "psubscribe", "ssubscribe"], kind), Reply::Bulk(topic), Reply::count(remaining)]
+        }
+        Event::Unsubscribed { kind, topic, remaining } => {
+            let name = name(["unsubscribe", "punsubscribe", "sunsubscribe"], kind);
+            vec![name, Reply::maybe(topic), Reply::count(remaining)]
+        }
+    })
 }

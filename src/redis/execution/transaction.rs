@@ -3,16 +3,17 @@
 //! `EXEC` first plans every queued command against a copy of the session and of the script cache. Nothing has an effect
 //! until all commands are authorized and the watched key is found unchanged.
 
+use kv_resp::Reply;
+
 use super::plan::{Plan, authorize, plan};
 use super::schedule::{Schedule, aborted};
 use super::scripts::{StagedScripts, prefetch};
 use super::watch::WatchedKeys;
-use crate::api::resp::arguments::{memory, weight};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::pacer::Pacer;
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::session::Session;
-use crate::api::resp::table::{Access, Call, Flag, Handler};
+use crate::arguments::{memory, weight};
+use crate::error::{CommandError, CommandResult};
+use crate::pacer::Pacer;
+use crate::session::Session;
+use crate::table::{Access, Call, Flag, Handler};
 
 /// What a queued command occupies besides its arguments, including its place in the schedule.
 const CALL_OVERHEAD_BYTES: usize = 128;

@@ -5,14 +5,14 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use kv_core::key::Key;
+use kv_core::request::{Condition, Failure};
+use kv_resp::Reply;
 
 use super::runner::run_program;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::store::program::Mode;
-use crate::api::resp::store::{Client, Snapshot};
-use crate::core::key::Key;
-use crate::core::request::{Condition, Failure};
+use crate::error::{CommandError, CommandResult};
+use crate::store::program::Mode;
+use crate::store::{Client, Snapshot};
 
 /// A watched key's share of the map and of the allocator's bookkeeping.
 const KEY_OVERHEAD_BYTES: usize = 256;

@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
+use kv_resp::Reply;
+
 use super::entry::Entry;
 use super::strings::{length, resolve_range};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
 
 pub fn getbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (index, mask) = parse_offset(arguments)?;

@@ -3,19 +3,19 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
+use kv_core::collection::{Collection, Kind, Member, PageError};
+use kv_core::key::Key;
+use kv_core::version::Context;
+use kv_resp::Reply;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::entry::Entry;
 use super::glob::{self, Pattern};
 use super::scores;
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::core::allowance::{self, BYTES_PER_WORK_UNIT};
-use crate::core::collection::{Collection, Kind, Member, PageError};
-use crate::core::key::Key;
-use crate::core::version::Context;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
 
 /// A scan returns a collection of up to this many elements at once, as Redis does.
 const SCAN_WHOLE_LEN_MAX: usize = 128;

@@ -1,9 +1,10 @@
 //! Reading and changing when a key expires.
 
+use kv_resp::Reply;
+
 use super::entry::Entry;
-use crate::api::resp::arguments::{Arguments, Keyword, parse_integer};
-use crate::api::resp::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
-use crate::api::resp::protocol::Reply;
+use crate::arguments::{Arguments, Keyword, parse_integer};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 
 /// How a command expresses a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,7 +114,7 @@ impl Conditions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::resp::arguments::split;
+    use crate::arguments::split;
 
     fn parsed(options: &str) -> CommandResult<Conditions> {
         Conditions::parse(&mut Arguments::new("expire", &split(options)))

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::api::resp::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult};
 
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 
@@ -120,8 +120,9 @@ fn parse_class(mut source: &[u8]) -> (ByteSet, &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn matches(pattern: &[u8], text: &[u8]) -> bool {
         Pattern::new(pattern).matches(text)

@@ -1,13 +1,14 @@
 //! Hash commands.
 
+use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
+use kv_core::collection::Kind::Hash;
+use kv_resp::Reply;
+
 use super::elements::bulk;
 use super::entry::Entry;
 use super::numbers;
-use crate::api::resp::arguments::{Arguments, parse_integer};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::core::allowance::{self, BYTES_PER_WORK_UNIT};
-use crate::core::collection::Kind::Hash;
+use crate::arguments::{Arguments, parse_integer};
+use crate::error::{CommandError, CommandResult};
 
 pub fn hset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (pairs, []) = arguments.rest().as_chunks() else { return Err(CommandError::Arity(arguments.command())) };

@@ -1,9 +1,10 @@
 //! Commands for a value of any type.
 
+use kv_resp::Reply;
+
 use super::entry::{Entry, Primitive, Record};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
 
 pub fn type_of(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
     Ok(Reply::status(entry.peek()?.map_or("none", |record| record.value.type_name())))

@@ -2,13 +2,14 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 
+use kv_core::collection::Kind::List;
+use kv_core::collection::{Collection, End};
+use kv_resp::Reply;
+
 use super::elements::{pop_count, resolve_indexes};
 use super::entry::Entry;
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::core::collection::Kind::List;
-use crate::core::collection::{Collection, End};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
 
 /// Visiting an element costs about as much as copying this many bytes.
 const VISIT_WORK_BYTES: usize = 32;

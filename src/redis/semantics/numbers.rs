@@ -1,9 +1,10 @@
 //! Strings as decimal numbers.
 
+use kv_resp::Reply;
+
 use super::entry::{Entry, Primitive};
-use crate::api::resp::arguments::{Arguments, parse_integer};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
+use crate::arguments::{Arguments, parse_integer};
+use crate::error::{CommandError, CommandResult};
 
 /// Decimal places that `INCRBYFLOAT` adds exactly.
 const FRACTION_MAX: u32 = 17;

@@ -4,15 +4,15 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
+use kv_core::collection::Kind::SortedSet;
+use kv_core::collection::{Collection, Contents, End, ScoredMember};
+use kv_resp::Reply;
 
 use super::elements::{bulk, resolve_indexes};
 use super::entry::Entry;
 use super::scores;
-use crate::api::resp::arguments::{Arguments, parse_integer};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::core::collection::Kind::SortedSet;
-use crate::core::collection::{Collection, Contents, End, ScoredMember};
+use crate::arguments::{Arguments, parse_integer};
+use crate::error::{CommandError, CommandResult};
 
 /// Up to this size Redis searches linearly, which decides the result of a lexical range over different scores.
 const LINEAR_LEN_MAX: usize = 128;

@@ -1,10 +1,10 @@
 //! The scores of sorted sets as text.
 
 use bytes::Bytes;
+use kv_lua::number;
+use kv_resp::Reply;
 
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::lua::number;
-use crate::api::resp::protocol::Reply;
+use crate::error::{CommandError, CommandResult};
 
 pub fn format(score: f64) -> Bytes {
     number::format(score, 17).into()

@@ -1,13 +1,13 @@
 //! Commands on one set.
 
 use bytes::Bytes;
+use kv_core::collection::Kind::Set;
+use kv_resp::Reply;
 
 use super::elements::{bulk, pop_count, sample};
 use super::entry::Entry;
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::CommandResult;
-use crate::api::resp::protocol::Reply;
-use crate::core::collection::Kind::Set;
+use crate::arguments::Arguments;
+use crate::error::CommandResult;
 
 pub fn sadd(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.check_elements(arguments.rest())?;

@@ -1,15 +1,15 @@
 //! Commands on single members of a sorted set, and pops.
 
 use bytes::Bytes;
+use kv_core::collection::End;
+use kv_core::collection::Kind::SortedSet;
+use kv_resp::Reply;
 
 use super::elements::{bulk, pop_count};
 use super::entry::Entry;
 use super::scores;
-use crate::api::resp::arguments::{Arguments, Keyword};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::core::collection::End;
-use crate::core::collection::Kind::SortedSet;
+use crate::arguments::{Arguments, Keyword};
+use crate::error::{CommandError, CommandResult};
 
 /// The options of `ZADD`.
 #[derive(Clone, Copy, Default)]

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kv_resp::Reply;
 
 use super::entry::Entry;
 use super::expiry::{TimeFormat, persist};
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
 
 #[derive(Clone, Copy)]
 enum SetCondition<'a> {

@@ -2,15 +2,15 @@
 //! can send them in a program, so they check their input like any other command.
 
 use bytes::Bytes;
+use kv_core::allowance;
+use kv_core::collection::{Contents, End, Kind, Reservation};
+use kv_resp::Reply;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::Entry;
 use super::lists::parse_end;
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::core::allowance;
-use crate::core::collection::{Contents, End, Kind, Reservation};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
 
 /// How long a reserved element stays invisible unless its reservation is renewed.
 pub const RESERVATION_MS: u64 = 10_000;

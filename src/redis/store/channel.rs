@@ -9,19 +9,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use kv_config::NodeLimits;
+use kv_core::access::Right;
+use kv_core::id::Epoch;
+use kv_core::request::{Answer, Failure, Request};
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_node::coordinator::messages::{Answers, Call, OrderedCall};
+use kv_node::watchdog::ProgressMonitor;
+use kv_wire::redis::{Constraints, Hold};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
 
 use super::cursors::CursorCache;
-use crate::config::NodeLimits;
-use crate::core::access::Right;
-use crate::core::id::Epoch;
-use crate::core::request::{Answer, Failure, Request};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::node::coordinator::messages::{Answers, Call, OrderedCall};
-use crate::node::watchdog::ProgressMonitor;
-use crate::wire::redis::{Constraints, Hold};
 
 /// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
 const WINDOW_SLOTS_MAX: u32 = 2048;

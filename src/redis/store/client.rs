@@ -3,24 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_config::NodeLimits;
+use kv_core::access::{Denied, Need, Right};
+use kv_core::bucket::{OnSiblings, QuorumSize};
+use kv_core::collection::{Kind, PageError, is_marker, kind_of};
+use kv_core::id::NodeId;
+use kv_core::key::{DEFAULT_BUCKET, Key};
+use kv_core::listing::Cursor;
+use kv_core::request::{Answer, Change, Condition, Edit, Edited, Failure, Operation, Options, Request, Setting, Value};
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_node::env::{Moment, now};
+use kv_node::workers::Workers;
+use kv_wire::list::ListRequest;
+use kv_wire::redis::Hold;
 
 use super::channel::{Backoff, Channel, Route};
-use crate::config::NodeLimits;
-use crate::core::access::{Denied, Need, Right};
-use crate::core::bucket::{OnSiblings, QuorumSize};
-use crate::core::collection::{Kind, PageError, is_marker, kind_of};
-use crate::core::id::NodeId;
-use crate::core::key::{DEFAULT_BUCKET, Key};
-use crate::core::listing::Cursor;
-use crate::core::request::{
-    Answer, Change, Condition, Edit, Edited, Failure, Operation, Options, Request, Setting, Value,
-};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
-use crate::node::env::{Moment, now};
-use crate::node::workers::Workers;
-use crate::wire::list::ListRequest;
-use crate::wire::redis::Hold;
 
 /// The user, database and quorums of a command, captured when it is parsed. A later `AUTH`, `SELECT` or `KV.QUORUM`
 /// gives the session a new `Client` and does not affect commands in flight.

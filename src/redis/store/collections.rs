@@ -5,19 +5,19 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_core::access::Right;
+use kv_core::collection::{Contents, PageError, is_marker, merge};
+use kv_core::key::Key;
+use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
+use kv_node::NodeHandle;
+use kv_node::access::Caller;
+use kv_resp::Reply;
 
 use super::channel::{Channel, Route, Shared};
 use super::client::{Client, Snapshot, unexpected_answer};
 use super::program::{Mode, Program, WireStep, decode_replies};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::transfer::Dump;
-use crate::core::access::Right;
-use crate::core::collection::{Contents, PageError, is_marker, merge};
-use crate::core::key::Key;
-use crate::core::request::{Change, Condition, Failure, KeyState, Options, Value};
-use crate::node::NodeHandle;
-use crate::node::access::Caller;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::transfer::Dump;
 
 const QUERY_ATTEMPTS: usize = 3;
 

@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_core::listing::Cursor;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::core::id::Partition;
-use crate::core::listing::Cursor;
 
 const CACHED_NAMES_MAX: usize = 10_000;
 /// JavaScript clients keep the cursor in a double.

@@ -2,18 +2,18 @@
 
 use std::sync::atomic::Ordering;
 
+use kv_core::access::Right;
+use kv_core::key::Key;
+use kv_core::request::{Condition, Failure};
+use kv_node::coordinator::HOLD_TIMEOUT;
+use kv_wire::redis::{Hold, HoldAction};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::channel::Route;
 use super::client::Client;
 use super::program::{Program, is_unsupported};
-use crate::api::resp::error::CommandResult;
-use crate::core::access::Right;
-use crate::core::key::Key;
-use crate::core::request::{Condition, Failure};
-use crate::node::coordinator::HOLD_TIMEOUT;
-use crate::wire::redis::{Hold, HoldAction};
+use crate::error::CommandResult;
 
 const RENEWALS_PER_TIMEOUT: u32 = 8;
 

@@ -4,14 +4,14 @@
 //! The result of a program is a list of replies.
 
 use bytes::Bytes;
+use kv_core::allowance::BYTES_PER_WORK_UNIT;
+use kv_core::msgpack;
+use kv_core::request::{Change, Failure};
+use kv_resp::{Protocol, Reply};
+use kv_wire::message::ReplicaError;
 use serde::{Deserialize, Serialize};
 
 use super::client::unexpected_answer;
-use crate::api::resp::protocol::{Protocol, Reply};
-use crate::core::allowance::BYTES_PER_WORK_UNIT;
-use crate::core::msgpack;
-use crate::core::request::{Change, Failure};
-use crate::wire::message::ReplicaError;
 
 /// Every release starts its refusal of a program that it does not understand with this text.
 const MALFORMED: &str = "malformed program";
@@ -67,7 +67,7 @@ impl Program {
         }
     }
 
-    /// In [work units](crate::core::allowance).
+    /// In [work units](kv_core::allowance).
     pub fn encoding_cost(&self) -> usize {
         let cost = |words: &[Bytes]| words.iter().map(|word| 4 + word.len() / BYTES_PER_WORK_UNIT).sum::<usize>();
         let step_cost = |step: &WireStep| match step {

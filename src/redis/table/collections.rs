@@ -1,16 +1,17 @@
 //! The commands of hashes, sets, sorted sets and lists.
 
+use kv_core::collection::End::{Back, Front};
+use kv_core::collection::Kind::{Hash, List, Set, SortedSet};
+
 use super::command::Access::{Read, Update};
 use super::command::Flag::{Blocks, Merges, Moves, ReturnsValue, Stores};
 use super::command::Handler::{Key, Multi};
 use super::command::{Command, Flag, Handler};
-use crate::api::resp::commands::multi::algebra::Operation::{Difference, Intersection, Union};
-use crate::api::resp::commands::multi::algebra::Output::{Count, Reply, Store};
-use crate::api::resp::commands::multi::{algebra, moves, pops};
-use crate::api::resp::semantics::ranges::By;
-use crate::api::resp::semantics::{elements, hashes, lists, ranges, sets, sorted_sets, transfer};
-use crate::core::collection::End::{Back, Front};
-use crate::core::collection::Kind::{Hash, List, Set, SortedSet};
+use crate::commands::multi::algebra::Operation::{Difference, Intersection, Union};
+use crate::commands::multi::algebra::Output::{Count, Reply, Store};
+use crate::commands::multi::{algebra, moves, pops};
+use crate::semantics::ranges::By;
+use crate::semantics::{elements, hashes, lists, ranges, sets, sorted_sets, transfer};
 
 /// A single-key handler with one more argument.
 macro_rules! key {

@@ -1,15 +1,15 @@
 //! The description of one command.
 
 use bytes::Bytes;
+use kv_core::access::Right;
+use kv_wire::redis::TopicKind;
 
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::commands::Task;
-use crate::api::resp::commands::multi::MultiFunction;
-use crate::api::resp::error::CommandResult;
-use crate::api::resp::semantics::Entry;
-use crate::api::resp::session::Session;
-use crate::core::access::Right;
-use crate::wire::redis::TopicKind;
+use crate::arguments::Arguments;
+use crate::commands::Task;
+use crate::commands::multi::MultiFunction;
+use crate::error::CommandResult;
+use crate::semantics::Entry;
+use crate::session::Session;
 
 /// Gets the arguments that follow the key.
 pub type KeyFunction = fn(&mut Arguments, &mut Entry) -> CommandResult;

@@ -1,15 +1,16 @@
 //! Every command: name, arity, access class, usage and handler.
 
+use kv_core::access::Right;
+use kv_resp::Reply;
+
 use super::collections::{HASHES, LISTS, SETS, SORTED_SETS};
 use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
 use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
 use super::command::{Command, Control, Flag, Introspection, Join, Scripting};
-use crate::api::resp::commands::cross_key::{self, Existing};
-use crate::api::resp::commands::{connection, keyspace, lcs, server, siblings};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
-use crate::api::resp::semantics::{bits, keys, numbers, strings};
-use crate::core::access::Right;
+use crate::commands::cross_key::{self, Existing};
+use crate::commands::{connection, keyspace, lcs, server, siblings};
+use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
+use crate::semantics::{bits, keys, numbers, strings};
 
 pub static GROUPS: &[(&str, &[Command])] = &[
     ("string", STRINGS),

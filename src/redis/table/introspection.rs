@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_resp::Reply;
 
 use super::command::{Access, Command, Introspection};
 use super::definitions::{GROUPS, all};
 use super::lookup::find;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
+use crate::error::{CommandError, CommandResult};
 
 /// A description is about a hundred times the size of the name that requests it.
 const NAMES_MAX: usize = 10_000;
@@ -67,7 +67,7 @@ fn synopsis(command: &Command) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::resp::table::command::Flag;
+    use crate::table::command::Flag;
 
     fn rows(command: &Command) -> String {
         let class = match command.access {
@@ -88,7 +88,7 @@ mod tests {
             format!("| {group} | class | notes |\n|---|---|---|\n{}", commands.iter().map(rows).collect::<String>())
         };
         let tables = GROUPS.iter().map(table).collect::<Vec<_>>().join("\n");
-        let page = include_str!("../../../../docs/redis.md");
+        let page = include_str!("../../../docs/redis.md");
         assert!(page.contains(&tables), "docs/redis.md needs these tables:\n{tables}");
     }
 }

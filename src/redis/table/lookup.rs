@@ -10,9 +10,9 @@ use super::collections::INTERNAL;
 use super::command::{Command, Flag, Handler, Scripting};
 use super::definitions::all;
 use super::hints::hint;
-use crate::api::resp::arguments::{Arguments, Keyword, parse_integer};
-use crate::api::resp::commands::multi;
-use crate::api::resp::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::arguments::{Arguments, Keyword, parse_integer};
+use crate::commands::multi;
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 
 static BY_NAME: LazyLock<HashMap<String, &'static Command>> = LazyLock::new(|| {
     let commands = all().chain(all().flat_map(Command::subcommands));
@@ -108,7 +108,7 @@ fn unknown_subcommand(container: &Command, name: &[u8]) -> CommandError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::resp::arguments::split;
+    use crate::arguments::split;
 
     #[test]
     fn the_table_is_consistent() {

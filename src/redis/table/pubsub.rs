@@ -1,10 +1,11 @@
 //! The pub/sub commands.
 
+use kv_wire::redis::TopicKind::{Channel, Pattern, Shard};
+
 use super::command::Access::Login;
 use super::command::Handler::{self, Container, Task};
 use super::command::{Command, Control, Flag};
-use crate::api::resp::commands::pubsub::{channels, numpat, numsub, publish};
-use crate::wire::redis::TopicKind::{Channel, Pattern, Shard};
+use crate::commands::pubsub::{channels, numpat, numsub, publish};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("subscribe", -2, Login, "channel [channel ...]", Handler::Control(Control::Subscribe(Channel))),

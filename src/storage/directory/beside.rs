@@ -8,10 +8,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kv_core::id::{NodeId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::{Identity, disk, identity, take};
-use crate::core::id::{NodeId, StoreId};
 
 const HEADER: &str =
     "# Records which store belongs in the data directory of this name. If that disk is lost, delete this file.\n";

@@ -3,8 +3,9 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
+use kv_core::id::ClusterId;
+
 use super::*;
-use crate::core::id::ClusterId;
 
 fn expected() -> Expected {
     Expected { cluster: Some("demo".into()), node: Some(NodeId(1)), engine: "fjall".into() }

@@ -6,7 +6,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::*;
-use crate::storage::behind_damage;
+use crate::behind_damage;
 
 const BATCHES: u32 = 60;
 

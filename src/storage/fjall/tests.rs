@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::storage::conformance;
+use crate::conformance;
 
 struct Directory(tempfile::TempDir);
 

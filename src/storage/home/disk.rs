@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::id::{NodeId, StoreId};
+
 use super::{FreeSpace, Home, Identity, Joined, holdings, release};
-use crate::core::id::{NodeId, StoreId};
-use crate::storage::directory::{DataDir, Expected, Note};
-use crate::storage::fjall::{self, FjallEngine, Settings};
-use crate::storage::{Engine, StorageError, disk};
+use crate::directory::{DataDir, Expected, Note};
+use crate::fjall::{self, FjallEngine, Settings};
+use crate::{Engine, StorageError, disk};
 
 /// The page cache of the coordination database. The service keeps its hot data in memory itself.
 const DATABASE_CACHE_BYTES: usize = 8 << 20;

@@ -8,12 +8,12 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kv_core::id::StoreId;
 use redb::backends::InMemoryBackend;
 
 use super::{FreeSpace, Home, Identity, Joined, holdings, release};
-use crate::core::id::StoreId;
-use crate::storage::memory::{self, MemoryDisk};
-use crate::storage::{Engine, StorageError};
+use crate::memory::{self, MemoryDisk};
+use crate::{Engine, StorageError};
 
 /// The name of the engine.
 pub const NAME: &str = "memory";

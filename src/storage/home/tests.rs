@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use kv_core::id::{ClusterId, NodeId};
 use redb::ReadableTable as _;
 
 use super::disk::DiskHome;
 use super::memory::MemoryDirectory;
 use super::*;
-use crate::core::id::{ClusterId, NodeId};
-use crate::storage::fjall::Settings;
-use crate::storage::{Batch, Space};
+use crate::fjall::Settings;
+use crate::{Batch, Space};
 
 const TABLE: redb::TableDefinition<u64, u64> = redb::TableDefinition::new("t");
 

@@ -4,7 +4,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
-use crate::storage::conformance;
+use crate::conformance;
 
 impl conformance::Opener for MemoryDisk {
     fn fresh() -> Self {

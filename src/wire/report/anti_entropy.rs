@@ -1,8 +1,7 @@
 //! Reports on anti-entropy and manual repair.
 
+use kv_core::id::{NodeId, Partition};
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::{NodeId, Partition};
 
 /// One node's anti-entropy state. Times are milliseconds before or after the report; totals are since startup.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]

@@ -1,16 +1,15 @@
 //! The messages with which a backup reads a node's snapshot.
 
 use bytes::Bytes;
+use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
+use kv_core::transfer::Objects;
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::{ClusterId, Epoch, NodeId, StoreId};
-use crate::core::transfer::Objects;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum BackupRequest {
     /// Takes a snapshot of the store, kept until it is released or unused for a minute. Answered by `Taken`.
     Take,
-    /// Reads a page in [stored key](crate::core::key::Key::stored) order. Answered by `Page`. Safe to retry.
+    /// Reads a page in [stored key](kv_core::key::Key::stored) order. Answered by `Page`. Safe to retry.
     Read {
         snapshot: u64,
         /// The previous page's `next`.

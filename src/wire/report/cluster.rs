@@ -1,11 +1,11 @@
 //! One node's view of the cluster: the coordination service's records combined with the state of that node's links.
 
+use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::ring::change::{Action, Standing};
 use serde::{Deserialize, Serialize};
 
 use super::ServiceReport;
-use crate::core::id::{Epoch, NodeId, StoreId};
-use crate::core::ring::change::{Action, Standing};
-use crate::wire::change::{ChangeReport, DownReport};
+use crate::change::{ChangeReport, DownReport};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterReport {

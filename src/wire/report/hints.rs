@@ -1,8 +1,7 @@
 //! Reports on the hints that a node holds for unavailable primaries.
 
+use kv_core::id::{NodeId, StoreId};
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::{NodeId, StoreId};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HintsReport {

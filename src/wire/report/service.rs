@@ -1,8 +1,7 @@
 //! One node's view of the coordination service.
 
+use kv_core::id::{NodeId, StoreId};
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::{NodeId, StoreId};
 
 /// The most sessions that a report lists.
 pub const SESSIONS_SHOWN_MAX: usize = 1_000;

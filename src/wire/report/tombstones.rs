@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_core::id::NodeId;
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::NodeId;
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct TombstonesReport {
     pub node: Option<NodeId>,
     /// `None` covers all buckets.
-    #[serde(with = "crate::core::blob::name")]
+    #[serde(with = "kv_core::blob::name")]
     pub bucket: Option<Bytes>,
     /// Keys that have only tombstones, including those that expired values have left.
     pub tombstones: u64,

@@ -1,8 +1,7 @@
 //! Reports on the partitions that are moving to or from a node.
 
+use kv_core::id::{NodeId, Partition};
 use serde::{Deserialize, Serialize};
-
-use crate::core::id::{NodeId, Partition};
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct TransfersReport {

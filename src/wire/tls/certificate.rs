@@ -7,7 +7,7 @@ use x509_parser::extensions::GeneralName;
 
 use super::files::Material;
 use super::{Tls, admin_name, node_name};
-use crate::wire::net::{self, Stream};
+use crate::net::{self, Stream};
 
 const MALFORMED: &str = "its certificate is malformed; copy or issue it again";
 

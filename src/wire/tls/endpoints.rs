@@ -13,7 +13,7 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 
 use super::files::{BadFile, Material};
 use super::node_name;
-use crate::wire::net;
+use crate::net;
 
 pub(super) struct Endpoints {
     pub material: Material,

@@ -27,24 +27,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustls::ServerConfig;
-use rustls::pki_types::ServerName;
-use tokio::sync::oneshot;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
-use xxhash_rust::xxh3::xxh3_64;
-
 #[cfg(feature = "server")]
 pub use authority::Authority;
 #[cfg(feature = "server")]
 pub use certificate::Holder;
+use endpoints::Endpoints;
 pub(super) use errors::explain;
 pub use files::{BadFile, read};
-pub use transport::Transport;
-
-use endpoints::Endpoints;
 #[cfg(feature = "server")]
 use public::PublicCertificate;
 use reload::Reloading;
+use rustls::ServerConfig;
+use rustls::pki_types::ServerName;
+use tokio::sync::oneshot;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+pub use transport::Transport;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::net::{self, Socket, Stream};
 
@@ -91,7 +89,7 @@ impl Tls {
 
     /// A handle to the same file, with the certificate at `public` for the HTTP and Redis ports.
     #[cfg(feature = "server")]
-    pub(crate) fn with_public(&self, public: PathBuf) -> Tls {
+    pub fn with_public(&self, public: PathBuf) -> Tls {
         Tls(Arc::new(Inner { public: Some(PublicCertificate::new(public)), ..Inner::new(self.path().into()) }))
     }
 
@@ -100,7 +98,7 @@ impl Tls {
     }
 
     #[cfg(feature = "server")]
-    pub(crate) fn public(&self) -> Option<&PublicCertificate> {
+    pub fn public(&self) -> Option<&PublicCertificate> {
         self.0.public.as_ref()
     }
 

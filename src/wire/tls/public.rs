@@ -18,7 +18,7 @@ use super::reload::Reloading;
 /// The files in a directory of certbot's.
 const CERTBOT: [&str; 2] = ["fullchain.pem", "privkey.pem"];
 
-pub(crate) struct PublicCertificate(pub(super) Reloading<CertifiedKey>);
+pub struct PublicCertificate(pub(super) Reloading<CertifiedKey>);
 
 impl PublicCertificate {
     pub(super) fn new(path: PathBuf) -> PublicCertificate {

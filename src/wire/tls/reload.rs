@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::BadFile;
-use crate::wire::net;
+use crate::net;
 
 /// The target that operators' log filters use for this module.
 const LOG: &str = "kv::wire::tls";

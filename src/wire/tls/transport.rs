@@ -41,12 +41,12 @@ impl Transport {
     }
 
     /// Like [`Transport::connect`], without the name lookup.
-    pub(crate) async fn connect_to(&self, destination: &Destination<'_>, cluster: Option<&str>) -> io::Result<Stream> {
+    pub async fn connect_to(&self, destination: &Destination<'_>, cluster: Option<&str>) -> io::Result<Stream> {
         self.secure(destination.connect().await?, destination, cluster).await
     }
 
     /// Starts TLS, if it is configured, on a new connection to `destination`.
-    pub(crate) async fn secure(
+    pub async fn secure(
         &self,
         stream: Stream,
         destination: &Destination<'_>,
@@ -64,10 +64,9 @@ impl Transport {
     }
 
     /// Like [`Transport::connect`], inside a connection that another node relays.
-    #[cfg(feature = "client")]
-    pub(crate) async fn connect_through(&self, relayed: Stream, cluster: Option<&str>) -> io::Result<Stream> {
+    pub async fn connect_through(&self, relayed: Stream, cluster: Option<&str>) -> io::Result<Stream> {
         // The inner connection has no socket of its own, and is private only if it has its own TLS.
-        let socket = crate::wire::net::Socket::Simulated(Box::new(relayed));
+        let socket = crate::net::Socket::Simulated(Box::new(relayed));
         match &self.tls {
             Some(tls) => tls.connect(socket, cluster).await.map_err(super::explain),
             None => Ok(Stream::Plain(socket)),
@@ -82,7 +81,7 @@ impl Transport {
 
     /// Like [`Transport::accept`], but presents the public certificate if there is one.
     #[cfg(feature = "server")]
-    pub(crate) async fn accept_public(&self, stream: Stream) -> io::Result<Stream> {
+    pub async fn accept_public(&self, stream: Stream) -> io::Result<Stream> {
         self.accept_with(Tls::public_server, stream).await
     }
 

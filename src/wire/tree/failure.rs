@@ -1,10 +1,10 @@
 //! Errors of requests to the coordination service.
 
+use kv_core::access::Denied;
+use kv_core::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::core::access::Denied;
-use crate::core::id::NodeId;
-use crate::wire::change::ChangeFailure;
+use crate::change::ChangeFailure;
 
 /// Nothing was changed, except possibly after `OutcomeUnknown`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]

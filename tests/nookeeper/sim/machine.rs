@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex};
 use kv::api::acceptor;
 use kv::api::frontend::Frontend;
 use kv::coordination::nookeeper::Nookeeper;
-use kv::coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use kv::core::id::{NodeId, StoreId};
 use kv::core::key::Key;
 use kv::core::version::{Dot, Object};
@@ -19,6 +18,7 @@ use kv::storage::home::Home;
 use kv::storage::home::memory::{DatabaseFile, MemoryDirectory, Snapshot};
 use kv::storage::memory::MemoryDisk;
 use kv::wire::net::Listener;
+use kv_coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -147,7 +147,7 @@ impl Machine {
 
     /// Replaces the disk with an empty one. The machine must be down.
     pub fn wipe(&self) {
-        match kv::mutant!(WipedVoterVotesAgain) {
+        match kv_core::mutant!(WipedVoterVotesAgain) {
             true => self.disk.file.wipe(),
             false => self.disk.directory.wipe(),
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kv::mutants::{Mutant, activate};
+use kv_core::mutants::{Mutant, activate};
 
 use super::nemesis::Kind;
 use super::run::{Plan, Report, run};

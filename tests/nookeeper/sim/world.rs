@@ -151,7 +151,7 @@ impl World {
     }
 
     /// Wipes the disk of a machine that is down. It rejoins with a new store ID that replaces the lost one, except
-    /// under [`Mutant::WipedVoterVotesAgain`](kv::mutants::Mutant), where it keeps its ID.
+    /// under [`Mutant::WipedVoterVotesAgain`](kv_core::mutants::Mutant), where it keeps its ID.
     pub fn wipe(&self, machine: usize) {
         self.machines[machine].wipe();
         lock(&self.oracle.tally).wiped += 1;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv::mutants::Mutant;
+use kv_core::mutants::Mutant;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

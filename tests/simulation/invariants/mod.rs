@@ -1,7 +1,7 @@
 //! Invariants that every history must satisfy, under any faults.
 //!
 //! Each invariant is a module whose header explains the check. The table gives the guarantee that it tests (see
-//! `docs/guarantees.md`) and the injected bugs ([`kv::mutants`]) that it detects first on the seeds recorded in
+//! `docs/guarantees.md`) and the injected bugs ([`kv_core::mutants`]) that it detects first on the seeds recorded in
 //! `tests/simulation/mutants.rs`.
 //!
 //! | invariant | guarantee | what it checks | mutants |
@@ -85,8 +85,9 @@ mod woken_waiters;
 
 use std::fmt;
 
-use crate::history::History;
 use timeline::Timeline;
+
+use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 

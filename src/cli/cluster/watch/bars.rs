@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kv::core::id::StoreId;
-use kv::wire::change::StoreProgress;
+use kv_core::id::StoreId;
+use kv_wire::change::StoreProgress;
 
 use super::snapshot::Snapshot;
 use super::transfers::speed;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use kv::core::ring::change::Direction;
+use kv_core::ring::change::Direction;
 
 /// Older samples are dropped.
 const WINDOW: Duration = Duration::from_secs(60);

@@ -1,9 +1,9 @@
 //! Reports the hints that leaving nodes must still hand off.
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::change::ChangeReport;
-use kv::wire::report::{HintReport, HintsReport, Inspect, Inspection};
+use kv_client::Client;
+use kv_core::id::NodeId;
+use kv_wire::change::ChangeReport;
+use kv_wire::report::{HintReport, HintsReport, Inspect, Inspection};
 use tokio::time::timeout;
 
 use super::transfers::QUERY_TIMEOUT;
@@ -50,8 +50,9 @@ fn kept(node: NodeId, report: &HintsReport) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::StoreId;
+
     use super::*;
-    use kv::core::id::StoreId;
 
     #[test]
     fn remaining_hints_are_listed_by_target() {

@@ -1,6 +1,6 @@
 //! Shows rebalance progress as one line of text, for output that is not a terminal.
 
-use kv::wire::change::StoreProgress;
+use kv_wire::change::StoreProgress;
 
 use super::snapshot::Snapshot;
 use super::transfers::speed;

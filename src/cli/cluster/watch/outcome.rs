@@ -1,7 +1,7 @@
 //! The final message and exit code of a watched rebalance.
 
-use kv::core::ring::change::Direction;
-use kv::wire::change::ChangeReport;
+use kv_core::ring::change::Direction;
+use kv_wire::change::ChangeReport;
 
 use crate::exit::Exit;
 use crate::rebalance::summary;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv::wire::change::{ChangeReport, StoreProgress};
+use kv_wire::change::{ChangeReport, StoreProgress};
 use serde_json::{Value, json};
 
 use super::eta::Eta;
@@ -56,10 +56,11 @@ impl Snapshot {
 
 #[cfg(test)]
 pub mod tests {
+    use kv_core::id::NodeId;
+
     use super::super::transfers::tests::copying;
     use super::*;
     use crate::rebalance::summary::tests::joining;
-    use kv::core::id::NodeId;
 
     pub fn half() -> Snapshot {
         let waits = vec!["partition 7 waits for node 4 to finish copying".into()];

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection, TransferPhase, TransferReport, TransfersReport};
+use kv_client::Client;
+use kv_core::id::NodeId;
+use kv_wire::report::{Inspect, Inspection, TransferPhase, TransferReport, TransfersReport};
 use tokio::time::timeout;
 
 use crate::table::{bytes, uptime};
@@ -71,9 +71,10 @@ pub fn reasons(node: NodeId, report: &TransfersReport) -> Vec<String> {
 
 #[cfg(test)]
 pub mod tests {
+    use kv_core::id::Partition;
+    use kv_wire::report::DrainReport;
+
     use super::*;
-    use kv::core::id::Partition;
-    use kv::wire::report::DrainReport;
 
     fn transfer(phase: TransferPhase, waiting: Option<&str>) -> TransferReport {
         TransferReport {

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv::client::ClientError;
-use kv::core::key::{DEFAULT_BUCKET, Key};
+use kv_client::ClientError;
+use kv_core::key::{DEFAULT_BUCKET, Key};
 use redis::cmd;
 use serde_json::json;
 use tokio::runtime::Handle;

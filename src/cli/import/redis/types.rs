@@ -1,7 +1,7 @@
 //! The commands that read each Redis type, and the conversion of their replies.
 
 use bytes::Bytes;
-use kv::client::Contents;
+use kv_client::Contents;
 use redis::{Cmd, cmd};
 
 use super::budget::Size;

@@ -5,15 +5,15 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
+use kv_wire::frame::{self, FrameReader};
+use kv_wire::net::Stream;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::dial::Connection;
 use super::{CallError, Envelope, IDLE, LIMITS, QueuedCall};
-use crate::coordination::nookeeper::timing::Timing;
-use crate::wire::frame::{self, FrameReader};
-use crate::wire::net::Stream;
+use crate::nookeeper::timing::Timing;
 
 /// The most requests per socket write.
 const BATCH: usize = 32;

@@ -4,6 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_wire::dial::{DialError, dial};
+use kv_wire::frame::FrameReader;
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv_wire::net::Stream;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
@@ -11,11 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{CallError, IDLE, LIMITS, LinkContext, QueuedCall, carry};
-use crate::coordination::nookeeper::types::RaftId;
-use crate::wire::dial::{DialError, dial};
-use crate::wire::frame::FrameReader;
-use crate::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
-use crate::wire::net::Stream;
+use crate::nookeeper::types::RaftId;
 
 /// The initial backoff, which doubles after each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(25);

@@ -1,17 +1,17 @@
 //! The messages between Nookeeper replicas. Variant names and field order are part of the wire format.
 
 use bytes::Bytes;
+use kv_wire::frame::{self, FrameError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{SnapshotMeta, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::coordination::nookeeper::types::{Endpoint, RaftId, Types};
-use crate::coordination::state::{Action, Reply};
-use crate::wire::frame::{self, FrameError};
+use crate::nookeeper::types::{Endpoint, RaftId, Types};
+use crate::state::{Action, Reply};
 
 #[derive(Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) enum Call {
+pub(in crate::nookeeper) enum Call {
     Raft(RaftCall),
     /// A client request forwarded to the leader. If it is lost, the outcome is unknown; a resent write is applied once.
     Ask(LeaderRequest),
@@ -19,7 +19,7 @@ pub(in crate::coordination::nookeeper) enum Call {
 
 /// A Raft RPC. openraft retries lost ones.
 #[derive(Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) enum RaftCall {
+pub(in crate::nookeeper) enum RaftCall {
     /// Log entries, or a heartbeat if there are none.
     Append(AppendEntriesRequest<Types>),
     Vote(VoteRequest<RaftId>),
@@ -28,7 +28,7 @@ pub(in crate::coordination::nookeeper) enum RaftCall {
 
 /// A request that only the leader can serve.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) enum LeaderRequest {
+pub(in crate::nookeeper) enum LeaderRequest {
     /// Appends a command to the log.
     Act(Action),
     /// Asks for the log index that a linearizable read must wait for.
@@ -36,12 +36,12 @@ pub(in crate::coordination::nookeeper) enum LeaderRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) struct SnapshotChunk {
+pub(in crate::nookeeper) struct SnapshotChunk {
     pub vote: Vote<RaftId>,
     pub meta: SnapshotMeta<RaftId, Endpoint>,
     /// The byte offset within the snapshot.
     pub offset: u64,
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     pub data: Bytes,
     /// Whether this is the last chunk.
     pub done: bool,
@@ -49,7 +49,7 @@ pub(in crate::coordination::nookeeper) struct SnapshotChunk {
 
 /// The response to a [`Call`]. A replica whose Raft has failed responds to any RPC with [`Answer::Failed`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) enum Answer {
+pub(in crate::nookeeper) enum Answer {
     Append(AppendEntriesResponse<RaftId>),
     Vote(VoteResponse<RaftId>),
     Snapshot(InstallSnapshotResponse<RaftId>),
@@ -64,7 +64,7 @@ pub(in crate::coordination::nookeeper) enum Answer {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::coordination::nookeeper) enum LeaderReply {
+pub(in crate::nookeeper) enum LeaderReply {
     /// The request was applied, and is visible on any replica that has applied `index`.
     Done { index: u64, reply: Reply },
     /// The request was not applied: this replica is not the leader, or is overloaded.
@@ -73,10 +73,10 @@ pub(in crate::coordination::nookeeper) enum LeaderReply {
     Lost { cause: String },
 }
 
-pub(in crate::coordination::nookeeper) fn encode<T: Serialize>(message: &T) -> Bytes {
+pub(in crate::nookeeper) fn encode<T: Serialize>(message: &T) -> Bytes {
     rmp_serde::to_vec(message).expect("messages serialize into memory").into()
 }
 
-pub(in crate::coordination::nookeeper) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, FrameError> {
+pub(in crate::nookeeper) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, FrameError> {
     frame::decode(bytes)
 }

@@ -24,6 +24,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::id::StoreId;
+use kv_wire::frame::FrameLimits;
+use kv_wire::handshake::{Keeper, Refusal};
+use kv_wire::tls::Transport;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
@@ -33,10 +37,6 @@ use tokio::time::Instant;
 use super::Judge;
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Roster};
-use crate::core::id::StoreId;
-use crate::wire::frame::FrameLimits;
-use crate::wire::handshake::{Keeper, Refusal};
-use crate::wire::tls::Transport;
 
 /// Large enough for a log entry and its envelope.
 const LIMITS: FrameLimits = FrameLimits { frame_bytes_max: 1 << 20, message_bytes_max: 64 << 20 };
@@ -53,7 +53,7 @@ const MET_MAX: usize = 4096;
 struct Envelope {
     /// The request number within the connection, from 1. A response with 0 is only a sign of life.
     call: u64,
-    #[serde(with = "crate::core::blob")]
+    #[serde(with = "kv_core::blob")]
     body: Bytes,
 }
 

@@ -5,15 +5,15 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kv_wire::frame::{self, FrameReader};
+use kv_wire::net::Stream;
+use kv_wire::progress::Keepalive;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Envelope, IDLE, LIMITS};
-use crate::wire::frame::{self, FrameReader};
-use crate::wire::net::Stream;
-use crate::wire::progress::Keepalive;
 
 /// The limit on concurrent requests per connection. Reading pauses at the limit.
 const AT_ONCE_MAX: usize = 1024;
@@ -23,7 +23,7 @@ const ANSWERS_MAX: usize = 256;
 /// Serves requests concurrently until the connection ends. `answer` returns `None` for a malformed request, which
 /// closes the connection. `on_receiving` is called periodically while a long request arrives. While responses are
 /// due, the caller gets a sign of life after each `quiet_max` without one.
-pub(in crate::coordination::nookeeper) async fn serve<A, F>(
+pub(in crate::nookeeper) async fn serve<A, F>(
     stream: Stream,
     answer: A,
     on_receiving: impl Fn(),

@@ -1,11 +1,11 @@
 use std::time::Duration;
 
+use kv_wire::handshake::Welcome;
+use kv_wire::net::Listener;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::coordination::nookeeper::tests::support::{NO_SIGNS_OF_LIFE, accept, id, keeper, welcome};
-use crate::wire::handshake::Welcome;
-use crate::wire::net::Listener;
+use crate::nookeeper::tests::support::{NO_SIGNS_OF_LIFE, accept, id, keeper, welcome};
 
 fn links(judge: Judge) -> (Links, watch::Sender<bool>, watch::Receiver<Option<Refusal>>) {
     links_with(judge, BTreeMap::new())

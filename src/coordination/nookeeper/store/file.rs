@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::record;
-use crate::coordination::nookeeper::types::{Endpoint, RaftId, Types};
+use crate::nookeeper::types::{Endpoint, RaftId, Types};
 
 /// The format version, raised when older releases could not read the file.
 const FORMAT: u64 = 1;
@@ -27,7 +27,7 @@ const FORMATS: TableDefinition<(), u64> = TableDefinition::new("format");
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const SLOTS: TableDefinition<&str, &[u8]> = TableDefinition::new("slots");
 
-/// The slot for the bytes of [`State::snapshot`](crate::coordination::state::State::snapshot).
+/// The slot for the bytes of [`State::snapshot`](crate::state::State::snapshot).
 const SNAPSHOT: &str = "snapshot";
 
 pub type Meta = SnapshotMeta<RaftId, Endpoint>;

@@ -11,7 +11,7 @@ use redb::Durability;
 
 use super::file::{COMMITTED, File, FileError, PURGED, SNAPSHOT_META, VOTE};
 use super::incoming::Incoming;
-use crate::coordination::nookeeper::types::{RaftId, Types};
+use crate::nookeeper::types::{RaftId, Types};
 
 /// The target size of a replication batch. Its last entry can add up to 1 MiB, the largest write.
 const BATCH_BYTES: u64 = 1 << 20;

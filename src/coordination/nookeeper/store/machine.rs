@@ -16,8 +16,8 @@ use super::file::{File, FileError, Meta, SNAPSHOT_META};
 use super::incoming::Incoming;
 use super::log::{Outcome, on};
 use super::replica::{AppliedState, Replica};
-use crate::coordination::nookeeper::types::{Endpoint, RaftId, Types};
-use crate::coordination::state::{Reply, State};
+use crate::nookeeper::types::{Endpoint, RaftId, Types};
+use crate::state::{Reply, State};
 
 /// A shared handle to one replica's state machine.
 #[derive(Clone)]

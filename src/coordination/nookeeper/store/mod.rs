@@ -21,18 +21,16 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use redb::{Database, DatabaseError};
-
+use file::File;
 pub use file::{FileError, OpenError};
+use incoming::Incoming;
 pub use log::LogStore;
 pub use machine::Machine;
 pub use recover::{RecoverError, Recovered, Survey, recover, recover_path, survey, survey_path};
+use redb::{Database, DatabaseError};
 pub use replica::Replica;
 #[cfg(any(test, feature = "mutants"))]
 pub use simulated_file::{FileCopy, SimulatedFile};
-
-use file::File;
-use incoming::Incoming;
 
 /// The redb page cache. It can be small, because the applied state is in memory anyway.
 const CACHE_BYTES: usize = 8 << 20;

@@ -3,12 +3,12 @@
 //! The checksum also covers the value's name, so that one value cannot be mistaken for another. redb verifies its own
 //! checksums only when it opens a file, and a corrupt log entry would make this replica diverge from the others.
 
+use kv_core::msgpack;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::file::FileError;
-use crate::core::msgpack;
 
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 

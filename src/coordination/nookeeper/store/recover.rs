@@ -7,7 +7,7 @@
 //! Entries that the replica does not know to be committed are kept, because the majority may have acknowledged them. If
 //! it did not, their clients received an unknown outcome.
 //!
-//! [`State::recover`]: crate::coordination::state::State::recover
+//! [`State::recover`]: crate::state::State::recover
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,9 +19,9 @@ use super::file::{COMMITTED, File, FileError, OpenError, PURGED, VOTE};
 use super::machine::{snapshot_of, stored_point};
 use super::replica::AppliedState;
 use super::{PathError, at_path};
-use crate::coordination::nookeeper::types::{Endpoint, RaftId};
-use crate::coordination::state::GenerationError;
-use crate::coordination::tree::{Revision, SessionId};
+use crate::nookeeper::types::{Endpoint, RaftId};
+use crate::state::GenerationError;
+use crate::tree::{Revision, SessionId};
 
 /// A summary of a stopped replica, for choosing which one to recover.
 #[derive(Clone, PartialEq, Eq, Debug)]

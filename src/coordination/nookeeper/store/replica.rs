@@ -5,12 +5,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use openraft::{Entry, EntryPayload, LogId, StoredMembership};
 use tokio::sync::watch;
 
-use crate::coordination::api::SessionState;
-use crate::coordination::nookeeper::types::{Endpoint, RaftId, Types};
-use crate::coordination::state::{Action, Answer, Applied, Command, Reply, State};
-use crate::coordination::tree::{Path, SessionId};
-use crate::coordination::watch::{WatchId, Watched};
-use crate::coordination::watchers::Watchers;
+use crate::api::SessionState;
+use crate::nookeeper::types::{Endpoint, RaftId, Types};
+use crate::state::{Action, Answer, Applied, Command, Reply, State};
+use crate::tree::{Path, SessionId};
+use crate::watch::{WatchId, Watched};
+use crate::watchers::Watchers;
 
 /// One replica's applied state. Any thread may read it; only Nookeeper's thread updates it.
 ///
@@ -130,9 +130,9 @@ impl Replica {
         replies
     }
 
-    /// The injected bug [`Mutant::SessionExpiryByLocalClock`](crate::mutants::Mutant::SessionExpiryByLocalClock):
+    /// The injected bug [`Mutant::SessionExpiryByLocalClock`](kv_core::mutants::Mutant::SessionExpiryByLocalClock):
     /// expires sessions locally, bypassing the log.
-    pub(in crate::coordination::nookeeper) fn expire_by_own_clock(&self, now_ms: u64) {
+    pub(in crate::nookeeper) fn expire_by_own_clock(&self, now_ms: u64) {
         let mut shared = self.shared();
         let Shared { point, watchers } = &mut *shared;
         let term = point.applied.map_or(0, |id| id.leader_id.term);

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::simulated::{host, simulate};
 use super::support::{id, path, timing, until};
-use crate::coordination::api::{Service, Session, SessionState};
-use crate::coordination::nookeeper::{Nookeeper, Timing};
-use crate::coordination::tree::CreateMode;
+use crate::api::{Service, Session, SessionState};
+use crate::nookeeper::{Nookeeper, Timing};
+use crate::tree::CreateMode;
 
 /// The timeout of the continuously renewed session.
 const SHORT: Duration = Duration::from_secs(2);
@@ -140,8 +140,9 @@ fn runs_are_reproducible() {
 
 #[cfg(feature = "mutants")]
 mod mutants {
+    use kv_core::mutants::{Mutant, activate};
+
     use super::{Observation, cut_off};
-    use crate::mutants::{Mutant, activate};
 
     fn with(mutant: Mutant) -> Observation {
         activate(Some(mutant));

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::support::{Cluster, path, timing, until};
-use crate::coordination::api::{Error, Service, Session, SessionState};
-use crate::coordination::conformance::PATIENCE;
-use crate::coordination::nookeeper::Timing;
-use crate::coordination::tree::CreateMode;
+use crate::api::{Error, Service, Session, SessionState};
+use crate::conformance::PATIENCE;
+use crate::nookeeper::Timing;
+use crate::tree::CreateMode;
 
 const LONG: Duration = Duration::from_secs(60);
 

@@ -8,13 +8,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_wire::net::Listener;
+use kv_wire::tls::Transport;
+
 use super::simulated_net;
 use super::support::{InTurns, accept, id, keeper, timing, until, welcome};
-use crate::coordination::conformance::Harness;
-use crate::coordination::nookeeper::types::Endpoint;
-use crate::coordination::nookeeper::{Nookeeper, Parts, Timing, runtime};
-use crate::wire::net::Listener;
-use crate::wire::tls::Transport;
+use crate::conformance::Harness;
+use crate::nookeeper::types::Endpoint;
+use crate::nookeeper::{Nookeeper, Parts, Timing, runtime};
 
 crate::coordination_suite!(each on_three_hosts);
 

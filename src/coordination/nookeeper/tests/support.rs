@@ -6,22 +6,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Keeper, Role, Welcome};
+use kv_wire::net::{self, Detached, Listener};
+use kv_wire::tls::Transport;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::coordination::api::{self, Service, Session};
-use crate::coordination::conformance::{Harness, Killed, PATIENCE};
-use crate::coordination::nookeeper::link::message::{self, Call};
-use crate::coordination::nookeeper::link::serve;
-use crate::coordination::nookeeper::types::{Endpoint, RaftId, Roster};
-use crate::coordination::nookeeper::{Nookeeper, Parts, Timing};
-use crate::coordination::tree::Path;
-use crate::core::id::{ClusterId, NodeId, Start, StoreId};
-use crate::wire::frame::{self, FrameReader, GREETING};
-use crate::wire::handshake::{Hello, Keeper, Role, Welcome};
-use crate::wire::net::{self, Detached, Listener};
-use crate::wire::tls::Transport;
+use crate::api::{self, Service, Session};
+use crate::conformance::{Harness, Killed, PATIENCE};
+use crate::nookeeper::link::message::{self, Call};
+use crate::nookeeper::link::serve;
+use crate::nookeeper::types::{Endpoint, RaftId, Roster};
+use crate::nookeeper::{Nookeeper, Parts, Timing};
+use crate::tree::Path;
 
 /// A replica's handshake identity.
 pub fn keeper(id: RaftId) -> Keeper {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::support::{Cluster, id, path, timing, until};
-use crate::coordination::api::Service;
-use crate::coordination::nookeeper::{FoundError, Timing};
-use crate::coordination::state::State;
-use crate::coordination::tree::CreateMode;
+use crate::api::Service;
+use crate::nookeeper::{FoundError, Timing};
+use crate::state::State;
+use crate::tree::CreateMode;
 
 const LONG: Duration = Duration::from_secs(60);
 

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::{Change, CreateMode};
-use crate::core::id::{NodeId, Partition};
-use crate::core::ring::change::{self, Action, Direction, Moves, Origin, Plan, Refusal, Situation, Standing};
-use crate::wire::change::ChangeFailure;
+use kv_core::id::{NodeId, Partition};
+use kv_core::ring::change::{self, Action, Direction, Moves, Origin, Plan, Refusal, Situation, Standing};
+use kv_wire::change::ChangeFailure;
 
 use super::super::access::{self, Attempts, Record, WriteOutcome};
 use super::super::error::Error;
@@ -16,6 +14,8 @@ use super::super::view::View;
 use super::records::{ChangeRecord, MemberChange, PlanRecord, Terms};
 use super::situation::situation;
 use super::staging;
+use crate::api::Session;
+use crate::tree::{Change, CreateMode};
 
 /// Starts a rebalance from the staged actions, provided that they are still at `version`. `force` overrides the
 /// refusals that allow it, and `through` is the node that handles the request.

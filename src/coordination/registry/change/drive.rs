@@ -1,9 +1,7 @@
 //! Performs the rebalance driver's conditional writes.
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::{Change, Path, Stat};
-use crate::core::id::Partition;
-use crate::core::ring::change::ChangeStep;
+use kv_core::id::Partition;
+use kv_core::ring::change::ChangeStep;
 
 use super::super::access::{self, WriteOutcome};
 use super::super::error::Error;
@@ -11,6 +9,8 @@ use super::super::paths;
 use super::super::reading::{Versions, read_with_versions};
 use super::commit::written;
 use super::next::{Next, Settings, next};
+use crate::api::Session;
+use crate::tree::{Change, Path, Stat};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Driven {

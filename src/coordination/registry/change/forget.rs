@@ -1,13 +1,13 @@
 //! Declares a store permanently lost.
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::Change;
-use crate::core::id::{NodeId, StoreId};
+use kv_core::id::{NodeId, StoreId};
 
 use super::super::access::{self, Attempts};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::records::{Live, RingRecord, Standing, StoreRecord, StoreState};
+use crate::api::Session;
+use crate::tree::Change;
 
 /// Marks a store as forgotten and returns its node. The store is rejected from then on, and nothing waits for its data.
 /// A store with partitions must first be removed, or be in the process of removal.

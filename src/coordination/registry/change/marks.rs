@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::CreateMode;
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::change::Marks;
+use kv_core::id::{Partition, StoreId};
+use kv_core::ring::change::Marks;
 
 use super::super::access::{self, Attempts, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::records::TransferRecord;
+use crate::api::Session;
+use crate::tree::CreateMode;
 
 /// Reports that a store has durably copied these partitions, each as of the given
-/// [`Slice::since`](crate::core::ring::Slice::since). Adds to earlier reports.
+/// [`Slice::since`](kv_core::ring::Slice::since). Adds to earlier reports.
 pub async fn report_arrived(session: &dyn Session, store: StoreId, partitions: &Marks) -> Result<(), Error> {
     edit(session, store, |record| record.arrived.extend(partitions)).await
 }

@@ -1,6 +1,6 @@
 //! The stored state of a rebalance: staging, committing, driving and rolling back.
 //!
-//! [`core::ring::change`](crate::core::ring::change) decides the steps. This module stores their inputs and results:
+//! [`core::ring::change`](kv_core::ring::change) decides the steps. This module stores their inputs and results:
 //!
 //! | znode | contents | written by |
 //! |---|---|---|
@@ -17,7 +17,7 @@
 //!
 //! A leaving member may still hold hints after its partitions have moved, so the rebalance ends only when it reports
 //! being empty ([`leaving`]). Once no slice mentions it, it accepts no data
-//! ([`StandIn::Never`](crate::core::ring::StandIn)) and hands off what it has to any live primary.
+//! ([`StandIn::Never`](kv_core::ring::StandIn)) and hands off what it has to any live primary.
 //!
 //! A rebalance would wait forever for a receiving or draining node that is permanently lost. A plan that only removes
 //! nodes that are down can therefore be committed into a running rebalance. It amends both the target and the rollback

@@ -1,12 +1,12 @@
 //! Decides the rebalance driver's next write.
 
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::ring::Slice;
-use crate::core::ring::change::{
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::mutant;
+use kv_core::ring::Slice;
+use kv_core::ring::change::{
     self, Action, Advance, ChangeStep, Direction, Hold, Origin, Plan, Situation, Standing, Suspect, advance, arrivals,
     copying_goes_on, may_remove,
 };
-use crate::mutant;
 
 use super::super::records::{ClusterRecord, RingMember, RingRecord, StoreRecord, StoreState, Was};
 use super::super::view::View;

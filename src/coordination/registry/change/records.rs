@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::ring::change::{Action, Direction, Marks, Moves, Origin, Standing};
+use kv_core::ring::{Motion, Slice};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::ring::change::{Action, Direction, Marks, Moves, Origin, Standing};
-use crate::core::ring::{Motion, Slice};
 
 use super::super::records::Rest;
 
@@ -155,8 +154,9 @@ pub struct TransferRecord {
 
 /// Serializes marks grouped by epoch, since many partitions share one.
 mod by_epoch {
-    use super::*;
     use serde::de::Error;
+
+    use super::*;
 
     pub fn serialize<S: Serializer>(marks: &Marks, to: S) -> Result<S::Ok, S::Error> {
         let mut epochs: BTreeMap<String, Vec<Partition>> = BTreeMap::new();

@@ -1,11 +1,10 @@
 //! The setting for automatic removal of nodes that are down.
 
-use crate::coordination::api::Session;
-
 use super::super::access::{self, Attempts, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::records::ClusterRecord;
+use crate::api::Session;
 
 /// Sets how long a node must be down to be removed. `None` disables automatic removal.
 pub async fn set_auto_remove_after(session: &dyn Session, after_ms: Option<u64>) -> Result<(), Error> {

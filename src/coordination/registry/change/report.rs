@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::id::{NodeId, Partition, StoreId};
-use crate::core::ring::change::{Direction, Moves, NodePlan, Party, Plan, Suspect, why};
-use crate::core::ring::{Motion, Slice};
-use crate::wire::change::{
+use kv_core::id::{NodeId, Partition, StoreId};
+use kv_core::ring::change::{Direction, Moves, NodePlan, Party, Plan, Suspect, why};
+use kv_core::ring::{Motion, Slice};
+use kv_wire::change::{
     ChangeReport, DownReport, NodePlanReport, Phases, PlanReport, RefusalReport, StoreProgress, WAITING_SHOWN_MAX,
     WaitingReport,
 };

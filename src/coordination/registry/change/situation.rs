@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::id::{NodeId, Partition, StoreId};
-use crate::core::ring::change::{self, Action, Direction, Facts, Party, Plan, Situation, Standing, Target};
+use kv_core::id::{NodeId, Partition, StoreId};
+use kv_core::ring::change::{self, Action, Direction, Facts, Party, Plan, Situation, Standing, Target};
 
 use super::super::records::{RingRecord, StoreState};
 use super::super::view::View;

@@ -1,9 +1,7 @@
 //! Staging of actions for the next rebalance.
 
-use crate::coordination::api::Session;
-use crate::coordination::tree::{Change, CreateMode, Stat};
-use crate::core::ring::change::{self, Action, Direction};
-use crate::wire::change::{ChangeFailure, StagedReport};
+use kv_core::ring::change::{self, Action, Direction};
+use kv_wire::change::{ChangeFailure, StagedReport};
 
 use super::super::access::{self, Attempts, Record, WriteOutcome};
 use super::super::error::Error;
@@ -12,6 +10,8 @@ use super::super::reading::read;
 use super::super::view::View;
 use super::records::PlanRecord;
 use super::situation::situation;
+use crate::api::Session;
+use crate::tree::{Change, CreateMode, Stat};
 
 /// A sanity limit, above any realistic node count.
 const ACTIONS_MAX: usize = 4096;

@@ -1,7 +1,8 @@
 //! Bucket property updates.
 
+use kv_core::bucket::QuorumSize;
+
 use super::*;
-use crate::core::bucket::QuorumSize;
 
 fn changes(all: &[(&str, &str)]) -> BucketChanges {
     let mut changes = BucketChanges::default();
@@ -60,7 +61,7 @@ fn changes_are_read_as_people_write_them() {
                    basic_quorum, conflict, blind_write, resp_siblings, collections";
     assert_eq!(told(&mut changes, "q", "1"), unknown);
     assert_eq!(changes, BucketChanges::default());
-    let all = crate::core::bucket::Bucket { n: Some(2), r: QuorumSize::One, ..Default::default() };
+    let all = kv_core::bucket::Bucket { n: Some(2), r: QuorumSize::One, ..Default::default() };
     for (property, value) in all_properties(&all) {
         changes.add(property, &value).unwrap();
     }

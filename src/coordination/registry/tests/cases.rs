@@ -1,11 +1,12 @@
 //! Registration scenarios.
 
+use kv_config::ClusterConfig;
+use kv_core::bucket::Bucket;
+use kv_core::id::Epoch;
+use kv_wire::handshake;
+
 use super::*;
-use crate::config::ClusterConfig;
-use crate::coordination::tree::Path;
-use crate::core::bucket::Bucket;
-use crate::core::id::Epoch;
-use crate::wire::handshake;
+use crate::tree::Path;
 
 fn epoch(counter: u64) -> Epoch {
     Epoch { generation: 0, counter }
@@ -30,7 +31,7 @@ async fn invalid_bootstrap_is_refused() {
     let twice = Founding { nodes: [founding(7).nodes, founding(7).nodes].concat(), ..founding(7) };
     let strange_voter = Founding { voters: vec![NodeId(9)], ..founding(7) };
     let odd_partitions = Founding { partitions: 15, ..founding(7) };
-    let unmet = BTreeMap::from([("b".into(), crate::core::bucket::Bucket { n: Some(4), ..Default::default() })]);
+    let unmet = BTreeMap::from([("b".into(), kv_core::bucket::Bucket { n: Some(4), ..Default::default() })]);
     for bad in [twice, strange_voter, odd_partitions, Founding { buckets: unmet, ..founding(7) }] {
         let refused = found(&*session, &bad, 1, &mut counted()).await;
         assert!(matches!(refused, Err(Error::Invalid { .. })), "{refused:?}");
@@ -277,7 +278,7 @@ async fn configuration_differences_are_reported() {
     config.coordination.auto_remove_after_ms = None;
     config.nodes[0].zone = "far".into();
     config.nodes[2].id = NodeId(4);
-    config.buckets.entry("default".into()).or_default().r = crate::core::bucket::QuorumSize::One;
+    config.buckets.entry("default".into()).or_default().r = kv_core::bucket::QuorumSize::One;
     assert_eq!(
         differences(&view, &config),
         [

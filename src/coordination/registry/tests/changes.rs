@@ -1,16 +1,17 @@
 //! Rebalances from staging to completion, with nodes that acknowledge and copy instantly on request.
 
+use std::collections::BTreeSet;
+
+use kv_core::id::Partition;
+use kv_core::ring::change::{Action, Hold, Marks, Origin, Refusal, Waits, arrivals};
+use kv_core::ring::{Motion, Slice, StandIn};
+use kv_wire::change::ChangeFailure;
+
 use super::change::{
     ChangeRecord, Driven, Settings, advance_once, clear, commit, down_report, forget, leaving, plan_report, progress,
     report_arrived, report_drained, report_emptied, report_unsynced, set_auto_remove_after, stage, turn_back,
 };
-use std::collections::BTreeSet;
-
 use super::*;
-use crate::core::id::Partition;
-use crate::core::ring::change::{Action, Hold, Marks, Origin, Refusal, Waits, arrivals};
-use crate::core::ring::{Motion, Slice, StandIn};
-use crate::wire::change::ChangeFailure;
 
 fn n(node: u32) -> NodeId {
     NodeId(node)
@@ -493,5 +494,5 @@ fn the_largest_ring_in_motion_can_be_kept() {
     let ring =
         RingRecord { epoch, members: (0..1000).map(member).collect(), slices: vec![slice; 1 << 14], rest: Rest::new() };
     let bytes = serde_json::to_vec(&ring).unwrap().len() as u64;
-    assert!(bytes < crate::coordination::tree::Limits::default().write_bytes_max, "{bytes} bytes");
+    assert!(bytes < crate::tree::Limits::default().write_bytes_max, "{bytes} bytes");
 }

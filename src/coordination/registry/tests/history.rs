@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use kv_core::ring::Ring;
 use proptest::prelude::*;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::unsure::Unsure;
 use super::*;
-use crate::core::ring::Ring;
 
 /// Three initial nodes, one that chooses its own ID, and one that is assigned an ID.
 const MACHINES: u32 = 5;

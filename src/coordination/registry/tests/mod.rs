@@ -9,11 +9,12 @@ mod unsure;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_config::NodeEntry;
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+
 use super::*;
-use crate::config::NodeEntry;
-use crate::coordination::api::{Service, Session};
-use crate::coordination::local::Local;
-use crate::core::id::{ClusterId, NodeId, Start, StoreId};
+use crate::api::{Service, Session};
+use crate::local::Local;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

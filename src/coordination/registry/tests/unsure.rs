@@ -8,9 +8,9 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;
 
-use crate::coordination::api::{Answer, Error, Read, Session, SessionState, Watch};
-use crate::coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
-use crate::coordination::watch::Watched;
+use crate::api::{Answer, Error, Read, Session, SessionState, Watch};
+use crate::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
+use crate::watch::Watched;
 
 pub struct Unsure {
     pub session: Box<dyn Session>,

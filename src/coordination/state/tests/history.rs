@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use crate::coordination::state::{Action, Command, Numbered, Sequences};
-use crate::coordination::tree::{Change, CreateMode, Path, SessionId};
+use crate::state::{Action, Command, Numbered, Sequences};
+use crate::tree::{Change, CreateMode, Path, SessionId};
 
 /// The sessions that steps refer to. Some are never opened, or have ended.
 const SESSIONS: u64 = 4;

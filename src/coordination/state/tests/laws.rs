@@ -5,8 +5,8 @@ use proptest::test_runner::Config;
 
 use super::history::{Entry, log};
 use super::model::Model;
-use crate::coordination::state::{Action, Reply, State};
-use crate::coordination::tree::{Event, Path};
+use crate::state::{Action, Reply, State};
+use crate::tree::{Event, Path};
 
 fn run(log: &[Entry]) -> State {
     let mut state = State::default();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::coordination::state::{Action, Answer, Reply, State};
-use crate::coordination::tree::{Change, CreateMode, Limits, Outcome, Path, Refusal, Revision, SessionId, Stat};
+use crate::state::{Action, Answer, Reply, State};
+use crate::tree::{Change, CreateMode, Limits, Outcome, Path, Refusal, Revision, SessionId, Stat};
 
 #[derive(Clone, PartialEq, Debug)]
 struct Node {

@@ -1,7 +1,7 @@
 //! A forced recovery never reuses a number that the lost majority issued.
 
-use crate::coordination::state::{Action, Answer, Command, GenerationError, State};
-use crate::coordination::tree::{Change, CreateMode, GENERATION_MAX, Outcome, Path, Refusal, SessionId};
+use crate::state::{Action, Answer, Command, GenerationError, State};
+use crate::tree::{Change, CreateMode, GENERATION_MAX, Outcome, Path, Refusal, SessionId};
 
 fn apply(state: &mut State, action: Action) -> Result<Answer, Refusal> {
     state.apply(1, Command { now_ms: 0, action }).reply

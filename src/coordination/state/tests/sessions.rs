@@ -1,7 +1,7 @@
 //! Session expiry and write deduplication.
 
-use crate::coordination::state::{Action, Answer, Command, IN_FLIGHT_MAX, Reply, SnapshotError, State};
-use crate::coordination::tree::{Change, CreateMode, Limit, Limits, Path, Refusal, SessionId};
+use crate::state::{Action, Answer, Command, IN_FLIGHT_MAX, Reply, SnapshotError, State};
+use crate::tree::{Change, CreateMode, Limit, Limits, Path, Refusal, SessionId};
 
 const TIMEOUT_MS: u64 = 1_000;
 

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::core::anti_entropy::{Exchange, Exchanged};
-use crate::core::id::StoreId;
-use crate::core::merkle::leaf_count;
-use crate::core::transfer::tests::world::{PARTITIONS, Rules, Store, key, stored};
-use crate::core::transfer::{Ask, KeyLookup, Whom, Work, WorkAnswer, WorkStep};
+use crate::anti_entropy::{Exchange, Exchanged};
+use crate::id::StoreId;
+use crate::merkle::leaf_count;
+use crate::transfer::tests::world::{PARTITIONS, Rules, Store, key, stored};
+use crate::transfer::{Ask, KeyLookup, Whom, Work, WorkAnswer, WorkStep};
 
 const PEER: StoreId = StoreId(2);
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::core::anti_entropy::{Cause, Due, Ended, Look, Mark, PairId, Schedule};
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::ring::{Member, Motion, Ring, Slice};
+use crate::anti_entropy::{Cause, Due, Ended, Look, Mark, PairId, Schedule};
+use crate::id::{Epoch, NodeId, Partition, StoreId};
+use crate::ring::{Member, Motion, Ring, Slice};
 
 const OWN: StoreId = StoreId(1);
 const ROUND: Duration = Duration::from_secs(1000);

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::entry::{self, Effect, Entry, Update};
 use super::header::{self, DataType, Element, Head, Header};
 use super::{Stamp, Writer, find};
-use crate::core::collection;
-use crate::core::version::{Object, Payload, Timestamp};
+use crate::collection;
+use crate::version::{Object, Payload, Timestamp};
 
 /// The entries behind a string.
 #[derive(Clone, Debug)]

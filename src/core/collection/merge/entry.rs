@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::Stamp;
-use crate::core::collection::page::{Reader, put_number, put_string};
-use crate::core::collection::typed::{decode_score, encode_score};
-use crate::core::collection::{PageError, PageResult};
+use crate::collection::page::{Reader, put_number, put_string};
+use crate::collection::typed::{decode_score, encode_score};
+use crate::collection::{PageError, PageResult};
 
 /// Entries are immutable, and sort from oldest to newest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -29,7 +29,7 @@ pub(super) enum Effect {
 
 /// What a command does to an element.
 #[derive(Clone, Copy)]
-pub(in crate::core::collection) enum Update {
+pub(in crate::collection) enum Update {
     Assign,
     Increment(i64),
     IncrementScore,

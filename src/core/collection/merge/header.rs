@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::Stamp;
 use super::entry::{Effect, Entry};
-use crate::core::collection::page::{Reader, put_number, put_string};
-use crate::core::collection::root::{PAGED, is_paged};
-use crate::core::collection::{Kind, PageError, PageResult};
-use crate::core::version::{Actor, Dot, Timestamp, wall_ms};
+use crate::collection::page::{Reader, put_number, put_string};
+use crate::collection::root::{PAGED, is_paged};
+use crate::collection::{Kind, PageError, PageResult};
+use crate::version::{Actor, Dot, Timestamp, wall_ms};
 
 /// Flags in the first byte of a value.
 const MERGEABLE: u8 = 0x40;
@@ -84,7 +84,7 @@ fn has_flag(value: &[u8], flag: u8) -> bool {
 }
 
 /// The encoded collection within a value of either mode. It is empty for a counter.
-pub(in crate::core::collection) fn body_of(value: &[u8]) -> PageResult<&[u8]> {
+pub(in crate::collection) fn body_of(value: &[u8]) -> PageResult<&[u8]> {
     if !is_mergeable(value) {
         return Ok(value);
     }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use super::entry::{self, Effect, Entry};
 use super::header::{DataType, Element, Head, Header, body_of, is_mergeable};
 use super::{Stamp, Tracker, find, is_whole, value_of};
-use crate::core::collection::page::Item;
-use crate::core::collection::patch::Attachments;
-use crate::core::collection::typed::{join_field, name_of, score_keys};
-use crate::core::collection::{self, Collection, End, Kind, MARKER, PageResult, PageSource, Reservation, root};
-use crate::core::key::Key;
-use crate::core::version::{Context, Object, Payload, Sibling};
+use crate::collection::page::Item;
+use crate::collection::patch::Attachments;
+use crate::collection::typed::{join_field, name_of, score_keys};
+use crate::collection::{self, Collection, End, Kind, MARKER, PageResult, PageSource, Reservation, root};
+use crate::key::Key;
 use crate::mutant;
+use crate::version::{Context, Object, Payload, Sibling};
 
 /// One object's part in a join. A value with an unreadable header counts as absent.
 struct Side<'a> {
@@ -50,13 +50,12 @@ pub(crate) fn heads_survive(sibling: &Sibling, other: &Object) -> bool {
 }
 
 /// Whether each object has a write that the other has not seen.
-#[cfg(feature = "server")]
-pub(crate) fn are_concurrent(one: &Object, other: &Object) -> bool {
+pub fn are_concurrent(one: &Object, other: &Object) -> bool {
     !one.context.dominates(&other.context) && !other.context.dominates(&one.context)
 }
 
 /// The mergeable sibling of the merge of two objects, if it has one. The caller derives its expiry.
-pub(crate) fn join(ours: &Object, theirs: &Object) -> Option<Sibling> {
+pub fn join(ours: &Object, theirs: &Object) -> Option<Sibling> {
     find(ours).or(find(theirs))?;
     let may_page = may_page(ours) && may_page(theirs);
     let (ours, theirs) = (Side::of(ours), Side::of(theirs));

@@ -26,19 +26,17 @@ mod tests;
 mod tracker;
 
 use bytes::Bytes;
-
 pub use counter::Counter;
 pub(super) use entry::Update;
 pub(super) use header::body_of;
 pub use header::is_mergeable;
 use header::{DataType, Header};
-#[cfg(feature = "server")]
-pub(crate) use join::are_concurrent;
+pub use join::are_concurrent;
 pub(crate) use join::{heads_survive, join, without_seen};
 pub(super) use tracker::{Tracker, without_entries};
 
 use super::{Kind, PageError, PageResult, patch, root};
-use crate::core::version::{Actor, Dot, Object, Payload, Sibling, Timestamp};
+use crate::version::{Actor, Dot, Object, Payload, Sibling, Timestamp};
 
 /// The identity of a write. Of two stamps, the greater is the newer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -142,7 +140,7 @@ pub(crate) fn refresh_expiry(object: &mut Object) {
 
 /// If both a mergeable value and an older command's value are live, the one that readers do not see. A collection that
 /// was created in atomic mode keeps that mode.
-pub(crate) fn hidden(object: &Object, now_ms: u64) -> Option<Dot> {
+pub fn hidden(object: &Object, now_ms: u64) -> Option<Dot> {
     if object.siblings.len() < 2 {
         return None;
     }

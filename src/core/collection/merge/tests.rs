@@ -4,16 +4,16 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::bucket::{BlindWrite, Conflict, OnSiblings};
-use crate::core::collection::patch::Attachments;
-use crate::core::collection::{self, Collection, Contents, End, Environment, MARKER, PageSource, Reservation};
-use crate::core::id::NodeId;
-use crate::core::key::Key;
-use crate::core::limits::Limits;
-use crate::core::listing;
-use crate::core::request::{Change, Condition, Edit, KeyState, Lifetime, Operation, Value};
-use crate::core::version::mint::{Life, Time, Write};
-use crate::core::version::{Context, Record, from_wall_us};
+use crate::bucket::{BlindWrite, Conflict, OnSiblings};
+use crate::collection::patch::Attachments;
+use crate::collection::{self, Collection, Contents, End, Environment, MARKER, PageSource, Reservation};
+use crate::id::NodeId;
+use crate::key::Key;
+use crate::limits::Limits;
+use crate::listing;
+use crate::request::{Change, Condition, Edit, KeyState, Lifetime, Operation, Value};
+use crate::version::mint::{Life, Time, Write};
+use crate::version::{Context, Record, from_wall_us};
 
 #[derive(Clone, Copy, Debug)]
 enum Command {

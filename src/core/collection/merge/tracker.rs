@@ -5,17 +5,17 @@ use bytes::Bytes;
 use super::Stamp;
 use super::entry::{self, Effect, Entry, Update};
 use super::header::{DataType, Element, Head, Header};
-use crate::core::collection::page::{Item, Reader, put_number, put_string};
-use crate::core::collection::root::Index;
-use crate::core::collection::tree::Place;
-use crate::core::collection::typed::{decode_score, member_key, shown_value};
-use crate::core::collection::{Collection, Kind, PageError, PageResult};
-use crate::core::version::{Actor, Context, Timestamp};
+use crate::collection::page::{Item, Reader, put_number, put_string};
+use crate::collection::root::Index;
+use crate::collection::tree::Place;
+use crate::collection::typed::{decode_score, member_key, shown_value};
+use crate::collection::{Collection, Kind, PageError, PageResult};
+use crate::version::{Actor, Context, Timestamp};
 
 /// The state of a mergeable collection besides its trees. An item's value is its entries, as one string, followed by
 /// the value that it would have in an atomic collection.
 #[derive(Clone)]
-pub(in crate::core::collection) struct Tracker {
+pub(in crate::collection) struct Tracker {
     /// Of the write that will store the changes.
     stamp: Stamp,
     created: Timestamp,
@@ -26,7 +26,7 @@ pub(in crate::core::collection) struct Tracker {
 }
 
 /// An item's value as in an atomic collection.
-pub(in crate::core::collection) fn without_entries(stored: &[u8]) -> &[u8] {
+pub(in crate::collection) fn without_entries(stored: &[u8]) -> &[u8] {
     let mut reader = Reader(stored);
     reader.string().map_or(&[], |_| reader.0)
 }
@@ -133,7 +133,7 @@ impl Collection {
     }
 
     /// Writes a field or member. `plain` is its item's value in an atomic collection.
-    pub(in crate::core::collection) fn put_member(&mut self, key: &[u8], plain: &[u8], how: Update) -> PageResult<()> {
+    pub(in crate::collection) fn put_member(&mut self, key: &[u8], plain: &[u8], how: Update) -> PageResult<()> {
         let Some(stamp) = self.tracker.as_ref().map(|tracker| tracker.stamp) else {
             return self.put(Index::Elements, Place::Sorted, key, plain);
         };
@@ -150,7 +150,7 @@ impl Collection {
     }
 
     /// Accounts for items that are about to be removed.
-    pub(in crate::core::collection) fn release(&mut self, range: std::ops::Range<usize>) -> PageResult<()> {
+    pub(in crate::collection) fn release(&mut self, range: std::ops::Range<usize>) -> PageResult<()> {
         let Some(mut tracker) = self.tracker.take() else { return Ok(()) };
         self.for_each_stored(range, |item| tracker.release(self.kind(), item.value).map(drop))?;
         self.tracker = Some(tracker);

@@ -1,8 +1,8 @@
 //! Regression tests for the classic tombstone bugs. Each test is named after the bug that it rules out.
 
 use super::world::{AGE_MS, GRACE_MS, OWNERS, World};
-use crate::core::id::StoreId;
-use crate::core::reap::{Block, Stray};
+use crate::id::StoreId;
+use crate::reap::{Block, Stray};
 
 const STAND_IN: usize = 3;
 

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::core::id::StoreId;
-use crate::core::reap::{
-    Block, Candidate, ReapAnswer, ReapQuestion, Removal, Round, RoundStep, Standing, Stray, Vouched,
-};
-use crate::core::version::Clock;
+use crate::id::StoreId;
+use crate::reap::{Block, Candidate, ReapAnswer, ReapQuestion, Removal, Round, RoundStep, Standing, Stray, Vouched};
+use crate::version::Clock;
 
 const OWNERS: [StoreId; 2] = [StoreId(0), StoreId(1)];
 const OTHER: StoreId = StoreId(2);

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::core::bucket::{BlindWrite, Conflict};
-use crate::core::id::StoreId;
-use crate::core::limits::Limits;
-use crate::core::reap::{
+use crate::bucket::{BlindWrite, Conflict};
+use crate::id::StoreId;
+use crate::limits::Limits;
+use crate::mutant;
+use crate::reap::{
     Block, Candidate, Grace, ReapAnswer, ReapQuestion, Removal, Round, RoundStep, Standing, Stray, Vouched,
 };
-use crate::core::version::mint::{Life, Time, Write};
-use crate::core::version::{Context, Dot, Object, Payload, Record, from_wall_us};
-use crate::mutant;
+use crate::version::mint::{Life, Time, Write};
+use crate::version::{Context, Dot, Object, Payload, Record, from_wall_us};
 
 /// Stores 0, 1 and 2 are the key's primaries.
 pub const OWNERS: usize = 3;
@@ -368,7 +368,7 @@ impl World {
         }
     }
 
-    fn standing(&self, at: usize, clock: crate::core::version::Clock) -> Standing {
+    fn standing(&self, at: usize, clock: crate::version::Clock) -> Standing {
         match &self.stores[at].record.reaped {
             None => Standing::Nothing,
             Some(record) if record.object.clock() == clock => {
@@ -484,7 +484,7 @@ impl World {
     }
 
     /// The store's own actor for the key.
-    pub fn mark(&self, at: usize) -> Option<crate::core::version::Actor> {
+    pub fn mark(&self, at: usize) -> Option<crate::version::Actor> {
         self.holds(at)?.mark
     }
 }

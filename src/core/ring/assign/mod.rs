@@ -28,16 +28,16 @@ mod settle;
 
 use std::collections::BTreeSet;
 
+pub use explain::{Explanation, Forced, Load, NodeShare, ZoneShare, explain};
+pub use fewest::{Because, Fewest};
+use network::Network;
+use places::seat;
+use settle::settle;
+
 use super::super::id::{Partition, StoreId};
 use super::placement::place;
 use super::share::fair;
 use super::{Member, PARTITIONS_MAX, RingError};
-pub use explain::{Explanation, Forced, Load, NodeShare, ZoneShare, explain};
-pub use fewest::{Because, Fewest};
-
-use network::Network;
-use places::seat;
-use settle::settle;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AssignError {

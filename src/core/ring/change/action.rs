@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::id::NodeId;
+use crate::id::NodeId;
 
 /// One membership change in a rebalance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

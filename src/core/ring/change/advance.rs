@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::ring::{Motion, Slice};
-use crate::mutant;
-
 use super::{Facts, Target, arrivals};
+use crate::id::{Epoch, Partition, StoreId};
+use crate::mutant;
+use crate::ring::{Motion, Slice};
 
 /// The default limit on pending partitions per receiving store. A pending partition's writes reach one extra store, but
 /// a larger window needs fewer ring updates, each of which delays requests.

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::ring::Slice;
+use crate::id::{Epoch, Partition, StoreId};
 use crate::mutant;
+use crate::ring::Slice;
 
 /// Partitions that a store has reported on, each with the [`Slice::since`] that the report applies to. A report for any
 /// other epoch is ignored.

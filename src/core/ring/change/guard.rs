@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::id::{NodeId, Partition, StoreId};
-
 use super::{Action, Party, Plan, Refusal, Situation, Standing, plan};
+use crate::id::{NodeId, Partition, StoreId};
 
 /// A member that is down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::id::{NodeId, StoreId};
-use crate::core::ring::Member;
-
 use super::{Action, Refusal, Standing};
+use crate::id::{NodeId, StoreId};
+use crate::ring::Member;
 
 /// The zone and weight of a node whose operator has set none.
 const ZONE_UNSET: &str = "default";

@@ -35,8 +35,6 @@ mod target;
 mod tests;
 mod why;
 
-use serde::{Deserialize, Serialize};
-
 pub use action::{Action, stage};
 pub use advance::{Advance, ChangeStep, WINDOW_DEFAULT, advance};
 pub use facts::{Facts, Marks, arrivals};
@@ -45,6 +43,7 @@ pub use members::{Party, senseless};
 pub use plan::{NodePlan, Plan, Situation, plan};
 pub use pressing::copying_goes_on;
 pub use refusal::Refusal;
+use serde::{Deserialize, Serialize};
 pub use target::{Moves, Target};
 pub use why::{Waits, why};
 

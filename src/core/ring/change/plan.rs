@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::id::{NodeId, Partition, StoreId};
-use crate::core::ring::{Member, assign};
-use crate::mutant;
-
 use super::members::{ActionOutcome, apply};
 use super::target::inherited;
 use super::{Action, Moves, Party, Refusal, Standing};
+use crate::id::{NodeId, Partition, StoreId};
+use crate::mutant;
+use crate::ring::{Member, assign};
 
 /// The cluster state that a plan starts from.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::{Motion, Slice};
-
 use super::{Facts, Target, arrivals};
+use crate::id::{Partition, StoreId};
+use crate::ring::{Motion, Slice};
 
 /// Whether copying stays busy without a new ring: some partitions are being copied, and every store that expects more
 /// still has at least half a `window` to copy.
@@ -36,7 +35,7 @@ pub fn copying_goes_on(slices: &[Slice], target: &Target, facts: &Facts, window:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::id::Epoch;
+    use crate::id::Epoch;
 
     const SINCE: Epoch = Epoch { generation: 0, counter: 7 };
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::id::NodeId;
+use crate::id::NodeId;
 
 /// Why a plan is unsafe or impossible to commit.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]

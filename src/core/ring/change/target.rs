@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::id::{Partition, StoreId};
-use crate::core::ring::Slice;
-
 use super::Direction;
+use crate::id::{Partition, StoreId};
+use crate::ring::Slice;
 
 /// The partitions that a rebalance moves, each with its primaries before and after.
 pub type Moves = BTreeMap<Partition, (Vec<StoreId>, Vec<StoreId>)>;

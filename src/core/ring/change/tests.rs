@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{TestCaseError, TestCaseResult};
 
 use super::*;
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::ring::{Member, Motion, Slice, assign};
+use crate::id::{Epoch, NodeId, Partition, StoreId};
+use crate::ring::{Member, Motion, Slice, assign};
 
 const PARTITIONS: u32 = 16;
 

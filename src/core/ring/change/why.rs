@@ -2,11 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::ring::{Motion, Slice};
-
 use super::advance::is_redirected;
 use super::{Facts, Target, arrivals};
+use crate::id::{Epoch, Partition, StoreId};
+use crate::ring::{Motion, Slice};
 
 /// What a partition needs before it can enter its next phase.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::world::{PARTITIONS, Rules, Store, key, stored};
-use crate::core::id::{Epoch, Partition, StoreId};
-use crate::core::key::Key;
-use crate::core::merkle::{Leaves, leaf_count};
-use crate::core::transfer::{Ask, Checkpoint, Phase, Transfer, TransferId, Whom, Work, WorkAnswer, WorkStep};
-use crate::core::version::Object;
+use crate::id::{Epoch, Partition, StoreId};
+use crate::key::Key;
+use crate::merkle::{Leaves, leaf_count};
+use crate::transfer::{Ask, Checkpoint, Phase, Transfer, TransferId, Whom, Work, WorkAnswer, WorkStep};
+use crate::version::Object;
 
 const SOURCE: StoreId = StoreId(1);
 const OTHER: StoreId = StoreId(2);

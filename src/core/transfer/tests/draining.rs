@@ -6,11 +6,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::world::{PARTITION, PARTITIONS, Rules, Store, key, stored};
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::ring::{Motion, Slice};
-use crate::core::transfer::{Drain, KeyLookup, Whom, Work, WorkAnswer, WorkStep};
-use crate::core::version::Clock;
+use crate::id::StoreId;
+use crate::key::Key;
+use crate::ring::{Motion, Slice};
+use crate::transfer::{Drain, KeyLookup, Whom, Work, WorkAnswer, WorkStep};
+use crate::version::Clock;
 
 const OWNERS: [u128; 3] = [1, 2, 3];
 const ARRIVING: [u128; 3] = [1, 4, 3];

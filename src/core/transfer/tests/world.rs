@@ -5,12 +5,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::core::bucket::Conflict;
-use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::core::merkle::{Leaves, UNREADABLE, leaf_count};
-use crate::core::transfer::{Ask, Holding, KeyLookup, Objects, Versions, WorkAnswer};
-use crate::core::version::{Actor, Clock, Dot, Merged, Object, Payload, Sibling};
+use crate::bucket::Conflict;
+use crate::id::Partition;
+use crate::key::Key;
+use crate::merkle::{Leaves, UNREADABLE, leaf_count};
+use crate::transfer::{Ask, Holding, KeyLookup, Objects, Versions, WorkAnswer};
+use crate::version::{Actor, Clock, Dot, Merged, Object, Payload, Sibling};
 
 /// Enough partitions that each has the minimum number of leaves.
 pub const PARTITIONS: u32 = 1 << 16;

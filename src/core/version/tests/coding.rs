@@ -5,11 +5,11 @@ use proptest::prelude::*;
 use proptest::test_runner::Config;
 
 use super::world::{World, steps};
-use crate::core::bucket::{BlindWrite, Conflict};
-use crate::core::key::Key;
-use crate::core::limits::Limits;
-use crate::core::version::mint::{Life, Time, Write};
-use crate::core::version::{Actor, BadContext, Context, Dot, Object, Payload, Record};
+use crate::bucket::{BlindWrite, Conflict};
+use crate::key::Key;
+use crate::limits::Limits;
+use crate::version::mint::{Life, Time, Write};
+use crate::version::{Actor, BadContext, Context, Dot, Object, Payload, Record};
 
 /// Random bytes, half of which start with a valid format byte.
 fn noise() -> impl Strategy<Value = Vec<u8>> {

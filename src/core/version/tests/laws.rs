@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use proptest::test_runner::Config;
 
 use super::world::{World, steps};
-use crate::core::bucket::Conflict;
-use crate::core::version::{Dot, Merged, Object};
+use crate::bucket::Conflict;
+use crate::version::{Dot, Merged, Object};
 
 fn conflict() -> impl Strategy<Value = Conflict> {
     prop_oneof![3 => Just(Conflict::Siblings), 1 => Just(Conflict::Lww)]

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use crate::core::bucket::{BlindWrite, Conflict};
-use crate::core::limits::Limits;
-use crate::core::version::mint::{Life, Time, Write};
-use crate::core::version::{Context, Dot, Merged, Object, Payload, Record, Timestamp};
+use crate::bucket::{BlindWrite, Conflict};
+use crate::limits::Limits;
+use crate::version::mint::{Life, Time, Write};
+use crate::version::{Context, Dot, Merged, Object, Payload, Record, Timestamp};
 
 const REPLICAS: usize = 3;
 

@@ -1,8 +1,8 @@
 //! `cjson.decode`.
 
-use crate::api::resp::lua::number;
-use crate::api::resp::lua::run_state::JsonSettings;
-use crate::api::resp::lua::vm::{Error, Lua, Result};
+use crate::number;
+use crate::run_state::JsonSettings;
+use crate::vm::{Error, Lua, Result};
 
 /// Pushes the value of the JSON text in the first argument.
 pub(super) fn decode(lua: &Lua, settings: JsonSettings) -> Result {

@@ -1,8 +1,8 @@
 //! `cjson.encode`.
 
-use crate::api::resp::lua::number;
-use crate::api::resp::lua::run_state::JsonSettings;
-use crate::api::resp::lua::vm::{Error, Lua, Result, Value};
+use crate::number;
+use crate::run_state::JsonSettings;
+use crate::vm::{Error, Lua, Result, Value};
 
 /// Pushes the JSON text of the first argument.
 pub(super) fn encode(lua: &Lua, settings: JsonSettings) -> Result {

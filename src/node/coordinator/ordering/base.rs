@@ -1,13 +1,12 @@
 //! The version that a round starts from.
 
 use bytes::Bytes;
-
-use crate::core::collection;
-use crate::core::collection::merge::{self, Counter};
-use crate::core::key::Key;
-use crate::core::quorum::write_back::WriteBack;
-use crate::core::request::Value;
-use crate::core::version::{Dot, Object, Payload, Sibling, Timestamp};
+use kv_core::collection;
+use kv_core::collection::merge::{self, Counter};
+use kv_core::key::Key;
+use kv_core::quorum::write_back::WriteBack;
+use kv_core::request::Value;
+use kv_core::version::{Dot, Object, Payload, Sibling, Timestamp};
 
 pub(super) struct Base {
     pub values: Vec<Value>,

@@ -3,14 +3,14 @@
 use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
+use kv_core::collection::merge::Counter;
+use kv_core::id::Epoch;
+use kv_core::key::Key;
+use kv_core::request::Value;
+use kv_core::version::Timestamp;
 
 use super::base::LocalVersion;
-use crate::core::collection::merge::Counter;
-use crate::core::id::Epoch;
-use crate::core::key::Key;
-use crate::core::request::Value;
-use crate::core::version::Timestamp;
-use crate::node::env::Moment;
+use crate::env::Moment;
 
 /// Per coordinator.
 const BYTES_MAX: usize = 32 << 20;

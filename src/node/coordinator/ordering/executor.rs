@@ -1,20 +1,20 @@
 //! Executes a round's requests: on the event loop while they are short, and otherwise on a
-//! [worker](crate::node::workers).
+//! [worker](crate::workers).
 
 use std::time::Duration;
 
 use actix::{Message, Recipient};
+use kv_core::bucket::OnSiblings;
+use kv_core::collection::Kind;
+use kv_core::collection::merge::{Counter, Writer};
+use kv_core::key::Key;
+use kv_core::limits::Limits;
+use kv_core::request::{Answer, Change, Condition, Edit, Failure, Interpret, KeyState, Lifetime, Operation};
 
 use super::base::{Base, Confirmation};
-use crate::core::bucket::OnSiblings;
-use crate::core::collection::Kind;
-use crate::core::collection::merge::{Counter, Writer};
-use crate::core::key::Key;
-use crate::core::limits::Limits;
-use crate::core::request::{Answer, Change, Condition, Edit, Failure, Interpret, KeyState, Lifetime, Operation};
-use crate::node::coordinator::request::{Job, Outcome};
-use crate::node::env::now;
-use crate::node::workers::Workers;
+use crate::coordinator::request::{Job, Outcome};
+use crate::env::now;
+use crate::workers::Workers;
 
 /// After this long, a worker leaves the rest of a batch to the next round.
 const WORKER_SLICE: Duration = Duration::from_millis(100);

@@ -6,9 +6,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::core::key::Key;
-use crate::node::env::{Moment, now};
-use crate::wire::redis::{Hold, HoldAction};
+use kv_core::key::Key;
+use kv_wire::redis::{Hold, HoldAction};
+
+use crate::env::{Moment, now};
 
 /// How long other requests wait for a holder that has failed.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,22 +1,22 @@
-//! The steps that a round adds if its key is, or may become, [mergeable](crate::core::collection::merge).
+//! The steps that a round adds if its key is, or may become, [mergeable](kv_core::collection::merge).
 //!
 //! A batch of mergeable commands claims the key if it can, which keeps its replies linearizable. Otherwise it reads a
 //! sloppy quorum, even on a fallback. Either way it writes to a sloppy quorum, since its write cannot lose to another.
 //! Any other batch needs its claim and proposes as usual. Both start from the [local version](CatchUpOp).
 
 use bytes::Bytes;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::request::{self, Answer, Failure, Request};
+use kv_core::version::{Context, Dot, Object};
+use kv_wire::message::ReplicaError;
 
 use super::round::Round;
 use super::sequencer::Sequencer;
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::request::{self, Answer, Failure, Request};
-use crate::core::version::{Context, Dot, Object};
-use crate::node::coordinator::catch_up::{CatchUpOp, Progress};
-use crate::node::coordinator::operations::Operations;
-use crate::node::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo};
-use crate::node::coordinator::table::{Operation, OperationKind};
-use crate::wire::message::ReplicaError;
+use crate::coordinator::catch_up::{CatchUpOp, Progress};
+use crate::coordinator::operations::Operations;
+use crate::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo};
+use crate::coordinator::table::{Operation, OperationKind};
 
 impl Sequencer {
     /// Continues a round without a claim. `obstacle` is why it cannot have one, if it wanted one.

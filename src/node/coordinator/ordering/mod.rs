@@ -8,7 +8,7 @@
 //! 3. propose the result under the claim's ballot, and answer once a majority has stored it.
 //!
 //! Two nodes may both act as the first live primary. Ballots keep that safe, and the lock that comes with a claim makes
-//! them take turns ([`crate::core::version::fence`]). While its links are stable (`peers`), the first primary has no
+//! them take turns ([`kv_core::version::fence`]). While its links are stable (`peers`), the first primary has no
 //! rival and skips step 1 in two cases: a batch of `SET`s is a plain write, and a read-modify-write continues from the
 //! claim and value in its `cache`.
 //!

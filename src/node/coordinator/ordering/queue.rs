@@ -5,11 +5,12 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
+use kv_core::key::Key;
+use kv_core::version::Timestamp;
+
 use super::round::Round;
-use crate::core::key::Key;
-use crate::core::version::Timestamp;
-use crate::node::coordinator::request::Requirements;
-use crate::node::coordinator::table::Table;
+use crate::coordinator::request::Requirements;
+use crate::coordinator::table::Table;
 
 /// Requests per round.
 pub(super) const BATCH_MAX: usize = 128;

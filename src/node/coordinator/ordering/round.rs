@@ -4,34 +4,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::bucket::QuorumSize;
+use kv_core::collection::merge::{self, Stamp, Writer};
+use kv_core::collection::{self, PageError, patch};
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::quorum::age::Reading;
+use kv_core::quorum::claim::ClaimMachine;
+use kv_core::quorum::write_back::WriteBack;
+use kv_core::request::{Answer, Condition, Edited, Failure, Kind, Operation, Options, Request, Value};
+use kv_core::ring::Route;
+use kv_core::version::fence::Ballot;
+use kv_core::version::mint::Time;
+use kv_core::version::{Context, Dot, Object, Timestamp};
+use kv_wire::message::ToReplica;
+use kv_wire::redis::Constraints;
 
 use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};
 use super::executor::NewValue;
 use super::queue::Queues;
-use crate::core::bucket::QuorumSize;
-use crate::core::collection::merge::{self, Stamp, Writer};
-use crate::core::collection::{self, PageError, patch};
-use crate::core::id::StoreId;
-use crate::core::key::Key;
-use crate::core::quorum::age::Reading;
-use crate::core::quorum::claim::ClaimMachine;
-use crate::core::quorum::write_back::WriteBack;
-use crate::core::request::{Answer, Condition, Edited, Failure, Kind, Operation, Options, Request, Value};
-use crate::core::ring::Route;
-use crate::core::version::fence::Ballot;
-use crate::core::version::mint::Time;
-use crate::core::version::{Context, Dot, Object, Timestamp};
-use crate::mutant;
-use crate::node::coordinator::cluster::ClusterView;
-use crate::node::coordinator::path::no_primary;
-use crate::node::coordinator::request::{Header, Job, Outcome, Requirements, changed};
-use crate::node::coordinator::table::Table;
-use crate::node::env::now;
-use crate::node::stores::{Stores, millis_left};
-use crate::node::view::RingView;
-use crate::wire::message::ToReplica;
-use crate::wire::redis::Constraints;
+use crate::coordinator::cluster::ClusterView;
+use crate::coordinator::path::no_primary;
+use crate::coordinator::request::{Header, Job, Outcome, Requirements, changed};
+use crate::coordinator::table::Table;
+use crate::env::now;
+use crate::stores::{Stores, millis_left};
+use crate::view::RingView;
 
 /// Writes under a retained claim carry its timestamp, so a concurrent plain write wins over all of them. This bounds
 /// how old that timestamp gets.

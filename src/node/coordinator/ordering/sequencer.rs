@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use actix::Recipient;
+use kv_core::collection::Environment;
+use kv_core::key::Key;
+use kv_core::mutant;
+use kv_core::quorum::claim::{ClaimMachine, ClaimOutcome};
+use kv_core::request::{Answer, Failure, KeyState};
+use kv_core::version::{Timestamp, next_edit};
 
 use super::base::{Base, Confirmation};
 use super::cache::VersionCache;
@@ -10,20 +16,14 @@ use super::executor::{Executed, Execution, Executor};
 use super::holds::Holds;
 use super::queue::{BATCH_MAX, Queues};
 use super::round::Round;
-use crate::core::collection::Environment;
-use crate::core::key::Key;
-use crate::core::quorum::claim::{ClaimMachine, ClaimOutcome};
-use crate::core::request::{Answer, Failure, KeyState};
-use crate::core::version::{Timestamp, next_edit};
-use crate::mutant;
-use crate::node::admission::extra_time;
-use crate::node::coordinator::CoordinatorParts;
-use crate::node::coordinator::operations::Operations;
-use crate::node::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo, changed};
-use crate::node::coordinator::router::Router;
-use crate::node::coordinator::table::{Alarm, Operation, OperationKind};
-use crate::node::coordinator::write_back::WriteBackOp;
-use crate::node::env::{Moment, now};
+use crate::admission::extra_time;
+use crate::coordinator::CoordinatorParts;
+use crate::coordinator::operations::Operations;
+use crate::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo, changed};
+use crate::coordinator::router::Router;
+use crate::coordinator::table::{Alarm, Operation, OperationKind};
+use crate::coordinator::write_back::WriteBackOp;
+use crate::env::{Moment, now};
 
 /// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
 const BACKOFF_STEP: Duration = Duration::from_millis(2);

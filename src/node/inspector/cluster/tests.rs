@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use kv_config::NodeEntry;
+use kv_coordination::Membership;
+use kv_coordination::api::{Service, Session};
+use kv_coordination::local::Local;
+use kv_coordination::registry::change::{self, Settings};
+use kv_coordination::registry::{self, Founding, Joiner};
+use kv_coordination::status::SharedStatus;
+use kv_core::bucket::Buckets;
+use kv_core::id::{ClusterId, Epoch, Start};
+use kv_core::ring::Ring;
+use kv_core::ring::change::{Action, Hold};
+use kv_wire::change::DownReport;
+use kv_wire::report::{ParticipantReport, SessionReport, SessionState};
+
 use super::*;
-use crate::config::NodeEntry;
-use crate::coordination::Membership;
-use crate::coordination::api::{Service, Session};
-use crate::coordination::local::Local;
-use crate::coordination::registry::change::{self, Settings};
-use crate::coordination::registry::{self, Founding, Joiner};
-use crate::coordination::status::SharedStatus;
-use crate::core::bucket::Buckets;
-use crate::core::id::{ClusterId, Epoch, Start};
-use crate::core::ring::Ring;
-use crate::core::ring::change::{Action, Hold};
-use crate::node::gateway::Gateway;
-use crate::wire::change::DownReport;
-use crate::wire::report::{ParticipantReport, SessionReport, SessionState};
+use crate::gateway::Gateway;
 
 const NODES: u32 = 4;
 const ASKED: NodeId = NodeId(1);

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_coordination::api::{Answer, Read, Service, Session, SessionState, Watch};
+use kv_coordination::local::Local;
+use kv_coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
+use kv_coordination::watch::Watched;
 use tokio::sync::watch;
-
-use crate::coordination::api::{Answer, Read, Service, Session, SessionState, Watch};
-use crate::coordination::local::Local;
-use crate::coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
-use crate::coordination::watch::Watched;
 
 #[derive(Clone)]
 pub struct FlakyService {

@@ -5,24 +5,24 @@ mod interrupted;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
+use interrupted::FlakyService;
+use kv_config::NodeEntry;
+use kv_coordination::api::Session;
+use kv_coordination::local::Local;
+use kv_coordination::registry::{self, Alarm, AlarmKind, BucketChanges, Founding, Live};
+use kv_coordination::tree::SessionId;
+use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
+use kv_core::key::Key;
+use kv_core::version::{Dot, Object};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
 
 use super::*;
-use crate::config::NodeEntry;
-use crate::coordination::api::Session;
-use crate::coordination::local::Local;
-use crate::coordination::registry::{self, Alarm, AlarmKind, BucketChanges, Founding, Live};
-use crate::coordination::tree::SessionId;
-use crate::core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
-use crate::core::key::Key;
-use crate::core::version::{Dot, Object};
-use crate::node::env::{Observer, Simulated, now};
-use crate::node::replica::messages::Settle;
-use crate::node::ring_manager::{Follow, Follower, NewMembership, RingChanged};
-use crate::node::view::SharedRing;
-use interrupted::FlakyService;
+use crate::env::{Observer, Simulated, now};
+use crate::replica::messages::Settle;
+use crate::ring_manager::{Follow, Follower, NewMembership, RingChanged};
+use crate::view::SharedRing;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const NODE: NodeId = NodeId(1);

@@ -16,13 +16,7 @@ fn key(text: &'static str) -> Bytes {
 
 impl KeyCache {
     /// Registers a write of a key for which the engine holds `held`.
-    pub(in crate::node::replica) fn push(
-        &mut self,
-        ticket: Ticket,
-        key: Bytes,
-        new: Stored,
-        held: impl FnOnce() -> Stored,
-    ) {
+    pub(in crate::replica) fn push(&mut self, ticket: Ticket, key: Bytes, new: Stored, held: impl FnOnce() -> Stored) {
         let slot = self.find(&key).unwrap_or_else(|| self.insert(key, CachedRecord::found(held())));
         self.write(ticket, slot, CachedRecord::found(new));
     }

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_core::key::Key;
+use kv_core::version::Summary;
+use kv_wire::list::KeyCount;
 use serde::{Deserialize, Serialize};
-
-use crate::core::key::Key;
-use crate::core::version::Summary;
-use crate::wire::list::KeyCount;
 
 /// A partition with more buckets than this has no counts, and the caller counts by listing the keys.
 const BUCKETS_MAX: usize = 1024;
@@ -54,8 +53,9 @@ impl KeyCounts {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::Partition;
+
     use super::*;
-    use crate::core::id::Partition;
 
     #[test]
     fn keys_are_counted_by_bucket_until_there_are_too_many() {

@@ -12,7 +12,7 @@ pub(super) use self::key_counts::count_of;
 pub use self::saved::SavedTrees;
 pub(super) use self::trees::{Trees, version};
 use super::cache::CachedRecord;
-use crate::node::stats::{Gauge, Stats};
+use crate::stats::{Gauge, Stats};
 
 /// Wraps [`Trees`] to keep the node's gauges up to date.
 pub(super) struct MerkleIndex {

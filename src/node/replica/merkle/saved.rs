@@ -1,21 +1,21 @@
 //! Saves Merkle trees across a clean shutdown, because building one scans a complete partition.
 //!
 //! A saved tree is valid only if nothing was written after it. That holds if the shutdown completed
-//! ([`Home::was_clean`](crate::storage::home::Home::was_clean)) and the tree carries the previous start's number. A
+//! ([`Home::was_clean`](kv_storage::home::Home::was_clean)) and the tree carries the previous start's number. A
 //! start deletes all saved trees before it serves, so none is loaded twice.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_core::merkle::Leaves;
+use kv_core::msgpack;
+use kv_storage::{Batch, Engine, Space, StorageError};
 use serde::{Deserialize, Serialize};
 
 use super::key_counts::KeyCounts;
 use super::trees::Trees;
-use crate::core::id::Partition;
-use crate::core::merkle::Leaves;
-use crate::core::msgpack;
-use crate::storage::{Batch, Engine, Space, StorageError};
 
 const LOG_TARGET: &str = "kv::node::replica::tree_kept";
 /// Followed by the partition number in two big-endian bytes.
@@ -112,10 +112,11 @@ fn decode(value: &Bytes, start: u64) -> Option<SavedTree> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::version::Clock;
+    use kv_storage::Ranges;
+    use kv_storage::memory::{MemoryDisk, MemoryEngine};
+
     use super::*;
-    use crate::core::version::Clock;
-    use crate::storage::Ranges;
-    use crate::storage::memory::{MemoryDisk, MemoryEngine};
 
     const LEAVES: usize = 64;
 

@@ -9,22 +9,22 @@
 //! a second tree is built by the same scan while the first keeps answering, and then replaces it. If the two differ,
 //! anti-entropy compares the partition with its other primaries and finds the corrupt records by their leaves.
 //!
-//! Only the leaves are kept in memory. [`leaf_count`](crate::core::merkle::leaf_count) bounds their total size.
+//! Only the leaves are kept in memory. [`leaf_count`](kv_core::merkle::leaf_count) bounds their total size.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use kv_core::id::Partition;
+use kv_core::merkle::{Leaves, UNREADABLE};
+use kv_core::transfer::Holding;
+use kv_core::version::Clock;
+use kv_storage::Engine;
+use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 
 use super::key_counts::{KeyCounts, count_of};
 use super::saved::SavedTree;
-use crate::core::id::Partition;
-use crate::core::merkle::{Leaves, UNREADABLE};
-use crate::core::transfer::Holding;
-use crate::core::version::Clock;
-use crate::node::replica::cache::{CachedRecord, KeyCache};
-use crate::node::replica::walk::{Budget, Visited, Walk};
-use crate::storage::Engine;
-use crate::wire::exchange::{LeavesAnswer, SumsAnswer};
+use crate::replica::cache::{CachedRecord, KeyCache};
+use crate::replica::walk::{Budget, Visited, Walk};
 
 #[derive(Default)]
 pub struct Trees {

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::collection::patch::Attachments;
+use kv_core::collection::{Collection, Contents, End, MARKER};
+use kv_core::id::Partition;
+use kv_core::key::Key;
+use kv_core::version::{Payload, Record};
+use kv_storage::memory::MemoryDisk;
+use kv_storage::{Batch, Engine, Space};
 use tokio::task::{LocalSet, yield_now};
 use tokio::time::sleep;
 
 use super::exchange::{PARTITION, keys, object, objects, replica, run, store};
 use super::hints::{Stage, keep_object};
-use crate::core::collection::patch::Attachments;
-use crate::core::collection::{Collection, Contents, End, MARKER};
-use crate::core::id::Partition;
-use crate::core::key::Key;
-use crate::core::version::{Payload, Record};
-use crate::node::pages::{PageStore, stored_key, whole_object};
-use crate::storage::memory::MemoryDisk;
-use crate::storage::{Batch, Engine, Space};
+use crate::pages::{PageStore, stored_key, whole_object};
 
 const ELEMENTS: usize = 200;
 const ELEMENT_BYTES: usize = 100;

@@ -6,26 +6,26 @@ use std::time::Duration;
 use actix::{Addr, System};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use kv_config::{NodeLimits, StorageConfig};
+use kv_core::bucket::Buckets;
+use kv_core::hint::Budget;
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::reap::{Grace, ReapAnswer, ReapQuestion, Removal, Standing, Stray, Vouched, queue};
+use kv_core::ring::{Member, Ring};
+use kv_core::version::{Actor, Clock, Dot, Object, Payload, Sibling};
+use kv_storage::memory::MemoryDisk;
+use kv_storage::{Engine, Space};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use crate::config::{NodeLimits, StorageConfig};
-use crate::core::bucket::Buckets;
-use crate::core::hint::Budget;
-use crate::core::id::{Epoch, NodeId, Partition, StoreId};
-use crate::core::reap::{Grace, ReapAnswer, ReapQuestion, Removal, Standing, Stray, Vouched, queue};
-use crate::core::ring::{Member, Ring};
-use crate::core::version::{Actor, Clock, Dot, Object, Payload, Sibling};
-use crate::node::disk::Disk;
-use crate::node::env::{Env, now};
-use crate::node::lease::Lease;
-use crate::node::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
-use crate::node::replica::needs_sync::NeedsSync;
-use crate::node::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
-use crate::node::stats::{Gauge, Stats};
-use crate::node::view::{RingView, SharedRing};
-use crate::storage::memory::MemoryDisk;
-use crate::storage::{Engine, Space};
-use crate::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use crate::disk::Disk;
+use crate::env::{Env, now};
+use crate::lease::Lease;
+use crate::replica::messages::{Envelope, OwnQuestion, ReplicaBatch, ReplicaSink};
+use crate::replica::needs_sync::NeedsSync;
+use crate::replica::{HintGauge, ReapTimes, Replica, ReplicaParts};
+use crate::stats::{Gauge, Stats};
+use crate::view::{RingView, SharedRing};
 
 const OWNER: u128 = 1;
 const STRANGER: u128 = 2;
@@ -138,8 +138,8 @@ impl Machine {
     }
 }
 
-fn key() -> crate::core::key::Key {
-    crate::core::key::Key::bare("key")
+fn key() -> kv_core::key::Key {
+    kv_core::key::Key::bare("key")
 }
 
 /// The object after the given number of writes, with this as the last payload.

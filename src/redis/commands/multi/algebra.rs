@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use kv_core::allowance::BYTES_PER_WORK_UNIT;
+use kv_core::collection::{Contents, Kind, ORDERED_LEN_MAX};
+use kv_resp::Reply;
 
 use super::keyspace::{Keyspace, compute};
-use crate::api::resp::arguments::{Arguments, parse_integer};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::scores;
-use crate::api::resp::semantics::transfer::{Dump, restore_arguments};
-use crate::api::resp::store::unexpected_answer;
-use crate::core::allowance::BYTES_PER_WORK_UNIT;
-use crate::core::collection::{Contents, Kind, ORDERED_LEN_MAX};
+use crate::arguments::{Arguments, parse_integer};
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::scores;
+use crate::semantics::transfer::{Dump, restore_arguments};
+use crate::store::unexpected_answer;
 
 /// The memory that the sources of one command may occupy.
 const SOURCE_BYTES_MAX: usize = 256 << 20;

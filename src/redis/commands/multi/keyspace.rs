@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use kv_core::allowance;
+use kv_node::workers::Workers;
 
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::CommandResult;
-use crate::core::allowance;
-use crate::node::workers::Workers;
+use crate::arguments::Arguments;
+use crate::error::CommandResult;
 
 /// Gets all arguments, including the keys. It must not fail after a write if all keys are the same.
 pub type MultiFunction = for<'a> fn(Arguments<'a>, &'a dyn Keyspace) -> LocalBoxFuture<'a, CommandResult>;

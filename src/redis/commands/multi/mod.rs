@@ -12,11 +12,10 @@ mod timeout;
 use std::time::Duration;
 
 use bytes::Bytes;
-
 pub use keyspace::{Keyspace, MultiFunction};
 
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::CommandResult;
+use crate::arguments::Arguments;
+use crate::error::CommandResult;
 
 /// Validates a blocking command. Returns the keys that it waits on and its timeout, which is `None` for forever.
 pub fn blocking(mut arguments: Arguments) -> CommandResult<(Vec<Bytes>, Option<Duration>)> {

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
+use kv_core::collection::End;
+use kv_core::mutant;
+use kv_core::request::Failure;
+use kv_resp::Reply;
 
 use super::keyspace::Keyspace;
 use super::timeout::parse_timeout;
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::api::resp::semantics::lists::parse_end;
-use crate::api::resp::semantics::transfer::RESERVATION_MS;
-use crate::core::collection::End;
-use crate::core::request::Failure;
-use crate::mutant;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::lists::parse_end;
+use crate::semantics::transfer::RESERVATION_MS;
 
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(RESERVATION_MS / 5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_resp::Reply;
 
 use super::keyspace::Keyspace;
 use super::timeout::parse_timeout;
-use crate::api::resp::arguments::Arguments;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
 
 pub(super) struct Pop<'a> {
     pub keys: &'a [Bytes],

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::semantics::scores::parse_number;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::scores::parse_number;
 
 /// Parses seconds. `None` waits forever.
 pub fn parse_timeout(text: &[u8]) -> CommandResult<Option<Duration>> {

@@ -5,13 +5,13 @@
 
 use std::collections::HashSet;
 
+use kv_core::collection::{Collection, Contents, Kind, PageError, PageResult};
+use kv_core::request::Failure;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::{Entry, Record, State, Value};
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::core::collection::{Collection, Contents, Kind, PageError, PageResult};
-use crate::core::request::Failure;
+use crate::error::{CommandError, CommandResult};
 
 /// Adding or removing an element costs about as much as copying this many bytes.
 const CHANGE_WORK_BYTES: usize = 512;

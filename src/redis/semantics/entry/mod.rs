@@ -3,14 +3,14 @@
 mod collection;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::bucket::OnSiblings;
+use kv_core::collection::merge::Counter;
+use kv_core::collection::{Collection, Environment, PageError};
+use kv_core::request::{self, Change, Condition, Edit, Failure, KeyState, Lifetime, Setting};
+use kv_resp::Reply;
 
-use crate::api::resp::arguments::parse_integer;
-use crate::api::resp::error::{CommandError, CommandResult};
-use crate::api::resp::protocol::Reply;
-use crate::core::bucket::OnSiblings;
-use crate::core::collection::merge::Counter;
-use crate::core::collection::{Collection, Environment, PageError};
-use crate::core::request::{self, Change, Condition, Edit, Failure, KeyState, Lifetime, Setting};
+use crate::arguments::parse_integer;
+use crate::error::{CommandError, CommandResult};
 
 /// A value of one of Redis's data types.
 #[derive(Clone, Debug)]

@@ -9,8 +9,8 @@ use openraft::{Entry, RaftSnapshotBuilder};
 use redb::{Database, ReadableTable, TableDefinition};
 
 use super::{commit, entry, open_path};
-use crate::coordination::nookeeper::store::OpenError;
-use crate::coordination::nookeeper::types::Types;
+use crate::nookeeper::store::OpenError;
+use crate::nookeeper::types::Types;
 
 /// A file with a snapshot and entries after it.
 async fn filled(directory: &Path) -> PathBuf {

@@ -6,9 +6,9 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::{commit, entry, log_id};
-use crate::coordination::nookeeper::store::log::Outcome;
-use crate::coordination::nookeeper::store::{LogStore, Machine, SimulatedFile, open};
-use crate::coordination::nookeeper::types::Types;
+use crate::nookeeper::store::log::Outcome;
+use crate::nookeeper::store::{LogStore, Machine, SimulatedFile, open};
+use crate::nookeeper::types::Types;
 
 /// The last index in the leader's snapshot.
 const LAST: u64 = 20;

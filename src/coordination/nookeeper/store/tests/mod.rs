@@ -13,9 +13,9 @@ use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
 use redb::Database;
 
 use super::{FileError, LogStore, Machine, OpenError, PathError, at_path, existing, open};
-use crate::coordination::nookeeper::types::{RaftId, Types};
-use crate::coordination::state::{Action, Command};
-use crate::coordination::tree::{Change, CreateMode, SessionId};
+use crate::nookeeper::types::{RaftId, Types};
+use crate::state::{Action, Command};
+use crate::tree::{Change, CreateMode, SessionId};
 
 /// Opens or creates a replica's file.
 fn open_path(path: &Path) -> Result<(LogStore, Machine), PathError<OpenError>> {

@@ -1,14 +1,14 @@
 //! A power failure during a commit preserves all earlier commits.
 
+use kv_core::id::StoreId;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{Entry, LogId, RaftLogReader, RaftSnapshotBuilder, Vote};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::entry;
-use crate::coordination::nookeeper::store::{LogStore, Machine, SimulatedFile, open};
-use crate::coordination::nookeeper::types::{RaftId, Types};
-use crate::core::id::StoreId;
+use crate::nookeeper::store::{LogStore, Machine, SimulatedFile, open};
+use crate::nookeeper::types::{RaftId, Types};
 
 const SEEDS: u64 = 150;
 const CALLS: u64 = 25;

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_core::id::StoreId;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{RaftSnapshotBuilder, StorageHelper, Vote};
 
 use super::{SESSION, command, commit, entry, log_id, open_path};
-use crate::coordination::api::SessionState;
-use crate::coordination::nookeeper::store::{RecoverError, SimulatedFile, open, recover, survey};
-use crate::coordination::nookeeper::types::{Endpoint, RaftId};
-use crate::coordination::state::Action;
-use crate::coordination::watch::Watched;
-use crate::core::id::StoreId;
+use crate::api::SessionState;
+use crate::nookeeper::store::{RecoverError, SimulatedFile, open, recover, survey};
+use crate::nookeeper::types::{Endpoint, RaftId};
+use crate::state::Action;
+use crate::watch::Watched;
 
 fn own(generation: u32) -> RaftId {
     RaftId { generation, store: StoreId(7) }

@@ -1,12 +1,12 @@
 //! openraft's storage test suite.
 
+use kv_core::id::StoreId;
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 
 use super::open_path;
-use crate::coordination::nookeeper::store::{LogStore, Machine, SimulatedFile, open};
-use crate::coordination::nookeeper::types::{RaftId, Types};
-use crate::core::id::StoreId;
+use crate::nookeeper::store::{LogStore, Machine, SimulatedFile, open};
+use crate::nookeeper::types::{RaftId, Types};
 
 impl From<u64> for RaftId {
     fn from(number: u64) -> RaftId {

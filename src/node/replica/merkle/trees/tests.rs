@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use kv_core::version::{Actor, Context, Dot, Object, Payload, Record, Sibling};
+use kv_storage::memory::{MemoryDisk, MemoryEngine};
+use kv_storage::{Batch, Space};
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::version::{Actor, Context, Dot, Object, Payload, Record, Sibling};
-use crate::node::disk::Ticket;
-use crate::node::replica::cache::Stored;
-use crate::storage::memory::{MemoryDisk, MemoryEngine};
-use crate::storage::{Batch, Space};
+use crate::disk::Ticket;
+use crate::replica::cache::Stored;
 
 const LEAVES: usize = 64;
 

@@ -5,7 +5,8 @@
 //! `default-features = false, features = ["client"]`. With the default `server` feature, [`testing`] runs a whole
 //! cluster inside a test.
 //!
-//! The other modules implement `kv-server` and `kv-cli`. `docs/architecture.md` in the repository describes them.
+//! The other modules are the released parts of the crates that implement `kv-server` and `kv-cli`.
+//! `docs/architecture.md` in the repository describes them.
 //!
 // Without its feature a module does not exist, so its link points to the module list.
 #![cfg_attr(not(feature = "client"), doc = "[`client`]: #modules")]
@@ -16,9 +17,7 @@ compile_error!(
     "the simulation needs RUSTFLAGS=\"--cfg tokio_unstable\": without it a panicking actor is silent and select! is random"
 );
 
-#[cfg(test)]
-extern crate self as kv; // lets code shared with the integration tests use `kv::` paths
-
+// Every item is re-exported by name, so that an item of an internal crate becomes public only by an edit here.
 pub mod core;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -28,7 +27,6 @@ pub mod wire;
 #[cfg(feature = "server")]
 pub mod api;
 #[cfg(feature = "client")]
-#[warn(missing_docs)]
 pub mod client;
 #[cfg(feature = "server")]
 pub mod config;
@@ -39,5 +37,8 @@ pub mod node;
 #[cfg(feature = "server")]
 pub mod storage;
 #[cfg(feature = "server")]
-#[warn(missing_docs)]
 pub mod testing;
+
+#[cfg(feature = "server")]
+pub use kv_coordination::coordination_suite;
+pub use kv_core::mutant;

@@ -4,10 +4,10 @@
 //! target panics if its parser depends on how the input is split, fails a round trip, or accepts input that is harmful
 //! later.
 
-pub use crate::api::http::fuzz as headers;
-pub use crate::api::resp::fuzz as resp;
-pub use crate::core::version::fuzz as contexts;
-pub use crate::wire::fuzz as frames;
+pub use kv_core::version::fuzz as contexts;
+pub use kv_http::fuzz as headers;
+pub use kv_redis::fuzz as resp;
+pub use kv_wire::fuzz as frames;
 
 pub struct Target {
     pub name: &'static str,

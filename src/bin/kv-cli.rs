@@ -1,0 +1,5 @@
+//! The command-line client and administration tool.
+
+fn main() -> std::process::ExitCode {
+    kv_cli::main()
+}

@@ -1,0 +1,5 @@
+//! What `kv-cli` shares with the server and its APIs, and what needs no node.
+
+pub mod advice;
+pub mod json;
+pub mod signals;

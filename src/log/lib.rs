@@ -1,0 +1,128 @@
+//! The `log` crate's macros, with default targets that follow the paths of the crate `kv`.
+//!
+//! Log targets are a released interface: `RUST_LOG=kv::node=debug` must not depend on which crate holds the module. The
+//! workspace therefore imports this crate under the name `log`, and a message from `kv_node::replica` gets the target
+//! `kv::node::replica`.
+
+#[doc(hidden)]
+pub use log::log as with_target;
+pub use log::{Level, LevelFilter, Record};
+
+/// The target of each crate's root. The programs are not listed, because they log under their own names.
+const CRATES: [(&str, &str); 14] = [
+    ("kv_api", "kv::api"),
+    ("kv_client", "kv::client"),
+    ("kv_common", "kv::api"),
+    ("kv_config", "kv::config"),
+    ("kv_coordination", "kv::coordination"),
+    ("kv_core", "kv::core"),
+    ("kv_frontend", "kv::api::frontend"),
+    ("kv_http", "kv::api::http"),
+    ("kv_lua", "kv::api::resp::lua"),
+    ("kv_node", "kv::node"),
+    ("kv_redis", "kv::api::resp"),
+    ("kv_storage", "kv::storage"),
+    ("kv_testing", "kv::testing"),
+    ("kv_wire", "kv::wire"),
+];
+
+/// A log target that is computed at compile time.
+#[doc(hidden)]
+pub struct Target {
+    bytes: [u8; 96],
+    length: usize,
+}
+
+impl Target {
+    pub const fn of(module_path: &str) -> Target {
+        let (path, empty) = (module_path.as_bytes(), Target { bytes: [0; 96], length: 0 });
+        let mut index = 0;
+        while index < CRATES.len() {
+            let (name, root) = CRATES[index];
+            if let Some(modules) = strip_crate(path, name.as_bytes()) {
+                return empty.append(root.as_bytes()).append(modules);
+            }
+            index += 1;
+        }
+        empty.append(path)
+    }
+
+    const fn append(mut self, part: &[u8]) -> Target {
+        self.bytes.split_at_mut(self.length).1.split_at_mut(part.len()).0.copy_from_slice(part);
+        self.length += part.len();
+        self
+    }
+
+    pub const fn as_str(&self) -> &str {
+        match str::from_utf8(self.bytes.split_at(self.length).0) {
+            Ok(target) => target,
+            Err(_) => panic!("a module path is split only before a colon"),
+        }
+    }
+}
+
+/// The rest of `path`, if its first segment is `name`.
+const fn strip_crate<'a>(mut path: &'a [u8], mut name: &[u8]) -> Option<&'a [u8]> {
+    loop {
+        match (path, name) {
+            ([] | [b':', ..], []) => return Some(path),
+            ([one, path_rest @ ..], [other, name_rest @ ..]) if *one == *other => (path, name) = (path_rest, name_rest),
+            _ => return None,
+        }
+    }
+}
+
+#[macro_export]
+macro_rules! log {
+    (target: $target:expr, $($rest:tt)+) => { $crate::with_target!(target: $target, $($rest)+) };
+    ($($rest:tt)+) => {{
+        const DEFAULT_TARGET: &$crate::Target = &$crate::Target::of(module_path!());
+        const DEFAULT_TARGET_TEXT: &str = DEFAULT_TARGET.as_str();
+        $crate::with_target!(target: DEFAULT_TARGET_TEXT, $($rest)+)
+    }};
+}
+
+#[macro_export]
+macro_rules! error {
+    (target: $target:expr, $($rest:tt)+) => { $crate::log!(target: $target, $crate::Level::Error, $($rest)+) };
+    ($($rest:tt)+) => { $crate::log!($crate::Level::Error, $($rest)+) };
+}
+
+#[macro_export]
+macro_rules! warn {
+    (target: $target:expr, $($rest:tt)+) => { $crate::log!(target: $target, $crate::Level::Warn, $($rest)+) };
+    ($($rest:tt)+) => { $crate::log!($crate::Level::Warn, $($rest)+) };
+}
+
+#[macro_export]
+macro_rules! info {
+    (target: $target:expr, $($rest:tt)+) => { $crate::log!(target: $target, $crate::Level::Info, $($rest)+) };
+    ($($rest:tt)+) => { $crate::log!($crate::Level::Info, $($rest)+) };
+}
+
+#[macro_export]
+macro_rules! debug {
+    (target: $target:expr, $($rest:tt)+) => { $crate::log!(target: $target, $crate::Level::Debug, $($rest)+) };
+    ($($rest:tt)+) => { $crate::log!($crate::Level::Debug, $($rest)+) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_module_logs_under_its_path_in_the_facade() {
+        for (module, target) in [
+            ("kv_node", "kv::node"),
+            ("kv_node::replica::turn", "kv::node::replica::turn"),
+            ("kv_redis::listener", "kv::api::resp::listener"),
+            ("kv_common::signals", "kv::api::signals"),
+            ("kv_client::link", "kv::client::link"),
+            ("kv_cli::backup", "kv_cli::backup"),
+            ("kv_nodes::link", "kv_nodes::link"),
+            ("kv_server", "kv_server"),
+        ] {
+            assert_eq!(Target::of(module).as_str(), target);
+        }
+    }
+}
