@@ -15,19 +15,20 @@ use kv_frontend::{Frontend, SEE_LOG};
 use kv_node::access::Caller;
 use kv_node::admission::{Admission, Permit};
 use kv_node::bootstrap::Present;
-use kv_node::redis::FeatureGate;
 use kv_node::stats::Counter;
 use kv_node::{NodeHandle, inbound};
 use kv_wire::access::Login;
 use kv_wire::frame::{self, FrameReader, GREETING};
-use kv_wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, VERSIONS, Welcome};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Welcome};
 use kv_wire::net::{self, Detached, Listener, Stream};
 use kv_wire::relay::RelayHello;
+use kv_wire::release::{self, PeerTooOld};
 use kv_wire::stranger::Protocol;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::outdated::OutdatedNodes;
 use crate::{native, relay};
 
 /// The listener's name in logs and reports.
@@ -37,8 +38,10 @@ const NAME: &str = "native";
 /// requests.
 pub fn open(frontend: &Frontend, listener: Listener, stop: watch::Receiver<bool>) {
     let (permits, mut next) = (Admission::new(frontend.config.limits.connections_max), 0usize);
+    let outdated = Arc::new(OutdatedNodes::new());
     frontend.open(NAME, listener, stop.clone(), move |frontend, stream, from| {
-        let handshake = Handshake { frontend, from, permits: permits.clone(), arbiter: next, stop: stop.clone() };
+        let (permits, outdated, stop) = (permits.clone(), outdated.clone(), stop.clone());
+        let handshake = Handshake { frontend, from, permits, outdated, arbiter: next, stop };
         next = next.wrapping_add(1);
         handshake.run(stream)
     });
@@ -48,6 +51,7 @@ struct Handshake {
     frontend: Frontend,
     from: SocketAddr,
     permits: Arc<Admission>,
+    outdated: Arc<OutdatedNodes>,
     arbiter: usize,
     stop: watch::Receiver<bool>,
 }
@@ -89,6 +93,8 @@ impl Admitted {
 enum Rejection {
     /// Already recorded in the audit log.
     Denied(Denied),
+    /// Already logged.
+    TooOld(PeerTooOld),
     Refused(Refusal),
 }
 
@@ -129,8 +135,8 @@ impl Handshake {
         }
     }
 
-    /// Reads the `Hello` and writes the `Welcome`. `None` if there is nothing to log: access was denied, or the client
-    /// closed without sending anything, as a port check does.
+    /// Reads the `Hello` and writes the `Welcome`. `None` if there is nothing to log: the rejection is logged already,
+    /// or the client closed without sending anything, as a port check does.
     async fn exchange(&self, stream: Stream) -> io::Result<Option<(Admitted, Stream)>> {
         let stream = self.frontend.transport.accept(stream).await?;
         let mut reader = FrameReader::new(stream, GREETING);
@@ -138,7 +144,8 @@ impl Handshake {
             Ok(None) => return Ok(None),
             Ok(Some((hello, target))) => match self.admit(&hello, reader.get_mut()) {
                 Ok((welcome, admitted)) => (welcome, Ok(Some(admitted.bound_for(target)))),
-                Err(Rejection::Denied(denied)) => (Welcome::Refused(denial_refusal(&denied, &hello)), Ok(None)),
+                Err(Rejection::Denied(denied)) => (refusal_with(denial_reason(&denied), &hello), Ok(None)),
+                Err(Rejection::TooOld(error)) => (refusal_with(error.to_string(), &hello), Ok(None)),
                 Err(Rejection::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
             },
             Err(error) => match Protocol::of(reader.unread()) {
@@ -180,26 +187,27 @@ impl Handshake {
         let name = name.as_deref().map(String::as_str);
         anonymous.is_heard()?;
         let version = hello.agree(name)?;
-        let is_too_old = self.frontend.node.borrow().as_ref().is_some_and(|node| node.redis.gate.excludes(version));
-        if is_too_old && matches!(hello.role, Role::Keeper(_) | Role::Peer { .. }) {
-            return Err(Rejection::Refused(match version {
-                VERSION_OF_USERS.. => Refusal::Unproven { reason: FeatureGate::TOO_OLD.into() },
-                _ => Refusal::Version { oldest: VERSION_OF_COLLECTIONS, newest: VERSIONS.1 },
-            }));
-        }
+        let admit_node = |node: &str| -> Result<Caller, Rejection> {
+            let caller = anonymous.as_node(name, node)?;
+            release::check_peer(version).map_err(|error| {
+                self.frontend.stats.count(Counter::ConnectionErrors);
+                self.outdated.log(node, self.from.ip(), &error);
+                Rejection::TooOld(error)
+            })?;
+            Ok(caller)
+        };
         let (welcome, kind, caller) = match &hello.role {
             Role::Client { name } => return self.admit_client(version, &anonymous, name, None),
             Role::User { name, login } => return self.admit_client(version, &anonymous, name, Some(login)),
             Role::Keeper(other) => {
-                let caller =
-                    anonymous.as_node(name, &other.node.map_or("a new node".into(), |node| format!("node {node}")))?;
+                let caller = admit_node(&other.node.map_or("a new node".into(), |node| format!("node {node}")))?;
                 reception.judge_caller(other, self.frontend.env.wall_ms())?;
                 let welcome =
                     Welcome::Keeper { version, cluster: name.unwrap_or_default().into(), keeper: reception.me() };
                 (welcome, Kind::Keeper(other.clone()), caller)
             }
             Role::Peer { node, cluster, start, callee, arbiter } => {
-                let caller = anonymous.as_node(name, &format!("node {node}"))?;
+                let caller = admit_node(&format!("node {node}"))?;
                 reception.judge_peer(*cluster, *start)?;
                 let node = self.frontend.node.borrow().clone().ok_or_else(|| reception.starting())?;
                 if *callee != node.start.store {
@@ -292,11 +300,15 @@ async fn serve(
     }
 }
 
-fn denial_refusal(denied: &Denied, hello: &Hello) -> Refusal {
+fn denial_reason(denied: &Denied) -> String {
     let how = if *denied == Denied::Plain { ": set KV_TLS for kv-cli, or tls in a node's configuration" } else { "" };
-    let reason = denied.told() + how;
-    // In the first release, `Starting` is the only refusal with free text.
-    if hello.newest < VERSION_OF_USERS { Refusal::Starting { reason } } else { Refusal::Unproven { reason } }
+    denied.told() + how
+}
+
+/// A refusal with free text that the caller can decode. Release 0.1.0 has only `Starting` for that.
+fn refusal_with(reason: String, hello: &Hello) -> Welcome {
+    let is_first_release = hello.newest < VERSION_OF_USERS;
+    Welcome::Refused(if is_first_release { Refusal::Starting { reason } } else { Refusal::Unproven { reason } })
 }
 
 fn accepted(version: u16, node: &NodeHandle) -> Welcome {

@@ -10,6 +10,7 @@
 pub mod acceptor;
 mod bind;
 pub mod native;
+mod outdated;
 pub mod process;
 pub mod recovery;
 mod relay;

@@ -15,11 +15,11 @@ use kv_core::transfer::Versions;
 use kv_core::version::{Clock, Timestamp};
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
 use kv_wire::frame;
-use kv_wire::handshake::{VERSION_OF_ORDERING, VERSIONS};
 use kv_wire::heartbeat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
 use kv_wire::redis::{ForwardedCommand, RedisRequest, RedisResponse};
+use kv_wire::release::PEER_VERSION_MIN;
 use kv_wire::sample::LATENCY_BOUNDS_US;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::Notify;
@@ -31,14 +31,13 @@ use super::connection_pool::messages::Called;
 use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
 use super::outbox::{Order, Outbox, OutboxLimits, Weigh};
-use super::redis::FeatureGate;
 use super::redis::broker::Publication;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
 use super::stores::arbiter_of;
 
 #[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
-    serve_peer(node, arbiter, from, VERSIONS.0, stream).await
+    serve_peer(node, arbiter, from, PEER_VERSION_MIN, stream).await
 }
 
 /// Serves the link of a peer with this protocol `version` until it breaks.
@@ -63,7 +62,6 @@ pub async fn serve_peer(
         outbox: outbox.clone(),
         silence,
         drain_confirmed: Notify::new(),
-        version,
         query_turn: Arc::default(),
     };
     node.redis.older_peers.on_connected(from, version);
@@ -72,7 +70,7 @@ pub async fn serve_peer(
         biased;
         result = link.receive(reader) => result,
         result = outbox.write_to(&mut write, limits.frame_bytes_max, silence) => result,
-        result = link.announce_drain(), if version >= VERSION_OF_ORDERING => result,
+        result = link.announce_drain() => result,
     };
     outbox.close();
     let peer = node.ring.load().ring.node_of(from);
@@ -87,7 +85,6 @@ struct Inbound {
     outbox: Arc<Outbox<ToCoordinator>>,
     silence: Duration,
     drain_confirmed: Notify,
-    version: u16,
     query_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -116,9 +113,6 @@ impl Inbound {
             }
             if reader.is_keepalive_due() {
                 let _ = self.outbox.push(ToCoordinator::Pong(0));
-            }
-            if self.node.redis.gate.excludes(self.version) {
-                return Err(io::Error::other(FeatureGate::TOO_OLD));
             }
             let arrived = now();
             let mut batches: Vec<Vec<Envelope>> = self.node.replicas.iter().map(|_| vec![]).collect();

@@ -8,10 +8,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::frame::{self, FrameReader, GREETING};
-use super::handshake::{Hello, Refusal, Welcome};
+use super::handshake::{Hello, Refusal, Role, Welcome};
 use super::net::{Destination, Stream};
-use super::stranger;
 use super::tls::Transport;
+use super::{release, stranger};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
@@ -36,6 +36,8 @@ impl From<DialError> for io::Error {
 
 /// Connects to `host:port` and performs the handshake. Never returns [`Welcome::Refused`], and reads nothing past the
 /// welcome. `limit` applies separately to TCP, TLS and the handshake, because each takes a round trip.
+///
+/// A connection between nodes fails if the callee's release is [too old](release::PeerTooOld).
 pub async fn dial(
     address: &str,
     hello: &Hello,
@@ -59,6 +61,12 @@ async fn handshake(mut stream: Stream, hello: &Hello) -> Result<(Welcome, Stream
     match reader.read_one().await.map_err(|error| stranger::explain(error, reader.unread()))? {
         None => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed during the handshake").into()),
         Some(Welcome::Refused(refusal)) => Err(refusal.into()),
-        Some(welcome) => Ok((welcome, reader.into_inner()?)),
+        Some(welcome @ (Welcome::Accepted { version, .. } | Welcome::Keeper { version, .. })) => {
+            // The hello offers every version. An old node would log each refusal of its own, without a remedy.
+            if matches!(hello.role, Role::Peer { .. } | Role::Keeper(_)) {
+                release::check_peer(version).map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?;
+            }
+            Ok((welcome, reader.into_inner()?))
+        }
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Login;
 
-/// The oldest and newest protocol versions supported. A release must support those of the previous release.
+/// The oldest and newest protocol versions supported for clients. Nodes need [`super::release::PEER_VERSION_MIN`].
 ///
 /// Version 2 adds programs ([`kv_core::request::Change::Run`]) and key counts. Version 3 adds users. Version 4 adds
 /// ordered requests, claims and proposals, collections, pub/sub, requests to the script cache, and relayed connections.

@@ -1,7 +1,6 @@
 //! Packs a node's wall clock into its heartbeat reply, so that the sender can measure clock skew and round-trip time.
 //!
-//! A ping is a millisecond reading of the sender's own clock. Older releases echo it and ignore the reply's value, so
-//! both kinds of node interoperate.
+//! A ping is a millisecond reading of the sender's own clock. A reply that is only a sign of life carries no time.
 
 /// Set in a reply that carries the time.
 const HAS_TIME: u64 = 1 << 63;
@@ -42,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn echoed_ping_carries_no_time() {
-        assert_eq!(told(7, 300), None);
+    fn a_sign_of_life_carries_no_time() {
+        assert_eq!(told(0, 300), None);
     }
 }

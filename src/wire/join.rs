@@ -17,9 +17,9 @@ pub struct Join {
     pub zone: String,
     /// Its relative share of the partitions once it becomes a primary.
     pub weight: u32,
-    /// The operator has declared the node's previous disk lost, so this store may replace it at once. Omitted when
-    /// false, because older releases reject the extra field.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// The operator has declared the node's previous disk lost, so this store may replace it at once. Release 0.1.2
+    /// omits it when false.
+    #[serde(default)]
     pub new_disk: bool,
 }
 
@@ -49,18 +49,17 @@ pub struct Admission {
 mod tests {
     use super::*;
 
-    /// `Join` as older releases encode it.
+    /// `Join` as release 0.1.2 encodes it without `new_disk`.
     #[derive(PartialEq, Debug, Serialize, Deserialize)]
     struct Before(Option<NodeId>, Start, String, String, u32);
 
     #[test]
-    fn join_without_new_disk_keeps_the_old_encoding() {
+    fn a_join_without_new_disk_is_decoded() {
         let start = Start { store: StoreId(1), number: 2, nonce: 3 };
         let before = Before(Some(NodeId(3)), start, "h:1".into(), "z".into(), 100);
         let join =
             Join { node: before.0, start, address: "h:1".into(), zone: "z".into(), weight: 100, new_disk: false };
-        let bytes = rmp_serde::to_vec(&join).unwrap();
-        assert_eq!(bytes, rmp_serde::to_vec(&before).unwrap());
+        let bytes = rmp_serde::to_vec(&before).unwrap();
         assert_eq!(kv_core::msgpack::decode::<Join>(&bytes).unwrap(), join);
         let join = Join { new_disk: true, ..join };
         assert_eq!(kv_core::msgpack::decode::<Join>(&rmp_serde::to_vec(&join).unwrap()).unwrap(), join);

@@ -25,6 +25,7 @@ pub mod progress;
 #[doc(hidden)]
 pub mod redis;
 pub mod relay;
+pub mod release;
 pub mod report;
 pub mod resolver;
 #[doc(hidden)]

@@ -26,7 +26,7 @@ const BYTES_MAX: usize = 16 << 20;
 const CLAIM_BYTES: usize = 160;
 /// How long a lock lasts if its coordinator neither proposes nor releases it.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for coordinators of frames version 3 or older, which never release a lock.
+/// The same for [`Fence::claim`], whose lock is never released.
 const LEGACY_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The claim under which a write is proposed.
@@ -190,7 +190,8 @@ impl Fence {
     }
 }
 
-/// Coordinators of frames version 3 or older claim and propose with ordinary store requests.
+/// Claims and proposals in ordinary store requests. No supported release sends such claims; `claim` and `take_call`
+/// remain because they are public.
 impl Fence {
     /// Whether request `id` of store `by` may claim a key that was last written at `newest`.
     pub fn claim(

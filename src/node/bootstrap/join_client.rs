@@ -42,7 +42,7 @@ impl JoinClient {
         Self::exchange(stream, join, self.timeout.max(ADMISSION_TIMEOUT_MIN)).await
     }
 
-    /// Asks a node without a cluster whether this node may create one. A release without this check never objects.
+    /// Asks a node without a cluster whether this node may create one.
     pub async fn consult(&self, address: &str, join: &Join) -> Result<Joined, DialError> {
         let (_, stream) = self.greet(address).await?;
         Self::exchange(stream, join, self.timeout).await

@@ -21,7 +21,6 @@ use actix::prelude::*;
 use kv_config::Config;
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_core::ring::Member;
-use kv_wire::handshake::VERSION_OF_COLLECTIONS;
 use kv_wire::message::{ReplicaError, ToReplica};
 use kv_wire::redis::RedisRequest;
 use kv_wire::report::PeerReport;
@@ -31,7 +30,7 @@ use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeer
 pub(crate) use self::reader::LinkReader;
 use super::env::{Env, Moment, Purpose, now};
 use super::outbox::{NotTaken, Outbox, OutboxLimits};
-use super::redis::{FeatureGate, RedisState};
+use super::redis::RedisState;
 use super::ring_manager::RingChanged;
 use super::stats::{Counter, Stats};
 use super::stores::{Origin, PeerSend, StoreEvent};
@@ -101,15 +100,10 @@ impl ConnectionPool {
         self
     }
 
-    /// Whether the feature gate forbids a link at this protocol version.
-    fn excludes(&self, version: u16) -> bool {
-        self.redis.as_ref().is_some_and(|redis| redis.gate.excludes(version))
-    }
-
-    /// Enables collections if all peers support them. Tells all peers if that is news, and else `connected`.
+    /// Enables collections if every peer has connected. Tells all peers if that is news, and else `connected`.
     fn update_feature_gate(&self, connected: Option<StoreId>) {
         let Some(gate) = self.redis.as_ref().map(|redis| &redis.gate) else { return };
-        let is_news = self.peers.values().all(|peer| peer.version >= VERSION_OF_COLLECTIONS) && gate.enable();
+        let is_news = self.peers.values().all(|peer| peer.was_connected) && gate.enable();
         for store in self.peers.keys().filter(|store| is_news || gate.is_enabled() && connected == Some(**store)) {
             self.send(*store, vec![ToReplica::Redis { id: 0, request: RedisRequest::EnableCollections }]);
         }
@@ -191,7 +185,6 @@ impl ConnectionPool {
         };
         let refused = match link {
             None => refuse(messages, ReplicaError::Unreachable),
-            Some((_, version)) if self.excludes(version) => refuse(messages, ReplicaError::Older),
             Some((outbox, version)) => {
                 let unknown = messages.extract_if(.., |message| message.version() > version).collect();
                 let mut refused = refuse(unknown, ReplicaError::Older);
@@ -259,10 +252,6 @@ impl Handler<LinkEvent> for ConnectionPool {
     fn handle(&mut self, event: LinkEvent, _: &mut Context<Self>) {
         let (limits, node) = (self.limits(), self.parts.config.node.id);
         match event {
-            // Dropping `attach` closes the link.
-            LinkEvent::Up { store, version, .. } if self.excludes(version) => {
-                self.peers.entry(store).and_modify(|peer| peer.version = version);
-            }
             LinkEvent::Up { store, version, attach } => {
                 let Some(peer) = self.peers.get_mut(&store) else { return };
                 let outbox = Arc::new(Outbox::for_peer(limits, version, link::request_order));
@@ -286,10 +275,6 @@ impl Handler<LinkEvent> for ConnectionPool {
                 }
             }
             LinkEvent::Down { store, reason } => {
-                let is_too_old =
-                    self.peers.get(&store).is_some_and(|peer| peer.version > 0 && self.excludes(peer.version));
-                let reason =
-                    if is_too_old { format!("it ran an older release: {}", FeatureGate::TOO_OLD) } else { reason };
                 let Some(peer) = self.peers.get_mut(&store) else { return };
                 if peer.last_error.as_ref() != Some(&reason) {
                     let level = if peer.was_connected { log::Level::Warn } else { log::Level::Info };

@@ -1,7 +1,7 @@
 //! Counts keys from the counters that replicas maintain.
 //!
-//! One primary of each partition is asked. If it has no count, because it is still counting, is down or runs an older
-//! release, the partition is reported as unknown.
+//! One primary of each partition is asked. If it has no count, because it is still counting or is down, the partition
+//! is reported as unknown.
 
 use std::collections::BTreeMap;
 

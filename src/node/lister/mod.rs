@@ -6,8 +6,7 @@
 //! that are deleted or have expired by this node's clock are removed. If too few primaries respond, the request fails
 //! and names the partition and the missing nodes; results are never silently incomplete.
 //!
-//! Primaries leave out their tombstones, so the keys that only some of them return take a second request. If a primary
-//! runs a release that cannot leave them out, the page restarts with full scans.
+//! Primaries leave out their tombstones, so the keys that only some of them return take a second request.
 //!
 //! A replica whose ring does not make it a primary rejects the request. If this node's ring has changed meanwhile, the
 //! page restarts under the new ring.
@@ -170,8 +169,7 @@ impl Lister {
             return self.count_without(id, |asked| asked == from, ctx);
         };
         let has_moved = matches!(result, Err(ReplicaError::Moved(_)));
-        let is_older = matches!(result, Err(ReplicaError::Older)) && gathering.asked.use_full_scans();
-        if is_older || has_moved && self.parts.ring.load().ring.epoch > gathering.view.ring.epoch {
+        if has_moved && self.parts.ring.load().ring.epoch > gathering.view.ring.epoch {
             if let Some(PendingPage { asked, deadline, answer, .. }) = self.remove(id, ctx) {
                 self.gather(asked, deadline, answer, ctx);
             }

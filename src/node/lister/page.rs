@@ -50,11 +50,6 @@ impl PageRequest {
         Ok(PageRequest { request, deleted, cursor, stage: if deleted { Stage::Full } else { Stage::Values } })
     }
 
-    /// Returns whether that is a change.
-    pub fn use_full_scans(&mut self) -> bool {
-        !matches!(std::mem::replace(&mut self.stage, Stage::Full), Stage::Full)
-    }
-
     /// The request to send to each primary.
     pub fn message(&self, id: u64, epoch: Epoch, deadline_ms: u32) -> ToReplica {
         let ListRequest { bucket, prefix, keys_max, values, .. } = self.request.clone();

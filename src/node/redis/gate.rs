@@ -1,14 +1,13 @@
-//! The feature gate of collections. An older release would serve their bytes as strings, or store a root without its
-//! pages.
+//! The feature gate of collections. A release before 0.1.2 would serve their bytes as strings, or store a root without
+//! its pages. This node refuses such nodes, but a node of 0.1.2 would pass collections on to them.
 //!
-//! A node enables collections once each of its peers has completed a handshake at a version that has them, or once a
-//! peer reports that. The decision is stored and final. From then on the node has no links with older releases.
+//! A node enables collections once each of its peers has completed a handshake, or once a peer reports that. The
+//! decision is stored and final. A node of 0.1.2 that learns of it ends its links with older releases.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
-use kv_wire::handshake::VERSION_OF_COLLECTIONS;
 
 use crate::env::{Moment, now};
 
@@ -25,10 +24,6 @@ pub struct FeatureGate {
 }
 
 impl FeatureGate {
-    /// Why a node of an older release is refused.
-    pub const TOO_OLD: &str = "every member of this cluster has been upgraded, and it may hold Redis hashes, sets and \
-                               lists, which older releases cannot read; upgrade this node";
-
     pub fn load(engine: &dyn Engine) -> Result<FeatureGate, StorageError> {
         let is_enabled = match engine.get(Space::Meta, KEY) {
             // Any peer restores it.
@@ -40,11 +35,6 @@ impl FeatureGate {
 
     pub fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Relaxed)
-    }
-
-    /// Whether a node that speaks this protocol version must be refused.
-    pub fn excludes(&self, version: u16) -> bool {
-        version < VERSION_OF_COLLECTIONS && self.is_enabled()
     }
 
     /// Returns whether that is news.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_wire::frame::{self, FrameReader, GREETING};
-use kv_wire::handshake::{Hello, Keeper, Role, Welcome};
+use kv_wire::handshake::{Hello, Keeper, Role, VERSIONS, Welcome};
 use kv_wire::net::{self, Detached, Listener};
 use kv_wire::tls::Transport;
 use tempfile::TempDir;
@@ -36,7 +36,7 @@ pub fn keeper(id: RaftId) -> Keeper {
 
 /// A replica's handshake reply.
 pub fn welcome(id: RaftId) -> Welcome {
-    Welcome::Keeper { version: 1, cluster: "test".into(), keeper: keeper(id) }
+    Welcome::Keeper { version: VERSIONS.1, cluster: "test".into(), keeper: keeper(id) }
 }
 
 /// Completes an incoming handshake with that reply and passes the connection on.
