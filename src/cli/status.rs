@@ -48,7 +48,7 @@ impl Status {
         output.line(format_args!("cluster {}, ring epoch {}", ring.cluster, ring.ring.epoch));
         output.line("");
         let mut table = Table::new(["NODE", "ADDRESS", "STATE"])
-            .optional([("UPTIME", 5), ("VERSION", 3), ("EPOCH", 4), ("ENGINE", 1), ("SYNC", 2)])
+            .optional([("UPTIME", 5), ("VERSION", 7), ("EPOCH", 4), ("ENGINE", 1), ("SYNC", 2)])
             .required(["DATA"])
             .optional([("FREE", 6)])
             .required(["HINTS", "CANNOT REACH"]);

@@ -7,13 +7,13 @@ import { Nodes, until } from "./nodes.js";
 
 const skip = !process.env.KV_RELEASED_BIN && "KV_RELEASED_BIN is not set";
 
-test("a node of an older release is shown as up, without figures", { skip }, async (t) => {
+test("a node of the previous release is shown with its figures and its version", { skip }, async (t) => {
   const [browser, nodes] = [await launch(), await Nodes.start({ released: [3] })];
   t.after(() => nodes.stop());
   const page = await open(t, browser, nodes.url("/ui"));
   t.after(() => browser.close());
-  await until("node 2 has a request rate", async () => (await rows(page, "Nodes"))[1][6] === "0");
+  await until("node 3 has a request rate", async () => (await rows(page, "Nodes"))[2][6] === "0");
   const [name, state, ...rest] = (await rows(page, "Nodes"))[2];
-  assert.deepEqual([name, state, rest.at(-1)], ["Node 3", "up", "–"]);
+  assert.deepEqual([name, state, rest.at(-1)], ["Node 3", "up", "0.1.2"]);
   assert.equal((await (await fetch(nodes.url("/stats"))).json()).links_lost, 0);
 });

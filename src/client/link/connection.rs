@@ -20,6 +20,8 @@ use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::{Destination, Stream};
 use kv_wire::progress::ProgressWriter;
 use kv_wire::relay::{RelayAnswer, RelayHello};
+use kv_wire::release::correct_version;
+use kv_wire::report::Inspection;
 use kv_wire::stranger;
 use kv_wire::tls::Transport;
 use rand::rngs::SmallRng;
@@ -235,7 +237,7 @@ impl Connection {
         let Connection { reader, writer, flight, frame_bytes_max, version, .. } = self;
         let reason = tokio::select! {
             biased;
-            end = read(reader, &flight, health) => Some(end),
+            end = read(reader, version, &flight, health) => Some(end),
             silence = watch(&flight, dead_after) => Some(silence),
             end = write(writer, frame_bytes_max, version, first, queue, &flight) => end,
         };
@@ -244,7 +246,7 @@ impl Connection {
     }
 }
 
-async fn read(mut reader: FrameReader<ActivityReader>, flight: &InFlight, health: &Health) -> String {
+async fn read(mut reader: FrameReader<ActivityReader>, version: u16, flight: &InFlight, health: &Health) -> String {
     let mut frames: Vec<Bytes> = Vec::new();
     loop {
         match reader.read(&mut frames).await {
@@ -262,7 +264,12 @@ async fn read(mut reader: FrameReader<ActivityReader>, flight: &InFlight, health
                     ToClient::Answer { id, epoch, result } => {
                         flight.complete(id, LinkResponse::Answer { epoch, result })
                     }
-                    ToClient::Shown { id, result } => flight.complete(id, LinkResponse::Report(result)),
+                    ToClient::Shown { id, mut result } => {
+                        if let Ok(Inspection::Status(status)) = result.as_deref_mut() {
+                            correct_version(&mut status.version, version);
+                        }
+                        flight.complete(id, LinkResponse::Report(result))
+                    }
                     ToClient::Tree { id, result } => flight.complete(id, LinkResponse::Tree(result)),
                     ToClient::Listed { id, epoch, result } => {
                         flight.complete(id, LinkResponse::Listed { epoch, result })

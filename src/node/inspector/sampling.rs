@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_core::id::NodeId;
 use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::release::{PEER_VERSION_MIN, correct_version};
 use kv_wire::sample::Sample;
 
 use super::{Inspector, InspectorParts};
@@ -37,7 +38,7 @@ impl Handler<TakeSample> for Inspector {
         let peers = self.peers();
         Box::pin(async { (usage.await, peers.await) }.into_actor(self).map(|(usage, mut peers), this, _| {
             this.disk_usage = Some(usage);
-            // A sample lists the unreachable peers, or else one reachable peer: only older releases list none.
+            // A sample lists the unreachable peers, or else one reachable peer: only release 0.1.2 lists none.
             peers.sort_by_key(|peer| peer.up);
             peers.truncate(peers.partition_point(|peer| !peer.up).max(1));
             Sample {
@@ -78,7 +79,8 @@ impl NodeHandle {
         let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
         let mut samples = vec![];
         while let Some(answer) = answers.recv().await {
-            if let ToCoordinator::Sample { sample, .. } = answer {
+            if let ToCoordinator::Sample { mut sample, .. } = answer {
+                correct_version(&mut sample.status.version, PEER_VERSION_MIN);
                 samples.push(*sample);
             }
         }
