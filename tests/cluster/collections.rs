@@ -1,8 +1,8 @@
 //! Redis collections outside the Redis API: `kv-cli`, HTTP, the Rust client, backups, exports and released programs.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use bytes::Bytes;
@@ -15,7 +15,8 @@ use crate::http_client::Http;
 use crate::process::{Cluster, Setup};
 use crate::redis::Redis;
 use crate::skip::{skip, skip_part};
-use crate::wait::{until, until_ok};
+use crate::upgrade::older;
+use crate::wait::until_ok;
 
 /// The collections of these tests are built in unoptimized programs, on a busy machine.
 const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 30000\n";
@@ -97,10 +98,6 @@ pub fn run(command: &mut Command) -> Outcome {
     (status.code().unwrap(), String::from_utf8_lossy(&stdout).into(), String::from_utf8_lossy(&stderr).into())
 }
 
-fn released(program: &str) -> Option<PathBuf> {
-    std::env::var_os("KV_RELEASED_BIN").map(|folder| Path::new(&folder).join(program))
-}
-
 fn elements(count: usize) -> impl Iterator<Item = Bytes> {
     (0..count).map(|i| format!("{i:0100}").into())
 }
@@ -173,14 +170,14 @@ async fn every_interface_shows_replaces_or_refuses_a_collection() {
         Ok::<_, kv::client::ClientError>(())
     };
     assert!(listed.await.unwrap_err().is_wrong_type());
-    match released("kv-cli") {
+    match older("kv-cli") {
         Some(cli) => {
             for arguments in [&["get", "h"][..], &["get", "large"], &["export"]] {
                 let (code, stdout, stderr) = run(&mut nodes.command(&cli, arguments));
                 assert!(code == 2 && stdout.is_empty() && stderr.contains("WRONGTYPE"), "{stdout}{stderr}");
             }
         }
-        None => skip_part("KV_RELEASED_BIN is not set"),
+        None => skip_part("KV_OLDER_BIN is not set"),
     }
 
     assert!(client.put("large", "beside").sibling().await.unwrap_err().is_wrong_type());
@@ -266,62 +263,27 @@ async fn backups_and_exports_preserve_collections() {
     assert!(code == 2 && invalid.iter().all(|(_, reason)| stderr.contains(reason)), "{stderr}");
     assert_eq!(redis.ask("LLEN list").await, "3");
 
-    let Some(cli) = released("kv-cli") else { return skip_part("KV_RELEASED_BIN is not set") };
+    let Some(cli) = older("kv-cli") else { return skip_part("KV_OLDER_BIN is not set") };
     let (code, stdout, stderr) = run(&mut source.command(&cli, &["export", "--backup", "backup"]));
     assert!(code == 2 && stdout.is_empty() && stderr.contains("format 2"), "{stdout}{stderr}");
 }
 
 #[tokio::test]
-async fn collections_wait_for_the_last_upgrade_and_then_exclude_the_released_server() {
-    let Some(server) = released("kv-server") else { return skip("KV_RELEASED_BIN is not set") };
-    let run_released = |nodes: &mut Nodes| {
-        let (log, mut command) = (File::create(nodes.cluster.log_path(3)).unwrap(), Command::new(&server));
-        command.env_clear().arg("--config").arg(nodes.cluster.config(3)).stdout(log.try_clone().unwrap()).stderr(log);
-        nodes.cluster.running.insert(3, command.spawn().unwrap());
-    };
+async fn a_node_of_the_previous_release_shares_collections_and_shows_its_version() {
+    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
     let mut nodes = Nodes::prepare(3, "");
-    run_released(&mut nodes);
-    let (_, upgraded) = tokio::join!(nodes.run_all(), Nodes::start(1, ""));
-    let mut redis = nodes.redis(1).await;
-    // Each node is the first primary of some of these keys.
-    let mut lines = String::new();
-    for i in 0..12 {
-        for command in ["HSET key-N f v", "SADD key-N m", "ZADD key-N 1 m", "LPUSH key-N e"] {
-            let reply = redis.ask(&command.replace("-N", &i.to_string())).await;
-            assert!(reply.starts_with('-') && reply.contains("upgrade"), "{command}: {reply}");
-        }
-        assert_eq!(redis.ask(&format!("SET string{i} 1")).await, "OK");
-        assert_eq!(redis.ask(&format!("INCR string{i}")).await, "2");
-        lines += &format!("{{\"key\":\"key{i}\",\"type\":\"set\",\"value\":[1]}}\n{{\"key\":{i},\"value\":1}}\n");
-    }
-    fs::write(nodes.cluster.path("mixed.jsonl"), lines).unwrap();
-    let (code, stdout, stderr) = run(&mut nodes.cli(&["import", "mixed.jsonl"]));
-    assert!(code == 2 && stdout.starts_with("imported 12 keys with 12 values, 12 failed"), "{stdout}{stderr}");
-    assert!(stderr.lines().filter(|line| line.starts_with("line ")).all(|line| line.contains("upgrade")), "{stderr}");
-    assert_eq!(upgraded.redis(1).await.ask("SADD restored m").await, "1");
-    upgraded.prints(&["backup", "backup"]);
-    let (code, _, stderr) = run(&mut nodes.cli(&["restore", upgraded.cluster.path("backup").to_str().unwrap()]));
-    assert!(code != 0 && stderr.contains("upgrade"), "{stderr}");
-
-    nodes.cluster.stop(3).await;
-    assert!(redis.ask("SADD key0 m").await.contains("upgrade"), "a stopped member may return with its old release");
+    nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
     nodes.run_all().await;
     for id in 1..=3 {
         let mut redis = nodes.redis(id).await;
-        until("collections are allowed", async || (redis.ask(&format!("SADD set {id}")).await == "1").then_some(()))
-            .await;
+        // Each node is the first primary of some of these keys.
+        for key in 0..12 {
+            assert_eq!(redis.ask(&format!("RPUSH list{key} element")).await, id.to_string());
+        }
     }
-    nodes.prints(&["import", "mixed.jsonl"]);
-
-    nodes.cluster.stop(3).await;
-    run_released(&mut nodes);
-    let is_refused = |log: String| log.lines().any(|line| line.contains("upgrade this node"));
-    until("the released server is refused", async || is_refused(nodes.cluster.log(3)).then_some(())).await;
-    if let Ok(mut old) = Redis::dial(nodes.redis_address(3)).await {
-        let replies = old.ask_all(&["GET set"]).await;
-        assert!(replies.iter().flatten().all(|reply| reply.to_string().starts_with('-')), "{replies:?}");
-    }
-    until("the others serve", async || (redis.ask("SCARD set").await == "3").then_some(())).await;
+    let status: serde_json::Value = serde_json::from_str(&nodes.prints(&["status", "--json"])).unwrap();
+    let versions = [0, 2].map(|index| status["nodes"][index]["status"]["version"].as_str().unwrap());
+    assert_eq!(versions, [env!("CARGO_PKG_VERSION"), "0.1.2"]);
 }
 
 #[tokio::test]

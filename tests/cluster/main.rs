@@ -111,5 +111,6 @@ mod slow_start;
 mod staged_changes;
 mod transfers;
 mod turned_back;
+mod upgrade;
 mod wiped;
 mod with_zookeeper;

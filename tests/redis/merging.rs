@@ -205,15 +205,15 @@ async fn riak_data_types_are_the_same_keys() {
 }
 
 #[tokio::test]
-async fn a_released_client_works_but_takes_no_backup() {
-    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else {
-        return crate::skip::skip("KV_RELEASED_BIN is not set");
+async fn a_client_of_release_0_1_1_works_but_takes_no_backup() {
+    let Some(older) = std::env::var_os("KV_OLDER_BIN") else {
+        return crate::skip::skip("KV_OLDER_BIN is not set");
     };
     let nodes = Nodes::start(1).await;
     nodes.enable_merging("default").await;
     nodes.connect(1).await.expect("INCRBY visits 7", "7").await;
     let run = |arguments: &[&str]| {
-        let mut cli = Command::new(std::path::Path::new(&released).join("kv-cli"));
+        let mut cli = Command::new(std::path::Path::new(&older).join("kv-cli"));
         let output = cli.args(arguments).args(["--servers", &nodes.cluster.addresses[&1]]).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };

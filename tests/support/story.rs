@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::process::{Child, ExitStatus};
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
 use kv::client::Client;
@@ -66,6 +67,13 @@ impl Cluster {
         let stopped: Vec<u32> = self.ids().into_iter().filter(|id| !self.running.contains_key(id)).collect();
         stopped.into_iter().for_each(|id| self.run(id));
         self.wait_until_ready().await;
+    }
+
+    /// Starts a node with the `kv-server` of a release, without waiting until it serves.
+    pub fn run_program(&mut self, id: u32, server: &Path) {
+        let (log, mut command) = (File::create(self.log_path(id)).unwrap(), Command::new(server));
+        command.env_clear().arg("--config").arg(self.config(id)).stdout(log.try_clone().unwrap()).stderr(log);
+        self.running.insert(id, command.spawn().unwrap());
     }
 
     /// Starts a node and waits until the running nodes are connected.

@@ -98,8 +98,6 @@ pub enum Allowance {
     FloatPrecision,
     /// `SET` with an expiry in the past leaves a missing key missing, so it does not abort a transaction that watches it.
     ExpiredWriteUnderWatch,
-    /// During an upgrade, a released primary runs commands and scripts with its own validation and conversions.
-    ReleasedPrimary,
     /// One call of a scan returns other elements and another cursor than in Redis. Complete scans are compared.
     PartialScan,
     /// `ZSCAN` writes a score of 10^17 or more with an exponent. Whether Redis does depends on its internal encoding.
@@ -135,32 +133,6 @@ impl Allowance {
         let is_zscan = command.words.iter().any(|word| word.eq_ignore_ascii_case(b"ZSCAN"));
         (is_zscan && command.comparison.agrees(&with_exponents(redis), &with_exponents(kv)))
             .then_some(Allowance::ScoreNotation)
-    }
-
-    pub fn of_released_primary(command: &[Vec<u8>], redis: &Value, kv: &Value) -> Option<Allowance> {
-        let rejections = ["syntax error", "invalid expire time", "value is not a", "msetnx cannot be called"];
-        let is_script = command[0].to_ascii_uppercase().starts_with(b"EVAL");
-        let reads_expiry = command.iter().any(|word| word.to_ascii_uppercase().ends_with(b"EXPIRETIME"));
-        let is_known = match (redis, kv) {
-            (Value::Line('-', redis), kv) => {
-                redis.starts_with("ERR") && kv.error().is_none_or(|kv| kv.starts_with("ERR"))
-            }
-            (_, Value::Line('-', kv)) => rejections.iter().any(|text| kv.contains(text)),
-            // An absolute expiry drifts by the time that its write was queued.
-            (Value::Line(':', a), Value::Line(':', b)) if reads_expiry => {
-                a.parse::<u64>().ok()?.abs_diff(b.parse().ok()?) < 1000
-            }
-            // A Lua number of 2^63 wraps in Redis.
-            (Value::Line(':', a), Value::Line(':', b)) => {
-                is_script && (a.parse(), b.parse()) == (Ok(i64::MIN), Ok(i64::MAX))
-            }
-            // A write that changes nothing, such as `SETBIT` of the current bit, aborts a watched transaction.
-            (Value::Aggregate(..), Value::Line('*' | '_', _)) => command[0] == b"EXEC",
-            // After `redis.setresp(3)`, a null ends an array in Redis.
-            (Value::Aggregate(_, items), Value::Aggregate(..)) => is_script && items.is_empty(),
-            _ => false,
-        };
-        is_known.then_some(Allowance::ReleasedPrimary)
     }
 
     pub fn find(comparison: Comparison, redis: &Value, kv: &Value) -> Option<Allowance> {

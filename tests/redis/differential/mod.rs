@@ -13,7 +13,7 @@ mod samples;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::{self};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
@@ -76,13 +76,10 @@ async fn a_cluster_with_a_released_node_matches_redis() {
     };
     let Some(redis) = RedisServer::start().await else { return };
     let mut nodes = Nodes::prepare(3, "");
-    let log = File::create(nodes.cluster.log_path(3)).unwrap();
-    let mut server = std::process::Command::new(Path::new(&released).join("kv-server"));
-    server.env_clear().arg("--config").arg(nodes.cluster.config(3)).stdout(log.try_clone().unwrap()).stderr(log);
-    nodes.cluster.running.insert(3, server.spawn().unwrap());
+    nodes.cluster.run_program(3, &Path::new(&released).join("kv-server"));
     nodes.run_all().await;
-    // The released node is a primary of every key. It gets no clients, because its own replies differ from Redis.
-    Runner { has_released_node: true, ..Runner::new(&redis, &nodes.addresses[..2]) }.run_random(Generator::episode);
+    // The released node is a primary of every key, and has a client.
+    Runner::new(&redis, &nodes.addresses).run_random(Generator::episode);
 }
 
 #[tokio::test]
@@ -106,7 +103,6 @@ async fn scripts_match_redis() {
 struct Runner {
     /// Each connection to Redis, with its counterpart to a node.
     connections: Vec<(Connection, Connection)>,
-    has_released_node: bool,
     compared: u64,
     allowed: BTreeMap<Allowance, usize>,
     /// The count and the shortest example of each kind of difference.
@@ -117,13 +113,7 @@ impl Runner {
     fn new(redis: &RedisServer, nodes: &[String]) -> Runner {
         let pair = |node: &String| (Connection::open(&redis.address), Connection::open(node));
         let connections = nodes.iter().cycle().take(CONNECTIONS).map(pair).collect();
-        Runner {
-            connections,
-            has_released_node: false,
-            compared: 0,
-            allowed: BTreeMap::new(),
-            differences: BTreeMap::new(),
-        }
+        Runner { connections, compared: 0, allowed: BTreeMap::new(), differences: BTreeMap::new() }
     }
 
     fn run_random(mut self, episode: fn(&mut Generator) -> Vec<Pipeline>) {
@@ -173,9 +163,7 @@ impl Runner {
             return replies.try_for_each(|((command, redis), kv)| self.compare(command, redis, kv, earlier));
         }
         let both_failed = redis.error().is_some() && kv.error().is_some();
-        let released = Allowance::of_released_primary(&command.words, redis, kv).filter(|_| self.has_released_node);
         match Allowance::find(command.comparison, redis, kv)
-            .or(released)
             .or(Allowance::of_scan(command, redis, kv))
             .or(Allowance::of_transaction(command, redis, kv, earlier))
         {

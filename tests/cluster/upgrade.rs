@@ -1,0 +1,132 @@
+//! Nodes of releases before the previous one are refused, and their clients are served.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kv::core::id::{ClusterId, NodeId, Start, StoreId};
+use kv::wire::dial::dial;
+use kv::wire::frame::{FrameReader, GREETING};
+use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv::wire::tls::Transport;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
+
+use crate::collections::run;
+use crate::inspection::status;
+use crate::native::{framed, greet, hello};
+use crate::process::{Cluster, Setup};
+use crate::skip::skip;
+use crate::wait::{SOON, until};
+
+const REMEDY: &str = "upgrade every older node to release 0.1.2, commit 88a9931, first";
+const START: Start = Start { store: StoreId(7), number: 1, nonce: 1 };
+
+/// A program of release 0.1.1.
+pub fn older(program: &str) -> Option<PathBuf> {
+    std::env::var_os("KV_OLDER_BIN").map(|folder| Path::new(&folder).join(program))
+}
+
+fn keeper(cluster: Option<ClusterId>, node: Option<NodeId>) -> Keeper {
+    Keeper { cluster, generation: 0, node, start: START, address: String::new() }
+}
+
+/// A data link and a coordination link of node 2, and the connection of a node that wants to join.
+fn node_roles() -> [Role; 3] {
+    let (cluster, node) = (ClusterId(1), NodeId(2));
+    [
+        Role::Peer { node, cluster, start: START, callee: START.store, arbiter: 0 },
+        Role::Keeper(keeper(Some(cluster), Some(node))),
+        Role::Keeper(keeper(None, None)),
+    ]
+}
+
+async fn until_logged(cluster: &Cluster, id: u32, text: &str) {
+    let is_refusal = |line: &str| line.contains(text) && line.contains(REMEDY);
+    until("the refusal is logged", async || cluster.log(id).lines().any(is_refusal).then_some(())).await;
+}
+
+#[tokio::test]
+async fn an_old_caller_is_refused_as_a_node_and_served_as_a_client() {
+    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let call = async |newest, role| greet(cluster.address(1), &Hello { newest, ..Hello::new(None, role) }).await.0;
+    for newest in 1..=3 {
+        for role in node_roles() {
+            match (newest, call(newest, role).await) {
+                // Only version 3 can decode `Unproven`.
+                (1 | 2, Welcome::Refused(Refusal::Starting { reason }))
+                | (3, Welcome::Refused(Refusal::Unproven { reason })) => assert!(reason.contains(REMEDY), "{reason}"),
+                other => panic!("{other:?}"),
+            }
+        }
+        let welcome = call(newest, hello().role).await;
+        assert!(matches!(welcome, Welcome::Accepted { version, .. } if version == newest), "{welcome:?}");
+    }
+    let welcome = call(4, Role::Keeper(keeper(None, None))).await;
+    assert!(matches!(welcome, Welcome::Keeper { version: 4, .. }), "{welcome:?}");
+
+    until_logged(&cluster, 1, "refused node 2").await;
+    until_logged(&cluster, 1, "refused a new node").await;
+    assert_eq!(cluster.log(1).matches(REMEDY).count(), 2, "each node is logged once");
+}
+
+/// Accepts every handshake with protocol version 3.
+async fn old_node(listener: TcpListener) {
+    while let Ok((stream, _)) = listener.accept().await {
+        let mut reader = FrameReader::new(stream, GREETING);
+        let Ok(Some(Hello { role, .. })) = reader.read_one().await else { continue };
+        let (version, cluster, node, store) = (3, "test".into(), NodeId(1), START.store);
+        let welcome = match role {
+            Role::Keeper(_) => Welcome::Keeper { version, cluster, keeper: keeper(Some(ClusterId(1)), Some(node)) },
+            _ => Welcome::Accepted { version, cluster, node, store, frame_bytes_max: 1 << 16, in_flight_max: 1 },
+        };
+        // The caller may have given up.
+        let _ = reader.get_mut().write_all(&framed(&welcome)).await;
+    }
+}
+
+#[tokio::test]
+async fn an_old_callee_is_refused_by_a_node_and_accepted_by_a_client() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(old_node(listener));
+    let transport = Transport::default();
+    for role in node_roles() {
+        let error = dial(&address, &Hello::new(None, role), SOON, &transport).await.unwrap_err();
+        assert!(error.to_string().contains(REMEDY), "{error}");
+    }
+    dial(&address, &hello(), SOON, &transport).await.unwrap();
+
+    let mut cluster = Cluster::prepare(Setup { nodes: 1, ..Setup::default() });
+    let id = cluster.add(1);
+    cluster.point(id, &address);
+    cluster.run(id);
+    until_logged(&cluster, id, "waiting to join").await;
+}
+
+#[tokio::test]
+async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
+    let (Some(server), Some(cli)) = (older("kv-server"), older("kv-cli")) else {
+        return skip("KV_OLDER_BIN is not set");
+    };
+    let mut cluster = Cluster::prepare(Setup { nodes: 2, ..Setup::default() });
+    cluster.run_program(1, &server);
+    cluster.run_program(2, &server);
+    cluster.wait_until_ready().await;
+    cluster.client().await.put("key", "value").w(2).await.unwrap();
+
+    cluster.stop(1).await;
+    cluster.run(1);
+    until_logged(&cluster, 1, "refused node 2").await;
+    until_logged(&cluster, 1, "no connection to peer").await;
+    until_logged(&cluster, 2, "no link to").await;
+    let client = cluster.patient_client().await;
+    for (id, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.1.1")] {
+        let status = status(&client, id).await;
+        assert_eq!((status.version.as_str(), status.peers[0].up), (version, false));
+    }
+
+    cluster.stop(2).await;
+    cluster.run_all().await;
+    let (code, stdout, stderr) = run(Command::new(cli).args(["read", "key", "--servers", cluster.address(1)]));
+    assert_eq!((code, stdout.as_str()), (0, "value\n"), "{stderr}");
+}
