@@ -1,6 +1,6 @@
 //! Waits, after the faults have ended, until the cluster is healthy and all primaries of each key agree.
 //!
-//! Differences that anti-entropy has not fixed yet are repaired by reading from all primaries.
+//! The wait only inspects the replicas. A read would repair them and hide a failure of anti-entropy.
 
 use std::time::{Duration, Instant};
 
@@ -18,8 +18,6 @@ const PATIENCE: Duration = Duration::from_secs(240);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Keys inspected concurrently.
 const AT_ONCE: usize = 16;
-/// Primary replicas per key.
-const OWNERS: u8 = 3;
 
 /// One replica's copy of a key.
 pub struct Holding {
@@ -40,11 +38,7 @@ pub async fn converge(client: &Client, nodes: &[u32], keys: &[Key]) -> Result<Du
         let trouble = match whole(client, nodes).await {
             Ok(_) => match unlike(client, keys).await {
                 unlike if unlike.is_empty() => return Ok(began.elapsed()),
-                unlike => {
-                    let trouble = format!("of {} keys owners hold different things, as of {}", unlike.len(), unlike[0]);
-                    repair(client, &unlike).await;
-                    trouble
-                }
+                unlike => format!("the replicas of {} keys differ, such as {}", unlike.len(), unlike[0]),
             },
             Err(trouble) => trouble,
         };
@@ -140,11 +134,4 @@ pub async fn holdings(client: &Client, key: &Key) -> Result<Vec<Holding>, String
         Ok(Holding { store, is_owner: replica.owner, object: held.map(|held| format!("{held:?}")) })
     };
     located.replicas.into_iter().map(holding).collect()
-}
-
-async fn repair(client: &Client, keys: &[Key]) {
-    for key in keys {
-        // The next inspection shows whether the repair worked.
-        let _ = client.get(&key.name).r(OWNERS).pr(OWNERS).await;
-    }
 }
