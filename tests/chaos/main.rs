@@ -27,6 +27,9 @@ mod invariants;
 #[path = "../support/linearizability.rs"]
 mod linearizability;
 mod merging;
+#[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../support/native.rs"]
+mod native;
 mod nemesis;
 mod network;
 mod peace;
@@ -77,11 +80,5 @@ async fn callers_find_another_node() {
 
 #[tokio::test]
 async fn both_sides_of_a_split_keep_writing() {
-    // `make chaos` runs one test at a time. Otherwise the tests compete for the processors.
-    let attempts = if setting::<f64>("KV_CHAOS_MINUTES").is_some() { 1 } else { 3 };
-    for attempt in 1..=attempts {
-        let Err(errors) = merging::run(plan().1.min(Duration::from_secs(60))).await else { return };
-        assert!(attempt < attempts, "{errors}");
-        println!("merging: repeating a run that stalled: {errors}");
-    }
+    merging::run(plan().1.min(Duration::from_secs(60))).await;
 }

@@ -9,10 +9,13 @@ use kv::client::Client;
 use kv::core::bucket::CollectionMode;
 use kv::core::id::NodeId;
 use kv::testing::{free_addresses, wait_until_ready};
+use kv::wire::message::{ToClient, ToNode};
 use kv::wire::report::{Inspect, Inspection, RingReport};
+use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::native::{framed, greet, hello};
 use crate::network::Network;
 use crate::process::{Cluster, Setup};
 use crate::redis::{Redis, Reply};
@@ -21,15 +24,20 @@ use crate::run::READY_WITHIN;
 use crate::schedule::Fault;
 
 const NODES: u32 = 5;
+const SMALL_SIDE: [u32; 2] = [1, 4];
 /// Enough for every way in which the split can divide a key's primaries.
 const KEYS: u32 = 12;
 /// The members that each set has before the split, which make it paged.
 const OLD_MEMBERS: u32 = 300;
-const DETECTED_WITHIN: Duration = Duration::from_secs(2);
+const DETECTED_WITHIN: Duration = Duration::from_secs(30);
 const CONVERGED_WITHIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
-/// A node gives up on a peer that has been silent for this long, whatever the cause.
-const SILENCE: Duration = Duration::from_millis(500);
+/// No command may fail, so a stall of the test machine must not look like the failure of a node on the same side.
+const TIMING: &str = "[timing]\npeer_timeout_ms = 8000\n";
+/// The small side has leases when its clients start, and loses them during the split.
+const COORDINATION: &str = "session_timeout_ms = 18000\nauto_remove_after = \"never\"\n";
+/// Longer than the request timeout, so that a command which waits for the other side fails.
+const WRITING_MIN: Duration = Duration::from_secs(8);
 
 /// The contents of all keys, as the replies to the commands that read them.
 type Contents = BTreeMap<String, BTreeSet<String>>;
@@ -42,21 +50,19 @@ struct Changes {
     removed: Vec<String>,
 }
 
-/// What one client has done, until the end or its first error.
+/// What one client has done.
 struct Session {
     node: u32,
     changes: Vec<Changes>,
-    error: Option<String>,
-    longest_round: Duration,
 }
 
-/// Returns the error of a command if the run also had a stall. On a busy machine, nodes on the same side can miss each
-/// other's heartbeats, and the run then shows nothing. Any other failure panics.
-pub async fn run(length: Duration) -> Result<(), String> {
+/// Keeps the cluster split for `length`. Panics if a command fails or the merged values are not exact.
+pub async fn run(length: Duration) {
     let mut network = Network::of_relays(NODES).await;
-    let coordination = "session_timeout_ms = 10000\nauto_remove_after = \"never\"\n".into();
+    let (own, coordination) = (TIMING.into(), COORDINATION.into());
     let sites = network.carrier.sites().clone();
-    let mut cluster = Cluster::prepare(Setup { nodes: NODES, sites: sites.clone(), coordination, ..Setup::default() });
+    let setup = Setup { nodes: NODES, sites: sites.clone(), own, coordination, ..Setup::default() };
+    let mut cluster = Cluster::prepare(setup);
     let mut addresses = free_addresses(2 * NODES as usize).unwrap();
     addresses.retain(|free| sites.values().all(|site| site.listen != *free));
     addresses.truncate(NODES as usize);
@@ -82,9 +88,15 @@ pub async fn run(length: Duration) -> Result<(), String> {
         assert_eq!(redis.ask(&format!("SET counter{key} 1000")).await, "OK");
     }
 
-    network.begin(0, Fault::Split(vec![1, 4])).unwrap();
-    let healed = Instant::now() + length;
-    sleep(DETECTED_WITHIN).await;
+    network.begin(0, Fault::Split(SMALL_SIDE.into())).unwrap();
+    let began = Instant::now();
+    for (node, site) in &sites {
+        while !has_detected_split(*node, &site.listen).await {
+            assert!(began.elapsed() < DETECTED_WITHIN, "node {node} has not detected the split");
+            sleep(5 * PAUSE).await;
+        }
+    }
+    let healed = (began + length).max(Instant::now() + WRITING_MIN);
     // The clients go on for a moment after the split has ended.
     let stop = healed + Duration::from_secs(2);
     let writers = (1..).zip(addresses.clone()).map(|(node, address)| write(node, address, stop));
@@ -92,11 +104,6 @@ pub async fn run(length: Duration) -> Result<(), String> {
     tokio::time::sleep_until(healed).await;
     network.end(0).unwrap();
     let sessions = writers.join_all().await;
-    let errors = Vec::from_iter(sessions.iter().filter_map(|session| session.error.clone())).join("; ");
-    if !errors.is_empty() {
-        assert!(sessions.iter().any(|session| session.longest_round >= SILENCE), "{errors}");
-        return Err(errors);
-    }
 
     let expected = expected(&old, &sessions);
     for address in &addresses {
@@ -107,15 +114,24 @@ pub async fn run(length: Duration) -> Result<(), String> {
     }
     let rounds: u32 = sessions.iter().flat_map(|session| &session.changes).map(|changes| changes.increments).sum();
     println!("merging: {} commands without an error; exact {:.1?} after healing", 4 * rounds, healed.elapsed());
-    Ok(())
+}
+
+/// Whether `node` has links to the nodes on its side and to no others. `listen` bypasses its relay, which holds the
+/// clients of the small side too.
+async fn has_detected_split(node: u32, listen: &str) -> bool {
+    let (_, mut reader) = greet(listen, &hello()).await;
+    reader.get_mut().write_all(&framed(&[ToNode::Inspect { id: 1, what: Inspect::Status }].as_slice())).await.unwrap();
+    let answers: Vec<ToClient> = reader.read_one().await.unwrap().expect("the node is running");
+    let [ToClient::Shown { result: Ok(report), .. }] = &answers[..] else { panic!("{answers:?}") };
+    let Inspection::Status(status) = &**report else { panic!("{report:?}") };
+    status.peers.iter().all(|peer| peer.up == (SMALL_SIDE.contains(&peer.node.0) == SMALL_SIDE.contains(&node)))
 }
 
 async fn write(node: u32, address: String, stop: Instant) -> Session {
     let mut redis = Redis::connect(&address).await;
     let changes = Vec::from_iter((0..KEYS).map(|_| Changes::default()));
-    let mut session = Session { node, changes, error: None, longest_round: Duration::ZERO };
+    let mut session = Session { node, changes };
     for key in (0..KEYS).cycle().take_while(|_| Instant::now() < stop) {
-        let started = Instant::now();
         let changes = &mut session.changes[key as usize];
         changes.increments += 1;
         let round = changes.increments;
@@ -135,16 +151,12 @@ async fn write(node: u32, address: String, stop: Instant) -> Session {
         let mut replies = vec![];
         for command in commands {
             let reply = redis.ask_all(&[&command]).await.expect("the node is running").remove(0);
-            let Reply::Integer(number) = reply else {
-                let (error, took) = (Some(format!("node {node}: {command}: {reply}")), started.elapsed());
-                return Session { error, longest_round: session.longest_round.max(took), ..session };
-            };
+            let Reply::Integer(number) = reply else { panic!("node {node}: {command}: {reply}") };
             replies.push(number);
         }
         changes.added.push(new);
         changes.removed.extend((replies[2] == 1).then_some(victim));
         sleep(PAUSE).await;
-        session.longest_round = session.longest_round.max(started.elapsed());
     }
     session
 }
@@ -153,7 +165,7 @@ fn expected(old: &[String], sessions: &[Session]) -> Contents {
     let mut contents = Contents::new();
     for key in 0..KEYS as usize {
         let (mut members, mut fields, mut sum) = (BTreeSet::from_iter(old.iter().cloned()), BTreeSet::new(), 1000);
-        for Session { node, changes, .. } in sessions {
+        for Session { node, changes } in sessions {
             let Changes { increments, added, removed } = &changes[key];
             members.extend(added.iter().cloned());
             members.retain(|member| !removed.contains(member));
