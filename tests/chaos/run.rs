@@ -45,7 +45,7 @@ const TOLD_MAX: usize = 10;
 /// Node settings: sweep misplaced data, retry rejected hints and compare replicas soon after a round, and require less
 /// free space than the small disk has.
 const OWN: &str = "disk_free_bytes_min = 67108864\n[transfer]\nsweep_interval_ms = 5000\n\
-    [hints]\nretry_max_ms = 2000\n[anti_entropy]\ninterval_ms = 3000\n";
+    [hints]\nretry_max_ms = 2000\n[anti_entropy]\ninterval_ms = 20000\n";
 /// Sessions expire during the longer faults, and no node is removed automatically.
 const COORDINATION: &str = "session_timeout_ms = 3000\nauto_remove_after = \"never\"\n";
 
