@@ -116,23 +116,6 @@ impl Reply {
         }
     }
 
-    /// Replaces the variants that nodes before frame version 4 cannot decode.
-    pub fn into_resp2(self) -> Reply {
-        match self {
-            Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => Reply::Bulk(text),
-            Reply::Boolean(value) => Reply::Integer(value.into()),
-            Reply::Publishing { reply, .. } => reply.into_resp2(),
-            Reply::Array(items) | Reply::Set(items) => Reply::Array(items.into_iter().map(Reply::into_resp2).collect()),
-            Reply::Pairs(entries) | Reply::PairList(entries) => {
-                Reply::Array(entries.into_iter().flat_map(<[_; 2]>::from).collect()).into_resp2()
-            }
-            Reply::Map(entries) => {
-                Reply::Map(entries.into_iter().map(|(name, value)| (name, value.into_resp2())).collect())
-            }
-            reply => reply,
-        }
-    }
-
     /// Appends the reply to `out`.
     pub fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
         let is_resp3 = protocol == Protocol::Resp3;

@@ -113,7 +113,7 @@ impl ForwardOp {
             let constraints = Constraints { until, ..self.job.constraints };
             let command = ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints };
             ToReplica::Redis { id, request: RedisRequest::Forward(Box::new(command)) }
-        } else if is_ordered && !cluster.peers.is_legacy(self.target) {
+        } else if is_ordered {
             ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms }
         } else {
             ToReplica::Forward { id, epoch, deadline_ms, request }

@@ -362,7 +362,7 @@ impl Coordinator {
             OperationKind::Forward(forward) if forward.target() == from && matches!(error, ReplicaError::Moved(_)) => {
                 self.on_undelivered(id, from, error)
             }
-            // `Late` is how a replica of protocol version 3 or older refuses a claim.
+            // The replica is up, so the round tries again instead of declining its requests.
             OperationKind::Claim(_) if matches!(error, ReplicaError::Late | ReplicaError::Moved(_)) => {
                 self.update_claim(id, |claim| claim.on_refused(from, 0));
             }

@@ -155,7 +155,7 @@ impl Operations {
             match action {
                 WriteAction::Mint { .. } => {}
                 WriteAction::Send { to, hint } => {
-                    let message = write.message(id, header, to, hint, &self.cluster.peers);
+                    let message = write.message(id, header, to, hint);
                     if self.lagging.is_due(&header.key, to) {
                         self.lagging.on_copied(&header.key, to, id);
                         let messages = write.catch_up_messages(id, header, to, &self.cluster).unwrap_or(vec![message]);
@@ -254,7 +254,7 @@ impl Operations {
             return None;
         };
         let (header, write) = self.table.write(id)?;
-        let message = object.and_then(|object| write.newer_message(object, id, header, to, &self.cluster.peers));
+        let message = object.and_then(|object| write.newer_message(object, id, header, to));
         let Some(message) = message else { return Some((id, to)) };
         self.lagging.on_copied(&header.key, to, id);
         self.stores.ask(to, header.route.partition, message);

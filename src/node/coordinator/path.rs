@@ -100,9 +100,6 @@ impl Path {
             return Ok(Path::Wait(LINK_POLL));
         }
         let is_edit = matches!(job.request.operation, request::Operation::Edit { .. });
-        if !is_edit && live().any(|store| cluster.peers.is_legacy(store)) {
-            return Ok(unordered);
-        }
         let has_declined = |store: StoreId| job.declined.iter().any(|(by, _)| *by == store);
         // The nodes on one side of a partition agree on the fallback, so their requests still have one order.
         let fallbacks =

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_core::id::StoreId;
-use kv_wire::handshake::VERSION_OF_ORDERING;
 
 use crate::env::{Moment, now};
 
@@ -55,11 +54,6 @@ impl Peers {
 
     pub fn is_starting(&self) -> bool {
         self.started.elapsed() < STARTUP_TIME
-    }
-
-    /// Whether a peer's protocol version predates the ordering protocol.
-    pub fn is_legacy(&self, store: StoreId) -> bool {
-        self.predates(store, VERSION_OF_ORDERING)
     }
 
     pub fn predates(&self, store: StoreId, version: u16) -> bool {

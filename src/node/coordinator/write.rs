@@ -23,7 +23,6 @@ use kv_wire::message::{ReplicaError, ToReplica};
 
 use super::cluster::ClusterView;
 use super::overtaken::Overtaken;
-use super::peers::Peers;
 use super::request::{Header, Job, Outcome};
 use crate::env::{Moment, now};
 use crate::stores::millis_left;
@@ -199,17 +198,10 @@ impl WriteOp {
         self.job
     }
 
-    pub fn message(
-        &mut self,
-        id: u64,
-        header: &Header,
-        to: StoreId,
-        hint: Option<StoreId>,
-        peers: &Peers,
-    ) -> ToReplica {
+    pub fn message(&mut self, id: u64, header: &Header, to: StoreId, hint: Option<StoreId>) -> ToReplica {
         self.hints.extend(hint.map(|primary| (to, primary)));
         let object = self.minted.as_ref().map(|minted| minted.object.clone()).unwrap_or_default();
-        self.message_with(object, id, header, to, peers)
+        self.message_with(object, id, header, to)
     }
 
     /// The messages for a replica that lacks pages of the collection: a request to fetch them followed by the write, or
@@ -222,7 +214,7 @@ impl WriteOp {
         cluster: &ClusterView,
     ) -> Option<Vec<ToReplica>> {
         let object = &self.minted.as_ref()?.object;
-        let message = |object| self.message_with(object, id, header, to, &cluster.peers);
+        let message = |object| self.message_with(object, id, header, to);
         Some(match cluster.fetches_pages(to, object) {
             true => vec![header.copy_message(cluster.store(), self.hint_for(to)), message(object.clone())],
             false => vec![message(cluster.whole(&header.key, object)?)],
@@ -234,21 +226,14 @@ impl WriteOp {
     }
 
     /// The message with `newer`, a whole object, if that includes this write.
-    pub fn newer_message(
-        &self,
-        newer: Bytes,
-        id: u64,
-        header: &Header,
-        to: StoreId,
-        peers: &Peers,
-    ) -> Option<ToReplica> {
+    pub fn newer_message(&self, newer: Bytes, id: u64, header: &Header, to: StoreId) -> Option<ToReplica> {
         let context = |object| Object::decode(object).ok().map(|object| object.context);
         let includes_write = context(&newer)?.dominates(&context(&self.minted.as_ref()?.object)?);
-        (includes_write && !diff::lacks_pages(&newer)).then(|| self.message_with(newer, id, header, to, peers))
+        (includes_write && !diff::lacks_pages(&newer)).then(|| self.message_with(newer, id, header, to))
     }
 
-    fn message_with(&self, object: Bytes, id: u64, header: &Header, to: StoreId, peers: &Peers) -> ToReplica {
-        match self.ballot.filter(|_| !peers.is_legacy(to)) {
+    fn message_with(&self, object: Bytes, id: u64, header: &Header, to: StoreId) -> ToReplica {
+        match self.ballot {
             Some(ballot) => {
                 let (key, epoch, deadline_ms) = (header.key.clone(), header.route.since, millis_left(header.deadline));
                 ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot }

@@ -112,16 +112,6 @@ impl Acceptor {
         }
     }
 
-    /// Grants a claim by a node of protocol version 3 or older, which fetches the object in a separate request.
-    pub fn grant_legacy(&mut self, key: &Bytes, ballot: Timestamp, written: Timestamp, by: (StoreId, u64)) -> bool {
-        self.fence.claim(key, ballot, written, by, self.started.elapsed())
-    }
-
-    /// Whether fetch `id` belongs to the key's legacy claim. True at most once per claim.
-    pub fn take_legacy_fetch(&mut self, key: &Bytes, id: u64) -> bool {
-        self.fence.take_call(key, id)
-    }
-
     pub fn on_flushed(&mut self, ticket: Ticket, is_durable: bool) {
         self.ceiling.on_flushed(ticket, is_durable);
     }

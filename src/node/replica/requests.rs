@@ -225,13 +225,7 @@ impl Replica {
         self.admission.check_deadline(turn, header.expires)?;
         self.parts.stats.count(Counter::ReplicaFetches);
         let slot = self.records.load(header.partition, key)?;
-        // The holder of a legacy claim must see writes in flight, or it would overwrite them. No client sees them
-        // before its own write is durable.
-        let cached = match self.acceptor.take_legacy_fetch(self.records.key(slot), header.id) {
-            true => self.records.cache().newest(slot),
-            false => self.records.cache().durable(slot),
-        };
-        self.fetched(header, cached)
+        self.fetched(header, self.records.cache().durable(slot))
     }
 
     /// Assigns a dot to a new write and stores it. The coordinator replicates the resulting object.
@@ -316,9 +310,6 @@ impl Replica {
         self.admission.check_write(turn, header.expires)?;
         self.parts.stats.count(Counter::ReplicaStores);
         let theirs = Object::decode(encoded).map_err(malformed)?;
-        if let Some(ballot) = theirs.claimed() {
-            return self.legacy_claim(turn, header, key, ballot).map(Ok);
-        }
         let is_new_hint = self.hints.admit(turn, hint, header.partition, key)?;
         let base = self.records.load_for_merge(header.partition, key)?;
         self.check_space(turn, header.partition, key, &base, &theirs)?;
@@ -342,15 +333,6 @@ impl Replica {
             Ok(ceiling) => Reply::after(ceiling.max(cache.ticket(slot)), self.fetched(header, cache.newest(slot))?),
             Err(ballot) => Reply::Now(ToCoordinator::ClaimRefused { id: header.id, ballot }),
         })
-    }
-
-    fn legacy_claim(&mut self, turn: &Turn, header: Header, key: &Key, ballot: Timestamp) -> Outcome {
-        let slot = self.records.load(header.partition, key)?;
-        let written = self.records.decode_newest(slot)?.object.context.time;
-        if !self.acceptor.grant_legacy(self.records.key(slot), ballot, written, (turn.asker, header.id)) {
-            return Err(ReplicaError::Late);
-        }
-        Ok(Reply::Now(self.stored(header, false, true)))
     }
 
     /// Stores a proposal if its ballot is still valid here.

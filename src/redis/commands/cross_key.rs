@@ -15,7 +15,7 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::transfer::{Dump, restore_arguments};
 use crate::session::Session;
-use crate::store::program::{Program, is_unsupported};
+use crate::store::program::Program;
 use crate::store::{Backoff, Client, Route, bucket_of};
 
 /// What to do if the destination exists.
@@ -140,10 +140,7 @@ async fn write_string(client: &Client, key: &Key, value: &Value, existing: Exist
     // The TTL of `Change::Put` is relative and drifts in transit. `SET` keeps the exact time, but not the metadata.
     if let (Some(at), None) = (expires_ms, metadata) {
         let set = Program::Commands(vec![vec!["set".into(), bytes.clone(), "pxat".into(), at.to_string().into()]]);
-        match client.edit(key, &Condition::Absent, &set.to_change()?).await {
-            Err(failure) if is_unsupported(&failure) => {}
-            result => return Ok(result?.done),
-        }
+        return Ok(client.edit(key, &Condition::Absent, &set.to_change()?).await?.done);
     }
     let lifetime = expires_ms.map_or(Lifetime::Unlimited, |at| Lifetime::Ms(at.saturating_sub(client.now_ms())));
     let put = Change::Put { value: bytes.clone(), metadata: metadata.clone(), lifetime };

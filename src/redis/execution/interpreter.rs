@@ -6,7 +6,7 @@ use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::mutant;
 use kv_core::request::{Failure, KeyState, Setting};
 use kv_lua::{self as lua, Budget, Invocation};
-use kv_resp::{Protocol, Reply};
+use kv_resp::Reply;
 use kv_wire::redis::TopicKind;
 
 use super::join::Joiner;
@@ -32,15 +32,9 @@ const STEP_COST: usize = 64;
 /// If the program is malformed or exceeds a limit. The key is then unchanged.
 pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Result<Bytes, Failure> {
     spend(program.len())?;
-    let program = Program::decode(program)?;
-    let is_legacy_script = matches!(program, Program::Script(_));
-    let (key, mode, steps) = match program {
+    let (key, mode, steps) = match Program::decode(program)? {
         Program::Steps { key, mode, steps } | Program::Mergeable { key, mode, steps } => (key, mode, steps),
         Program::Commands(list) => (Bytes::new(), Mode::Atomic, list.into_iter().map(WireStep::Command).collect()),
-        Program::Script(script) => {
-            let call = ScriptCall { script, protocol: Protocol::Resp2, seed: setting.now_ms };
-            (call.script.key.clone().unwrap_or_default(), Mode::Atomic, vec![WireStep::Script(call)])
-        }
     };
     let steps = steps.into_iter().map(Step::from_wire).collect::<Result<Vec<_>, _>>()?;
     // The replies cross a peer link in one message.
@@ -49,11 +43,7 @@ pub fn interpret(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Re
         Mode::Prefix => PREFIX_BYTES_MAX,
     };
     let mut entry = Entry::from_state(&key, state, *setting)?;
-    let mut replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
-    if is_legacy_script {
-        replies = replies.into_iter().map(Reply::into_resp2).collect();
-    }
-    let replies = encode_replies(&replies)?;
+    let replies = encode_replies(&evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?)?;
     entry.commit(state)?;
     Ok(replies)
 }
@@ -204,10 +194,11 @@ mod tests {
     use kv_core::key::Key;
     use kv_core::limits::Limits;
     use kv_core::request::{Operation, Value};
+    use kv_resp::Protocol;
 
     use super::*;
     use crate::arguments::split;
-    use crate::store::program::{decode_replies, is_unsupported};
+    use crate::store::program::decode_replies;
 
     struct NoPages;
 
@@ -278,8 +269,10 @@ mod tests {
         let Operation::Put { value: bytes, metadata, .. } = state.write(0) else { panic!("nothing was restored") };
         let mut state = state_of(vec![Value { bytes, metadata, written_ms: 0, expires_ms: None }]);
         let source = "redis.pcall('lpop', KEYS[1]) return redis.call('del', KEYS[1])".into();
-        let script = Program::Script(Script { source, key: Some("k".into()), arguments: vec![], is_read_only: false });
-        let failure = interpret(&script.encode().unwrap(), &mut state, &setting).unwrap_err();
+        let script = Script { source, key: Some("k".into()), arguments: vec![], is_read_only: false };
+        let steps = vec![WireStep::Script(ScriptCall { script, protocol: Protocol::Resp2, seed: 0 })];
+        let program = Program::Steps { key: "k".into(), mode: Mode::Atomic, steps };
+        let failure = interpret(&program.encode().unwrap(), &mut state, &setting).unwrap_err();
         assert_eq!((PageError::of(&failure), state.is_changed()), (Some(PageError::Missing), false));
     }
 
@@ -297,15 +290,14 @@ mod tests {
     }
 
     #[test]
-    fn programs_of_older_releases_run_and_get_resp2_replies() {
+    fn the_released_encoding_of_commands_runs() {
         assert_eq!(run_encoded(b"\x81\xa8Commands\x91\x91\xc4\x04incr"), (Ok(vec![Reply::Integer(1)]), true));
-        let script = b"\x81\xa6Script\x94\xc4\x13return {double=1.5}\xc4\x01k\x90\xc2";
-        assert_eq!(run_encoded(script), (Ok(vec![Reply::text("1.5")]), false));
     }
 
     #[test]
     fn a_program_of_a_newer_release_is_refused_whole() {
-        assert!(matches!(run(Mode::Atomic, "incr; future"), (Err(failure), false) if is_unsupported(&failure)));
+        let refusal = Failure::Invalid("malformed program: unknown command 'future'".into());
+        assert_eq!(run(Mode::Atomic, "incr; future"), (Err(refusal), false));
     }
 
     #[test]

@@ -12,9 +12,9 @@ use super::runner::run;
 use super::step::{KeyCall, Step};
 use crate::commands::multi::{Keyspace, MultiFunction};
 use crate::commands::{Scope, Task};
-use crate::error::{CommandError, CommandResult};
+use crate::error::CommandResult;
 use crate::session::Session;
-use crate::store::program::{Mode, is_unsupported};
+use crate::store::program::Mode;
 use crate::store::{Client, only_reply};
 use crate::table::{Call, Flag};
 
@@ -45,11 +45,7 @@ impl Keyspace for Cluster<'_> {
         Box::pin(async move {
             let step = Step::Command(KeyCall::named(command.as_bytes(), arguments.clone())?);
             if !step.is_read_only() {
-                match self.client.write_part(&key, command, arguments).await {
-                    // The runner has a fallback for older primaries.
-                    Err(CommandError::Store(failure)) if is_unsupported(&failure) => {}
-                    result => return result,
-                }
+                return self.client.write_part(&key, command, arguments).await;
             }
             only_reply(run(self.client, &key, std::iter::once(&step), Mode::Atomic).await?)
         })

@@ -12,24 +12,23 @@ use kv_core::access::{Need, Right};
 use kv_core::collection::PageError;
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState};
-use kv_node::admission::overloaded;
 use kv_resp::Reply;
 
 use super::interpreter::evaluate;
-use super::step::Step;
+use super::step::{KeyCall, Step};
 use crate::error::CommandError;
 use crate::semantics::{Entry, Primitive, Record, Value};
-use crate::store::program::{Mode, Program, is_unsupported, malformed};
-use crate::store::{Backoff, Client, Snapshot, unexpected_answer};
+use crate::store::program::{Mode, Program};
+use crate::store::{Client, Snapshot, unexpected_answer};
 use crate::table::Access;
 
 /// Steps on a string that touch at most this many bytes, and have at most this many arguments each, are not metered.
 const LIGHT_WORK_BYTES: usize = 256 << 10;
 const LIGHT_ARGUMENTS_MAX: usize = 64;
 
-/// The commands that every node with frame version 2 accepts in [`Program::Commands`], sorted. Never extend this list.
+/// Commands that neither create a collection nor need their key's name, sorted.
 #[rustfmt::skip]
-const LEGACY_COMMANDS: &[&str] = &[
+const STRING_COMMANDS: &[&str] = &[
     "append", "bitcount", "decr", "decrby", "delex", "expire", "expireat", "expiretime", "get", "getbit", "getdel",
     "getex", "getrange", "getset", "incr", "incrby", "incrbyfloat", "persist", "pexpire", "pexpireat", "pexpiretime",
     "psetex", "pttl", "set", "setbit", "setex", "setnx", "setrange", "strlen", "substr", "ttl", "type",
@@ -164,89 +163,27 @@ pub async fn run_program(
     mode: Mode,
     condition: &Condition,
 ) -> Result<Option<Vec<Reply>>, Failure> {
-    if !steps.iter().all(|step| is_legacy(step)) {
+    let commands = steps.iter().map(|step| string_command(step));
+    let are_string_commands = commands.clone().all(|call| call.is_some());
+    if !are_string_commands {
         client.node().await_collections().await;
     }
-    if client.merges(key) && *condition == Condition::Always && steps.iter().all(|step| step.is_mergeable()) {
-        return client.run(key, condition, to_program(key, steps, mode).into_mergeable()).await;
-    }
     let is_batch = mode == Mode::Prefix && steps.len() > 1;
-    // The legacy formats lack `Mode::Prefix` and a script's protocol and seed. Otherwise they are as good, and older
-    // primaries accept them at the first attempt.
-    let mut formats = [current_format, legacy_format];
-    if !is_batch && !steps.iter().any(|step| step.is_script()) {
-        formats.reverse();
-    }
-    for program in formats.iter().filter_map(|format| format(key, steps, mode)) {
-        match client.run(key, condition, program).await {
-            Err(failure) if is_unsupported(&failure) => {}
-            result => return result,
-        }
-    }
-    if is_batch {
-        // The pipeline resubmits the steps one by one, which does not suffer from contention.
-        return Err(malformed("the primary cannot run batches"));
-    }
-    compare_and_swap(client, key, steps, condition).await
-}
-
-fn current_format(key: &Key, steps: &[&Step], mode: Mode) -> Option<Program> {
-    Some(to_program(key, steps, mode))
+    let program = if client.merges(key) && *condition == Condition::Always && steps.iter().all(|s| s.is_mergeable()) {
+        to_program(key, steps, mode).into_mergeable()
+    } else if are_string_commands && !is_batch {
+        Program::Commands(commands.flatten().map(KeyCall::to_wire).collect())
+    } else {
+        to_program(key, steps, mode)
+    };
+    client.run(key, condition, program).await
 }
 
 fn to_program(key: &Key, steps: &[&Step], mode: Mode) -> Program {
     Program::Steps { key: key.name.clone(), mode, steps: steps.iter().map(|step| step.to_wire()).collect() }
 }
 
-fn is_legacy(step: &Step) -> bool {
-    matches!(step, Step::Command(call) if LEGACY_COMMANDS.binary_search(&call.command.name).is_ok())
-}
-
-fn legacy_format(_: &Key, steps: &[&Step], _: Mode) -> Option<Program> {
-    if let [Step::Script(call)] = steps {
-        return Some(Program::Script(call.script.clone()));
-    }
-    let commands = steps.iter().map(|step| match step {
-        Step::Command(call) if is_legacy(step) => Some(call.to_wire()),
-        _ => None,
-    });
-    commands.collect::<Option<_>>().map(Program::Commands)
-}
-
-/// For a primary that cannot run the program: reads the key, runs the steps here, and writes unless the key has
-/// changed. The entry has no environment, so the steps cannot create a collection.
-async fn compare_and_swap(
-    client: &Client,
-    key: &Key,
-    steps: &[&Step],
-    condition: &Condition,
-) -> Result<Option<Vec<Reply>>, Failure> {
-    let (mut reader, mut backoff) = (client.with_majority_reads(), Backoff::default());
-    (reader.options.strict, reader.options.sloppy) = (true, None);
-    loop {
-        let snapshot = reader.get(key).await?;
-        if snapshot.is_collection() {
-            let reason = "the key's primary cannot run this command on a collection; upgrade every node, then retry";
-            return Err(Failure::Invalid(reason.into()));
-        }
-        let Snapshot { values, context, .. } = snapshot;
-        if matches!(condition, Condition::Unchanged { since } if *since != context) {
-            return Ok(None);
-        }
-        let (owned, name, steps) = (client.clone(), key.name.clone(), to_owned(steps));
-        let apply = move || {
-            let setting = owned.setting(values.len());
-            let mut entry = Entry::from_values(&name, values, setting);
-            let replies = evaluate(steps.iter(), &mut entry, Mode::Atomic, owned.reply_bytes_max())?;
-            Ok::<_, Failure>((replies, entry.is_modified().then(|| entry.into_change())))
-        };
-        let (replies, change) = client.workers().run(apply).await?;
-        let Some(change) = change else { return Ok(Some(replies)) };
-        if client.edit(key, &Condition::Unchanged { since: context }, &change).await?.done {
-            return Ok(Some(replies));
-        }
-        if !backoff.wait().await {
-            return Err(overloaded("the retry limit for a contended key during an upgrade"));
-        }
-    }
+fn string_command(step: &Step) -> Option<&KeyCall> {
+    let Step::Command(call) = step else { return None };
+    STRING_COMMANDS.binary_search(&call.command.name).is_ok().then_some(call)
 }

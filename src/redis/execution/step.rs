@@ -33,7 +33,6 @@ impl KeyCall {
             Some(command @ Command { handler: Handler::Key(_) | Handler::Multi(_), .. }) => {
                 Ok(KeyCall { command, arguments })
             }
-            // A node of a newer release falls back to running the program itself.
             _ => Err(malformed(format_args!("unknown command '{}'", name.escape_ascii()))),
         }
     }

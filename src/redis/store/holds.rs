@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::channel::Route;
 use super::client::Client;
-use super::program::{Program, is_unsupported};
+use super::program::Program;
 use crate::error::CommandResult;
 
 const RENEWALS_PER_TIMEOUT: u32 = 8;
@@ -26,7 +26,7 @@ impl Client {
         let token = self.hold.map_or_else(|| self.new_token(), |hold| hold.token);
         let with = |action| Client { hold: Some(Hold { token, action }), ..self.clone() };
         if let Err(failure) = with(HoldAction::Acquire).change_hold(key).await
-            && !(failure.may_succeed_elsewhere() || failure.outcome_unknown() || is_unsupported(&failure))
+            && !(failure.may_succeed_elsewhere() || failure.outcome_unknown())
         {
             return Err(failure.into());
         }

@@ -8,22 +8,16 @@ use kv_core::allowance::BYTES_PER_WORK_UNIT;
 use kv_core::msgpack;
 use kv_core::request::{Change, Failure};
 use kv_resp::{Protocol, Reply};
-use kv_wire::message::ReplicaError;
 use serde::{Deserialize, Serialize};
 
 use super::client::unexpected_answer;
 
-/// Every release starts its refusal of a program that it does not understand with this text.
-const MALFORMED: &str = "malformed program";
-
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Program {
-    /// Since frame version 2. Each command is its name and the arguments after the key. A command over several keys
+    /// Atomic commands, without the key. Each is its name and the arguments after the key. A command over several keys
     /// has all its arguments, and each key among them refers to the program's key.
     Commands(Vec<Vec<Bytes>>),
-    /// Since frame version 2. The sender may not know the RESP3 reply types.
-    Script(Script),
-    /// Since frame version 4.
+    /// Commands and scripts.
     Steps { key: Bytes, mode: Mode, steps: Vec<WireStep> },
     /// Like `Steps`, if all of them only read or can be merged. The coordinator recognizes this variant by its name.
     Mergeable { key: Bytes, mode: Mode, steps: Vec<WireStep> },
@@ -76,7 +70,6 @@ impl Program {
         };
         match self {
             Program::Commands(commands) => commands.iter().map(|words| cost(words)).sum(),
-            Program::Script(script) => cost(&script.arguments),
             Program::Steps { steps, .. } | Program::Mergeable { steps, .. } => steps.iter().map(step_cost).sum(),
         }
     }
@@ -103,14 +96,5 @@ pub fn decode_replies(bytes: &[u8]) -> Result<Vec<Reply>, Failure> {
 }
 
 pub fn malformed(reason: impl std::fmt::Display) -> Failure {
-    Failure::Invalid(format!("{MALFORMED}: {reason}"))
-}
-
-/// Whether the primary did nothing because its release is too old for the program.
-pub fn is_unsupported(failure: &Failure) -> bool {
-    match failure {
-        Failure::Invalid(reason) => reason.starts_with(MALFORMED),
-        Failure::Unavailable { reason, .. } => *reason == ReplicaError::Older.to_string(),
-        _ => false,
-    }
+    Failure::Invalid(format!("malformed program: {reason}"))
 }

@@ -10,7 +10,6 @@ use kv_core::collection::{self, PageError, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
-use kv_core::quorum::age::Reading;
 use kv_core::quorum::claim::ClaimMachine;
 use kv_core::quorum::write_back::WriteBack;
 use kv_core::request::{Answer, Condition, Edited, Failure, Kind, Operation, Options, Request, Value};
@@ -256,7 +255,6 @@ impl Round {
             && claim.made.elapsed() < CLAIM_LIFETIME
             && cluster.peers.is_stable_since(claim.made)
             && self.jobs(table).all(is_eligible)
-            && !self.route.owners.iter().any(|store| cluster.peers.is_legacy(*store))
             // An unreachable node may be taking sloppy writes, which only a current timestamp outranks.
             && cluster.reaches_all_members(view);
         can_continue.then(|| {
@@ -280,14 +278,8 @@ impl Round {
         let mut machine = ClaimMachine::new(cluster.store(), primaries, self.needs.r, conflict, &cluster.live());
         if machine.outcome().is_none() {
             for to in machine.pending() {
-                if cluster.peers.is_legacy(to) {
-                    // A refusal of the store request arrives before the answer to the fetch.
-                    stores.ask(to, partition, header.store_message(id, Object::claim(ballot).encode(), None));
-                    stores.ask(to, partition, header.fetch_message(id, Reading::Strict));
-                } else {
-                    let (key, deadline_ms) = (self.key.clone(), millis_left(header.deadline));
-                    stores.ask(to, partition, ToReplica::Claim { id, epoch, deadline_ms, key, ballot });
-                }
+                let (key, deadline_ms) = (self.key.clone(), millis_left(header.deadline));
+                stores.ask(to, partition, ToReplica::Claim { id, epoch, deadline_ms, key, ballot });
             }
             (self.claim, self.is_locked) = (Some(Claim { ballot, epoch, made: header.arrived }), true);
         }

@@ -283,7 +283,7 @@ impl<'a> Entry<'a> {
     }
 
     /// The change that stores a modified entry. It must not hold a collection.
-    pub fn into_change(self) -> Change {
+    fn into_change(self) -> Change {
         match self.state {
             State::Present(Record { value: Value::String(value), metadata, expires_ms }) => {
                 let remaining = |at: u64| Lifetime::Ms(at.saturating_sub(self.setting.now_ms));
