@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use kv_core::access::is_denial;
-use kv_core::collection::is_wrong_type;
 use kv_core::id::NodeId;
 use kv_core::request::Failure;
+use kv_wire::compat::is_wrong_type;
 use kv_wire::tree::TreeFailure;
 
 use super::servers::BadServers;

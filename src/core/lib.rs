@@ -8,7 +8,7 @@
 //! | requests | [`request`], [`key`], [`bucket`], [`limits`], [`access`], [`listing`] |
 //! | Redis data types | `collection` |
 //! | placement and rebalancing | [`ring`], [`transfer`] |
-//! | replication | [`quorum`], [`version`], [`hint`] |
+//! | replication | [`path`], [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
 //! | overload and clock skew | [`shedding`], [`yielding`], `allowance`, [`skew`] |
 //! | encoding | [`msgpack`], [`blob`] |
@@ -29,6 +29,7 @@ pub mod listing;
 pub mod merkle;
 pub mod msgpack;
 pub mod mutants;
+pub mod path;
 pub mod quorum;
 pub mod reap;
 pub mod request;

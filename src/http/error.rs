@@ -7,8 +7,9 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
 use kv_core::access::Denied;
-use kv_core::collection::{WRONG_TYPE, is_wrong_type};
+use kv_core::collection::WRONG_TYPE;
 use kv_core::request::{Failure, Kind};
+use kv_wire::compat::is_wrong_type;
 use kv_wire::tree::TreeFailure;
 
 /// An error status with a plain-text body.

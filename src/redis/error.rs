@@ -6,9 +6,10 @@
 use std::borrow::Cow;
 
 use kv_core::access::Denied;
-use kv_core::collection::{PageError, WRONG_TYPE, is_wrong_type};
+use kv_core::collection::{PageError, WRONG_TYPE};
 use kv_core::request::Failure;
 use kv_resp::Reply;
+use kv_wire::compat::is_wrong_type;
 
 /// An error message quotes at most this much client input.
 pub const QUOTE_BYTES_MAX: usize = 128;

@@ -10,6 +10,7 @@ pub mod access;
 pub mod change;
 pub mod chunk;
 pub mod collection;
+pub mod compat;
 pub mod dial;
 pub mod exchange;
 pub mod frame;

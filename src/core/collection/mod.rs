@@ -90,7 +90,8 @@ impl PageError {
         Failure::Unavailable { node, reason: self.to_string() }
     }
 
-    /// Whether a request failed for lack of pages. It had no effect, and a replica that has them can run it.
+    /// The inverse of [`PageError::failure`], for applications. Nodes use `compat::page_error` of the wire crate, which
+    /// does not depend on this release's wording.
     pub fn of(failure: &Failure) -> Option<PageError> {
         let Failure::Unavailable { reason, .. } = failure else { return None };
         [PageError::Missing, PageError::Corrupt].into_iter().find(|error| error.to_string() == *reason)
@@ -155,10 +156,6 @@ pub fn wrong_type(value: &[u8]) -> Failure {
 /// `None` for a counter or an invalid value.
 pub fn kind_of(value: &[u8]) -> Option<Kind> {
     if merge::is_mergeable(value) { merge::kind_of(value) } else { root::kind_of(value) }
-}
-
-pub fn is_wrong_type(failure: &Failure) -> bool {
-    matches!(failure, Failure::Invalid(reason) if reason.starts_with(WRONG_TYPE))
 }
 
 /// A sibling's value, if it is a collection.

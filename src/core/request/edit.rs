@@ -15,9 +15,6 @@ use crate::limits::Limits;
 use crate::mutant;
 use crate::version::Context;
 
-/// How a program starts if all its commands only read or can be merged with concurrent ones.
-const MERGEABLE_PROGRAM: &[u8] = b"\x81\xa9Mergeable";
-
 /// A conditional change of one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Edit {
@@ -444,17 +441,6 @@ impl Edit {
             Change::Append { bytes } | Change::Run { program: bytes } => bytes.len(),
             Change::Delete | Change::Add { .. } | Change::Expire { .. } => 0,
         }
-    }
-
-    /// Whether the edit promises no exclusivity, so that it needs no majority if its key is mergeable.
-    pub fn is_mergeable(&self) -> bool {
-        let is_unconditional = self.condition == Condition::Always && !self.fetch;
-        is_unconditional
-            && match &self.change {
-                Change::Add { .. } | Change::Expire { .. } => true,
-                Change::Run { program } => program.starts_with(MERGEABLE_PROGRAM),
-                Change::Put { .. } | Change::Delete | Change::Append { .. } => false,
-            }
     }
 
     /// Whether the edit depends on the value, and not only on its presence.

@@ -119,16 +119,6 @@ impl ClusterView {
         !self.peers.predates(store, VERSION_OF_PAGE_COPIES) && diff::has_large_collection(object)
     }
 
-    /// Whether the new keys of the key's bucket are mergeable. Not before every member supports that.
-    pub fn merges(&self, view: &RingView, key: &Key) -> bool {
-        view.buckets.merges(&key.bucket) && self.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled())
-    }
-
-    pub fn reaches_all_members(&self, view: &RingView) -> bool {
-        let members = view.ring.members().iter().filter(|member| member.node != NodeId(0));
-        members.count() == self.parts.health.load().len() + 1
-    }
-
     /// A node with a lease may serve strict requests, and will promptly learn of any newer ring.
     pub fn has_lease(&self) -> bool {
         self.parts.lease.is_held(self.parts.env.boot_time())

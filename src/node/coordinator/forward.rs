@@ -1,11 +1,8 @@
-//! Chooses the node that coordinates a write, and forwards requests to it. A request is forwarded at most once.
+//! Forwards a request to the node that coordinates it. A request is forwarded at most once.
 
 use std::time::Duration;
 
-use kv_core::id::{Epoch, StoreId};
-use kv_core::quorum::size::QuorumSizes;
-use kv_core::request::Failure;
-use kv_core::ring::Route;
+use kv_core::id::StoreId;
 use kv_core::version::{Timestamp, from_wall_us};
 use kv_wire::handshake::VERSION_OF_CONSTRAINTS;
 use kv_wire::message::ToReplica;
@@ -25,50 +22,6 @@ const START_ROUND_TRIPS: u32 = 4;
 /// The transfer of a large write is expected to take one part in this many of its extra time.
 const TRANSFER_DIVISOR: u32 = 8;
 const DOUBLINGS_MAX: u32 = 12;
-
-/// Where a write is coordinated.
-pub enum Placement {
-    Local,
-    /// On the first of these stores that accepts it.
-    Remote(Vec<StoreId>),
-    /// Undecided until this node has the ring of this epoch.
-    AwaitRing(Epoch),
-}
-
-impl Placement {
-    /// Writes are normally minted by a primary that serves reads. If a forwarded write reaches another node, the newer
-    /// of the two nodes' rings decides.
-    pub fn choose(cluster: &ClusterView, route: &Route, sizes: QuorumSizes, job: &Job) -> Result<Placement, Failure> {
-        let is_primary = route.owners(sizes.n).contains(&cluster.store());
-        match job.forwarded {
-            // A claim is valid only among the primaries that granted it.
-            epoch if job.is_claimed() && epoch != Some(route.since) => Err(Failure::Moved { epoch: route.since }),
-            Some(epoch) if !is_primary && epoch < route.since => Err(Failure::Moved { epoch: route.since }),
-            Some(epoch) if !is_primary && epoch > route.since && cluster.has_lease() => Ok(Placement::AwaitRing(epoch)),
-            Some(_) => Ok(Placement::Local),
-            None if is_primary && cluster.accepts_writes() => Ok(Placement::Local),
-            None => {
-                let targets = targets(cluster, route, sizes, is_primary);
-                Ok(if targets.is_empty() { Placement::Local } else { Placement::Remote(targets) })
-            }
-        }
-    }
-}
-
-/// The other live primaries, fastest first. If there are none and the write is sloppy, the live fallbacks.
-fn targets(cluster: &ClusterView, route: &Route, sizes: QuorumSizes, is_primary: bool) -> Vec<StoreId> {
-    let (own, live) = (cluster.store(), cluster.live());
-    let is_target = |store: &StoreId| *store != own && live(*store) && !cluster.peers.is_drained(*store);
-    let mut targets: Vec<StoreId> = route.owners(sizes.n).iter().copied().filter(is_target).collect();
-    targets.sort_by_key(|&store| cluster.latencies.p50_us(store));
-    // This node acts as the fallback itself, unless it takes no writes at all or none for this partition.
-    let can_coordinate = (route.others.contains(&own) || route.strangers.contains(&own)) && cluster.accepts_writes();
-    if targets.is_empty() && sizes.sloppy && !is_primary && !can_coordinate {
-        let arriving_or_departing = route.others(sizes.n).iter().copied();
-        targets = arriving_or_departing.chain(route.fallbacks(sizes.n)).filter(is_target).collect();
-    }
-    targets
-}
 
 /// A request that another node coordinates.
 pub struct ForwardOp {
@@ -107,8 +60,9 @@ impl ForwardOp {
     pub fn send(&mut self, id: u64, header: &Header, cluster: &ClusterView, stores: &mut Stores) {
         let (epoch, deadline_ms, request) =
             (header.route.since, millis_left(header.deadline), self.job.request.clone());
-        let Job { is_ordered, expires_ms, .. } = *self.job;
-        let message = if self.job.is_command && !cluster.peers.predates(self.target, VERSION_OF_CONSTRAINTS) {
+        let Job { source, expires_ms, .. } = *self.job;
+        let is_ordered = source.is_ordered();
+        let message = if source.is_local_command() && !cluster.peers.predates(self.target, VERSION_OF_CONSTRAINTS) {
             let until = self.job.may_be_outranked().then(|| self.extend_limit(cluster));
             let constraints = Constraints { until, ..self.job.constraints };
             let command = ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints };

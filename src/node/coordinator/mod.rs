@@ -17,6 +17,8 @@
 //! | `read`, `WriteOp`, `ForwardOp`, `WriteBackOp`, `CatchUpOp` | the state, messages and result of one operation |
 //! | `ClusterView` | the ring, the lease, and what is known about peers |
 //!
+//! These parts do not choose a request's path. They execute the decisions of [`kv_core::path`].
+//!
 //! A plain write passes through `Coordinator::admit`, `Router::launch`, `Operations::start_write`, and then
 //! `Operations::apply_write` once for each reply.
 
@@ -28,10 +30,10 @@ mod lagging;
 mod latency;
 pub mod messages;
 mod metrics;
+mod node_state;
 mod operations;
 mod ordering;
 mod overtaken;
-mod path;
 mod peers;
 mod read;
 mod request;
@@ -46,18 +48,20 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
-use kv_core::collection;
-use kv_core::id::{Partition, StoreId};
-use kv_core::quorum::claim::ClaimMachine;
-use kv_core::request::{Failure, Kind, Operation as Requested};
-use kv_wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::redis::RedisResponse;
 
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
 use self::messages::{Call, Flush, OrderedCall};
 use self::operations::Operations;
 pub use self::ordering::holds::HOLD_TIMEOUT;
+use kv_core::collection;
+use kv_core::id::{Partition, StoreId};
+use kv_core::path::Source;
+use kv_core::quorum::claim::ClaimMachine;
+use kv_core::request::{Failure, Kind, Operation as Requested};
+use kv_wire::message::{Object, ReplicaError, ToCoordinator, ToReplica};
+use kv_wire::redis::RedisResponse;
+
 use self::ordering::sequencer::Sequencer;
 use self::request::{Continuation, Job, PendingRequest, ReplyTo};
 use self::router::Router;
@@ -170,9 +174,14 @@ impl Coordinator {
     /// Starts a call, or refuses it if it is invalid or the node is stopping or overloaded.
     fn admit(&mut self, OrderedCall { call, expires_ms, is_ordered, constraints }: OrderedCall) {
         let Call { id, request, caller, permit, arrived, deadline, forwarded } = call;
-        let mut job = Job::new(request);
-        (job.forwarded, job.is_ordered, job.expires_ms) = (forwarded, is_ordered, expires_ms);
-        (job.is_command, job.constraints) = (is_ordered && forwarded.is_none(), constraints);
+        let source = match (forwarded, is_ordered) {
+            (None, false) => Source::Client,
+            (None, true) => Source::Command,
+            (Some(epoch), false) => Source::Forwarded(epoch),
+            (Some(epoch), true) => Source::ForwardedCommand(epoch),
+        };
+        let mut job = Job::new(request, source);
+        (job.expires_ms, job.constraints) = (expires_ms, constraints);
         let command_key = job.may_be_outranked().then(|| job.request.operation.key().token());
         let reply_to = ReplyTo::Caller { id, answers: caller, permit, is_forwarded: forwarded.is_some(), command_key };
         let (kind, key) = (job.kind(), job.request.operation.key());
@@ -181,7 +190,7 @@ impl Coordinator {
         }
         let config = self.ops.cluster.config();
         // A request for a key with a running round is declined after that round, so the next primary has no rival.
-        let joins_queue = || job.may_queue() && self.sequencer.has_queue(key) && self.drained.is_some();
+        let joins_queue = || job.routed().may_queue() && self.sequencer.has_queue(key) && self.drained.is_some();
         let checked = if self.is_stopping && !joins_queue() {
             Err(Failure::ShuttingDown)
         } else if let Requested::Put { metadata, .. } = &job.request.operation

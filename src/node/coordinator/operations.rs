@@ -9,6 +9,7 @@ use kv_core::collection;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::{Placement, Source};
 use kv_core::quorum::read::{ReadAction, ReadMachine};
 use kv_core::quorum::size::write_sizes;
 use kv_core::quorum::write::{WriteAction, WriteMachine};
@@ -19,7 +20,7 @@ use kv_wire::message::{ReplicaError, ToReplica};
 use kv_wire::redis::RedisRequest;
 
 use super::cluster::ClusterView;
-use super::forward::{ForwardOp, Placement};
+use super::forward::ForwardOp;
 use super::lagging::LaggingReplicas;
 use super::metrics::RequestMetrics;
 use super::read::{self, ReadRepairer};
@@ -114,19 +115,19 @@ impl Operations {
         let (own, bucket) = (self.cluster.store(), view.buckets.get(&header.key.bucket));
         let sizes = write_sizes(&job.request.options, bucket, view.ring.replication)?;
         let content = Content::of(&self.cluster, &job, bucket)?;
-        match Placement::choose(&self.cluster, &header.route, sizes, &job)? {
+        match Placement::choose(&self.cluster, &header.route, sizes, job.source, &job.mode)? {
             Placement::Local => self.cluster.check_lease(view, term, sizes, Kind::Write)?,
             Placement::Remote(targets) => return Ok(self.forward(header, ForwardOp::new(job, targets))),
             Placement::AwaitRing(epoch) => return Ok(self.await_ring(header, job, epoch)),
         }
         let (mut machine, actions) = WriteMachine::start(sizes, header.route.clone(), own, &self.cluster.live())
             .map_err(|shortfall| self.cluster.failure(&header, Kind::Write, shortfall))?;
-        machine.prefers_primaries = job.is_of_round;
+        machine.prefers_primaries = job.source.is_round();
         let hint = actions.iter().find_map(|action| match action {
             WriteAction::Mint { hint } => *hint,
             _ => None,
         });
-        let (id, mut write) = (self.table.next_id(), WriteOp::new(machine));
+        let (id, mut write) = (self.table.next_id(), WriteOp::new(machine, &job));
         match content {
             Content::New(new) => {
                 // The replica takes the timestamp as a lower bound, so only the time can keep it within the sender's
@@ -389,7 +390,7 @@ impl Operations {
             OperationKind::Queued(queued) => (Some(&*queued.job), queued.ballot),
             _ => (None, 0),
         };
-        if let Some(after) = job.filter(|job| job.is_command && job.is_ordered).and_then(|job| job.constraints.after)
+        if let Some(after) = job.filter(|job| job.source == Source::Command).and_then(|job| job.constraints.after)
             && let (Some(redis), Ok(_)) = (&self.cluster.redis, &result)
         {
             redis.unresolved.resolve(header.key.token(), after);

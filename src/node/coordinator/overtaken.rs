@@ -10,9 +10,9 @@ use kv_core::bucket::QuorumSize;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::Source;
 use kv_core::quorum::read::{Candidates, ReadAction, ReadMachine};
 use kv_core::quorum::size::QuorumSizes;
-use kv_core::quorum::write::WriteMachine;
 use kv_core::request::{Answer, Operation, Options, Request};
 use kv_core::version::{Object, Payload, Sibling, Timestamp};
 
@@ -26,10 +26,11 @@ pub struct Overtaken {
 }
 
 impl Overtaken {
-    /// `object` is what `write` stored, and replica `at` has the newer version. `until` limits the timestamp.
+    /// `object` is what the write stored, and replica `at` has the newer version. `until` limits the timestamp.
     pub fn new(
         header: &Header,
-        write: &WriteMachine,
+        source: Source,
+        sizes: QuorumSizes,
         object: &Bytes,
         at: StoreId,
         until: Option<Timestamp>,
@@ -37,9 +38,8 @@ impl Overtaken {
     ) -> Option<Overtaken> {
         let object = Object::decode(object).ok()?;
         let written = object.latest_command().filter(|_| !mutant!(StayOvertaken))?;
-        let mut job = Job::new(request_for(&header.key, written, write.sizes(), now_ms));
-        (job.forwarded, job.expires_ms) = (Some(header.route.since), written.expires_ms);
-        (job.is_of_round, job.constraints.until) = (write.prefers_primaries, until);
+        let mut job = Job::new(request_for(&header.key, written, sizes, now_ms), source.repeated(header.route.since));
+        (job.expires_ms, job.constraints.until) = (written.expires_ms, until);
         let sizes = QuorumSizes { n: 1, needed: 1, primaries: 0, sloppy: false };
         let candidates = Candidates { live: vec![at], ..Candidates::default() };
         let (read, actions) = ReadMachine::start(sizes, Default::default(), candidates).ok()?;

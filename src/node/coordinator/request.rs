@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::id::{NodeId, StoreId};
 use kv_core::key::{Key, Token};
+use kv_core::path::{Requirements, RoutedRequest, Source, WriteMode};
 use kv_core::quorum::age::Reading;
-use kv_core::quorum::size::QuorumSizes;
-use kv_core::request::{Answer, Edited, Failure, Kind, Operation, Request};
+use kv_core::request::{Answer, Edited, Failure, Kind, Request};
 use kv_core::ring::Route;
 use kv_core::version::Timestamp;
-use kv_core::version::fence::Ballot;
-use kv_core::version::mint::Time;
+use kv_wire::compat;
 use kv_wire::message::ToReplica;
 use kv_wire::redis::Constraints;
 
@@ -24,19 +23,9 @@ use crate::stores::{copy_request, millis_left};
 /// A request with its routing state.
 pub struct Job {
     pub request: Request,
-    /// The partition's epoch on the node that forwarded the request. A request is forwarded only once.
-    pub forwarded: Option<Epoch>,
-    /// The write's timestamp; `None` is the current time.
-    pub time: Option<Time>,
-    /// Set if replicas must treat the write as a proposal.
-    pub ballot: Option<Ballot>,
-    /// Whether the request takes part in its key's total order.
-    pub is_ordered: bool,
-    /// Whether a Redis connection of this node sent the request. Unlike `is_ordered`, it outlasts a sloppy fallback.
-    pub is_command: bool,
+    pub source: Source,
+    pub mode: WriteMode,
     pub constraints: Constraints,
-    /// Whether this is the write of a round, which carries the effects of ordered requests.
-    pub is_of_round: bool,
     /// Overrides the TTL of a `Put` with an expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
     /// Primaries that refused to queue the request.
@@ -44,24 +33,21 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn new(request: Request) -> Box<Job> {
-        Box::new(Job {
-            request,
-            forwarded: None,
-            time: None,
-            ballot: None,
-            is_ordered: false,
-            is_command: false,
-            constraints: Constraints::default(),
-            is_of_round: false,
-            expires_ms: None,
-            declined: vec![],
-        })
+    pub fn new(request: Request, source: Source) -> Box<Job> {
+        let (mode, constraints) = (WriteMode::Ordinary, Constraints::default());
+        Box::new(Job { request, source, mode, constraints, expires_ms: None, declined: vec![] })
+    }
+
+    /// The part of the job that decides its path.
+    pub fn routed(&self) -> RoutedRequest<'_> {
+        let Job { request, source, constraints, declined, .. } = self;
+        let program = compat::program_kind(&request.operation);
+        RoutedRequest { request, source: *source, program, after: constraints.after, declined }
     }
 
     /// Whether the key's next command must outrank this request if its outcome is unknown.
     pub fn may_be_outranked(&self) -> bool {
-        self.is_command && self.request.operation.is_write() && self.constraints.hold_change().is_none()
+        self.source.is_local_command() && self.request.operation.is_write() && self.constraints.hold_change().is_none()
     }
 
     /// Whether the sender forbids a write with this timestamp.
@@ -71,24 +57,6 @@ impl Job {
 
     pub fn kind(&self) -> Kind {
         if self.request.operation.is_write() { Kind::Write } else { Kind::Read }
-    }
-
-    pub fn may_queue(&self) -> bool {
-        self.is_ordered || matches!(self.request.operation, Operation::Edit { .. })
-    }
-
-    /// Whether this is a write without a causal context.
-    pub fn is_plain_write(&self) -> bool {
-        matches!(self.request.operation, Operation::Put { context: None, .. } | Operation::Delete { context: None, .. })
-    }
-
-    pub fn is_claimed(&self) -> bool {
-        matches!(self.time, Some(Time::Claimed(_) | Time::Stamped(..)))
-    }
-
-    /// Whether the request may use a sloppy quorum when it cannot be ordered.
-    pub fn may_fall_back(&self, needs: Requirements) -> bool {
-        self.is_plain_write() && !needs.is_strict
     }
 }
 
@@ -139,7 +107,7 @@ pub struct Header {
     pub sent: Moment,
     /// Replicas that were slow to reply and their latencies, for the slow request log.
     pub slow_replies: Vec<(StoreId, Duration)>,
-    /// As in [`Job`].
+    /// See [`Source::is_ordered`].
     pub is_ordered: bool,
 }
 
@@ -180,28 +148,6 @@ impl Header {
         let (key, epoch, deadline_ms) = (self.key.clone(), self.route.since, millis_left(self.deadline));
         ToReplica::Fetch { id, epoch, deadline_ms, key, reading }
     }
-}
-
-/// What a queued request needs of its round. Only requests with equal requirements share one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Requirements {
-    pub n: u8,
-    /// Primaries that must grant the claim.
-    pub r: u8,
-    /// Replicas that must store the write.
-    pub w: u8,
-    /// Whether the request must be linearizable under every fault.
-    pub is_strict: bool,
-    /// Set if the request needs no majority, provided that its key is mergeable.
-    pub merge: Option<MergeQuorums>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct MergeQuorums {
-    pub read: QuorumSizes,
-    pub write: QuorumSizes,
-    /// Whether to try for a claim first.
-    pub claims: bool,
 }
 
 /// A request in its key's queue, or in a round.

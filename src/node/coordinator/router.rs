@@ -15,17 +15,16 @@
 
 use kv_core::id::{Epoch, StoreId};
 use kv_core::mutant;
+use kv_core::path::{Path, Requirements, Source, WriteMode};
 use kv_core::request::{self, Answer, Failure, Kind, Request};
 use kv_core::version::Context;
-use kv_core::version::mint::Time;
 use kv_wire::message::ReplicaError;
 
 use super::forward::ForwardOp;
 use super::operations::Operations;
 use super::ordering::queue::Queues;
-use super::path::Path;
 use super::read;
-use super::request::{Continuation, Header, Job, Outcome, PendingRequest, Queued, ReplyTo, Requirements, changed};
+use super::request::{Continuation, Header, Job, Outcome, PendingRequest, Queued, ReplyTo, changed};
 use super::table::{Alarm, Operation, OperationKind};
 use crate::env::now;
 use crate::stats::Counter;
@@ -47,15 +46,18 @@ impl<'a> Router<'a> {
         let (term, view) = self.ops.cluster.leased_ring();
         let key = job.request.operation.key().clone();
         let route = view.route(view.ring.partition_of(&key)).clone();
-        let (kind, path) = (job.kind(), Path::choose(&self.ops.cluster, &view, &route, &job));
-        let header = Header { is_ordered: job.is_ordered, ..Header::new(key, route, arrived, deadline) };
+        let (kind, path) =
+            (job.kind(), Path::choose(&self.ops.cluster, &view.ring, &view.buckets, &route, job.routed()));
+        let header = Header { is_ordered: job.source.is_ordered(), ..Header::new(key, route, arrived, deadline) };
         let started = match path {
-            Ok(Path::Direct) if kind == Kind::Read => {
+            Ok(Path::Read) => {
                 let planned = read::plan(&self.ops.cluster, &view, term, &header, &job.request.options);
                 planned.map(|(machine, actions)| self.ops.start_read(header, machine, actions))
             }
-            Ok(Path::Direct) => self.ops.start_write(&view, term, header, job),
-            Ok(Path::Queue { primary, needs }) => Ok(self.send_to_queue(header, job, primary, needs)),
+            Ok(Path::Write) => self.ops.start_write(&view, term, header, job),
+            Ok(Path::Queue(needs)) => Ok(self.enqueue(header, job, needs)),
+            Ok(Path::Forward(primary)) => Ok(self.ops.forward(header, ForwardOp::new(job, vec![primary]))),
+            Ok(Path::AwaitRing(epoch)) => Ok(self.ops.await_ring(header, job, epoch)),
             Ok(Path::Wait(pause)) => {
                 let id = self.ops.table.add(header, OperationKind::Waiting { until: Epoch::default(), job });
                 self.ops.table.set_alarm(now() + pause, id, Alarm::Retry);
@@ -76,23 +78,15 @@ impl<'a> Router<'a> {
         }
     }
 
-    fn send_to_queue(&mut self, header: Header, job: Box<Job>, primary: StoreId, needs: Requirements) -> u64 {
-        match job.forwarded {
-            None if primary != self.ops.cluster.store() => self.ops.forward(header, ForwardOp::new(job, vec![primary])),
-            Some(epoch) if epoch > header.route.since && self.ops.cluster.has_lease() => {
-                self.ops.await_ring(header, job, epoch)
-            }
-            _ => {
-                let key = header.key.clone();
-                if job.constraints.hold.is_some() {
-                    self.queues.wake(&key);
-                }
-                let queued = Queued { job, needs, is_written: false, ballot: 0 };
-                let id = self.ops.table.add(header, OperationKind::Queued(queued));
-                self.queues.push(key, id);
-                id
-            }
+    fn enqueue(&mut self, header: Header, job: Box<Job>, needs: Requirements) -> u64 {
+        let key = header.key.clone();
+        if job.constraints.hold.is_some() {
+            self.queues.wake(&key);
         }
+        let queued = Queued { job, needs, is_written: false, ballot: 0 };
+        let id = self.ops.table.add(header, OperationKind::Queued(queued));
+        self.queues.push(key, id);
+        id
     }
 
     /// Starts a request again that has had no effect.
@@ -104,12 +98,12 @@ impl<'a> Router<'a> {
 
     /// Primary `by` refused ordered request `id` without executing it. The client's node tries the next primary.
     pub fn decline(&mut self, id: u64, by: StoreId, reason: Failure) {
-        let is_forwarded = match self.ops.table.get(id).map(|operation| &operation.kind) {
-            Some(OperationKind::Queued(queued)) => queued.job.forwarded.is_some(),
-            Some(OperationKind::Forward(forward)) => forward.job().forwarded.is_some(),
+        let source = match self.ops.table.get(id).map(|operation| &operation.kind) {
+            Some(OperationKind::Queued(queued)) => queued.job.source,
+            Some(OperationKind::Forward(forward)) => forward.job().source,
             _ => return,
         };
-        if is_forwarded {
+        if source.assigned_at().is_some() {
             self.ops.finish(id, Err(reason));
         } else if let Some(mut pending) = self.ops.table.withdraw(id) {
             pending.job.declined.push((by, reason));
@@ -121,7 +115,7 @@ impl<'a> Router<'a> {
     pub fn forward_elsewhere(&mut self, id: u64, by: StoreId, refusal: Failure) {
         let Some((header, forward)) = self.ops.table.forwarded_to(id, by) else { return };
         // An overloaded primary still runs the key's queue, and a second queue would only compete with it.
-        if forward.job().may_queue() && !matches!(refusal, Failure::Overloaded { .. }) {
+        if forward.job().routed().may_queue() && !matches!(refusal, Failure::Overloaded { .. }) {
             self.decline(id, by, refusal);
         } else if forward.advance(&self.ops.cluster.peers) {
             forward.send(id, header, &self.ops.cluster, &mut self.ops.stores);
@@ -147,14 +141,14 @@ impl<'a> Router<'a> {
     /// Runs a `SET` or `DEL` on its own quorum, outside the key's queue.
     pub fn write_sloppy(&mut self, mut pending: PendingRequest) {
         let job = &mut pending.job;
-        job.is_ordered = false;
+        job.source = job.source.unordered();
         if let request::Operation::Put { ttl_ms, .. } = &mut job.request.operation {
             // A plain write that is forwarded carries only a TTL.
             *ttl_ms = job.expires_ms.map(|at| at.saturating_sub(self.ops.cluster.env().wall_ms()));
             return self.launch(pending);
         }
         let operation = request::Operation::Get { key: job.request.operation.key().clone() };
-        let job = Job::new(Request { operation, options: job.request.options.clone() });
+        let job = Job::new(Request { operation, options: job.request.options.clone() }, Source::Client);
         let (arrived, deadline) = (pending.arrived, pending.deadline);
         let reply_to = ReplyTo::Internal(Continuation::DeleteRead(Box::new(pending)));
         self.launch(PendingRequest { reply_to, job, arrived, deadline });
@@ -186,7 +180,7 @@ impl<'a> Router<'a> {
             _ => None,
         };
         let Some(seen) = seen else { return self.ops.reply(write.reply_to, Kind::Write, Ok(answer)) };
-        write.job.time = Some(Time::Now(self.ops.cluster.env().timestamp().max(seen.time.saturating_add(1))));
+        write.job.mode = WriteMode::Repeated(self.ops.cluster.env().timestamp().max(seen.time.saturating_add(1)));
         self.launch(write);
     }
 

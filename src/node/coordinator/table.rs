@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use kv_core::id::{Epoch, StoreId};
+use kv_core::path::BatchEntry;
 use kv_core::quorum::claim::ClaimMachine;
 use kv_core::quorum::read::ReadMachine;
 use kv_core::request::Kind;
@@ -124,10 +125,12 @@ impl Table {
         }
     }
 
-    /// The partition's epoch on the node that chose this one for a queued request.
-    pub fn routed_at(&self, id: u64) -> Option<Epoch> {
-        let header = &self.operations.get(id.checked_sub(self.first)? as usize)?.as_ref()?.header;
-        Some(self.queued(id)?.job.forwarded.unwrap_or(header.route.since))
+    /// `None` if the request has timed out.
+    pub fn batch_entry(&self, id: u64) -> Option<BatchEntry<'_>> {
+        let Operation { header, kind } = self.operations.get(id.checked_sub(self.first)? as usize)?.as_deref()?;
+        let OperationKind::Queued(Queued { job, .. }) = kind else { return None };
+        let routed_at = job.source.assigned_at().unwrap_or(header.route.since);
+        Some(BatchEntry { request: &job.request, source: job.source, routed_at })
     }
 
     pub fn write(&mut self, id: u64) -> Option<(&mut Header, &mut WriteOp)> {

@@ -13,11 +13,11 @@ use kv_core::collection::{self, diff, merge, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::{MintRecovery, MintRefusal, OnConflict, Source, WriteMode};
 use kv_core::quorum::write::{Live, WriteAction, WriteMachine};
 use kv_core::request::{Answer, Failure, Kind, Operation};
 use kv_core::ring::Route;
-use kv_core::version::fence::Ballot;
-use kv_core::version::mint::{Time, Write};
+use kv_core::version::mint::Write;
 use kv_core::version::{Context, Object, Payload, Timestamp};
 use kv_wire::message::{ReplicaError, ToReplica};
 
@@ -50,7 +50,7 @@ impl Content {
         }
         let now_ms = cluster.env().wall_ms();
         let earliest = job.constraints.after.map_or(0, |after| after.saturating_add(1));
-        let time = job.time.unwrap_or_else(|| Time::Now(cluster.env().timestamp().max(earliest)));
+        let time = job.mode.time(|| cluster.env().timestamp().max(earliest));
         let (payload, metadata, context, blind, expires_ms) = match &job.request.operation {
             Operation::Put { value, metadata, context, ttl_ms, blind, .. } => {
                 if !collection::is_marker(metadata.as_ref()) {
@@ -118,6 +118,8 @@ pub enum Recovery {
 
 pub struct WriteOp {
     machine: WriteMachine,
+    source: Source,
+    mode: WriteMode,
     /// The request, kept until it is minted in case it has to restart.
     job: Option<Box<Job>>,
     minted: Option<Minted>,
@@ -125,22 +127,22 @@ pub struct WriteOp {
     until: Option<Timestamp>,
     /// A replica that had a version which the write does not cover.
     conflict_at: Option<StoreId>,
-    /// Whether such a conflict makes the outcome unknown (`Options::alone`).
-    fails_on_conflict: bool,
-    /// Whether such a conflict repeats the write (see [`Overtaken`]). True only for a plain write's first attempt.
-    repeats_on_conflict: bool,
-    /// When the write is, or was, sent again after its links broke.
-    resend_at: Option<Moment>,
-    /// The write has lost its quorum, but is about to be sent again.
-    awaits_resend: bool,
-    /// Set if the write is a round's proposal.
-    ballot: Option<Ballot>,
-    /// Whether the write is [stamped](Time::Stamped).
-    is_mergeable: bool,
+    on_conflict: OnConflict,
+    resend: Resend,
     /// Replicas that have reported the proposal as superseded.
     superseded: u8,
     /// The fallbacks that were sent the object, and the primaries that they stand in for.
     hints: Vec<(StoreId, StoreId)>,
+}
+
+/// The one chance of a write to be sent again after its links broke.
+#[derive(Clone, Copy)]
+enum Resend {
+    Unused,
+    /// The write has lost its quorum, but is sent again at this time.
+    Awaited(Moment),
+    /// The write was sent again, which a ring change can bring about before this time.
+    Done(Moment),
 }
 
 fn is_failure(action: &WriteAction) -> bool {
@@ -148,19 +150,17 @@ fn is_failure(action: &WriteAction) -> bool {
 }
 
 impl WriteOp {
-    pub fn new(machine: WriteMachine) -> WriteOp {
+    pub fn new(machine: WriteMachine, job: &Job) -> WriteOp {
         WriteOp {
             machine,
+            source: job.source,
+            mode: job.mode,
             job: None,
             minted: None,
             until: None,
             conflict_at: None,
-            fails_on_conflict: false,
-            repeats_on_conflict: false,
-            resend_at: None,
-            awaits_resend: false,
-            ballot: None,
-            is_mergeable: false,
+            on_conflict: OnConflict::Succeed,
+            resend: Resend::Unused,
             superseded: 0,
             hints: vec![],
         }
@@ -169,11 +169,7 @@ impl WriteOp {
     /// Keeps `job` while the local replica mints its `write`.
     pub fn await_mint(&mut self, job: Box<Job>, write: &Write, has_time_limit: bool) {
         self.until = job.constraints.until.filter(|_| has_time_limit);
-        self.fails_on_conflict = job.request.options.alone;
-        self.repeats_on_conflict =
-            write.context.is_none() && write.blind == BlindWrite::Supersede && job.time.is_none();
-        self.ballot = job.ballot;
-        self.is_mergeable = matches!(job.time, Some(Time::Stamped(..)));
+        self.on_conflict = OnConflict::choose(&self.mode, write, &job.request.options);
         self.job = Some(job);
     }
 
@@ -182,7 +178,7 @@ impl WriteOp {
     }
 
     pub fn is_mergeable(&self) -> bool {
-        self.is_mergeable
+        self.mode.is_mergeable()
     }
 
     pub fn is_done(&self) -> bool {
@@ -233,7 +229,7 @@ impl WriteOp {
     }
 
     fn message_with(&self, object: Bytes, id: u64, header: &Header, to: StoreId) -> ToReplica {
-        match self.ballot {
+        match self.mode.proposal() {
             Some(ballot) => {
                 let (key, epoch, deadline_ms) = (header.key.clone(), header.route.since, millis_left(header.deadline));
                 ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot }
@@ -256,12 +252,16 @@ impl WriteOp {
 
     pub fn on_failed(&mut self, header: &Header, cluster: &ClusterView, by: StoreId, error: &ReplicaError) -> Recovery {
         if by == cluster.store() && !self.is_minted() {
-            // The replica reports overload if its disk would finish after the limit.
-            if self.until.is_some() && matches!(error, ReplicaError::Late | ReplicaError::Overloaded(_)) {
-                return if self.machine.prefers_primaries { Recovery::RetryRound } else { Recovery::ReturnToSender };
-            }
-            let has_lost_claim = *error == ReplicaError::Late && self.job.as_ref().is_some_and(|job| job.is_claimed());
-            return if has_lost_claim { Recovery::RetryRound } else { Recovery::Fail(cluster.refusal(by, error)) };
+            let refusal = match error {
+                ReplicaError::Late => MintRefusal::Late,
+                ReplicaError::Overloaded(_) => MintRefusal::Overloaded,
+                _ => MintRefusal::Other,
+            };
+            return match MintRecovery::choose(self.source, &self.mode, self.until.is_some(), refusal) {
+                MintRecovery::RetryRound => Recovery::RetryRound,
+                MintRecovery::ReturnToSender => Recovery::ReturnToSender,
+                MintRecovery::Fail => Recovery::Fail(cluster.refusal(by, error)),
+            };
         }
         let mut actions = self.machine.on_failed(by, &cluster.live());
         self.withhold_failure(&mut actions);
@@ -276,19 +276,22 @@ impl WriteOp {
     /// minted in between cannot simply be retried on another node, so it gets a second chance here.
     fn postpone_failure(&mut self, actions: &mut Vec<WriteAction>, deadline: Moment) -> Option<Moment> {
         let now = now();
-        let at = self.resend_at.unwrap_or(now + RESEND_PAUSE);
+        let at = match self.resend {
+            Resend::Unused => now + RESEND_PAUSE,
+            Resend::Awaited(at) | Resend::Done(at) => at,
+        };
         if !actions.iter().any(is_failure) || at <= now || at >= deadline {
             return None;
         }
         // Returned even if it was already set: a ring change may have given the write a new ID, which has no alarm.
-        (self.resend_at, self.awaits_resend) = (Some(at), true);
+        self.resend = Resend::Awaited(at);
         self.withhold_failure(actions);
-        self.resend_at
+        Some(at)
     }
 
     /// Until the write is sent again, every reply makes the machine repeat its failure.
     fn withhold_failure(&mut self, actions: &mut Vec<WriteAction>) {
-        if self.awaits_resend && actions.iter().any(is_failure) {
+        if matches!(self.resend, Resend::Awaited(_)) && actions.iter().any(is_failure) {
             actions.retain(|action| !is_failure(action));
             self.machine.take_back();
         }
@@ -309,13 +312,16 @@ impl WriteOp {
 
     /// Sends a minted write to every store on `route` that should have it and has not confirmed it.
     pub fn replan(&mut self, route: Arc<Route>, live: Live) -> Vec<WriteAction> {
-        (self.superseded, self.hints, self.awaits_resend) = (0, vec![], false);
+        (self.superseded, self.hints) = (0, vec![]);
+        if let Resend::Awaited(at) = self.resend {
+            self.resend = Resend::Done(at);
+        }
         self.machine.rebase(route, live)
     }
 
     /// The result of a write that has its quorum.
     pub fn answer(&self, cluster: &ClusterView) -> Outcome {
-        if self.fails_on_conflict && self.conflict_at.is_some() && !mutant!(IgnoreOtherWrites) {
+        if self.on_conflict == OnConflict::Fail && self.conflict_at.is_some() {
             let reason = "the key was written concurrently; read it to see which write took effect";
             return Err(Failure::OutcomeUnknown(reason.into()));
         }
@@ -332,7 +338,7 @@ impl WriteOp {
 
     /// `Some` if a successful write must be repeated before it is answered.
     pub fn overtaken(&self, header: &Header, now_ms: u64) -> Option<Overtaken> {
-        let at = self.conflict_at.filter(|_| self.repeats_on_conflict)?;
-        Overtaken::new(header, &self.machine, &self.minted.as_ref()?.object, at, self.until, now_ms)
+        let at = self.conflict_at.filter(|_| self.on_conflict == OnConflict::Repeat)?;
+        Overtaken::new(header, self.source, self.machine.sizes(), &self.minted.as_ref()?.object, at, self.until, now_ms)
     }
 }

@@ -8,6 +8,7 @@ use kv_core::collection::{Environment, PageError};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, KeyState, Setting, Value};
+use kv_wire::compat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
 use tokio::sync::oneshot;
@@ -118,7 +119,7 @@ impl NodeHandle {
                 let mut state =
                     KeyState::new(key.clone(), values, None).with_environment(self.collection_environment());
                 let result = (self.interpret)(&program, &mut state, &setting);
-                if result.as_ref().err().and_then(PageError::of) == Some(PageError::Corrupt) {
+                if result.as_ref().err().and_then(compat::page_error) == Some(PageError::Corrupt) {
                     self.verify_collection(&key);
                 }
                 return Some(RedisResponse::Evaluated(result));

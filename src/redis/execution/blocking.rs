@@ -12,6 +12,7 @@ use kv_core::key::Key;
 use kv_node::env::now;
 use kv_node::redis::waiters::Waiter;
 use kv_resp::Reply;
+use kv_wire::compat::ReplyError;
 use tokio::time::{sleep, sleep_until};
 
 use super::plan::{Plan, authorize, plan};
@@ -63,7 +64,7 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
                 (deadline, None)
             }
             Outcome::Deferred => (deferred_deadline, None),
-            Outcome::Reply(Reply::Error(text)) if text.starts_with("NOREPLICAS ") || text.starts_with("TRYAGAIN ") => {
+            Outcome::Reply(Reply::Error(text)) if ReplyError::of(&text) == Some(ReplyError::Transient) => {
                 waiter.on_failure();
                 (deadline, Some(text))
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_config::NodeLimits;
 use kv_core::access::{Denied, Need, Right};
 use kv_core::bucket::{OnSiblings, QuorumSize};
-use kv_core::collection::{Kind, PageError, is_marker, kind_of};
+use kv_core::collection::{Kind, is_marker, kind_of};
 use kv_core::id::NodeId;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use kv_core::listing::Cursor;
@@ -15,6 +15,7 @@ use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::env::{Moment, now};
 use kv_node::workers::Workers;
+use kv_wire::compat;
 use kv_wire::list::ListRequest;
 use kv_wire::redis::Hold;
 
@@ -156,7 +157,7 @@ impl Client {
         let get = || Operation::Get { key: key.clone() };
         Snapshot::from_answer(match self.send(Route::ORDERED, get).await {
             // The replicas that answered lack a collection's pages. A strict read moves to one that has them.
-            Err(failure) if PageError::of(&failure).is_some() => {
+            Err(failure) if compat::page_error(&failure).is_some() => {
                 let mut strict = self.clone();
                 (strict.options.strict, strict.options.sloppy) = (true, None);
                 Box::pin(async move { strict.send(Route::ORDERED, get).await }).await?

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Right;
-use kv_core::collection::{Contents, PageError, is_marker, merge};
+use kv_core::collection::{Contents, is_marker, merge};
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_resp::Reply;
+use kv_wire::compat;
 
 use super::channel::{Channel, Route, Shared};
 use super::client::{Client, Snapshot, unexpected_answer};
@@ -63,7 +64,7 @@ impl Client {
         if !replicas.contains(&node.config.node.id) {
             let program = self.encode(program.clone()).await?;
             match node.query(self.channel.arbiter, key.clone(), values, &replicas, program).await {
-                Err(failure) if PageError::of(&failure).is_some() => {}
+                Err(failure) if compat::page_error(&failure).is_some() => {}
                 result => return self.decode(result?).await,
             }
         }
@@ -91,7 +92,7 @@ impl Client {
                     return Ok(Some(Dump { contents, expires_ms: state.expires_ms() }));
                 }
             }
-            Err(failure) if PageError::of(&failure).is_some() => {}
+            Err(failure) if compat::page_error(&failure).is_some() => {}
             Err(failure) => return Err(failure),
         }
         let replies = self.query(key, snapshot, one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;

@@ -19,7 +19,7 @@ pub enum Program {
     Commands(Vec<Vec<Bytes>>),
     /// Commands and scripts.
     Steps { key: Bytes, mode: Mode, steps: Vec<WireStep> },
-    /// Like `Steps`, if all of them only read or can be merged. The coordinator recognizes this variant by its name.
+    /// Like `Steps`, if all of them only read or can be merged. `compat::program_kind` recognizes this variant.
     Mergeable { key: Bytes, mode: Mode, steps: Vec<WireStep> },
 }
 
@@ -97,4 +97,29 @@ pub fn decode_replies(bytes: &[u8]) -> Result<Vec<Reply>, Failure> {
 
 pub fn malformed(reason: impl std::fmt::Display) -> Failure {
     Failure::Invalid(format!("malformed program: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::bucket::OnSiblings;
+    use kv_core::key::Key;
+    use kv_core::path::ProgramKind;
+    use kv_core::request::{Condition, Edit, Operation};
+    use kv_wire::compat::program_kind;
+
+    use super::*;
+
+    #[test]
+    fn the_coordinator_recognizes_only_a_mergeable_program() {
+        let steps = Program::Steps { key: "k".into(), mode: Mode::Atomic, steps: vec![] };
+        for (program, expected) in [
+            (Program::Commands(vec![]), ProgramKind::Exclusive),
+            (steps.clone(), ProgramKind::Exclusive),
+            (steps.into_mergeable(), ProgramKind::Mergeable),
+        ] {
+            let change = program.to_change().unwrap();
+            let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Error };
+            assert_eq!(program_kind(&Operation::Edit { key: Key::bare("k"), edit }), Some(expected), "{program:?}");
+        }
+    }
 }

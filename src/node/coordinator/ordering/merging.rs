@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
+use kv_core::path::Source;
 use kv_core::request::{self, Answer, Failure, Request};
 use kv_core::version::{Context, Dot, Object};
 use kv_wire::message::ReplicaError;
@@ -23,8 +24,9 @@ impl Sequencer {
     pub(super) fn read_sloppy(&mut self, ops: &mut Operations, mut round: Box<Round>, obstacle: Option<Failure>) {
         round.give_up_claim(&mut ops.stores, obstacle);
         let Header { key, arrived, deadline, .. } = round.header(&ops.cluster);
-        let options = round.merge_options(&ops.table).unwrap_or_default();
-        let job = Job::new(Request { operation: request::Operation::Get { key: key.clone() }, options });
+        let options = round.quorum(&ops.table).merge_options().unwrap_or_default();
+        let job =
+            Job::new(Request { operation: request::Operation::Get { key: key.clone() }, options }, Source::Client);
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::RoundRead(key));
         self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });

@@ -10,7 +10,7 @@
 //! Two nodes may both act as the first live primary. Ballots keep that safe, and the lock that comes with a claim makes
 //! them take turns ([`kv_core::version::fence`]). While its links are stable (`peers`), the first primary has no
 //! rival and skips step 1 in two cases: a batch of `SET`s is a plain write, and a read-modify-write continues from the
-//! claim and value in its `cache`.
+//! claim and value in its `cache`. [`kv_core::path::RoundPath`] has the exact conditions.
 //!
 //! A read does not queue. It reads a majority and does a `write_back` if the replicas disagree. That is linearizable as
 //! long as every proposal succeeds. A *strict* read must also rule out a failed proposal that survives on an

@@ -6,10 +6,10 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
 use kv_core::key::Key;
+use kv_core::path::Requirements;
 use kv_core::version::Timestamp;
 
 use super::round::Round;
-use crate::coordinator::request::Requirements;
 use crate::coordinator::table::Table;
 
 /// Requests per round.
@@ -34,6 +34,13 @@ struct Queue {
     retries: u32,
     /// The ballot that the next claim must exceed.
     rival: Timestamp,
+}
+
+pub(super) struct NextBatch {
+    pub batch: Vec<u64>,
+    pub needs: Requirements,
+    /// Whether the key's previous round had to be retried.
+    pub is_retry: bool,
 }
 
 impl Queues {
@@ -81,13 +88,9 @@ impl Queues {
 
     /// Takes the first requests of a queue that have equal requirements. Removes the queue if it has none left. A
     /// request with a hold runs alone.
-    pub(super) fn next_batch(
-        &mut self,
-        key: &Key,
-        table: &Table,
-        mut length_max: usize,
-    ) -> Option<(Vec<u64>, Requirements)> {
-        let waiting = &mut self.by_key.get_mut(key)?.waiting;
+    pub(super) fn next_batch(&mut self, key: &Key, table: &Table, mut length_max: usize) -> Option<NextBatch> {
+        let Queue { waiting, retries, .. } = self.by_key.get_mut(key)?;
+        let is_retry = *retries > 0;
         let (mut batch, mut shared) = (vec![], None);
         while let Some(&id) = waiting.front().filter(|_| batch.len() < length_max) {
             // A request that has timed out is no longer in the table.
@@ -105,7 +108,7 @@ impl Queues {
         if shared.is_none() {
             self.by_key.remove(key);
         }
-        Some((batch, shared?))
+        Some(NextBatch { batch, needs: shared?, is_retry })
     }
 
     /// Puts requests back at the front of their queue.

@@ -4,37 +4,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::bucket::QuorumSize;
 use kv_core::collection::merge::{self, Stamp, Writer};
-use kv_core::collection::{self, PageError, patch};
+use kv_core::collection::{self, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::{
+    Batch, BatchEntry, BatchQuorum, CachedClaim, NodeState, Requirements, RoundPath, Source, WriteMode,
+};
 use kv_core::quorum::claim::ClaimMachine;
 use kv_core::quorum::write_back::WriteBack;
-use kv_core::request::{Answer, Condition, Edited, Failure, Kind, Operation, Options, Request, Value};
+use kv_core::request::{Answer, Edited, Failure, Kind, Operation, Request, Value};
 use kv_core::ring::Route;
 use kv_core::version::fence::Ballot;
-use kv_core::version::mint::Time;
 use kv_core::version::{Context, Dot, Object, Timestamp};
+use kv_wire::compat;
 use kv_wire::message::ToReplica;
 use kv_wire::redis::Constraints;
 
 use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};
 use super::executor::NewValue;
-use super::queue::Queues;
 use crate::coordinator::cluster::ClusterView;
-use crate::coordinator::path::no_primary;
-use crate::coordinator::request::{Header, Job, Outcome, Requirements, changed};
+use crate::coordinator::request::{Header, Job, Outcome, changed};
 use crate::coordinator::table::Table;
 use crate::env::now;
 use crate::stores::{Stores, millis_left};
 use crate::view::RingView;
-
-/// Writes under a retained claim carry its timestamp, so a concurrent plain write wins over all of them. This bounds
-/// how old that timestamp gets.
-const CLAIM_LIFETIME: Duration = Duration::from_secs(60);
 
 pub(super) struct Round {
     key: Key,
@@ -46,11 +42,7 @@ pub(super) struct Round {
     constraints: Constraints,
     /// One for each request of the batch, once it is executed.
     results: Vec<Outcome>,
-    claim: Option<Claim>,
-    /// Whether replicas hold a lock that no proposal has ended.
-    is_locked: bool,
-    /// Whether the write is a proposal. An ordinary store request leaves the locks in place.
-    is_proposed: bool,
+    claim: ClaimState,
     /// At first the key's cached version, later the version to cache if the round succeeds.
     committed: Option<Committed>,
     /// The type whose waiters must be woken once the write has ended.
@@ -59,10 +51,30 @@ pub(super) struct Round {
     page_source: Option<StoreId>,
     /// Kept while the local replica catches up.
     grants: Option<Grants>,
-    /// Why a round of mergeable commands that wanted a claim has none.
-    claim_obstacle: Option<Failure>,
     /// Whether the bucket's new keys are mergeable.
     bucket_merges: bool,
+}
+
+enum ClaimState {
+    /// The round has not claimed its key, and may not need to.
+    None,
+    /// A round of mergeable commands runs without a claim. The failure says why, if it wanted one.
+    Abandoned(Option<Box<Failure>>),
+    /// Replicas hold the claim's lock.
+    Locked(Claim),
+    /// The round's proposal will end the locks if it succeeds. An ordinary store request leaves them in place.
+    Proposed(Claim),
+    /// A proposal of this round or an earlier one has succeeded under the claim.
+    Retained(Claim),
+}
+
+impl ClaimState {
+    fn get(&self) -> Option<Claim> {
+        match *self {
+            ClaimState::Locked(claim) | ClaimState::Proposed(claim) | ClaimState::Retained(claim) => Some(claim),
+            ClaimState::None | ClaimState::Abandoned(_) => None,
+        }
+    }
 }
 
 /// What the primaries reported to a granted claim.
@@ -83,7 +95,7 @@ impl Round {
         committed: Option<Committed>,
     ) -> Round {
         let route = view.route(view.ring.partition_of(&key)).clone();
-        let bucket_merges = cluster.merges(view, &key);
+        let bucket_merges = cluster.merges(&view.buckets, &key);
         let each = batch.iter().filter_map(|id| table.queued(*id)).map(|queued| queued.job.constraints);
         let constraints = each.fold(Constraints::default(), |all, one| Constraints {
             after: all.after.max(one.after),
@@ -97,14 +109,11 @@ impl Round {
             needs,
             batch,
             results: vec![],
-            claim: None,
-            is_locked: false,
-            is_proposed: false,
+            claim: ClaimState::None,
             committed,
             wakes: None,
             page_source: None,
             grants: None,
-            claim_obstacle: None,
             bucket_merges,
         }
     }
@@ -130,7 +139,7 @@ impl Round {
     }
 
     pub fn ballot(&self) -> Option<Timestamp> {
-        self.claim.map(|claim| claim.ballot)
+        self.claim.get().map(|claim| claim.ballot)
     }
 
     /// The timestamp of a write that the round computes now. A failed proposal must lose to those of later claims.
@@ -153,22 +162,29 @@ impl Round {
         Header::new(self.key.clone(), self.route.clone(), started, started + timeout)
     }
 
-    /// Why this node cannot claim the key. `Failure::Moved` says that it must not run the round at all.
-    pub fn obstacle(&self, cluster: &ClusterView, view: &RingView, table: &Table, has_lease: bool) -> Option<Failure> {
-        let primaries = self.route.owners(self.needs.n);
-        if !primaries.contains(&cluster.store()) {
-            // A request that was routed by an older ring may have been meant for a primary.
-            let is_for_fallback = |id: &u64| table.routed_at(*id).is_none_or(|epoch| epoch >= self.route.since);
-            return Some(match self.needs.merge.is_some() && self.batch.iter().all(is_for_fallback) {
-                true => no_primary(view, primaries, self.needs, Kind::Write),
-                false => Failure::Moved { epoch: self.route.since },
-            });
+    /// The facts that decide the round's [`RoundPath`].
+    pub fn describe<'a>(
+        &'a self,
+        cluster: &ClusterView,
+        table: &'a Table,
+        is_retry: bool,
+    ) -> Batch<'a, impl Iterator<Item = BatchEntry<'a>> + Clone + use<'a>> {
+        let cached = self.committed.as_ref().and_then(|Committed { retained, local, .. }| {
+            let (Claim { epoch, made, .. }, _) = retained.as_ref()?;
+            let (age, is_undisturbed) = (made.elapsed(), cluster.peers.is_stable_since(*made));
+            Some(CachedClaim { epoch: *epoch, age, is_undisturbed, has_local_version: local.is_some() })
+        });
+        Batch {
+            entries: self.batch.iter().filter_map(|id| table.batch_entry(*id)),
+            route: &self.route,
+            needs: self.needs,
+            after: self.constraints.after,
+            until: self.constraints.until,
+            changes_hold: self.constraints.hold_change().is_some(),
+            is_retry,
+            bucket_merges: self.bucket_merges,
+            cached,
         }
-        (!has_lease).then(|| Failure::RingMayBeStale {
-            kind: self.kind(table),
-            node: cluster.config().id,
-            applied: false,
-        })
     }
 
     /// Whether the round's errors speak of a read or of a write.
@@ -176,40 +192,28 @@ impl Round {
         self.jobs(table).next().map_or(Kind::Write, Job::kind)
     }
 
-    /// Whether `store` is the first primary of a partition that is not being rebalanced.
-    pub fn is_first_primary(&self, store: StoreId) -> bool {
-        self.route.owners.first() == Some(&store) && self.route.others.is_empty()
-    }
-
     /// The requests of the batch that have not timed out.
     pub fn jobs<'a>(&'a self, table: &'a Table) -> impl DoubleEndedIterator<Item = &'a Job> + Clone {
         self.batch.iter().filter_map(|id| table.queued(*id)).map(|queued| &*queued.job)
     }
 
-    /// The options of a batch that has only `SET`s and `DEL`s on one sloppy quorum.
-    fn sloppy_options<'a>(&'a self, table: &'a Table) -> Option<&'a Options> {
-        let options = &self.jobs(table).next()?.request.options;
-        let is_alike = |job: &Job| job.may_fall_back(self.needs) && job.request.options == *options;
-        self.jobs(table).all(is_alike).then_some(options)
-    }
-
-    /// The options of a batch of mergeable commands.
-    pub fn merge_options(&self, table: &Table) -> Option<Options> {
-        self.needs.merge?;
-        Some(Options { n: None, alone: false, ..self.jobs(table).next()?.request.options.clone() })
+    pub fn quorum<'a>(&self, table: &'a Table) -> BatchQuorum<'a> {
+        let requests = self.batch.iter().filter_map(|id| table.queued(*id)).map(|queued| &queued.job.request);
+        BatchQuorum::of(self.needs, requests)
     }
 
     pub fn give_up_claim(&mut self, stores: &mut Stores, obstacle: Option<Failure>) {
         self.release(stores);
-        (self.claim, self.is_locked, self.committed, self.claim_obstacle) = (None, false, None, obstacle);
+        (self.claim, self.committed) = (ClaimState::Abandoned(obstacle.map(Box::new)), None);
     }
 
     pub fn has_claim(&self) -> bool {
-        self.claim.is_some()
+        self.claim.get().is_some()
     }
 
     pub fn claim_obstacle(&self) -> Option<&Failure> {
-        self.claim_obstacle.as_ref()
+        let ClaimState::Abandoned(obstacle) = &self.claim else { return None };
+        obstacle.as_deref()
     }
 
     /// The primary that this node stands in for, as its write will choose it.
@@ -219,49 +223,29 @@ impl Round {
         replaced.copied().filter(|_| !self.route.is_owner(cluster.store(), self.needs.n))
     }
 
-    /// If the batch has only `SET`s and needs no claim, returns the last of them, which replaces the others.
-    pub fn plain_write(&mut self, cluster: &ClusterView, table: &Table, queues: &Queues) -> Option<Box<Job>> {
-        let is_eligible = self.jobs(table).all(|job| matches!(job.request.operation, Operation::Put { .. }))
-            && self.constraints.after.is_none()
-            // A claim decides whether a write that has missed its time limit here can still run.
-            && self.constraints.until.is_none_or(|until| {
-                cluster.env().timestamp() <= until && queues.retries(&self.key) == 0
-            })
-            && self.sloppy_options(table).is_some()
-            && (self.is_first_primary(cluster.store()) && cluster.peers.is_stable_since(now())
-                || mutant!(StandInSkipsClaim));
-        let last = self.jobs(table).next_back().filter(|_| is_eligible)?;
-        let mut job = Job::new(last.request.clone());
+    /// The write of [`RoundPath::PlainWrite`].
+    pub fn plain_write(&mut self, table: &Table) -> Option<Box<Job>> {
+        let last = self.jobs(table).next_back()?;
+        let mut job = Job::new(last.request.clone(), Source::Round(self.route.since));
         (job.expires_ms, job.constraints.until) = (last.expires_ms, self.constraints.until);
         (self.results, self.committed) = (vec![Ok(changed(true)); self.batch.len()], None);
         Some(job)
     }
 
-    /// Takes the cached claim and value, and returns them as the base if the round can continue from them.
-    pub fn continue_from_cache(&mut self, cluster: &ClusterView, view: &RingView, table: &Table) -> Option<Base> {
+    /// Takes the cached claim, and returns the cached value as the base.
+    pub fn continue_from_cache(&mut self) -> Option<Base> {
         let committed = self.committed.as_mut()?;
-        let ((claim, value), context) = (committed.retained.take()?, Some(committed.context.clone()));
-        let local = committed.local.take();
-        // A `SET` or `DEL` needs a current timestamp, and a `WATCH` may have read a newer version than the cached one.
-        let is_eligible = |job: &Job| match &job.request.operation {
-            Operation::Edit { edit, .. } => job.is_ordered && !matches!(edit.condition, Condition::Unchanged { .. }),
-            operation => !operation.is_write(),
-        };
-        let can_continue = claim.epoch == self.route.since
-            && self.constraints.after.is_none()
-            && (local.is_some() || !self.bucket_merges)
-            // The cached value may come from fewer replicas than the batch has to read.
-            && self.needs.r <= QuorumSize::Quorum.of(self.needs.n)
-            && claim.made.elapsed() < CLAIM_LIFETIME
-            && cluster.peers.is_stable_since(claim.made)
-            && self.jobs(table).all(is_eligible)
-            // An unreachable node may be taking sloppy writes, which only a current timestamp outranks.
-            && cluster.reaches_all_members(view);
-        can_continue.then(|| {
-            self.claim = Some(claim);
-            let values = value.into_iter().collect();
-            Base { values, context, confirmation: Confirmation::Claim, is_causal: false, local }
-        })
+        let ((claim, value), local) = (committed.retained.take()?, committed.local.take());
+        let (values, context) = (value.into_iter().collect(), Some(committed.context.clone()));
+        self.claim = ClaimState::Retained(claim);
+        Some(Base { values, context, confirmation: Confirmation::Claim, is_causal: false, local })
+    }
+
+    /// Keeps only the context of the cached version, which may spare a new claim its write-back.
+    pub fn discard_retained_claim(&mut self) {
+        if let Some(committed) = self.committed.as_mut().filter(|committed| committed.retained.is_some()) {
+            (committed.retained, committed.local) = (None, None);
+        }
     }
 
     /// Sends a claim to the live primaries, unless they are too few.
@@ -281,7 +265,7 @@ impl Round {
                 let (key, deadline_ms) = (self.key.clone(), millis_left(header.deadline));
                 stores.ask(to, partition, ToReplica::Claim { id, epoch, deadline_ms, key, ballot });
             }
-            (self.claim, self.is_locked) = (Some(Claim { ballot, epoch, made: header.arrived }), true);
+            self.claim = ClaimState::Locked(Claim { ballot, epoch, made: header.arrived });
         }
         // The last primary's answer can save a strict round its rewrite.
         machine.wait_for_all(self.needs.is_strict);
@@ -372,7 +356,10 @@ impl Round {
 
     /// Why the batch could not be executed here, if the local store lacks pages of the base.
     pub fn page_failure(&self) -> Option<&Failure> {
-        self.results.iter().filter_map(|result| result.as_ref().err()).find(|failure| PageError::of(failure).is_some())
+        self.results
+            .iter()
+            .filter_map(|result| result.as_ref().err())
+            .find(|failure| compat::page_error(failure).is_some())
     }
 
     pub fn page_source(&self) -> Option<StoreId> {
@@ -385,7 +372,7 @@ impl Round {
 
     /// Trusts a cached base without confirming it. Only the injected bug `AnswerFromCache` does this.
     pub fn keep_unconfirmed(&mut self, value: Option<Value>, context: Option<Bytes>) {
-        let retained = self.claim.map(|claim| (claim, value));
+        let retained = self.claim.get().map(|claim| (claim, value));
         self.committed = context.map(|context| Committed { context, retained, local: None });
     }
 
@@ -403,25 +390,20 @@ impl Round {
         let is_absent = matches!(operation, Operation::Delete { .. });
         let is_stamped = is_mergeable || is_absent && (was_mergeable || self.needs.merge.is_some());
         let stamp = writer.map(|writer| writer.stamp).filter(|_| is_stamped);
-        let ballot = self.claim.map(|claim| Ballot { time: claim.ballot, is_retained: !self.is_locked });
-        let time = match stamp {
-            Some(stamp) => Time::Stamped(stamp, ballot),
-            None => Time::Claimed(ballot?.time),
-        };
+        let (claim, is_retained) = (self.claim.get(), matches!(self.claim, ClaimState::Retained(_)));
+        let ballot = claim.map(|claim| Ballot { time: claim.ballot, is_retained });
+        let quorum = self.quorum(table);
+        let (mode, options) = WriteMode::of_round(self.needs, quorum, stamp, ballot)?;
         (self.wakes, self.committed) = (wakes, None);
-        let mut job = Job::new(Request { operation, options: Options::default() });
-        (job.time, job.expires_ms) = (Some(time), expires_ms);
-        // `SET` and `DEL` must succeed on their own quorum even if a primary fails after the claim.
-        if let Some(options) = self.sloppy_options(table) {
-            job.request.options = Options { alone: options.alone && stamp.is_none(), ..options.clone() };
-            return Some(job);
+        let mut job = Job::new(Request { operation, options }, Source::Round(self.route.since));
+        (job.mode, job.expires_ms) = (mode, expires_ms);
+        if let (ClaimState::Locked(claim), Some(_)) = (&self.claim, mode.proposal()) {
+            self.claim = ClaimState::Proposed(*claim);
         }
-        job.request.options = self.merge_options(table).filter(|_| stamp.is_some()).unwrap_or_else(|| {
-            (job.ballot, self.is_proposed) = (ballot, true);
-            let w = Some(QuorumSize::Count(self.needs.w));
-            Options { w, pw: w, sloppy: Some(false), alone: stamp.is_none(), ..Options::default() }
-        });
-        if let Some(claim) = self.claim.filter(|_| !base.is_causal && self.jobs(table).any(|job| job.is_ordered)) {
+        let is_cached = !matches!(quorum, BatchQuorum::Sloppy(_))
+            && !base.is_causal
+            && self.jobs(table).any(|job| job.source.is_ordered());
+        if let Some(claim) = claim.filter(|_| is_cached) {
             let value = match (&job.request.operation, &counter) {
                 (_, Some(counter)) => Some((counter.clone().value(), None)),
                 (Operation::Put { value, metadata, .. }, _) if collection::is_marker(metadata.as_ref()) => {
@@ -437,7 +419,7 @@ impl Round {
                 let dot = Dot { counter: written.dot().counter + 1, ..written.dot() };
                 LocalVersion { dot, time: written.time(), is_mergeable, counter }
             });
-            let retained = self.is_first_primary(own).then_some((claim, value));
+            let retained = RoundPath::is_first_primary(&self.route, own).then_some((claim, value));
             self.committed = Some(Committed { context: Default::default(), retained, local });
         }
         Some(job)
@@ -450,10 +432,12 @@ impl Round {
 
     /// The round's write has succeeded with this causal context.
     pub fn on_written(&mut self, context: Bytes) {
-        if self.claim.is_none() && self.needs.merge.is_none() {
+        if !self.has_claim() && self.needs.merge.is_none() {
             return;
         }
-        self.is_locked &= !self.is_proposed;
+        if let ClaimState::Proposed(claim) = self.claim {
+            self.claim = ClaimState::Retained(claim);
+        }
         // Only the last change has seen everything that the new context covers.
         if let Some(Ok(Answer::Edited(last))) = self.results.iter_mut().rfind(|result| is_change(result)) {
             last.context = Some(context.clone());
@@ -479,7 +463,9 @@ impl Round {
 
     /// Ends the locks of a round that has not proposed.
     pub fn release(&self, stores: &mut Stores) {
-        let Some(Claim { ballot, .. }) = self.claim.filter(|_| self.is_locked) else { return };
+        let (ClaimState::Locked(Claim { ballot, .. }) | ClaimState::Proposed(Claim { ballot, .. })) = self.claim else {
+            return;
+        };
         for &to in self.route.owners(self.needs.n) {
             stores.ask(to, self.route.partition, ToReplica::Release { key: self.key.clone(), ballot });
         }

@@ -6,6 +6,7 @@ use actix::Recipient;
 use kv_core::collection::Environment;
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::RoundPath;
 use kv_core::quorum::claim::{ClaimMachine, ClaimOutcome};
 use kv_core::request::{Answer, Failure, KeyState};
 use kv_core::version::{Timestamp, next_edit};
@@ -14,7 +15,7 @@ use super::base::{Base, Confirmation};
 use super::cache::VersionCache;
 use super::executor::{Executed, Execution, Executor};
 use super::holds::Holds;
-use super::queue::{BATCH_MAX, Queues};
+use super::queue::{BATCH_MAX, NextBatch, Queues};
 use super::round::Round;
 use crate::admission::extra_time;
 use crate::coordinator::CoordinatorParts;
@@ -73,37 +74,38 @@ impl Sequencer {
         }
         // On a nearly full disk, a request that adds data must not fail the removals that would share its write.
         let length_max = if ops.cluster.accepts_writes() { BATCH_MAX } else { 1 };
-        let Some((batch, needs)) = self.queues.next_batch(&key, &ops.table, length_max) else { return };
+        let Some(NextBatch { batch, needs, is_retry }) = self.queues.next_batch(&key, &ops.table, length_max) else {
+            return;
+        };
         // The lease is read first, so that it covers the ring.
         let has_lease = ops.cluster.has_lease();
         let view = ops.cluster.ring().load_full();
         let cached = self.cache.take(&key);
-        let mut round = Box::new(Round::new(&ops.cluster, &view, &ops.table, key, needs, batch, cached));
+        let round = Box::new(Round::new(&ops.cluster, &view, &ops.table, key, needs, batch, cached));
         if is_stopping {
             return self.decline(ops, *round, &Failure::ShuttingDown);
         }
-        if let Some(reason) = round.obstacle(&ops.cluster, &view, &ops.table, has_lease) {
-            return self.without_claim(ops, round, reason);
-        }
-        if round.constraints().hold_change().is_some() {
-            round.on_executed(vec![Ok(changed(false))]);
-            self.answer(ops, *round);
-        } else if needs.merge.is_some_and(|merge| !merge.claims) {
-            self.read_sloppy(ops, round, None);
-        } else if let Some(job) = round.plain_write(&ops.cluster, &ops.table, &self.queues) {
-            self.write(ops, round, job);
-        } else if let Some(base) = round.continue_from_cache(&ops.cluster, &view, &ops.table) {
-            self.execute(ops, round, base);
-        } else {
-            self.claim(ops, round);
-        }
+        let path =
+            RoundPath::choose(&ops.cluster, has_lease, &view.ring, &round.describe(&ops.cluster, &ops.table, is_retry));
+        self.follow(ops, round, path);
     }
 
-    fn without_claim(&mut self, ops: &mut Operations, round: Box<Round>, reason: Failure) {
-        if round.needs().merge.is_none() || matches!(reason, Failure::Moved { .. }) {
-            return self.decline(ops, *round, &reason);
+    fn follow(&mut self, ops: &mut Operations, mut round: Box<Round>, path: RoundPath) {
+        match path {
+            RoundPath::PlainWrite if let Some(job) = round.plain_write(&ops.table) => self.write(ops, round, job),
+            RoundPath::Cached if let Some(base) = round.continue_from_cache() => self.execute(ops, round, base),
+            // A claim is always correct.
+            RoundPath::Claim | RoundPath::PlainWrite | RoundPath::Cached => {
+                round.discard_retained_claim();
+                self.claim(ops, round);
+            }
+            RoundPath::Unclaimed(obstacle) => self.read_sloppy(ops, round, obstacle),
+            RoundPath::ChangeHold => {
+                round.on_executed(vec![Ok(changed(false))]);
+                self.answer(ops, *round);
+            }
+            RoundPath::Decline(reason) => self.decline(ops, *round, &reason),
         }
-        self.read_sloppy(ops, round, Some(reason));
     }
 
     fn claim(&mut self, ops: &mut Operations, mut round: Box<Round>) {
@@ -151,7 +153,8 @@ impl Sequencer {
             ClaimOutcome::Contended(rival) => self.retry(ops, *round, rival),
             ClaimOutcome::Failed(shortfall) => {
                 let failure = ops.cluster.failure(header, round.kind(&ops.table), shortfall);
-                self.without_claim(ops, round, failure);
+                let path = RoundPath::without_claim(round.needs(), failure);
+                self.follow(ops, round, path);
             }
         }
     }
@@ -248,14 +251,12 @@ impl Sequencer {
         self.decline(ops, *round, failure);
     }
 
-    fn write(&mut self, ops: &mut Operations, round: Box<Round>, mut job: Box<Job>) {
+    fn write(&mut self, ops: &mut Operations, round: Box<Round>, job: Box<Job>) {
         for (id, is_change) in round.changes() {
             if let Some(Operation { kind: OperationKind::Queued(queued), .. }) = ops.table.get(id) {
                 (queued.is_written, queued.ballot) = (is_change, round.ballot().unwrap_or(0));
             }
         }
-        // Marked as forwarded, because this node must mint the write itself.
-        (job.forwarded, job.is_of_round) = (Some(round.route().since), true);
         let Header { key, arrived, deadline, .. } = round.extended_header(&ops.cluster, extra_time(&job.request));
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::Round(key));
@@ -286,7 +287,8 @@ impl Sequencer {
             Err(failure) if failure.may_succeed_elsewhere() => self.decline(ops, round, &failure),
             // One slow disk must not make its keys unwritable. If the next primary is overloaded too, it says so.
             Err(failure @ Failure::Overloaded { .. })
-                if round.is_first_primary(ops.cluster.store()) && round.needs().w < round.needs().n =>
+                if RoundPath::is_first_primary(round.route(), ops.cluster.store())
+                    && round.needs().w < round.needs().n =>
             {
                 let (node, reason) = (ops.cluster.config().id, failure.to_string());
                 self.decline(ops, round, &Failure::Unavailable { node, reason });
@@ -346,7 +348,7 @@ impl Sequencer {
                 merge.claims = false;
             }
             if is_starving
-                && queued.job.may_fall_back(queued.needs)
+                && queued.needs.may_fall_back(&queued.job.request.operation)
                 && let Some(pending) = ops.table.withdraw(id)
             {
                 self.router(ops).write_sloppy(pending);
