@@ -10,7 +10,7 @@
 //! - A reply counts towards PR and PW only if the store holds its [lease](super::lease::Lease) when the reply is sent,
 //!   and the partition [needs no repair](needs_sync).
 //!
-//! This file holds the actor's event loop and timers, and `requests.rs` holds the request handlers. The state belongs
+//! This file holds the actor's event loop and timers, and `requests` holds the request handlers. The state belongs
 //! to these components, listed in the order in which a request meets them:
 //!
 //! | Type | File | Responsibility |
