@@ -15,9 +15,6 @@ pub const VERSIONS: (u16, u16) = (1, 5);
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
 pub const VERSION_OF_USERS: u16 = 3;
 
-/// The first version that has ordered requests, claims and proposals.
-pub const VERSION_OF_ORDERING: u16 = 4;
-
 /// The first version whose nodes can store collections.
 pub const VERSION_OF_COLLECTIONS: u16 = 4;
 
