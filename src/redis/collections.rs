@@ -3,13 +3,14 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use kv_core::collection::{self, Collection, Contents, Environment, PageError, WRONG_TYPE};
+use kv_core::collection::{self, Collection, Contents, Environment, WRONG_TYPE};
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Operation, Options, Request, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, OrderedCall};
+use kv_wire::compat::page_error;
 use kv_wire::handshake::VERSION_OF_COLLECTIONS;
 use kv_wire::list::ListPage;
 use tokio::sync::oneshot;
@@ -55,7 +56,7 @@ impl AnyRead<'_> {
     pub async fn run(&self, render: Option<Render>) -> Result<Answer, Failure> {
         for _ in 0..ATTEMPTS_MAX {
             let mut answer = match self.get(self.options.clone()).await {
-                Err(failure) if PageError::of(&failure).is_some() => {
+                Err(failure) if page_error(&failure).is_some() => {
                     self.get(Options { strict: true, sloppy: None, ..self.options.clone() }).await?
                 }
                 answer => answer?,
