@@ -7,7 +7,6 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
 use kv_core::access::Denied;
-use kv_core::collection::WRONG_TYPE;
 use kv_core::request::{Failure, Kind};
 use kv_wire::compat::is_wrong_type;
 use kv_wire::tree::TreeFailure;
@@ -18,12 +17,18 @@ pub struct HttpError {
     status: StatusCode,
     reason: String,
     headers: Vec<(HeaderName, String)>,
+    is_wrong_type: bool,
 }
 
 impl HttpError {
     /// `reason` has no trailing newline.
     pub fn new(status: StatusCode, reason: impl Into<String>) -> HttpError {
-        HttpError { status, reason: reason.into(), headers: vec![] }
+        HttpError { status, reason: reason.into(), headers: vec![], is_wrong_type: false }
+    }
+
+    /// The key holds a value of another type.
+    pub fn wrong_type(reason: String) -> HttpError {
+        HttpError { is_wrong_type: true, ..HttpError::new(StatusCode::CONFLICT, reason) }
     }
 
     pub fn bad_request(reason: impl Into<String>) -> HttpError {
@@ -49,7 +54,7 @@ impl HttpError {
     }
 
     pub fn is_wrong_type(&self) -> bool {
-        self.status == StatusCode::CONFLICT && self.reason.starts_with(WRONG_TYPE)
+        self.is_wrong_type
     }
 
     pub fn reason(&self) -> &str {
@@ -83,7 +88,7 @@ impl From<Failure> for HttpError {
         };
         match &failure {
             _ if failure.is_denied() => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
-            _ if is_wrong_type(&failure) => HttpError::new(StatusCode::CONFLICT, failure.to_string()),
+            _ if is_wrong_type(&failure) => HttpError::wrong_type(failure.to_string()),
             Failure::Invalid(_) | Failure::BadContext(_) => HttpError::bad_request(failure.to_string()),
             Failure::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
             Failure::TooMany { .. } | Failure::Siblings { .. } => {

@@ -4,7 +4,6 @@
 
 mod operation;
 
-use actix_web::http::StatusCode;
 use actix_web::http::header::LOCATION;
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
@@ -148,5 +147,5 @@ fn plain(number: i64) -> HttpResponse {
 }
 
 fn wrong_type(reason: &str) -> HttpError {
-    HttpError::new(StatusCode::CONFLICT, format!("{WRONG_TYPE}: {reason}"))
+    HttpError::wrong_type(format!("{WRONG_TYPE}: {reason}"))
 }
