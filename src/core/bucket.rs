@@ -232,6 +232,7 @@ impl Buckets {
         self.named.get(name).unwrap_or(&self.default)
     }
 
+    #[doc(hidden)]
     pub fn any_merges(&self) -> bool {
         self.named.values().any(|bucket| bucket.collections == CollectionMode::Merge)
     }

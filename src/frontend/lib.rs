@@ -55,6 +55,7 @@ pub struct Frontend {
     /// Held by the connection whose handshake starts next.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Why clients would reject the certificates in use, as of the last check.
+    #[doc(hidden)]
     pub certificate_problems: Arc<ArcSwap<Vec<String>>>,
 }
 

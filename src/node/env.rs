@@ -182,10 +182,12 @@ impl Env {
         matches!(self.placement, Placement::Arbiters(..))
     }
 
+    #[doc(hidden)]
     pub fn watchdog(&self) -> &Watchdog {
         &self.watchdog
     }
 
+    #[doc(hidden)]
     pub fn workers(&self) -> &Workers {
         &self.workers
     }
@@ -212,6 +214,7 @@ impl Env {
         self.clocks.horizon_ms(horizon, members, self.wall_ms(), self.boot_time())
     }
 
+    #[doc(hidden)]
     pub fn uptime(&self) -> Duration {
         self.made.elapsed()
     }

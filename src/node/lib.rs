@@ -119,7 +119,9 @@ pub struct NodeHandle {
     lister: Addr<Lister>,
     /// Set when a stopping node has answered its last request. Each inbound link holds a receiver until its peer knows.
     drained: tokio::sync::watch::Sender<bool>,
+    #[doc(hidden)]
     pub scripts: Arc<ScriptCache>,
+    #[doc(hidden)]
     pub redis: Arc<RedisState>,
     interpret: Interpret,
     /// One per arbiter.
@@ -149,6 +151,7 @@ impl NodeHandle {
     /// Submits calls that are linearizable per key. Calls in flight at the same time may take effect in any order.
     ///
     /// A `Get` is answered with `Read`, and an `Edit` or a `Delete` without a context with `Edited`.
+    #[doc(hidden)]
     pub fn submit_ordered(&self, arbiter: usize, mut calls: Vec<OrderedCall>) {
         for OrderedCall { call, constraints, .. } in &mut calls {
             if call.forwarded.is_none() && constraints.hold_change().is_none() {

@@ -120,6 +120,7 @@ impl ScriptCache {
 
 impl NodeHandle {
     /// Looks up a hexadecimal digest on this node, then on every reachable peer.
+    #[doc(hidden)]
     pub async fn find_script(&self, digest: &[u8]) -> Option<Bytes> {
         if let Some(source) = self.scripts.get(digest) {
             return Some(source);
@@ -131,6 +132,7 @@ impl NodeHandle {
     }
 
     /// Empties the cache of this node and of every reachable peer.
+    #[doc(hidden)]
     pub async fn flush_scripts(&self) {
         self.scripts.serve(ScriptRequest::Flush);
         self.broadcast(ScriptRequest::Flush).await;

@@ -91,6 +91,7 @@ pub struct ReadMachine {
     not_found: NotFound,
     /// Whether fallbacks are contacts only if too few primaries can answer. Otherwise a fallback also replaces a slow
     /// primary, which may be the only live one that has the latest write.
+    #[doc(hidden)]
     pub prefers_primaries: bool,
     contacts: Vec<Contact>,
     /// Live primaries that have not been contacted yet.
@@ -213,6 +214,7 @@ impl ReadMachine {
     }
 
     /// The replicas that answered, each with its encoded object.
+    #[doc(hidden)]
     pub fn objects(&self) -> impl Iterator<Item = (StoreId, &Option<Bytes>)> + Clone {
         self.contacts.iter().filter_map(|contact| match &contact.state {
             State::Answered { object, .. } => Some((contact.store, object)),

@@ -86,6 +86,7 @@ pub struct WriteMachine {
     answered: bool,
     /// Whether a write that has its quorum through fallbacks still waits for a majority of primaries, while it can get
     /// one. A read of primaries could otherwise miss it.
+    #[doc(hidden)]
     pub prefers_primaries: bool,
 }
 

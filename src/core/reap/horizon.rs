@@ -1,7 +1,7 @@
 //! Decides up to which time expired values may be stripped.
 //!
 //! Stripping cannot be undone, so it relies on no single clock. A majority of the ring's members must have passed the
-//! expiry by [`MARGIN_MS`], and a forward jump of even that majority counts only once it has lasted.
+//! expiry by `MARGIN_MS`, and a forward jump of even that majority counts only once it has lasted.
 //!
 //! A clock is given as its *offset*: the wall time minus this machine's time since boot, which cannot be set.
 

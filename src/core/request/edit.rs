@@ -376,6 +376,7 @@ impl KeyState {
     }
 
     /// Also returns the counter that the write stores.
+    #[doc(hidden)]
     pub fn into_write(self, now_ms: u64) -> (Operation, Option<Counter>) {
         let writer = self.writer();
         let KeyState { key, context, mut value, mut metadata, expires_ms, collections, .. } = self;

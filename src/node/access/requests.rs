@@ -61,6 +61,7 @@ impl NodeHandle {
     }
 
     /// Like [`NodeHandle::admit`], for an edit whose program is known to need only one permission.
+    #[doc(hidden)]
     pub fn admit_with(
         &self,
         right: Right,
@@ -172,12 +173,14 @@ impl NodeHandle {
     }
 
     /// The status and traffic of every node that answers.
+    #[doc(hidden)]
     pub async fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, Denied> {
         caller.may(WATCH)?;
         Ok(self.collect_samples().await)
     }
 
     /// The nodes that this one cannot reach; `None` if the caller may not see that.
+    #[doc(hidden)]
     pub async fn unreachable_nodes(&self, caller: &Caller) -> Option<BTreeSet<NodeId>> {
         if caller.could(Need::Progress) { Some(self.peers_without_link().await) } else { None }
     }

@@ -62,6 +62,7 @@ impl InspectorParts {
 
 impl NodeHandle {
     /// `None` if the node is stopping.
+    #[doc(hidden)]
     pub async fn own_sample(&self) -> Option<Sample> {
         self.inspector.send(TakeSample).await.ok()
     }
@@ -75,6 +76,7 @@ impl NodeHandle {
     }
 
     /// The samples of the peers that answer.
+    #[doc(hidden)]
     pub async fn peer_samples(&self) -> Vec<Sample> {
         let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
         let mut samples = vec![];

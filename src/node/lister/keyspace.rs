@@ -38,6 +38,7 @@ struct CountKeyspace {
 
 impl NodeHandle {
     /// The caller must have checked the `watch` permission.
+    #[doc(hidden)]
     pub async fn keyspace(&self, age_max: Duration) -> Keyspace {
         self.lister.send(CountKeyspace { age_max }).await.ok()?
     }

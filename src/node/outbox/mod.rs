@@ -143,6 +143,7 @@ impl<M: Weigh> Outbox<M> {
         self.len() == 0
     }
 
+    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.lock().queue.bytes()
     }

@@ -22,11 +22,13 @@ use crate::stores::arbiter_of;
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeHandle {
+    #[doc(hidden)]
     pub fn collection_environment(&self) -> Environment {
         self.redis.environment(&self.config.node, self.env.timestamp())
     }
 
     /// Waits out the moment after a node's first start in which it cannot know whether its peers support collections.
+    #[doc(hidden)]
     pub async fn await_collections(&self) {
         self.redis.gate.settled().await;
     }
@@ -35,6 +37,7 @@ impl NodeHandle {
     ///
     /// # Errors
     /// Those of the program, or [`PageError::Missing`] if the replica lacks the version or does not answer.
+    #[doc(hidden)]
     pub async fn query(
         &self,
         arbiter: usize,
@@ -56,12 +59,14 @@ impl NodeHandle {
     }
 
     /// Has the local replica read all pages of a collection, so that it notices the damage and is repaired.
+    #[doc(hidden)]
     pub fn verify_collection(&self, key: &Key) {
         let partition = self.ring.load().ring.partition_of(key);
         self.replicas[arbiter_of(partition, self.replicas.len())].do_send(VerifyPages(key.clone()));
     }
 
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
+    #[doc(hidden)]
     pub async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {
         let (done, local) = oneshot::channel();
         let message = Publication { kind, channel: channel.clone(), payload: payload.clone() };
@@ -78,6 +83,7 @@ impl NodeHandle {
     }
 
     /// The subscriber counts in the cluster of the named topics, which must be distinct, or of all.
+    #[doc(hidden)]
     pub async fn topics(&self, arbiter: usize, kind: TopicKind, names: Option<Vec<Bytes>>) -> BTreeMap<Bytes, u64> {
         let mut counts = BTreeMap::from_iter(self.redis.broker.topics(kind, names.as_deref()));
         for response in self.ask_redis(arbiter, None, RedisRequest::Topics { kind, names }, PUBSUB_TIMEOUT).await {

@@ -53,6 +53,7 @@ pub struct Stats {
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
     expired_keys: AtomicU64,
+    #[doc(hidden)]
     pub traffic: Traffic,
 }
 
@@ -120,6 +121,7 @@ impl Stats {
     }
 
     /// Reads that found a value, and reads that found none.
+    #[doc(hidden)]
     pub fn hits_and_misses(&self) -> (u64, u64) {
         (self.requests(Kind::Read, Outcome::Ok), self.requests(Kind::Read, Outcome::NotFound))
     }
@@ -129,6 +131,7 @@ impl Stats {
     }
 
     /// How often this node has stripped expired values from a key.
+    #[doc(hidden)]
     pub fn expired_keys(&self) -> u64 {
         self.expired_keys.load(Ordering::Relaxed)
     }

@@ -41,11 +41,13 @@ impl Transport {
     }
 
     /// Like [`Transport::connect`], without the name lookup.
+    #[doc(hidden)]
     pub async fn connect_to(&self, destination: &Destination<'_>, cluster: Option<&str>) -> io::Result<Stream> {
         self.secure(destination.connect().await?, destination, cluster).await
     }
 
     /// Starts TLS, if it is configured, on a new connection to `destination`.
+    #[doc(hidden)]
     pub async fn secure(
         &self,
         stream: Stream,
@@ -64,6 +66,7 @@ impl Transport {
     }
 
     /// Like [`Transport::connect`], inside a connection that another node relays.
+    #[doc(hidden)]
     pub async fn connect_through(&self, relayed: Stream, cluster: Option<&str>) -> io::Result<Stream> {
         // The inner connection has no socket of its own, and is private only if it has its own TLS.
         let socket = crate::net::Socket::Simulated(Box::new(relayed));
@@ -81,6 +84,7 @@ impl Transport {
 
     /// Like [`Transport::accept`], but presents the public certificate if there is one.
     #[cfg(feature = "server")]
+    #[doc(hidden)]
     pub async fn accept_public(&self, stream: Stream) -> io::Result<Stream> {
         self.accept_with(Tls::public_server, stream).await
     }
