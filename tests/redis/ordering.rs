@@ -211,8 +211,10 @@ async fn a_command_of_unknown_outcome_does_not_follow_the_next_one() {
     nodes.cluster.resume(2);
     let mut reader = nodes.connect(2).await;
     // Node 2 drops the writes that expired during the pause, and so short a pause may not trigger anti-entropy.
-    until("a repair begins", async || client.inspect(NodeId(2), Inspect::Repair { bucket: None, all: true }).await.ok())
-        .await;
+    until("a repair begins", async || {
+        client.inspect(NodeId(2), Inspect::Repair { bucket: None, all: true }).await.ok()
+    })
+    .await;
     for ((_, key), (.., read, expected)) in sessions.iter().zip(cases) {
         until("the replicas agree", async || (versions(&client, key).await.len() == 1).then_some(())).await;
         reader.expect(&format!("KV.QUORUM STRICT; {}", read.replace('#', key)), expected).await;
