@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds and runs the quick tests, or with the argument `all` every test. Ends with one summary that names what failed
-# and what was skipped.
+# and what was skipped. `all build` only builds.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,7 +12,7 @@ unset KV_SET KV_LOG_FORMAT
 unset RUST_LOG COLUMNS NO_COLOR
 export no_proxy=localhost,127.0.0.1${no_proxy:+,$no_proxy}
 
-cargo_test=(cargo test --locked --all-features --no-fail-fast)
+cargo_test=(cargo test --locked --workspace --exclude released-api --all-features --no-fail-fast)
 # End-to-end tests mostly wait for other processes, so they run in parallel with the tests that only compute.
 end_to_end=(--test cluster --test redis)
 computing=(--lib --bins --test architecture --test client --test config --test scripts)
@@ -25,7 +25,7 @@ done
 
 if [[ ${1:-} == all ]]; then
     # The long tests save more time with optimization than it adds to the build.
-    cargo_test+=(--config profile.dev.package.kv.opt-level=1)
+    export RUSTC_WORKSPACE_WRAPPER=$PWD/tests/optimize.sh
     for name in "${other_suites[@]}"; do
         if [[ $name == chaos || $name == zookeeper ]]; then
             end_to_end+=(--test "$name")
@@ -40,7 +40,7 @@ else
         native_client:: one_killed:: pubsub:: replication:: rolling_restart:: siblings::
     )
     for slow in nookeeper::tests::cut_off:: registry::tests::history:: anti_entropy::tests::converging:: \
-        reap::tests::histories:: transfer::tests::copying:: transfer::tests::draining:: storage::fjall::damage::; do
+        reap::tests::histories:: transfer::tests::copying:: transfer::tests::draining:: fjall::damage::; do
         computing_filters+=(--skip "$slow")
     done
 fi
@@ -102,6 +102,7 @@ summarize() {
 }
 
 "${cargo_test[@]}" "${computing[@]}" "${end_to_end[@]}" --no-run || exit 1
+[[ ${2:-} != build ]] || exit 0
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 {
@@ -109,7 +110,7 @@ trap 'rm -rf "$logs"' EXIT
     status=$?
     run 2 --doc -- && exit $status
 } >"$logs/computing" &
-run 3 "${end_to_end[@]}" -- "${end_to_end_filters[@]}" | tee "$logs/end-to-end"
+run 4 "${end_to_end[@]}" -- "${end_to_end_filters[@]}" | tee "$logs/end-to-end"
 status=$?
 wait $! || status=1
 cat "$logs/computing"
