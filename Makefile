@@ -6,10 +6,10 @@ SEEDS ?= 200
 MINUTES ?= 10
 SIMULATION := cargo test --locked --profile simulation --features mutants --test simulation --test nookeeper --
 TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test --locked --all-features
-RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps --lib
+RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint verify fix \
+.PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all verify fix \
 	sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join bench-overload \
 	bench-peers bench-plan clean-data
 
@@ -49,28 +49,30 @@ test-clients: ## install the Python and Node.js client libraries that some tests
 test-console: server ## lint and type-check the web console, and test it in Chromium; needs npm
 	tests/console/run.sh $(BIN)
 
-check: lint ## check formatting and lints, and run the unit tests
-	cargo test --locked --all-features --lib
+check: lint ## check formatting, lints and the released Rust API, and run the unit tests
+	cargo test --locked --workspace --exclude released-api --all-features --lib
 
 lint:
-	cargo fmt --check
-	cargo clippy --locked --all-targets --all-features -- -D warnings
+	cargo fmt --all --check
+	cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
 
 # The programs must build without dead code and without the features that test dependencies enable, and the client
 # without the server.
-verify: lint ## check formatting, lints and rustdoc, and run all tests; changes no file
-	cargo clippy --locked --lib --bins -- -D warnings
+lint-all: lint
+	cargo clippy --locked --workspace --lib --bins -- -D warnings
 	cargo clippy --locked --no-default-features --features client --lib -- -D warnings
 	tests/example.sh
 	tests/fuzz/run.sh check $(abspath $(TARGET))/fuzz
-	$(RUSTDOC) --all-features
+	$(RUSTDOC) --workspace --all-features
 	$(RUSTDOC) --no-default-features --features client
+
+verify: lint-all ## check formatting, lints and rustdoc, and run all tests; changes no file
 	$(MAKE) test ALL=1
 
 fix: ## format the code and apply clippy's suggestions
-	cargo fmt
-	cargo clippy --fix --allow-dirty --allow-staged --all-targets --all-features
-	cargo fmt
+	cargo fmt --all
+	cargo clippy --fix --allow-dirty --allow-staged --workspace --all-targets --all-features
+	cargo fmt --all
 
 sim: ## check the invariants on SEEDS simulation seeds, then search for a seed that exposes each injected bug
 	KV_SIM_SEEDS=$(SEEDS) $(SIMULATION) --nocapture
