@@ -47,7 +47,7 @@ Examples:
 
 /// Benchmark a KV cluster
 #[derive(Parser)]
-#[command(version, after_help = EXAMPLES)]
+#[command(name = "kv-bench", version, after_help = EXAMPLES)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -103,7 +103,7 @@ impl BenchError {
 
 /// Single-threaded, because more threads would take CPU from the nodes under test.
 #[tokio::main(flavor = "current_thread")]
-pub async fn main() -> ExitCode {
+async fn main() -> ExitCode {
     // In-process nodes are stopped while their peers still call them, which openraft logs as errors.
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error,openraft=off")).init();
     let done = match Arguments::parse().command {

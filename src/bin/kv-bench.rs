@@ -1,5 +1,0 @@
-//! The benchmarks.
-
-fn main() -> std::process::ExitCode {
-    kv_bench::main()
-}
