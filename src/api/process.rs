@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -59,6 +60,17 @@ pub fn run_until<F: Future<Output = io::Result<()>>>(
     mut started: impl FnMut(&Server),
     mut stop: impl FnMut() -> F,
 ) -> Result<(), RunError> {
+    run_with_restarts(config, &mut started, &mut || Box::pin(stop()))
+}
+
+type Stop<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
+
+/// Not generic, because every caller's crate would otherwise compile the whole start-up of a node again.
+fn run_with_restarts<'a>(
+    config: Config,
+    started: &mut dyn FnMut(&Server),
+    stop: &mut dyn FnMut() -> Stop<'a>,
+) -> Result<(), RunError> {
     loop {
         let home = match open(&config) {
             Ok(home) => home,
@@ -72,7 +84,7 @@ pub fn run_until<F: Future<Output = io::Result<()>>>(
             Err(error) => return Err(error.into()),
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
-        let result = System::new().block_on(serve(&config, &home, &mut started, stop()));
+        let result = System::new().block_on(serve(&config, &home, started, stop()));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
@@ -101,7 +113,7 @@ pub fn run_until<F: Future<Output = io::Result<()>>>(
 async fn serve(
     config: &Config,
     home: &SharedHome,
-    started: &mut impl FnMut(&Server),
+    started: &mut dyn FnMut(&Server),
     stop: impl Future<Output = io::Result<()>>,
 ) -> Result<Option<Ending>, RunError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
