@@ -59,8 +59,10 @@ pub mod message {
 
 /// Sockets and the wall clock, real or simulated.
 pub mod net {
+    #[cfg(feature = "server")]
+    pub use kv_wire::net::roomy;
     pub use kv_wire::net::{
-        Accept, Detached, Listener, Simulated, Socket, Soon, Stream, World, connect, detach, hang_up, roomy, simulate,
+        Accept, Detached, Listener, Simulated, Socket, Soon, Stream, World, connect, detach, hang_up, simulate,
         simulated, wall,
     };
 }
@@ -99,7 +101,9 @@ pub mod stranger {
 
 /// TLS for nodes and clients.
 pub mod tls {
-    pub use kv_wire::tls::{Authority, BadFile, Holder, Tls, Transport, admin_name, node_name, read};
+    #[cfg(feature = "server")]
+    pub use kv_wire::tls::{Authority, Holder};
+    pub use kv_wire::tls::{BadFile, Tls, Transport, admin_name, node_name, read};
 }
 
 /// Operator requests to the coordination service: znodes, bucket properties and rebalancing.
