@@ -247,7 +247,9 @@ macro_rules! mutant {
 #[cfg(not(feature = "mutants"))]
 #[macro_export]
 macro_rules! mutant {
-    ($name:ident) => {
+    ($name:ident) => {{
+        // Without a statement here, clippy would report the surrounding condition as constant.
+        const _: &str = stringify!($name);
         false
-    };
+    }};
 }
