@@ -7,6 +7,7 @@ use kv::core::id::{ClusterId, NodeId, Start, StoreId};
 use kv::wire::dial::dial;
 use kv::wire::frame::{FrameReader, GREETING};
 use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv::wire::report::Inspect;
 use kv::wire::tls::Transport;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
@@ -120,6 +121,7 @@ async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
     until_logged(&cluster, 1, "no connection to peer").await;
     until_logged(&cluster, 2, "no link to").await;
     let client = cluster.patient_client().await;
+    until("node 1 is ready", async || client.inspect(NodeId(1), Inspect::Status).await.ok()).await;
     for (id, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.1.1")] {
         let status = status(&client, id).await;
         assert_eq!((status.version.as_str(), status.peers[0].up), (version, false));
