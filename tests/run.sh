@@ -110,7 +110,7 @@ trap 'rm -rf "$logs"' EXIT
     status=$?
     run 2 --doc -- && exit $status
 } >"$logs/computing" &
-run 4 "${end_to_end[@]}" -- "${end_to_end_filters[@]}" | tee "$logs/end-to-end"
+run 3 "${end_to_end[@]}" -- "${end_to_end_filters[@]}" | tee "$logs/end-to-end"
 status=$?
 wait $! || status=1
 cat "$logs/computing"
