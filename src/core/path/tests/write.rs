@@ -85,7 +85,7 @@ fn only_the_first_attempt_of_a_plain_write_is_repeated() {
 }
 
 #[test]
-fn a_refused_write_is_retried_by_whoever_can_give_it_a_new_time() {
+fn a_refused_write_is_retried_with_a_new_timestamp() {
     use MintRecovery::{Fail, RetryRound, ReturnToSender};
     let (round, forwarded) = (Source::Round(CURRENT), Source::Forwarded(CURRENT));
     let refusals = [MintRefusal::Late, MintRefusal::Overloaded, MintRefusal::Other];
