@@ -9,9 +9,9 @@ TEST_RELEASE := KV_BIN=$(abspath $(BIN)) cargo test --locked --all-features
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all verify fix \
-	sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join bench-overload \
-	bench-peers bench-plan clean-data
+.PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
+	verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
+	bench-overload bench-peers bench-plan clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
