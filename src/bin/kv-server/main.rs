@@ -1,5 +1,6 @@
 //! `kv-server`: loads the configuration and runs a node until it is signalled to stop.
 
+mod allocator;
 mod args;
 mod demo;
 mod files;
@@ -10,11 +11,11 @@ mod recover;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use allocator::Allocator;
 use args::{Arguments, Command, Start};
-use mimalloc::MiMalloc;
 
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// The exit code for invalid arguments or configuration. `config/systemd/kv@.service` does not restart after it.
 const EXIT_MISUSE: u8 = 2;
