@@ -1,42 +1,58 @@
-//! Incremental XXH3 hashing, optimized for short inputs.
+//! Hashing: XXH3 of short inputs that arrive in pieces, and the hash table of the request path.
 
-use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-const SHORT: usize = 256;
+/// Hashes several times faster than the standard table. Each table has a random seed, so clients cannot precompute
+/// colliding keys. Its order varies between runs, and must not affect any result.
+pub type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
-/// An incremental hasher that buffers up to [`SHORT`] bytes, because setting up and finishing a streaming hash costs
-/// more than hashing a short input in one call.
+const SHORT: usize = 128;
+
+/// Buffers its input, because setting up and finishing a streaming hash costs more than hashing a short input at once.
 pub(super) struct Pieces {
     short: [u8; SHORT],
     length: usize,
-    long: Option<Box<Xxh3>>,
+    /// The whole input, once it exceeds [`SHORT`] bytes.
+    long: Vec<u8>,
 }
 
 impl Pieces {
+    #[inline(always)]
     pub fn new() -> Pieces {
-        Pieces { short: [0; SHORT], length: 0, long: None }
+        Pieces { short: [0; SHORT], length: 0, long: vec![] }
     }
 
+    #[inline(always)]
     pub fn add(&mut self, piece: &[u8]) {
-        if let Some(long) = &mut self.long {
-            long.update(piece);
-        } else if let Some(room) = self.short.get_mut(self.length..self.length + piece.len()) {
-            room.copy_from_slice(piece);
-            self.length += piece.len();
-        } else {
-            let mut long = Box::new(Xxh3::new());
-            long.update(&self.short[..self.length]);
-            long.update(piece);
-            self.long = Some(long);
+        match self.short.get_mut(self.length..self.length + piece.len()) {
+            Some(room) => room.copy_from_slice(piece),
+            None => self.add_long(piece),
         }
+        self.length += piece.len();
     }
 
+    #[inline(never)]
+    fn add_long(&mut self, piece: &[u8]) {
+        if let Some(short) = self.short.get(..self.length) {
+            self.long.reserve(4 * SHORT);
+            self.long.extend_from_slice(short);
+        }
+        self.long.extend_from_slice(piece);
+    }
+
+    #[inline(always)]
+    fn input(&self) -> &[u8] {
+        self.short.get(..self.length).unwrap_or(&self.long)
+    }
+
+    #[inline(always)]
     pub fn digest(&self) -> u64 {
-        self.long.as_ref().map_or_else(|| xxh3_64(&self.short[..self.length]), |long| long.digest())
+        xxh3_64(self.input())
     }
 
+    #[inline(always)]
     pub fn digest128(&self) -> u128 {
-        self.long.as_ref().map_or_else(|| xxh3_128(&self.short[..self.length]), |long| long.digest128())
+        xxh3_128(self.input())
     }
 }
 

@@ -50,8 +50,7 @@ impl Key {
 
     /// Appends [`Key::stored`] to `bytes`.
     pub fn store_in(&self, partition: Partition, bytes: &mut impl BufMut) {
-        bytes.put_u16(partition.0);
-        bytes.put_u16(self.bucket.len() as u16);
+        bytes.put_u32(u32::from(partition.0) << 16 | u32::from(self.bucket.len() as u16));
         bytes.put_slice(&self.bucket);
         bytes.put_slice(&self.name);
     }

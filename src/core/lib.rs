@@ -11,7 +11,7 @@
 //! | replication | [`path`], [`quorum`], [`version`], [`hint`] |
 //! | repair and tombstone purging | [`anti_entropy`], [`merkle`], [`reap`] |
 //! | overload and clock skew | [`shedding`], [`yielding`], `allowance`, [`skew`] |
-//! | encoding | [`msgpack`], [`blob`] |
+//! | encoding | [`msgpack`], [`form`], [`blob`], [`hash`] |
 
 pub mod access;
 pub mod allowance;
@@ -20,7 +20,8 @@ pub mod blob;
 pub mod bucket;
 #[doc(hidden)]
 pub mod collection;
-mod hash;
+pub mod form;
+pub mod hash;
 pub mod hint;
 pub mod id;
 pub mod key;

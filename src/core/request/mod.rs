@@ -161,7 +161,10 @@ impl Value {
                 None => value,
             })
         };
-        object.values(now_ms).into_iter().filter_map(value).collect()
+        match &object.siblings[..] {
+            [_] => Vec::from_iter(object.readable(now_ms).next().and_then(value)),
+            _ => object.values(now_ms).into_iter().filter_map(value).collect(),
+        }
     }
 
     /// The size of the value and its metadata in bytes.

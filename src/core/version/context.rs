@@ -1,14 +1,14 @@
 //! Causal contexts. A client receives one as opaque bytes and sends it back with its next write.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::actor::COMMANDS;
-use super::form::Form;
 use super::{Dot, Timestamp, VersionVector, clock};
+use crate::form::{Encode, Reader};
 use crate::key::Key;
-use crate::msgpack;
+use crate::{blob, msgpack};
 
 /// The format version, and first byte, of an encoded context.
 pub(super) const FORMAT: u8 = 1;
@@ -44,6 +44,7 @@ pub enum BadContext {
 }
 
 impl Context {
+    #[inline]
     pub fn covers(&self, dot: Dot) -> bool {
         self.vector.covers(dot) || self.dots.binary_search(&dot).is_ok()
     }
@@ -54,13 +55,16 @@ impl Context {
         if clock::is_command(time) {
             self.vector.advance(COMMANDS, time);
         }
-        if let Err(position) = self.dots.binary_search(&dot) {
+        if dot.counter <= self.vector.get(dot.actor).saturating_add(1) {
+            self.vector.advance(dot.actor, dot.counter);
+        } else if let Err(position) = self.dots.binary_search(&dot) {
             self.dots.insert(position, dot);
         }
         self.absorb();
     }
 
     /// The timestamp of the newest command seen; zero if there is none.
+    #[inline]
     pub fn newest_command(&self) -> Timestamp {
         self.vector.get(COMMANDS)
     }
@@ -120,12 +124,13 @@ impl Context {
 
     /// The opaque encoding for clients. Its checksum binds it to `key`, so that it is rejected for any other key.
     pub fn encode(&self, key: &Key) -> Bytes {
-        let mut out = BytesMut::with_capacity(1 + self.length() + CHECKSUM_BYTES);
-        out.put_u8(FORMAT);
-        self.write(&mut out);
-        let checksum = checksum(&out, key);
-        out.put_u64(checksum);
-        out.freeze()
+        let body_bytes = 1 + self.length();
+        blob::compact(body_bytes + CHECKSUM_BYTES, |room| {
+            let (body, sum) = room.split_at_mut(body_bytes);
+            body[0] = FORMAT;
+            self.write(&mut &mut body[1..]);
+            sum.copy_from_slice(&checksum(body, key).to_be_bytes());
+        })
     }
 
     pub fn decode(bytes: &[u8], key: &Key) -> Result<Context, BadContext> {
@@ -139,7 +144,8 @@ impl Context {
         if sum != checksum(body, key).to_be_bytes() {
             return Err(BadContext::Checksum);
         }
-        let context: Context = msgpack::decode(&body[1..]).map_err(|_| BadContext::Malformed)?;
+        let context = Reader::new(&Bytes::copy_from_slice(body), 1).read().or_else(|| msgpack::decode(&body[1..]).ok());
+        let context: Context = context.ok_or(BadContext::Malformed)?;
         if context.is_well_formed() { Ok(context) } else { Err(BadContext::Malformed) }
     }
 }

@@ -9,15 +9,15 @@
 //!
 //! After a successful proposal the coordinator may *retain* the claim and propose again under the same ballot.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
+use crate::hash::HashMap;
 use crate::id::{Partition, StoreId};
-use crate::key::Key;
 use crate::mutant;
 
 /// Memory for the claims of one replica. Older claims are folded into [`Fence::floor`].
@@ -101,7 +101,7 @@ impl Fence {
     pub fn after_restart(memory: Duration, ceiling: Timestamp) -> Fence {
         Fence {
             memory,
-            claims: HashMap::new(),
+            claims: HashMap::default(),
             order: VecDeque::new(),
             bytes: 0,
             inherited: ceiling,
@@ -238,12 +238,13 @@ impl Fence {
 }
 
 fn partition_of(stored: &Bytes) -> Option<Partition> {
-    Key::from_stored(stored).map(|(partition, _)| partition)
+    stored.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key::Key;
 
     const A: StoreId = StoreId(1);
     const B: StoreId = StoreId(2);

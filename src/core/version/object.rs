@@ -6,13 +6,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::actor::COMMANDS;
-use super::form::{Form, Out};
 use super::{Actor, Context, Dot, Timestamp, clock};
 use crate::blob;
 use crate::bucket::Conflict;
 use crate::collection::merge;
+use crate::form::{Encode, Out, Reader};
 use crate::hash::Pieces;
-use crate::msgpack;
 use crate::mutant;
 
 /// The format version, and first byte, of an encoded object.
@@ -153,6 +152,9 @@ impl Object {
     /// siblings but the newest. Their dots stay in the context, so they cannot reappear. A mergeable value takes no
     /// part in this.
     pub fn settle(&mut self, conflict: Conflict) {
+        if matches!(&self.siblings[..], [only] if only.time >= self.context.newest_command()) {
+            return;
+        }
         let newest = self.newest_command().map(|s| (s.time, s.dot));
         let seen = self.context.newest_command();
         let is_newest = |s: &Sibling| s.time >= seen && Some((s.time, s.dot)) == newest;
@@ -220,7 +222,7 @@ impl Object {
         self.readable(now_ms).count() as u32
     }
 
-    fn readable(&self, now_ms: u64) -> impl Iterator<Item = &Sibling> {
+    pub(crate) fn readable(&self, now_ms: u64) -> impl Iterator<Item = &Sibling> {
         let hidden = merge::hidden(self, now_ms);
         self.siblings.iter().filter(move |s| !s.is_deleted(now_ms) && Some(s.dot) != hidden)
     }
@@ -273,10 +275,7 @@ impl Object {
         const END: Dot = Dot { actor: Actor { incarnation: 0, birth: 0 }, counter: 0 };
         let mut hash = Pieces::new();
         let mut event = |dot: Dot| {
-            let mut word = [0; 24];
-            let numbers = [dot.actor.incarnation, dot.actor.birth, dot.counter];
-            word.chunks_mut(8).zip(numbers).for_each(|(bytes, number)| bytes.copy_from_slice(&number.to_be_bytes()));
-            hash.add(&word);
+            hash.add([dot.actor.incarnation, dot.actor.birth, dot.counter].map(u64::to_be_bytes).as_flattened());
         };
         self.context.vector.iter().for_each(|(actor, counter)| event(Dot { actor, counter }));
         if self.context.newest_command() > 0 {
@@ -291,29 +290,32 @@ impl Object {
 
     /// The encoding used on disk and on the wire.
     pub fn encode(&self) -> Bytes {
-        blob::compact(self.encoded_bytes(), |mut room| self.encode_into(&mut room))
+        blob::compact(self.encoded_bytes(), |room| self.encode_into(room))
     }
 
     pub fn encoded_bytes(&self) -> usize {
         1 + self.length()
     }
 
-    pub(super) fn encode_into(&self, room: &mut &mut [u8]) {
+    pub(super) fn encode_into(&self, mut room: &mut [u8]) {
         room.put(&[FORMAT]);
-        self.write(room);
+        self.write(&mut room);
     }
 
     /// Decodes and validates an object. Its values are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Object, Malformed> {
-        match bytes.first() {
+        Object::decode_at(bytes, 0)
+    }
+
+    pub(super) fn decode_at(bytes: &Bytes, offset: usize) -> Result<Object, Malformed> {
+        match bytes.get(offset) {
             Some(&FORMAT) => {}
             Some(other) => return Err(Malformed(format!("object format {other} is not supported by this version"))),
             None => return Err(Malformed("empty object".into())),
         }
-        let body = bytes.slice(1..);
-        let object = match Object::begins(&body) {
+        let object: Object = match Reader::new(bytes, offset + 1).read() {
             Some(object) => object,
-            None => blob::within(&body, || msgpack::decode(&body)).map_err(|e| Malformed(e.to_string()))?,
+            None => Reader::new(bytes, offset + 1).read_with_serde().map_err(|e| Malformed(e.to_string()))?,
         };
         let sorted = object.siblings.windows(2).all(|w| w[0].dot < w[1].dot);
         if !sorted || !object.context.is_well_formed() {

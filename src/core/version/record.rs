@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::form::Out;
 use super::{Actor, Clock, Malformed, Object};
+use crate::form::Out;
 use crate::{blob, collection};
 
 /// Header flag: a mark follows.
@@ -62,7 +62,7 @@ impl Record {
 
     /// Encodes the record, reusing an existing encoding of its object.
     pub fn encode_around(&self, object: &[u8]) -> Bytes {
-        self.encode_with(object.len(), |room| room.put(object))
+        self.encode_with(object.len(), |room| room.copy_from_slice(object))
     }
 
     fn flags(&self) -> u8 {
@@ -76,6 +76,7 @@ impl Record {
 
     /// Whether an encoded record has a collection with pages. Reads only the flags.
     #[doc(hidden)]
+    #[inline]
     pub fn is_paged(stored: &[u8]) -> bool {
         stored.first().is_some_and(|flags| flags & !(MARKED | FADING) == COLLECTION | PAGED)
     }
@@ -90,7 +91,7 @@ impl Record {
         HEADER_BYTES + if self.mark.is_some() { MARK_BYTES } else { 0 }
     }
 
-    fn encode_with(&self, object_bytes: usize, object: impl FnOnce(&mut &mut [u8])) -> Bytes {
+    fn encode_with(&self, object_bytes: usize, object: impl FnOnce(&mut [u8])) -> Bytes {
         blob::compact(self.header_bytes() + object_bytes, |mut room| {
             room.put(&[self.flags()]);
             room.put(&self.since_ms.to_be_bytes());
@@ -98,23 +99,30 @@ impl Record {
                 room.put(&actor.incarnation.to_be_bytes());
                 room.put(&actor.birth.to_be_bytes());
             }
-            object(&mut room);
+            object(room);
         })
     }
 
     pub fn decode(stored: &Bytes) -> Result<Record, Malformed> {
-        let (header, object) = header(stored)?;
-        Ok(Record { mark: header.mark, since_ms: header.since_ms, object: Object::decode(&object)? })
+        let Header { mark, since_ms, length, .. } = header(stored)?;
+        Ok(Record { mark, since_ms, object: Object::decode_at(stored, length)? })
     }
 
     /// Returns the mark and the encoded object, without decoding the object.
+    #[inline]
     pub fn split(stored: &Bytes) -> Result<(Option<Actor>, Bytes), Malformed> {
-        header(stored).map(|(header, object)| (header.mark, object))
+        header(stored).map(|header| (header.mark, stored.slice(header.length..)))
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn check_header(stored: &[u8]) -> Result<(), Malformed> {
+        header(stored).map(drop)
     }
 
     /// The start of an encoded record's grace period, if its object [fades](Object::fades). Reads only the header.
     pub fn fading_since_ms(stored: &Bytes) -> Option<u64> {
-        header(stored).ok().filter(|(header, _)| header.is_fading).map(|(header, _)| header.since_ms)
+        header(stored).ok().filter(|header| header.is_fading).map(|header| header.since_ms)
     }
 }
 
@@ -122,10 +130,12 @@ struct Header {
     mark: Option<Actor>,
     since_ms: u64,
     is_fading: bool,
+    /// The offset of the encoded object.
+    length: usize,
 }
 
-/// Returns the header and the encoded object.
-fn header(stored: &Bytes) -> Result<(Header, Bytes), Malformed> {
+#[inline(always)]
+fn header(stored: &[u8]) -> Result<Header, Malformed> {
     let bad = || Malformed("invalid record header".into());
     let flags = *stored.first().filter(|flags| **flags <= MARKED | FADING | COLLECTION | PAGED).ok_or_else(bad)?;
     let has_mark = flags & MARKED != 0;
@@ -135,5 +145,5 @@ fn header(stored: &Bytes) -> Result<(Header, Bytes), Malformed> {
     }
     let number = |at: usize| u64::from_be_bytes(stored[at..at + 8].try_into().expect("eight bytes"));
     let mark = has_mark.then(|| Actor { incarnation: number(HEADER_BYTES), birth: number(HEADER_BYTES + 8) });
-    Ok((Header { mark, since_ms: number(1), is_fading: flags & FADING != 0 }, stored.slice(length..)))
+    Ok(Header { mark, since_ms: number(1), is_fading: flags & FADING != 0, length })
 }

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::actor::COMMANDS;
 use super::{Actor, Dot};
 
+/// Up to this length, a linear search is faster than a binary one.
+const LINEAR_SEARCH_MAX: usize = 8;
+
 /// For each actor, the counter up to which all of its writes have been seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -15,10 +18,15 @@ pub struct VersionVector {
 
 impl VersionVector {
     /// The counter of `actor`; zero if it has no entry.
+    #[inline]
     pub fn get(&self, actor: Actor) -> u64 {
+        if self.entries.len() <= LINEAR_SEARCH_MAX {
+            return self.entries.iter().find(|entry| entry.0 == actor).map_or(0, |entry| entry.1);
+        }
         self.position(actor).map_or(0, |i| self.entries[i].1)
     }
 
+    #[inline]
     pub fn covers(&self, dot: Dot) -> bool {
         dot.counter <= self.get(dot.actor)
     }
