@@ -228,6 +228,7 @@ impl Buckets {
         Buckets { default, named }
     }
 
+    #[inline]
     pub fn get(&self, name: &[u8]) -> &Bucket {
         self.named.get(name).unwrap_or(&self.default)
     }

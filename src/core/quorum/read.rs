@@ -99,8 +99,8 @@ pub struct ReadMachine {
     /// Primaries that are down or have failed. Each allows one fallback.
     down: Vec<StoreId>,
     spare: VecDeque<StoreId>,
-    /// The first reply, still encoded.
-    first: Option<Option<Bytes>>,
+    /// Whether the replies differ.
+    is_divergent: bool,
     merged: Option<Object>,
     answered: bool,
 }
@@ -118,22 +118,24 @@ impl ReadMachine {
             conflict,
             not_found: NotFound::default(),
             prefers_primaries: false,
-            contacts: vec![],
+            contacts: Vec::with_capacity(sizes.needed.into()),
             next: live.into(),
             spare: if sizes.sloppy { fallbacks.into() } else { VecDeque::new() },
             down,
-            first: None,
+            is_divergent: false,
             merged: None,
             answered: false,
         };
         if machine.verdict() == Verdict::Lost {
             return Err(machine.shortfall(false));
         }
-        let actions = (0..sizes.needed).filter_map(|_| machine.ask_next()).collect();
+        let mut actions = Vec::with_capacity(sizes.needed.into());
+        actions.extend((0..sizes.needed).filter_map(|_| machine.ask_next()));
         Ok((machine, actions))
     }
 
     /// Sets how the read treats "not found".
+    #[inline]
     pub fn valuing(self, not_found: NotFound) -> ReadMachine {
         ReadMachine { not_found, ..self }
     }
@@ -223,10 +225,9 @@ impl ReadMachine {
     }
 
     fn ask_next(&mut self) -> Option<ReadAction> {
-        let fallbacks = self.contacts.iter().filter(|a| !a.primary && a.state != State::Failed).count();
         let (from, primary) = match self.next.pop_front() {
             Some(owner) => (owner, true),
-            None if fallbacks < self.down.len() && !self.awaits_primaries() => (self.spare.pop_front()?, false),
+            None if self.unreplaced() > 0 && !self.awaits_primaries() => (self.spare.pop_front()?, false),
             None => return None,
         };
         self.contacts.push(Contact { store: from, primary, state: State::Waiting });
@@ -249,7 +250,7 @@ impl ReadMachine {
 
     /// Replicas usually agree, and equal objects have equal encodings, so only a differing reply is decoded and merged.
     fn merge_reply(&mut self, object: &Option<Bytes>) -> Result<(), Malformed> {
-        if self.first.as_ref() == Some(object) {
+        if self.objects().any(|(_, earlier)| earlier == object) {
             return Ok(());
         }
         if let Some(bytes) = object {
@@ -265,7 +266,7 @@ impl ReadMachine {
                 }
             }
         }
-        self.first.get_or_insert_with(|| object.clone());
+        self.is_divergent = self.contacts.iter().any(Contact::has_answered);
         Ok(())
     }
 
@@ -283,7 +284,7 @@ impl ReadMachine {
         };
         if let Some(result) = result.filter(|_| !self.answered) {
             self.answered = true;
-            actions.push(ReadAction::Answer(result));
+            actions = vec![ReadAction::Answer(result)];
         }
         if self.is_done() {
             actions.append(&mut self.repairs());
@@ -292,14 +293,7 @@ impl ReadMachine {
     }
 
     fn repairs(&self) -> Vec<ReadAction> {
-        let Some(merged) = &self.merged else { return vec![] };
-        let unanimous = self.contacts.iter().all(|a| match &a.state {
-            State::Answered { object, .. } => Some(object) == self.first.as_ref(),
-            _ => true,
-        });
-        if unanimous {
-            return vec![];
-        }
+        let Some(merged) = self.merged.as_ref().filter(|_| self.is_divergent) else { return vec![] };
         let whole = merged.encode();
         let behind = self.contacts.iter().filter(|a| {
             a.primary && matches!(&a.state, State::Answered { object, .. } if object.as_ref() != Some(&whole))
@@ -342,12 +336,14 @@ impl ReadMachine {
     }
 
     fn verdict(&self) -> Verdict {
-        let waiting =
-            |primary: bool| self.contacts.iter().filter(|a| a.primary == primary && a.state == State::Waiting).count();
-        let fallbacks = self.contacts.iter().filter(|a| !a.primary && a.state != State::Failed).count();
-        let primaries_open = waiting(true) + self.next.len();
-        let more_fallbacks = self.spare.len().min(self.down.len().saturating_sub(fallbacks));
-        self.tally().verdict((primaries_open + waiting(false) + more_fallbacks) as u8, primaries_open as u8)
+        let (mut open, mut primaries_open) = (self.next.len(), self.next.len());
+        for contact in self.contacts.iter().filter(|contact| matches!(contact.state, State::Waiting)) {
+            (open, primaries_open) = (open + 1, primaries_open + usize::from(contact.primary));
+        }
+        if !self.down.is_empty() {
+            open += self.spare.len().min(self.unreplaced());
+        }
+        self.tally().verdict(open as u8, primaries_open as u8)
     }
 
     fn shortfall(&self, timed_out: bool) -> Shortfall {

@@ -37,6 +37,7 @@ pub fn write_sizes(options: &Options, bucket: &Bucket, replication: u8) -> Resul
     sizes(options, bucket, n, ("w", w), ("pw", pw))
 }
 
+#[inline(always)]
 fn replicas(options: &Options, bucket: &Bucket, replication: u8) -> Result<u8, Failure> {
     let most = bucket.n.unwrap_or(replication).min(replication);
     match options.n {
@@ -48,6 +49,7 @@ fn replicas(options: &Options, bucket: &Bucket, replication: u8) -> Result<u8, F
     }
 }
 
+#[inline(always)]
 fn sizes(
     options: &Options,
     bucket: &Bucket,

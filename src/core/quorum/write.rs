@@ -246,13 +246,17 @@ impl WriteMachine {
     }
 
     fn settle(&mut self) -> Vec<WriteAction> {
+        if self.answered {
+            return vec![];
+        }
         let result = match self.verdict() {
             Verdict::Met if self.awaits_primaries() => return vec![],
             Verdict::Met => Ok(()),
             Verdict::Lost => Err(self.shortfall(false)),
             Verdict::Open => return vec![],
         };
-        if std::mem::replace(&mut self.answered, true) { vec![] } else { vec![WriteAction::Answer(result)] }
+        self.answered = true;
+        vec![WriteAction::Answer(result)]
     }
 
     fn awaits_primaries(&self) -> bool {
@@ -278,32 +282,33 @@ impl WriteMachine {
             Set::Owners => self.route.owners(self.sizes.n),
             Set::Others => self.route.others(self.sizes.n),
         };
-        self.shares.iter().filter(|s| members.contains(&s.owner))
+        let is_only_set = self.route.others.is_empty();
+        self.shares.iter().filter(move |s| is_only_set || members.contains(&s.owner))
     }
 
-    fn tally(&self, set: Set) -> Tally {
-        let mut tally = Tally::new(self.sizes.needed, self.sizes.primaries);
+    /// The stored shares of a set, and the verdict with those that are outstanding.
+    fn tally(&self, set: Set) -> (Tally, Verdict) {
+        let (mut tally, mut open, mut primaries_open) = (Tally::new(self.sizes.needed, self.sizes.primaries), 0, 0);
         for share in self.shares_of(set) {
-            if let State::Stored { leased } = share.state {
-                tally.count(leased && share.hint().is_none());
+            let is_primary = share.holder == share.owner;
+            match share.state {
+                State::Stored { leased } => tally.count(leased && is_primary),
+                State::Waiting => (open, primaries_open) = (open + 1, primaries_open + u8::from(is_primary)),
+                State::Failed => {}
             }
         }
-        tally
+        (tally, tally.verdict(open, primaries_open))
     }
 
     fn verdict_of(&self, set: Set) -> Verdict {
-        let open = || self.shares_of(set).filter(|s| s.state == State::Waiting);
-        self.tally(set).verdict(open().count() as u8, open().filter(|s| s.hint().is_none()).count() as u8)
+        self.tally(set).1
     }
 
     fn verdict(&self) -> Verdict {
-        if self.sets().any(|set| self.verdict_of(set) == Verdict::Lost) {
-            Verdict::Lost
-        } else if self.sets().all(|set| self.verdict_of(set) == Verdict::Met) {
-            Verdict::Met
-        } else {
-            Verdict::Open
-        }
+        self.sets().fold(Verdict::Met, |all, set| match (all, self.verdict_of(set)) {
+            (Verdict::Lost, _) | (_, Verdict::Met) => all,
+            (_, worse) => worse,
+        })
     }
 
     /// The shortfall of the set that missed its quorum.
@@ -311,7 +316,7 @@ impl WriteMachine {
         let is_short = |&set: &Set| self.verdict_of(set) != Verdict::Met;
         let is_lost = |&set: &Set| self.verdict_of(set) == Verdict::Lost;
         let set = self.sets().find(is_lost).or(self.sets().find(is_short)).unwrap_or(Set::Owners);
-        let tally = self.tally(set);
+        let (tally, _) = self.tally(set);
         let missing = self.shares_of(set).filter(|s| !s.is_stored() || s.hint().is_some());
         let without_lease = |s: &&Share| s.state == State::Stored { leased: false } && s.hint().is_none();
         let unleased = self.shares_of(set).filter(|_| self.is_strict()).filter(without_lease);
@@ -336,7 +341,10 @@ impl WriteMachine {
 fn shares(route: &Route, n: u8) -> Vec<Share> {
     let (owners, others) = (route.owners(n), route.others(n));
     let new = others.iter().filter(|store| !owners.contains(store));
-    owners.iter().chain(new).map(|&s| Share { owner: s, holder: s, state: State::Waiting }).collect()
+    let share = |&s| Share { owner: s, holder: s, state: State::Waiting };
+    let mut shares = Vec::from_iter(owners.iter().map(share));
+    shares.extend(new.map(share));
+    shares
 }
 
 #[cfg(test)]

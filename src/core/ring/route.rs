@@ -19,16 +19,19 @@ pub struct Route {
 
 impl Route {
     /// Up to `n` of the primaries that serve reads.
+    #[inline]
     pub fn owners(&self, n: u8) -> &[StoreId] {
         &self.owners[..self.owners.len().min(n as usize)]
     }
 
     /// Up to `n` of the second set of primaries.
+    #[inline]
     pub fn others(&self, n: u8) -> &[StoreId] {
         &self.others[..self.others.len().min(n as usize)]
     }
 
     /// Whether `store` is among the first `n` of either set.
+    #[inline]
     pub fn is_owner(&self, store: StoreId, n: u8) -> bool {
         self.owners(n).contains(&store) || self.others(n).contains(&store)
     }
@@ -36,7 +39,9 @@ impl Route {
     /// The fallbacks for a bucket with `n` replicas, best first. Primaries beyond `n` lead, because they already hold
     /// the partition.
     pub fn fallbacks(&self, n: u8) -> impl Iterator<Item = StoreId> {
-        let beyond_n = self.owners.iter().chain(&self.others).copied().filter(move |&store| !self.is_owner(store, n));
+        let has_more = self.owners.len().max(self.others.len()) > usize::from(n);
+        let primaries = has_more.then(|| self.owners.iter().chain(&self.others)).into_iter().flatten();
+        let beyond_n = primaries.copied().filter(move |&store| !self.is_owner(store, n));
         let beyond_n = beyond_n.enumerate().filter(move |&(i, store)| {
             let earlier = self.owners.iter().chain(&self.others).copied().filter(|&s| !self.is_owner(s, n));
             earlier.take(i).all(|other| other != store)
