@@ -8,6 +8,7 @@ use super::{PageError, PageResult};
 /// No valid tree is this tall. It bounds recursion on untrusted input.
 const HEIGHT_MAX: u8 = 40;
 
+#[inline(always)]
 pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -30,38 +31,55 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
+    #[inline(always)]
     pub fn byte(&mut self) -> PageResult<u8> {
         self.0.split_off_first().copied().ok_or(PageError::Corrupt)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn number(&mut self) -> PageResult<u64> {
-        let mut number = 0;
-        for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(number);
-            }
-        }
-        Err(PageError::Corrupt)
+        let (number, rest) = match *self.0 {
+            [low @ ..0x80, ref rest @ ..] => (low.into(), rest),
+            [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+            _ => match long_number(self.0) {
+                Some((number, length)) => (number, &self.0[length..]),
+                None => return Err(PageError::Corrupt),
+            },
+        };
+        self.0 = rest;
+        Ok(number)
     }
 
     /// A number that is small enough for sums not to overflow.
-    #[inline]
+    #[inline(always)]
     pub fn size(&mut self) -> PageResult<usize> {
         u32::try_from(self.number()?).map(|size| size as usize).map_err(|_| PageError::Corrupt)
     }
 
+    #[inline(always)]
     pub fn take(&mut self, length: usize) -> PageResult<&'a [u8]> {
-        self.0.split_off(..length).ok_or(PageError::Corrupt)
+        let Some(taken) = self.0.split_off(..length) else { return Err(PageError::Corrupt) };
+        Ok(taken)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn string(&mut self) -> PageResult<&'a [u8]> {
         let length = self.size()?;
         self.take(length)
     }
+}
+
+/// The number at the start of `bytes`, and its length.
+#[inline(never)]
+fn long_number(bytes: &[u8]) -> Option<(u64, usize)> {
+    let mut number = 0;
+    for (index, byte) in bytes.iter().take(u64::BITS.div_ceil(7) as usize).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * index);
+        if *byte < 0x80 {
+            return Some((number, index + 1));
+        }
+    }
+    None
 }
 
 /// Splits a page into its height, which is 0 for a leaf, and its entries.
@@ -104,6 +122,7 @@ impl<'a> Reference<'a> {
     /// A typical size without the separator.
     pub const BYTES: usize = 16;
 
+    #[inline(always)]
     pub fn read(from: &mut Reader<'a>) -> PageResult<Reference<'a>> {
         let (separator, len, bytes, slot) = (from.string()?, from.size()?, from.size()?, from.number()?);
         let hash = from.take(size_of::<u64>())?.try_into().map(u64::from_be_bytes).map_err(|_| PageError::Corrupt)?;
@@ -115,7 +134,9 @@ impl<'a> Reference<'a> {
 
     pub fn write(&self, out: &mut Vec<u8>) {
         put_string(out, self.separator);
-        [self.len as u64, self.bytes as u64, self.id.slot].into_iter().for_each(|number| put_number(out, number));
+        put_number(out, self.len as u64);
+        put_number(out, self.bytes as u64);
+        put_number(out, self.id.slot);
         out.extend_from_slice(&self.id.hash.to_be_bytes());
     }
 }

@@ -14,6 +14,9 @@ use super::{PageError, PageResult, PageSource};
 use crate::key::Key;
 use crate::mutant;
 
+/// Roughly the children of two branch pages.
+const SHARED_PAGES_USUAL: usize = 128;
+
 /// The pages that a value carries, by slot.
 pub struct Attachments(BTreeMap<u64, Bytes>);
 
@@ -65,17 +68,19 @@ pub struct Plan {
 /// # Errors
 /// [`PageError::Missing`] if `new` refers to a page that neither it nor `old` has.
 pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<Plan> {
-    let (mut plan, mut shared) = (Plan::default(), vec![]);
+    let (mut plan, mut shared) = (Plan::default(), Vec::with_capacity(SHARED_PAGES_USUAL));
     if let Some(new) = new {
-        let Attachments(mut attached) = Attachments::of(new)?;
+        let Attachments(attached) = Attachments::of(new)?;
+        let (slots, mut pages): (Vec<_>, Vec<_>) = attached.into_iter().map(|(slot, page)| (slot, Some(page))).unzip();
+        plan.puts.reserve(slots.len());
         walk(new, |Reference { id, .. }, _| {
-            let page = attached.remove(&id.slot).map(|page| id.verify(Some(page))).transpose();
-            let page = page.map_err(|_| PageError::Corrupt)?;
-            match &page {
-                Some(page) => plan.puts.push((id.slot, page.clone())),
-                None => shared.push(*id),
-            }
-            Ok(page)
+            let Some(page) = slots.binary_search(&id.slot).ok().and_then(|index| pages[index].take()) else {
+                shared.push(*id);
+                return Ok(None);
+            };
+            let page = id.verify(Some(page)).map_err(|_| PageError::Corrupt)?;
+            plan.puts.push((id.slot, page.clone()));
+            Ok(Some(page))
         })?;
     }
     plan.puts.sort_unstable_by_key(|(slot, _)| *slot);
@@ -128,7 +133,7 @@ pub(super) fn walk(
     fn descend(
         page: &[u8],
         parent_height: Option<u8>,
-        visit: &mut dyn FnMut(&Reference, bool) -> PageResult<Option<Bytes>>,
+        visit: &mut impl FnMut(&Reference, bool) -> PageResult<Option<Bytes>>,
     ) -> PageResult<()> {
         let (height, mut reader) = page::open(page)?;
         if parent_height.is_some_and(|parent| parent != height + 1) {

@@ -126,10 +126,7 @@ impl Collection {
     /// A mergeable value records its own expiry.
     pub fn encode_expiring(&self, expires_ms: Option<u64>) -> Bytes {
         let (mut serial, mut attachments, mut reservations) = (self.serial, vec![], vec![]);
-        let mut attach = |slot, page: &[u8]| {
-            put_number(&mut attachments, slot);
-            put_string(&mut attachments, page);
-        };
+        let mut attach = |slot, page| attachments.push((slot, page));
         let roots: Vec<_> = self.trees.iter().map(|tree| tree.encode(&mut serial, &mut attach)).collect();
         for Reservation { id, deadline_ms, end, element } in &self.reservations {
             put_number(&mut reservations, *id);
@@ -137,13 +134,16 @@ impl Collection {
             reservations.push(u8::from(*end == End::Back));
             put_string(&mut reservations, element);
         }
-        let bytes = roots.iter().chain([&reservations, &attachments]).map(|part| part.len() + size_of::<u64>()).sum();
-        let mut out = Vec::with_capacity(bytes);
+        let parts = roots.iter().chain([&reservations]).chain(attachments.iter().map(|(_, page)| page));
+        let mut out = Vec::with_capacity(parts.map(|part| part.len() + 2 * size_of::<u64>()).sum());
         out.push(self.kind as u8 | if self.is_paged() { PAGED } else { 0 });
         put_number(&mut out, serial);
         put_string(&mut out, &reservations);
         roots.iter().for_each(|root| put_string(&mut out, root));
-        out.extend_from_slice(&attachments);
+        for (slot, page) in attachments {
+            put_number(&mut out, slot);
+            put_string(&mut out, &page);
+        }
         match &self.tracker {
             Some(tracker) => tracker.encode(self, &out, expires_ms),
             None => out.into(),

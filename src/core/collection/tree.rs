@@ -78,7 +78,7 @@ impl Tree {
     }
 
     /// Returns the root page, and calls `attach` with each changed page. New pages take slots after `last_slot`.
-    pub fn encode(&self, last_slot: &mut u64, attach: &mut dyn FnMut(u64, &[u8])) -> Vec<u8> {
+    pub fn encode(&self, last_slot: &mut u64, attach: &mut dyn FnMut(u64, Vec<u8>)) -> Vec<u8> {
         self.root.encode(last_slot, attach)
     }
 
@@ -173,7 +173,7 @@ impl Node {
         Ok(Node::Branch { height, children })
     }
 
-    fn encode(&self, last_slot: &mut u64, attach: &mut dyn FnMut(u64, &[u8])) -> Vec<u8> {
+    fn encode(&self, last_slot: &mut u64, attach: &mut dyn FnMut(u64, Vec<u8>)) -> Vec<u8> {
         let (height, children) = match self {
             Node::Leaf(leaf) => return [&[0][..], leaf.entries()].concat(),
             Node::Branch { height, children } => (*height, children),
@@ -186,8 +186,9 @@ impl Node {
                     *last_slot = last_slot.wrapping_add(u64::from(*slot == 0));
                     let slot = if *slot == 0 { *last_slot } else { *slot };
                     let page = node.encode(last_slot, attach);
-                    attach(slot, &page);
-                    PageId::of(slot, &page)
+                    let id = PageId::of(slot, &page);
+                    attach(slot, page);
+                    id
                 }
                 _ => PageId { slot: *slot, hash: hash.unwrap_or_default() },
             };
