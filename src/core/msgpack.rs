@@ -6,6 +6,7 @@
 //! or a map from that name to its content.
 
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 
 use rmp::Marker;
 use serde::de::value::BorrowedBytesDeserializer;
@@ -106,6 +107,7 @@ struct Reader<'de> {
 
 // These methods are not generic, so they are compiled once for all message types.
 impl<'de> Reader<'de> {
+    #[inline(always)]
     fn take(&mut self, length: usize) -> Result<&'de [u8]> {
         self.rest.split_off(..length).ok_or_else(|| de::Error::custom("the input ends inside a value"))
     }
@@ -163,8 +165,19 @@ impl<'de> Reader<'de> {
         self.read_token()
     }
 
+    /// Consumes the next byte if it is one of these markers, which is the common case for each type.
+    #[inline(always)]
+    fn marker_in(&mut self, markers: RangeInclusive<u8>) -> Option<u8> {
+        let (marker, rest) = self.rest.split_first().filter(|(marker, _)| markers.contains(marker))?;
+        self.rest = rest;
+        Some(marker - markers.start())
+    }
+
     #[inline(never)]
     fn unsigned(&mut self) -> Result<u64> {
+        if let Some(small) = self.marker_in(0..=0x7f) {
+            return Ok(small.into());
+        }
         match self.read_token()? {
             Token::Unsigned(value) => Ok(value),
             Token::Signed(value) if value >= 0 => Ok(value.unsigned_abs()),
@@ -185,7 +198,10 @@ impl<'de> Reader<'de> {
     /// Reads an array's header and returns its length. [`Reader::leave`] must follow the elements.
     #[inline(never)]
     fn enter_array(&mut self, expected: &dyn de::Expected) -> Result<usize> {
-        match self.read_token()? {
+        if let Some(length) = self.marker_in(0x90..=0x9f) {
+            return self.enter().map(|()| length.into());
+        }
+        match self.token()? {
             Token::Array(length) => self.enter().map(|()| length),
             other => Err(other.mismatch(expected)),
         }
@@ -195,9 +211,13 @@ impl<'de> Reader<'de> {
     #[inline(never)]
     fn enter_variant(&mut self) -> Result<(&'de [u8], bool)> {
         self.enter()?;
-        match self.read_token()? {
-            Token::Str(name) => Ok((name, false)),
-            Token::Map(1) if let Token::Str(name) = self.token()? => Ok((name, true)),
+        let has_content = self.marker_in(0x81..=0x81).is_some();
+        if let Some(length) = self.marker_in(0xa0..=0xbf) {
+            return Ok((self.take(length.into())?, has_content));
+        }
+        match self.token()? {
+            Token::Str(name) => Ok((name, has_content)),
+            Token::Map(1) if !has_content && let Token::Str(name) = self.token()? => Ok((name, true)),
             other => Err(other.mismatch(&"an enum variant")),
         }
     }
@@ -251,7 +271,21 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     }
 
     serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 f32 f64 char str string bytes byte_buf unit map identifier ignored_any
+        i8 i16 i32 i64 f32 f64 char str string byte_buf unit map identifier ignored_any
+    }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.marker_in(0xc2..=0xc3) {
+            Some(value) => visitor.visit_bool(value == 1),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.marker_in(0xc4..=0xc4) {
+            Some(_) => visitor.visit_borrowed_bytes(self.sized::<1>()?),
+            None => self.deserialize_any(visitor),
+        }
     }
 
     unsigned!(deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);

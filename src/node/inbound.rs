@@ -7,14 +7,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kv_core::collection::PageError;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::request::{Answer, Failure, Request, Value};
 use kv_core::transfer::Versions;
 use kv_core::version::{Clock, Timestamp};
+use kv_wire::batch::{self, Batch};
 use kv_wire::exchange::{LeavesAnswer, SumsAnswer};
-use kv_wire::frame;
 use kv_wire::heartbeat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
@@ -114,12 +114,14 @@ impl Inbound {
             if reader.is_keepalive_due() {
                 let _ = self.outbox.push(ToCoordinator::Pong(0));
             }
-            let arrived = now();
+            let (arrived, partitions) = (now(), self.node.ring.load().ring.partitions());
             let mut batches: Vec<Vec<Envelope>> = self.node.replicas.iter().map(|_| vec![]).collect();
             let (mut forwards, mut ordered) = (vec![], vec![]);
             for (began, frame) in frames.drain(..) {
-                for message in frame::decode::<Vec<ToReplica>>(&frame)? {
-                    match message {
+                let messages = Batch::new(&frame)?;
+                let capacity = messages.capacity();
+                for message in messages {
+                    match message? {
                         ToReplica::Ping(ping) => {
                             let pong = heartbeat::answer(ping, self.node.env.own_wall_ms());
                             let _ = self.outbox.push(ToCoordinator::Pong(pong));
@@ -141,8 +143,17 @@ impl Inbound {
                             let ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints } =
                                 *command;
                             let deadline = began + Duration::from_millis(deadline_ms.into());
-                            let call = self.admit(id, epoch, request, arrived, deadline, &answers);
-                            ordered.extend(call.map(|call| OrderedCall { call, expires_ms, is_ordered, constraints }));
+                            if ordered.is_empty() {
+                                ordered.reserve(capacity);
+                            }
+                            if let Some(call) = self.admit(id, epoch, request, arrived, deadline, &answers) {
+                                ordered.push(OrderedCall {
+                                    expires_ms,
+                                    is_ordered,
+                                    constraints,
+                                    ..OrderedCall::new(call)
+                                });
+                            }
                         }
                         ToReplica::Redis { id, request } if !matches!(request, RedisRequest::Pages { .. }) => {
                             self.serve_redis(id, request)
@@ -150,8 +161,11 @@ impl Inbound {
                         ToReplica::Sample { id } => self.serve_sample(id),
                         ToReplica::DrainedAck => self.drain_confirmed.notify_one(),
                         question => {
-                            let partition = self.partition_of(&question);
+                            let partition = partition_of(&question, partitions);
                             let batch = &mut batches[arbiter_of(partition, self.node.replicas.len())];
+                            if batch.is_empty() {
+                                batch.reserve(capacity.div_ceil(self.node.replicas.len()));
+                            }
                             batch.push(Envelope::new(partition, began, question));
                         }
                     }
@@ -212,40 +226,8 @@ impl Inbound {
         });
     }
 
-    fn partition_of(&self, question: &ToReplica) -> Partition {
-        match question {
-            ToReplica::Store { key, .. }
-            | ToReplica::Fetch { key, .. }
-            | ToReplica::Examine { key, .. }
-            | ToReplica::Claim { key, .. }
-            | ToReplica::Propose { key, .. }
-            | ToReplica::Release { key, .. }
-            | ToReplica::Redis { request: RedisRequest::Pages { key, .. }, .. } => {
-                self.node.ring.load().ring.partition_of(key)
-            }
-            ToReplica::Leaves { partition, .. }
-            | ToReplica::Sums { partition, .. }
-            | ToReplica::Clocks { partition, .. }
-            | ToReplica::Pull { partition, .. }
-            | ToReplica::Objects { partition, .. }
-            | ToReplica::Missed { partition, .. }
-            | ToReplica::Reap { partition, .. }
-            | ToReplica::CountBuckets { partition, .. }
-            | ToReplica::Count { partition, .. } => *partition,
-            ToReplica::Scan { scan, .. } | ToReplica::ScanValues { scan, .. } | ToReplica::ScanNames { scan, .. } => {
-                scan.partition
-            }
-            ToReplica::Forward { .. }
-            | ToReplica::ForwardOrdered { .. }
-            | ToReplica::DrainedAck
-            | ToReplica::Script { .. }
-            | ToReplica::Redis { .. }
-            | ToReplica::Sample { .. }
-            | ToReplica::Ping(_) => Partition(0),
-        }
-    }
-
     /// Admits a forwarded request, or answers it as overloaded.
+    #[inline(always)]
     fn admit(
         &self,
         id: u64,
@@ -265,6 +247,37 @@ impl Inbound {
                 None
             }
         }
+    }
+}
+
+fn partition_of(question: &ToReplica, partitions: u32) -> Partition {
+    match question {
+        ToReplica::Store { key, .. }
+        | ToReplica::Fetch { key, .. }
+        | ToReplica::Examine { key, .. }
+        | ToReplica::Claim { key, .. }
+        | ToReplica::Propose { key, .. }
+        | ToReplica::Release { key, .. }
+        | ToReplica::Redis { request: RedisRequest::Pages { key, .. }, .. } => key.token().partition(partitions),
+        ToReplica::Leaves { partition, .. }
+        | ToReplica::Sums { partition, .. }
+        | ToReplica::Clocks { partition, .. }
+        | ToReplica::Pull { partition, .. }
+        | ToReplica::Objects { partition, .. }
+        | ToReplica::Missed { partition, .. }
+        | ToReplica::Reap { partition, .. }
+        | ToReplica::CountBuckets { partition, .. }
+        | ToReplica::Count { partition, .. } => *partition,
+        ToReplica::Scan { scan, .. } | ToReplica::ScanValues { scan, .. } | ToReplica::ScanNames { scan, .. } => {
+            scan.partition
+        }
+        ToReplica::Forward { .. }
+        | ToReplica::ForwardOrdered { .. }
+        | ToReplica::DrainedAck
+        | ToReplica::Script { .. }
+        | ToReplica::Redis { .. }
+        | ToReplica::Sample { .. }
+        | ToReplica::Ping(_) => Partition(0),
     }
 }
 
@@ -302,6 +315,10 @@ fn reply_order(reply: &ToCoordinator) -> Order {
 }
 
 impl Weigh for ToCoordinator {
+    fn write_directly(&self, out: &mut BytesMut) -> bool {
+        batch::write_reply(self, out)
+    }
+
     fn weight(&self) -> usize {
         const OVERHEAD: usize = 64;
         OVERHEAD

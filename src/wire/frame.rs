@@ -54,9 +54,18 @@ impl From<FrameError> for io::Error {
 
 /// Appends `message` to `out`, in as many frames as it needs.
 pub fn encode<T: Serialize + ?Sized>(message: &T, frame_bytes_max: u32, out: &mut BytesMut) {
+    encode_with(frame_bytes_max, out, |out| serialize(message, out));
+}
+
+pub(crate) fn serialize<T: Serialize + ?Sized>(value: &T, out: &mut BytesMut) {
+    rmp_serde::encode::write(&mut Appender(out), value).expect("messages serialize into memory");
+}
+
+/// Like [`encode`], for the message that `write` appends.
+pub(crate) fn encode_with(frame_bytes_max: u32, out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_u32(0);
-    rmp_serde::encode::write(&mut out.writer(), message).expect("messages serialize into memory");
+    write(out);
     let length = out.len() - start - HEADER;
     if length <= frame_bytes_max as usize {
         out[start..start + HEADER].copy_from_slice(&(length as u32).to_be_bytes());
@@ -68,6 +77,25 @@ pub fn encode<T: Serialize + ?Sized>(message: &T, frame_bytes_max: u32, out: &mu
     for (i, piece) in pieces.enumerate() {
         put_header(piece.len(), i < last, out);
         out.put_slice(piece);
+    }
+}
+
+/// Unlike `BufMut::writer`, this reduces each of the encoder's many short writes to a few instructions.
+struct Appender<'a>(&'a mut BytesMut);
+
+impl io::Write for Appender<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline(always)]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

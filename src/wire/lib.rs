@@ -7,6 +7,7 @@
 //! Structs are encoded as arrays and enum variants by name, so field order and variant names are part of the protocol.
 
 pub mod access;
+pub mod batch;
 pub mod change;
 pub mod chunk;
 pub mod collection;

@@ -254,6 +254,7 @@ pub enum ScriptRequest {
 
 impl ToReplica {
     /// The first protocol version that has this message.
+    #[inline]
     pub fn version(&self) -> u16 {
         match self {
             ToReplica::Redis { request, .. } => request.version(),
@@ -274,6 +275,7 @@ impl ToReplica {
     }
 
     /// Milliseconds remaining, if the message has a deadline.
+    #[inline]
     pub fn deadline_ms(&self) -> Option<u32> {
         match self {
             ToReplica::Store { deadline_ms, .. }
@@ -291,6 +293,7 @@ impl ToReplica {
     }
 
     /// The request ID; zero for a message that has none.
+    #[inline]
     pub fn id(&self) -> u64 {
         match self {
             ToReplica::Store { id, .. }
@@ -322,6 +325,7 @@ impl ToReplica {
 
 impl ToCoordinator {
     /// The request ID; zero for a message that has none.
+    #[inline]
     pub fn id(&self) -> u64 {
         match self {
             ToCoordinator::Stored { id, .. }

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::Recipient;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kv_core::key::Key;
 use kv_core::reap::ReapQuestion;
 use kv_core::ring::Member;
+use kv_wire::batch::{self, Batch};
 use kv_wire::dial::dial;
-use kv_wire::frame;
 use kv_wire::handshake::{Hello, Role, Welcome};
 use kv_wire::heartbeat;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
@@ -169,17 +169,19 @@ impl Dialer {
         while reader.read(outbox, &mut messages).await? {
             self.last_seen.touch(self.started);
             let mut answers: Vec<ToCoordinator> = vec![];
-            for (_, message) in messages.drain(..) {
-                answers.append(&mut frame::decode(&message)?);
-            }
-            answers.retain(|answer| match answer {
-                ToCoordinator::Pong(pong) => {
-                    let reading = heartbeat::told(*pong, self.beat());
-                    reading.inspect(|reading| self.parts.env.tell_clock(&self.callee, *reading));
-                    false
+            for (_, frame) in messages.drain(..) {
+                let batch = Batch::new(&frame)?;
+                answers.reserve(batch.capacity());
+                for answer in batch {
+                    match answer? {
+                        ToCoordinator::Pong(pong) => {
+                            let reading = heartbeat::told(pong, self.beat());
+                            reading.inspect(|reading| self.parts.env.tell_clock(&self.callee, *reading));
+                        }
+                        answer => answers.push(answer),
+                    }
                 }
-                _ => true,
-            });
+            }
             let from = self.callee.store;
             route(&self.routes, answers, ToCoordinator::id, |answers| StoreEvent::Answers { from, answers });
         }
@@ -296,6 +298,10 @@ pub(super) fn request_order(request: &ToReplica) -> Order {
 }
 
 impl Weigh for ToReplica {
+    fn write_directly(&self, out: &mut BytesMut) -> bool {
+        batch::write_request(self, out)
+    }
+
     fn weight(&self) -> usize {
         const OVERHEAD: usize = 64;
         OVERHEAD

@@ -186,8 +186,11 @@ impl ConnectionPool {
         let refused = match link {
             None => refuse(messages, ReplicaError::Unreachable),
             Some((outbox, version)) => {
-                let unknown = messages.extract_if(.., |message| message.version() > version).collect();
-                let mut refused = refuse(unknown, ReplicaError::Older);
+                let mut refused = vec![];
+                if version < kv_wire::handshake::VERSIONS.1 {
+                    let unknown = messages.extract_if(.., |message| message.version() > version).collect();
+                    refused = refuse(unknown, ReplicaError::Older);
+                }
                 if let Err((left, reason)) = outbox.push_all(messages) {
                     refused.extend(match reason {
                         NotTaken::Closed => refuse(left, ReplicaError::Unreachable),

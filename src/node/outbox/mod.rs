@@ -18,6 +18,7 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use kv_core::mutant;
 use kv_wire::handshake::VERSION_OF_CHUNKS;
 use serde::Serialize;
@@ -39,6 +40,12 @@ pub trait Weigh {
 
     /// Called with the time spent in the queue, so that the message can shorten the timeout that it carries.
     fn waited(&mut self, _waited: Duration) {}
+
+    /// Appends what serde would, if there is a faster way to do so. Returns whether it did.
+    #[doc(hidden)]
+    fn write_directly(&self, _out: &mut BytesMut) -> bool {
+        false
+    }
 }
 
 /// Which earlier messages must arrive before a message on an interleaved link.

@@ -5,6 +5,7 @@
 //! queued before it. A message that must follow one in a chunked lane joins that lane, whatever its size.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use kv_wire::chunk;
 
@@ -54,6 +55,7 @@ impl<M: Weigh> Queue<M> {
     }
 
     /// Returns whether the writer must be woken, or the message if its size class is full.
+    #[inline(always)]
     pub fn push(&mut self, message: M, queued: Moment) -> Result<bool, M> {
         let weight = message.weight();
         let class = class_of(weight);
@@ -88,24 +90,29 @@ impl<M: Weigh> Queue<M> {
         (lane, order)
     }
 
-    /// Moves the next messages of a lane to `batch`, about a frame's worth, and returns their weight. A chunked lane
+    /// Moves the next messages of a lane to the empty `batch`, about a frame's worth, and returns their weight. A chunked lane
     /// must [`finish`](Queue::finish) each batch.
     pub fn take(&mut self, lane: usize, now: Moment, batch: &mut Vec<M>) -> usize {
-        let mut weight = 0;
-        while let Some(next) = self.waiting[lane].front()
-            && (batch.is_empty() || weight + next.weight <= FRAME_TARGET)
+        let (mut weight, mut count) = (0, 0);
+        // Messages that were queued together have waited equally long.
+        let mut waited = (now, Duration::ZERO);
+        while let Some(next) = self.waiting[lane].get(count)
+            && (count == 0 || weight + next.weight <= FRAME_TARGET)
             && (lane == WHOLE || self.may_start(lane, next))
-            && let Some(mut entry) = self.waiting[lane].pop_front()
         {
+            let entry = &mut self.waiting[lane][count];
             let usage = &mut self.usage[class_of(entry.weight)];
             (usage.messages, usage.bytes) = (usage.messages - 1, usage.bytes - entry.weight);
             if lane != WHOLE {
                 self.sending[lane].push((entry.number, entry.order));
             }
-            entry.message.waited(now.saturating_duration_since(entry.queued));
-            batch.push(entry.message);
-            weight += entry.weight;
+            if waited.0 != entry.queued {
+                waited = (entry.queued, now.saturating_duration_since(entry.queued));
+            }
+            entry.message.waited(waited.1);
+            (weight, count) = (weight + entry.weight, count + 1);
         }
+        batch.extend(self.waiting[lane].drain(..count).map(|entry| entry.message));
         weight
     }
 

@@ -46,7 +46,7 @@ impl<'a, M: Weigh + Serialize, W: AsyncWrite + Unpin> Writer<'a, M, W> {
             if weight > FRAME_TARGET {
                 self.put_large(Encoded::new(&batch)).await?;
             } else if !batch.is_empty() {
-                frame::encode(&batch, self.frame_bytes_max, &mut self.buffer);
+                kv_wire::batch::encode(&batch, M::write_directly, self.frame_bytes_max, &mut self.buffer);
             }
             batch.clear();
             if has_chunks {

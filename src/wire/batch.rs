@@ -1,0 +1,365 @@
+//! Encodes and decodes a batch of messages between nodes, one message at a time.
+//!
+//! The messages of every read and write have a [hand-written codec](kv_core::form). All others use serde.
+
+use std::marker::PhantomData;
+
+use bytes::{Bytes, BytesMut};
+use kv_core::form::{Decode, Encode, Out, Reader, write_array_header};
+use kv_core::id::Epoch;
+use kv_core::key::Key;
+use kv_core::quorum::age::Reading;
+use kv_core::request::{Answer, Edited, Operation, Options, Request};
+use kv_core::version::fence::Ballot;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::frame::{self, FrameError};
+use super::message::{Object, ToCoordinator, ToReplica};
+use super::redis::{Constraints, ForwardedCommand, RedisRequest};
+
+/// The most messages that [`Batch::capacity`] asks room for, because the count comes from the peer.
+const CAPACITY_MAX: usize = 1024;
+
+// A variant is a map from its name to the array of its fields.
+const FETCH: &[u8] = b"\x81\xa5Fetch\x95";
+const STORE: &[u8] = b"\x81\xa5Store\x96";
+const PROPOSE: &[u8] = b"\x81\xa7Propose\x96";
+const FETCHED: &[u8] = b"\x81\xa7Fetched\x93";
+const STORED: &[u8] = b"\x81\xa6Stored\x94";
+/// `Redis`, up to its ID.
+const REDIS: &[u8] = b"\x81\xa5Redis\x92";
+const FORWARD: &[u8] = b"\x81\xa7Forward\x96";
+/// The start of a request whose operation is a `Put`.
+const PUT: &[u8] = b"\x92\x81\xa3Put\x96";
+/// The end of a `Put` after its value, if it has no optional field, and the default options.
+const PLAIN_PUT_END: &[u8] = b"\xc0\xc0\xc0\xc0\x9b\xc0\xc0\xc0\xc0\xc0\xc0\xc2\xc0\xc0\xc2\xc0";
+/// `is_ordered`, and the constraints up to `until`.
+const ORDERED_UNTIL: &[u8] = b"\xc3\x93\xc0";
+const FORWARDED: &[u8] = b"\x81\xa9Forwarded\x92";
+/// The result [`SET_DONE`].
+const OK_SET_DONE: &[u8] = b"\x81\xa2Ok\x81\xa6Edited\x94\xc3\xc0\x00\xc0";
+const OK: &[u8] = b"\x81\xa2Ok";
+const SLOPPY: &[u8] = b"\xa6Sloppy";
+const STRICT: &[u8] = b"\xa6Strict";
+const NIL: &[u8] = b"\xc0";
+
+/// The answer to a Redis `SET`.
+const SET_DONE: Edited = Edited { done: true, before: None, number: 0, context: None };
+
+/// Like [`frame::encode`]. `write_directly` may append a message itself, and returns whether it did.
+pub fn encode<T: Serialize>(
+    messages: &[T],
+    write_directly: impl Fn(&T, &mut BytesMut) -> bool,
+    frame_bytes_max: u32,
+    out: &mut BytesMut,
+) {
+    frame::encode_with(frame_bytes_max, out, |out| {
+        write_array_header(messages.len(), out);
+        for message in messages {
+            if !write_directly(message, out) {
+                frame::serialize(message, out);
+            }
+        }
+    });
+}
+
+/// Appends a request if it has a hand-written encoding, and returns whether it did.
+pub fn write_request(request: &ToReplica, to: &mut BytesMut) -> bool {
+    match request {
+        ToReplica::Fetch { id, epoch, deadline_ms, key, reading: reading @ (Reading::Sloppy | Reading::Strict) } => {
+            to.put(FETCH);
+            write_common_fields(*id, *epoch, *deadline_ms, key, to);
+            to.put(if *reading == Reading::Sloppy { SLOPPY } else { STRICT });
+        }
+        ToReplica::Store { id, epoch, deadline_ms, key, object, hint: None } => {
+            to.put(STORE);
+            write_common_fields(*id, *epoch, *deadline_ms, key, to);
+            object.write(to);
+            to.put(NIL);
+        }
+        ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot } => {
+            to.put(PROPOSE);
+            write_common_fields(*id, *epoch, *deadline_ms, key, to);
+            object.write(to);
+            write_array_header(2, to);
+            ballot.time.write(to);
+            ballot.is_retained.write(to);
+        }
+        ToReplica::Redis { id, request: RedisRequest::Forward(command) } => return write_set(*id, command, to),
+        _ => return false,
+    }
+    true
+}
+
+/// A plain Redis `SET` on its way to the key's first primary.
+fn write_set(id: u64, command: &ForwardedCommand, to: &mut BytesMut) -> bool {
+    let ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints } = command;
+    let Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None } = &request.operation
+    else {
+        return false;
+    };
+    let Constraints { after: None, until, hold: None } = constraints else { return false };
+    if !is_ordered || request.options != Options::default() {
+        return false;
+    }
+    to.put(REDIS);
+    id.write(to);
+    to.put(FORWARD);
+    epoch.write(to);
+    u64::from(*deadline_ms).write(to);
+    to.put(PUT);
+    key.write(to);
+    value.write(to);
+    to.put(PLAIN_PUT_END);
+    expires_ms.write(to);
+    to.put(ORDERED_UNTIL);
+    until.write(to);
+    to.put(NIL);
+    true
+}
+
+/// The inverse of [`write_set`], after the ID.
+fn read_set(from: &mut Reader) -> Option<Box<ForwardedCommand>> {
+    from.expect(FORWARD)?;
+    let (epoch, deadline_ms) = (from.read()?, from.read()?);
+    from.expect(PUT)?;
+    let (key, value) = (from.read()?, from.read()?);
+    from.expect(PLAIN_PUT_END)?;
+    let expires_ms = from.read()?;
+    from.expect(ORDERED_UNTIL)?;
+    let constraints = Constraints { after: None, until: from.read()?, hold: None };
+    from.expect(NIL)?;
+    let operation = Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None };
+    let request = Request { operation, options: Options::default() };
+    Some(Box::new(ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered: true, constraints }))
+}
+
+fn write_common_fields(id: u64, epoch: Epoch, deadline_ms: u32, key: &Key, to: &mut BytesMut) {
+    id.write(to);
+    epoch.write(to);
+    u64::from(deadline_ms).write(to);
+    key.write(to);
+}
+
+/// Like [`write_request`], for a reply.
+pub fn write_reply(reply: &ToCoordinator, to: &mut BytesMut) -> bool {
+    match reply {
+        ToCoordinator::Fetched { id, leased, result: Ok(object) } => {
+            to.put(FETCHED);
+            id.write(to);
+            leased.write(to);
+            to.put(OK);
+            match object {
+                Some(Object(object)) => object.write(to),
+                None => to.put(NIL),
+            }
+        }
+        ToCoordinator::Stored { id, leased, met, result: Ok(()) } => {
+            to.put(STORED);
+            id.write(to);
+            leased.write(to);
+            met.write(to);
+            to.put(OK);
+            to.put(NIL);
+        }
+        ToCoordinator::Forwarded { id, result: Ok(Answer::Edited(edited)) } if *edited == SET_DONE => {
+            to.put(FORWARDED);
+            id.write(to);
+            to.put(OK_SET_DONE);
+        }
+        _ => return false,
+    }
+    true
+}
+
+/// The messages of a frame. Their byte strings are slices of it.
+pub struct Batch<'a, T> {
+    reader: Reader<'a>,
+    left: usize,
+    messages: PhantomData<T>,
+}
+
+impl<'a, T> Batch<'a, T> {
+    pub fn new(frame: &'a Bytes) -> Result<Batch<'a, T>, FrameError> {
+        let mut reader = Reader::new(frame, 0);
+        let left = reader.array().ok_or_else(|| FrameError::Malformed("expected an array of messages".into()))?;
+        Ok(Batch { reader, left, messages: PhantomData })
+    }
+
+    /// How many messages to allocate room for.
+    pub fn capacity(&self) -> usize {
+        self.left.min(CAPACITY_MAX)
+    }
+}
+
+impl<T: Decode + DeserializeOwned> Iterator for Batch<'_, T> {
+    type Item = Result<T, FrameError>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.left = self.left.checked_sub(1)?;
+        let mut reader = self.reader;
+        if let Some(message) = reader.read() {
+            self.reader = reader;
+            return Some(Ok(message));
+        }
+        Some(self.reader.read_with_serde().map_err(|error| {
+            self.left = 0;
+            FrameError::Malformed(error.to_string())
+        }))
+    }
+}
+
+impl Decode for ToReplica {
+    #[inline(always)]
+    fn read(from: &mut Reader) -> Option<ToReplica> {
+        if from.consume(FETCH) {
+            let (id, epoch, deadline_ms, key) = (from.read()?, from.read()?, from.read()?, from.read()?);
+            let reading =
+                if from.consume(SLOPPY) { Reading::Sloppy } else { from.consume(STRICT).then_some(Reading::Strict)? };
+            Some(ToReplica::Fetch { id, epoch, deadline_ms, key, reading })
+        } else if from.consume(STORE) {
+            let (id, epoch, deadline_ms, key) = (from.read()?, from.read()?, from.read()?, from.read()?);
+            let object = from.read()?;
+            from.consume(NIL).then(|| ToReplica::Store { id, epoch, deadline_ms, key, object, hint: None })
+        } else if from.consume(PROPOSE) {
+            let (id, epoch, deadline_ms, key) = (from.read()?, from.read()?, from.read()?, from.read()?);
+            let (object, ()) = (from.read()?, from.tuple(2)?);
+            let ballot = Ballot { time: from.read()?, is_retained: from.read()? };
+            Some(ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot })
+        } else if from.consume(REDIS) {
+            Some(ToReplica::Redis { id: from.read()?, request: RedisRequest::Forward(read_set(from)?) })
+        } else {
+            None
+        }
+    }
+}
+
+impl Decode for ToCoordinator {
+    #[inline(always)]
+    fn read(from: &mut Reader) -> Option<ToCoordinator> {
+        if from.consume(FETCHED) {
+            let (id, leased) = (from.read()?, from.read()?);
+            from.expect(OK)?;
+            Some(ToCoordinator::Fetched { id, leased, result: Ok(from.read::<Option<Bytes>>()?.map(Object)) })
+        } else if from.consume(STORED) {
+            let (id, leased, met) = (from.read()?, from.read()?, from.read()?);
+            (from.consume(OK) && from.consume(NIL)).then(|| ToCoordinator::Stored { id, leased, met, result: Ok(()) })
+        } else if from.consume(FORWARDED) {
+            let id = from.read()?;
+            from.consume(OK_SET_DONE).then(|| ToCoordinator::Forwarded { id, result: Ok(Answer::Edited(SET_DONE)) })
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use kv_core::id::StoreId;
+
+    use super::*;
+    use crate::message::ReplicaError;
+
+    const NUMBERS: [u64; 5] = [0, 200, 60_000, 4_000_000_000, u64::MAX];
+
+    /// Checks a batch, and each truncation and change of one byte, against serde. The first `fast` messages must not
+    /// need it.
+    fn check<T: Decode + DeserializeOwned + Serialize + PartialEq + Debug>(
+        messages: &[T],
+        write: fn(&T, &mut BytesMut) -> bool,
+        fast: usize,
+    ) {
+        for message in &messages[..fast] {
+            let encoded = rmp_serde::to_vec(message).unwrap().into();
+            assert_eq!(Reader::new(&encoded, 0).read::<T>().as_ref(), Some(message));
+            assert!(write(message, &mut BytesMut::new()), "{message:?}");
+        }
+        for frame_bytes_max in [50, 5000] {
+            let (mut written, mut by_serde) = (BytesMut::new(), BytesMut::new());
+            encode(messages, write, frame_bytes_max, &mut written);
+            frame::encode(messages, frame_bytes_max, &mut by_serde);
+            assert_eq!(written, by_serde);
+        }
+        let decode = |bytes: &[u8]| {
+            let frame = Bytes::copy_from_slice(bytes);
+            let decoded = Batch::new(&frame).and_then(Iterator::collect).ok();
+            assert_eq!(decoded, frame::decode::<Vec<T>>(&frame).ok(), "{frame:?}");
+            decoded
+        };
+        let encoded = rmp_serde::to_vec(messages).unwrap();
+        assert_eq!(decode(&encoded).as_deref(), Some(messages));
+        for at in 0..encoded.len() {
+            assert_eq!(decode(&encoded[..at]), None);
+            for byte in [0, 0x81, 0x92, 0xa5, 0xc0, 0xc3, 0xc5, 0xcf, 0xd0, 0xdc] {
+                decode(&[&encoded[..at], &[byte], &encoded[at + 1..]].concat());
+            }
+        }
+    }
+
+    #[test]
+    fn requests_match_serde() {
+        for (id, bucket) in NUMBERS.into_iter().zip(["default", "", "b"].into_iter().cycle()) {
+            let (epoch, deadline_ms) = (Epoch { generation: id as u32, counter: id }, id as u32);
+            let (key, object) = (|| Key::new(bucket, "name"), || Bytes::from(vec![7; id as usize % 293]));
+            let fetch = |reading| ToReplica::Fetch { id, epoch, deadline_ms, key: key(), reading };
+            let store = |hint| ToReplica::Store { id, epoch, deadline_ms, key: key(), object: object(), hint };
+            let ballot = Ballot { time: id, is_retained: id > 200 };
+            let propose = ToReplica::Propose { id, epoch, deadline_ms, key: key(), object: object(), ballot };
+            let [sloppy, strict, fallback] = [Reading::Sloppy, Reading::Strict, Reading::StandIn].map(fetch);
+            check(
+                &[sloppy, strict, store(None), propose, fallback, store(Some(StoreId(9))), ToReplica::Ping(id)],
+                write_request,
+                4,
+            );
+        }
+    }
+
+    #[test]
+    fn forwarded_commands_match_serde() {
+        let forward = |change: fn(&mut ForwardedCommand)| {
+            let (key, value) = (Key::bare("name"), Bytes::from("value"));
+            let operation = Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None };
+            let mut command = ForwardedCommand {
+                epoch: Epoch { generation: 1, counter: 300 },
+                deadline_ms: 5000,
+                request: Request { operation, options: Options::default() },
+                expires_ms: None,
+                is_ordered: true,
+                constraints: Constraints::default(),
+            };
+            change(&mut command);
+            ToReplica::Redis { id: 9, request: RedisRequest::Forward(Box::new(command)) }
+        };
+        let requests = [
+            forward(|_| {}),
+            forward(|set| (set.expires_ms, set.constraints.until) = (Some(1 << 40), Some(u64::MAX))),
+            forward(|set| set.is_ordered = false),
+            forward(|set| set.constraints.after = Some(7)),
+            forward(|set| set.request.options.strict = true),
+            forward(|set| set.request.operation = Operation::Delete { key: Key::bare("name"), context: None }),
+        ];
+        check(&requests, write_request, 2);
+        let reply = |edited| ToCoordinator::Forwarded { id: 9, result: Ok(Answer::Edited(edited)) };
+        let others = [Edited { done: false, ..SET_DONE }, Edited { number: 1, ..SET_DONE }].map(reply);
+        check(&[&[reply(SET_DONE)][..], &others].concat(), write_reply, 1);
+    }
+
+    #[test]
+    fn replies_match_serde() {
+        for id in NUMBERS {
+            let fetched = |result| ToCoordinator::Fetched { id, leased: id > 200, result };
+            let stored = |result| ToCoordinator::Stored { id, leased: id > 0, met: id > 200, result };
+            let (found, late) = (Some(Object(vec![7; id as usize % 293].into())), ReplicaError::Late);
+            let fast = [fetched(Ok(found)), fetched(Ok(None)), stored(Ok(()))];
+            check(
+                &[fast, [fetched(Err(late.clone())), stored(Err(late)), ToCoordinator::Drained]].concat(),
+                write_reply,
+                3,
+            );
+        }
+    }
+}
