@@ -36,6 +36,8 @@ pub enum Origin {
 }
 
 const ORIGIN_SHIFT: u32 = 56;
+/// The most requests for which a batch is preallocated.
+const BATCH_ROOM_MAX: usize = 256;
 
 impl Origin {
     /// The ID of this origin's `sequence`-th request.
@@ -45,8 +47,9 @@ impl Origin {
 
     pub fn of(id: u64) -> Option<Origin> {
         use Origin::*;
+        /// In the order of their numbers.
         const ALL: [Origin; 8] = [Coordinator, Handoff, Inspector, Lister, Transfer, AntiEntropy, Reaper, Scripts];
-        ALL.into_iter().find(|origin| *origin as u64 == id >> ORIGIN_SHIFT)
+        ALL.get((id >> ORIGIN_SHIFT) as usize).copied()
     }
 
     /// Whether this is background work, which yields to client requests.
@@ -93,6 +96,8 @@ pub struct Stores {
     /// Unsent requests: local ones by arbiter, remote ones by store.
     local: Vec<Vec<Envelope>>,
     remote: BTreeMap<StoreId, Vec<ToReplica>>,
+    /// The recent size of a batch, for which a new one has room.
+    batch_length: usize,
     last: u64,
 }
 
@@ -125,7 +130,7 @@ impl Stores {
     /// Nothing is sent before [`Stores::connect`].
     pub fn new(origin: Origin, own: StoreId, replicas: Arc<Vec<Addr<Replica>>>) -> Stores {
         let local = replicas.iter().map(|_| vec![]).collect();
-        Stores { origin, own, replicas, connection: None, local, remote: BTreeMap::new(), last: 0 }
+        Stores { origin, own, replicas, connection: None, local, remote: BTreeMap::new(), batch_length: 0, last: 0 }
     }
 
     /// Sets the pool that reaches other stores and the recipient of all replies.
@@ -161,21 +166,31 @@ impl Stores {
     }
 
     /// Queues a request until the next [`Stores::send`].
+    #[inline(always)]
     pub fn ask(&mut self, store: StoreId, partition: Partition, question: ToReplica) {
         if store == self.own {
-            self.push_local(Envelope::new(partition, now(), question));
+            self.local_batch(partition).push(Envelope::new(partition, now(), question));
         } else {
-            self.remote.entry(store).or_default().push(question);
+            self.remote_batch(store).push(question);
         }
     }
 
     /// Queues a request that only the local store accepts.
+    #[inline(always)]
     pub fn ask_own(&mut self, partition: Partition, question: OwnQuestion) {
-        self.push_local(Envelope::own(partition, question));
+        self.local_batch(partition).push(Envelope::own(partition, question));
     }
 
-    fn push_local(&mut self, envelope: Envelope) {
-        self.local[arbiter_of(envelope.partition, self.replicas.len())].push(envelope);
+    fn remote_batch(&mut self, store: StoreId) -> &mut Vec<ToReplica> {
+        self.remote.entry(store).or_insert_with(|| Vec::with_capacity(self.batch_length))
+    }
+
+    fn local_batch(&mut self, partition: Partition) -> &mut Vec<Envelope> {
+        let batch = &mut self.local[arbiter_of(partition, self.replicas.len())];
+        if batch.is_empty() {
+            batch.reserve(self.batch_length);
+        }
+        batch
     }
 
     pub fn is_empty(&self) -> bool {
@@ -185,6 +200,8 @@ impl Stores {
     /// Sends the queued requests, as one message per peer and per local Replica.
     pub fn send(&mut self) {
         let Some(Connection { pool, sink }) = &self.connection else { return };
+        let lengths = self.remote.values().map(Vec::len).chain(self.local.iter().map(Vec::len));
+        self.batch_length = lengths.fold(self.batch_length * 7 / 8, usize::max).min(BATCH_ROOM_MAX);
         while let Some((to, messages)) = self.remote.pop_first() {
             pool.do_send(PeerSend { to, messages });
         }

@@ -7,10 +7,11 @@
 //! a byte budget and are evicted by the CLOCK algorithm. The cache stays coherent because only this replica writes its
 //! keys, and because a failed write evicts every unpinned entry.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kv_core::blob;
+use kv_core::hash::HashMap;
 use kv_core::merkle::UNREADABLE;
 use kv_core::version::{Record, Summary};
 use kv_storage::{Engine, Space, StorageError};
@@ -107,7 +108,7 @@ impl KeyCache {
         KeyCache {
             bytes_max,
             bytes: 0,
-            slots: HashMap::with_capacity(typical),
+            slots: HashMap::with_capacity_and_hasher(typical, Default::default()),
             entries: Vec::with_capacity(typical),
             vacant: vec![],
             hand: 0,

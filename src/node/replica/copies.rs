@@ -64,18 +64,17 @@ impl Copies {
         Copies { waiting: BTreeMap::new(), requests: 0, bytes: 0, memory, peers: None }
     }
 
-    /// Queues a write of a key that is being copied. Returns any other request.
-    pub fn intercept(
-        &mut self,
-        envelope: Envelope,
-        sink: &Arc<dyn ReplicaSink>,
-        limits: &NodeLimits,
-    ) -> Result<Option<Envelope>, ReplicaError> {
-        let is_copied = |key: &&Key| self.waiting.contains_key(key);
-        let Some(key) = written_key(&envelope.question).filter(is_copied).cloned() else { return Ok(Some(envelope)) };
+    /// The key of a write that must wait for a copy.
+    #[inline]
+    pub fn blocked_key(&self, envelope: &Envelope) -> Option<Key> {
+        written_key(&envelope.question).filter(|key| self.waiting.contains_key(key)).cloned()
+    }
+
+    /// Holds a request until the copy of `key` has ended.
+    pub fn hold(&mut self, key: Key, envelope: Envelope, sink: &Arc<dyn ReplicaSink>, limits: &NodeLimits) -> Check {
         self.reserve(payload_bytes(&envelope.question), limits)?;
         self.waiting.entry(key).or_default().push_back((sink.clone(), envelope));
-        Ok(None)
+        Ok(())
     }
 
     fn reserve(&mut self, bytes: usize, limits: &NodeLimits) -> Check {

@@ -128,11 +128,13 @@ const NO_DEADLINE_MS: u32 = u32::MAX;
 
 impl Envelope {
     /// Wraps a wire request, whose deadline counts from `arrived`.
+    #[inline(always)]
     pub fn new(partition: Partition, arrived: Moment, question: ToReplica) -> Envelope {
         let expires = arrived + Duration::from_millis(question.deadline_ms().unwrap_or(NO_DEADLINE_MS).into());
         Envelope { partition, expires, question: Question::Any(question) }
     }
 
+    #[inline(always)]
     pub fn own(partition: Partition, question: OwnQuestion) -> Envelope {
         let expires = match &question {
             OwnQuestion::Mint { expires, .. } => *expires,

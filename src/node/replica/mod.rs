@@ -76,7 +76,7 @@ use kv_core::quorum::age::Judgement;
 use kv_core::version::mint::Life;
 use kv_core::yielding::{self, PAUSE, STEP, Shown};
 use kv_storage::Batch;
-use kv_wire::message::{ReplicaError, ToCoordinator};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 pub use merkle::SavedTrees;
 #[doc(hidden)]
 pub use merkle::SavedTrees as KeptTrees;
@@ -94,11 +94,12 @@ use self::commit::CommitQueue;
 use self::copies::Copies;
 use self::expiry::{Cursor, Sweep};
 use self::hints::HintStore;
-use self::messages::{Envelope, Flushed, Halt, ReplicaBatch, ReplicaSink, Settle, Unwritten};
+use self::messages::{Envelope, Flushed, Halt, Question, ReplicaBatch, ReplicaSink, Settle, Unwritten};
 use self::parking::ParkedRequests;
 use self::placement::Placement;
 use self::reaping::ReapParticipant;
 use self::records::RecordStore;
+use self::requests::Header;
 use self::snapshots::Snapshots;
 use self::turn::{Outcome, Reply, Turn};
 use super::env::{Moment, Purpose, now};
@@ -185,13 +186,27 @@ impl Replica {
     }
 
     /// Runs a batch of requests as one turn.
-    fn execute(&mut self, ReplicaBatch { questions, sink }: ReplicaBatch, ctx: &mut Context<Self>) {
+    fn execute(&mut self, ReplicaBatch { mut questions, sink }: ReplicaBatch, ctx: &mut Context<Self>) {
         if self.is_halting {
             // No reply, as if the node were already down.
             return;
         }
         let mut turn = self.begin_turn(sink.asker());
-        let (mut immediate, mut deferred) = (vec![], Vec::with_capacity(questions.len()));
+        let mut immediate = Vec::with_capacity(questions.len());
+        // Reads see only durable data, so the batch's writes cannot affect them. They are served without being moved.
+        questions.retain(|envelope| match &envelope.question {
+            Question::Any(ToReplica::Fetch { id, key, .. })
+                if matches!(parking::judge(envelope, &self.placement), Judgement::Serve) =>
+            {
+                let answer = self.fetch(&turn, Header::of(envelope), key);
+                immediate.push(answer.unwrap_or_else(|error| ToCoordinator::Failed { id: *id, error }));
+                false
+            }
+            _ => true,
+        });
+        let mut deferred = Vec::with_capacity(questions.len());
+        turn.batch.changes.reserve(questions.len());
+        turn.own.reserve(questions.iter().filter(|envelope| matches!(envelope.question, Question::Own(_))).count());
         for envelope in questions {
             let id = envelope.id();
             match self.serve_or_park(&mut turn, envelope, &sink, ctx) {
@@ -226,9 +241,9 @@ impl Replica {
         ctx: &mut Context<Self>,
     ) -> Outcome {
         match parking::judge(&envelope, &self.placement) {
-            Judgement::Serve => match self.copies.intercept(envelope, sink, &self.parts.limits)? {
-                Some(envelope) => self.dispatch(turn, envelope, sink, ctx),
-                None => Ok(Reply::None),
+            Judgement::Serve => match self.copies.blocked_key(&envelope) {
+                Some(key) => self.copies.hold(key, envelope, sink, &self.parts.limits).map(|()| Reply::None),
+                None => self.dispatch(turn, envelope, sink, ctx),
             },
             Judgement::Moved(since) => {
                 self.parts.stats.count(Counter::ReplicaMoved);

@@ -133,7 +133,7 @@ impl RecordStore {
             }
             slot => slot.map_err(unreadable)?,
         };
-        if let Some(Err(error)) = self.cache.newest(slot).record.as_ref().map(Record::split) {
+        if let Some(Err(error)) = self.cache.newest(slot).record.as_deref().map(Record::check_header) {
             self.report_corrupt(stored);
             return Err(malformed(error));
         }
@@ -405,6 +405,7 @@ pub(crate) fn page_bytes(record: &Bytes) -> usize {
 }
 
 /// The encoded object within a record.
+#[inline(always)]
 pub(super) fn object_of(cached: &CachedRecord) -> Result<Option<Bytes>, ReplicaError> {
     let split = |record| Record::split(record).map(|(_, object)| object);
     cached.record.as_ref().map(split).transpose().map_err(malformed)

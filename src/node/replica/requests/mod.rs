@@ -26,13 +26,21 @@ use crate::stats::Counter;
 
 /// The fields that all requests have.
 #[derive(Clone, Copy)]
-struct Header {
+pub(super) struct Header {
     id: u64,
     partition: Partition,
     expires: Moment,
 }
 
+impl Header {
+    #[inline]
+    pub fn of(envelope: &Envelope) -> Header {
+        Header { id: envelope.id(), partition: envelope.partition, expires: envelope.expires }
+    }
+}
+
 impl Replica {
+    #[inline(always)]
     pub(super) fn dispatch(
         &mut self,
         turn: &mut Turn,
@@ -40,7 +48,7 @@ impl Replica {
         sink: &Arc<dyn ReplicaSink>,
         ctx: &mut Context<Self>,
     ) -> Outcome {
-        let header = Header { id: envelope.id(), partition: envelope.partition, expires: envelope.expires };
+        let header = Header::of(&envelope);
         match envelope.question {
             Question::Any(request) => self.dispatch_wire(turn, header, request, sink, ctx),
             Question::Own(request) => self.dispatch_local(turn, header, request, ctx),
@@ -214,7 +222,8 @@ impl Replica {
         Ok(Reply::after(ticket, ToCoordinator::Page { id, result: Ok(page) }))
     }
 
-    fn fetch(&mut self, turn: &Turn, header: Header, key: &Key) -> Result<ToCoordinator, ReplicaError> {
+    #[inline(always)]
+    pub(super) fn fetch(&mut self, turn: &Turn, header: Header, key: &Key) -> Result<ToCoordinator, ReplicaError> {
         self.admission.check_deadline(turn, header.expires)?;
         self.parts.stats.count(Counter::ReplicaFetches);
         let slot = self.records.load(header.partition, key)?;
@@ -228,6 +237,7 @@ impl Replica {
     }
 
     /// A read reply. It counts towards PR only if the partition needs no repair.
+    #[inline(always)]
     fn fetched(&self, header: Header, cached: &CachedRecord) -> Result<ToCoordinator, ReplicaError> {
         let object = object_of(cached)?.map(message::Object);
         let leased = !self.parts.needs_sync.contains(header.partition);
