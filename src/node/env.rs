@@ -222,12 +222,14 @@ impl Env {
     /// Records a peer's time sample.
     pub(super) fn tell_clock(&self, by: &Member, told: Told) {
         self.clocks.tell(by, told, self.own_wall_ms(), self.boot_time());
-        self.hybrid.hear(told.wall_ms * 1000, self.right_us(), self.since_boot());
+        let (right_us, since_boot) = self.right_us();
+        self.hybrid.hear(told.wall_ms * 1000, right_us, since_boot);
     }
 
     /// A hybrid logical clock timestamp for a new version.
     pub fn timestamp(&self) -> Timestamp {
-        self.hybrid.now(self.right_us(), self.since_boot())
+        let (right_us, since_boot) = self.right_us();
+        self.hybrid.now(right_us, since_boot)
     }
 
     /// Uncorrected Unix time in milliseconds.
@@ -235,10 +237,11 @@ impl Env {
         self.own_wall_us() / 1000
     }
 
-    /// Like [`Env::wall_ms`], in microseconds.
-    fn right_us(&self) -> u64 {
-        let own_us = self.own_wall_us();
-        self.clocks.right_ms(own_us / 1000, || self.boot_time()) * 1000 + own_us % 1000
+    /// Like [`Env::wall_ms`], in microseconds, and the time since boot.
+    fn right_us(&self) -> (u64, Duration) {
+        let (own_us, since_boot) = (self.own_wall_us(), self.since_boot());
+        let right_ms = self.clocks.right_ms(own_us / 1000, || BootTime::after_boot(since_boot));
+        (right_ms * 1000 + own_us % 1000, since_boot)
     }
 
     fn own_wall_us(&self) -> u64 {

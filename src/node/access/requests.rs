@@ -46,6 +46,7 @@ impl NodeHandle {
     ///
     /// # Errors
     /// A denial, or [`Failure::Overloaded`] if too many requests are in flight.
+    #[inline(always)]
     pub fn admit(
         &self,
         caller: &Caller,
@@ -74,6 +75,7 @@ impl NodeHandle {
         self.admit_authorized(id, request, answers)
     }
 
+    #[inline(always)]
     fn admit_authorized(&self, id: u64, request: Request, answers: Arc<dyn Answers>) -> Result<Call, Failure> {
         let permit = self.admission.admit_call(&request).inspect_err(|_| {
             self.stats.count(Counter::Overloaded);

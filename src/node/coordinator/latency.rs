@@ -1,6 +1,5 @@
 //! Recent reply latencies per replica, used to choose the fastest replicas and to time hedged reads.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::id::StoreId;
@@ -35,28 +34,37 @@ impl Window {
 
     fn refresh(&mut self) {
         self.since_refresh = 0;
-        let mut sorted = self.micros.clone();
-        sorted.sort_unstable();
-        let at = |percent: usize| sorted[(sorted.len() - 1) * percent / 100];
-        (self.p50, self.p95) = (at(50), at(95));
+        let mut micros = self.micros.clone();
+        let [median, high] = [50, 95].map(|percent| (micros.len() - 1) * percent / 100);
+        self.p50 = *micros.select_nth_unstable(median).1;
+        self.p95 = *micros[median..].select_nth_unstable(high - median).1;
     }
 }
 
+/// Sorted by store.
 #[derive(Default)]
-pub struct Latencies(BTreeMap<StoreId, Window>);
+pub struct Latencies(Vec<(StoreId, Window)>);
 
 impl Latencies {
     pub fn record(&mut self, store: StoreId, took: Duration) {
-        self.0.entry(store).or_default().record(took.as_micros().min(u32::MAX as u128) as u32);
+        let index = self.position(store).unwrap_or_else(|index| {
+            self.0.insert(index, (store, Window::default()));
+            index
+        });
+        self.0[index].1.record(took.as_micros().min(u32::MAX as u128) as u32);
+    }
+
+    fn position(&self, store: StoreId) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&store, |(store, _)| *store)
     }
 
     /// The median in microseconds; zero without samples, so that a new replica is tried first.
     pub fn p50_us(&self, store: StoreId) -> u32 {
-        self.0.get(&store).map_or(0, |w| w.p50)
+        self.position(store).map_or(0, |index| self.0[index].1.p50)
     }
 
     pub fn p95(&self, store: StoreId) -> Option<Duration> {
-        self.0.get(&store).map(|w| Duration::from_micros(w.p95 as u64))
+        self.position(store).ok().map(|index| Duration::from_micros(self.0[index].1.p95.into()))
     }
 
     /// Store, median and 95th percentile in microseconds.

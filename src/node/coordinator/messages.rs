@@ -42,12 +42,21 @@ pub struct OrderedCall {
     pub expires_ms: Option<u64>,
     /// False for a forwarded write that the first node could not order.
     pub is_ordered: bool,
+    /// For a `Get`: false if the answer may lack the causal context.
+    pub needs_context: bool,
     pub constraints: Constraints,
 }
 
 impl OrderedCall {
+    #[inline]
     pub fn new(call: Call) -> OrderedCall {
-        OrderedCall { call, expires_ms: None, is_ordered: true, constraints: Constraints::default() }
+        OrderedCall {
+            call,
+            expires_ms: None,
+            is_ordered: true,
+            needs_context: true,
+            constraints: Constraints::default(),
+        }
     }
 }
 

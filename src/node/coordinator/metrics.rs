@@ -40,8 +40,8 @@ impl RequestMetrics {
     }
 
     /// Records the latency of a replica's reply and returns it.
-    pub fn on_reply(&self, cluster: &ClusterView, header: &mut Header, from: StoreId) -> Duration {
-        let took = header.sent.elapsed();
+    pub fn on_reply(&self, cluster: &ClusterView, header: &mut Header, from: StoreId, at: Moment) -> Duration {
+        let took = at.saturating_duration_since(header.sent);
         // A faster reply cannot be why a request is slow. Skipping it saves most operations an allocation.
         if took >= self.slow / 2 {
             header.slow_replies.push((from, took));

@@ -22,6 +22,7 @@
 //! A plain write passes through `Coordinator::admit`, `Router::launch`, `Operations::start_write`, and then
 //! `Operations::apply_write` once for each reply.
 
+mod alarms;
 mod catch_up;
 mod cluster;
 mod forward;
@@ -83,6 +84,8 @@ pub struct Coordinator {
     shedder: LoadShedder,
     /// The timer for the table's next alarm, and when it fires.
     timer: Option<(Moment, SpawnHandle)>,
+    /// Replies that arrive together are one latency sample, or one large batch would displace all others.
+    has_sampled_latency: bool,
     is_stopping: bool,
     /// Notified when a stopping node has answered its last request.
     drained: Option<tokio::sync::oneshot::Sender<()>>,
@@ -101,7 +104,15 @@ impl Coordinator {
         let sequencer = Sequencer::new(&parts, own.recipient());
         let shedder = LoadShedder::new(&parts.config.node.limits, parts.admission.clone());
         let ops = Operations::new(ClusterView::new(parts), stores);
-        Coordinator { ops, sequencer, shedder, timer: None, is_stopping: false, drained: None }
+        Coordinator {
+            ops,
+            sequencer,
+            shedder,
+            timer: None,
+            has_sampled_latency: false,
+            is_stopping: false,
+            drained: None,
+        }
     }
 
     pub(crate) fn sharing(mut self, redis: Arc<RedisState>) -> Coordinator {
@@ -113,7 +124,8 @@ impl Coordinator {
     /// are sent by a [`Flush`] that queues behind the messages already in the mailbox.
     fn turn(&mut self, ctx: &mut Context<Self>, work: impl FnOnce(&mut Self)) {
         let is_flush_queued = !self.ops.stores.is_empty();
-        while let Some((id, alarm)) = self.ops.table.pop_due(now()) {
+        (self.ops.turn_start, self.has_sampled_latency) = (now(), false);
+        while let Some((id, alarm)) = self.ops.table.pop_due(self.ops.turn_start) {
             self.on_alarm(id, alarm);
         }
         work(self);
@@ -172,7 +184,7 @@ impl Coordinator {
     }
 
     /// Starts a call, or refuses it if it is invalid or the node is stopping or overloaded.
-    fn admit(&mut self, OrderedCall { call, expires_ms, is_ordered, constraints }: OrderedCall) {
+    fn admit(&mut self, OrderedCall { call, expires_ms, is_ordered, needs_context, constraints }: OrderedCall) {
         let Call { id, request, caller, permit, arrived, deadline, forwarded } = call;
         let source = match (forwarded, is_ordered) {
             (None, false) => Source::Client,
@@ -181,7 +193,7 @@ impl Coordinator {
             (Some(epoch), true) => Source::ForwardedCommand(epoch),
         };
         let mut job = Job::new(request, source);
-        (job.expires_ms, job.constraints) = (expires_ms, constraints);
+        (job.expires_ms, job.constraints, job.needs_context) = (expires_ms, constraints, needs_context);
         let command_key = job.may_be_outranked().then(|| job.request.operation.key().token());
         let reply_to = ReplyTo::Caller { id, answers: caller, permit, is_forwarded: forwarded.is_some(), command_key };
         let (kind, key) = (job.kind(), job.request.operation.key());
@@ -337,7 +349,7 @@ impl Coordinator {
         });
         match actions {
             Ok(actions) => {
-                if from != self.ops.cluster.store() {
+                if from != self.ops.cluster.store() && !std::mem::replace(&mut self.has_sampled_latency, true) {
                     self.ops.cluster.latencies.record(from, took);
                 }
                 self.ops.apply_read(id, actions);

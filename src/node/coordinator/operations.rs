@@ -29,11 +29,11 @@ use super::table::{Alarm, Operation, OperationKind, Table};
 use super::write::{Content, RESEND_PAUSE, WriteOp};
 use super::write_back::WriteBackOp;
 use crate::admission::Room;
-use crate::env::now;
+use crate::env::{Moment, now};
 use crate::lease::Term;
 use crate::replica::messages::OwnQuestion;
 use crate::stats::Counter;
-use crate::stores::{Stores, store_from};
+use crate::stores::{Stores, millis_left, store_from};
 use crate::view::RingView;
 
 /// The limit on answered operations that still wait for replicas, as a multiple of `calls_in_flight_max`.
@@ -46,6 +46,8 @@ pub struct Operations {
     /// Requests to replicas, until the next flush.
     pub stores: Stores,
     pub table: Table,
+    /// When the Coordinator began to handle the current message.
+    pub turn_start: Moment,
     continuations: VecDeque<(Continuation, Outcome)>,
     repairer: ReadRepairer,
     lagging: LaggingReplicas,
@@ -61,6 +63,7 @@ impl Operations {
             cluster,
             stores,
             table: Table::default(),
+            turn_start: now(),
             continuations: VecDeque::new(),
             repairer,
             lagging: LaggingReplicas::default(),
@@ -69,6 +72,7 @@ impl Operations {
     }
 
     /// Adds a planned read to the table and sends its first fetches.
+    #[inline(always)]
     pub fn start_read(&mut self, header: Header, machine: ReadMachine, actions: Vec<ReadAction>) -> u64 {
         let id = self.table.add(header, OperationKind::Read(machine));
         self.send_first_fetches(id, actions);
@@ -81,10 +85,14 @@ impl Operations {
     }
 
     pub fn apply_read(&mut self, id: u64, actions: Vec<ReadAction>) {
+        let mut deadline_ms = None;
         for action in actions {
             let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
             match action {
-                ReadAction::Fetch { from } => read::fetch(id, header, machine.sizes(), from, &mut self.stores),
+                ReadAction::Fetch { from } => {
+                    let deadline_ms = *deadline_ms.get_or_insert_with(|| millis_left(header.deadline));
+                    read::fetch(id, header, deadline_ms, machine.sizes(), from, &mut self.stores);
+                }
                 ReadAction::Repair { to } => {
                     if let Some(repair) = self.repairer.message(&self.cluster, header, machine) {
                         self.stores.ask(to, header.route.partition, repair);
@@ -341,7 +349,7 @@ impl Operations {
 
     /// Records the latency of a replica's reply and returns it. `None` if the operation has ended.
     pub fn record_reply(&mut self, id: u64, from: StoreId) -> Option<Duration> {
-        Some(self.metrics.on_reply(&self.cluster, &mut self.table.get(id)?.header, from))
+        Some(self.metrics.on_reply(&self.cluster, &mut self.table.get(id)?.header, from, self.turn_start))
     }
 
     /// The oldest answered operation, if those that still wait for slow replicas exceed their limits. It should be

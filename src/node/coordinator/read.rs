@@ -25,6 +25,7 @@ use crate::view::RingView;
 const NO_OPERATION: u64 = 0;
 
 /// A new read and its first fetches.
+#[inline(always)]
 pub fn plan(
     cluster: &ClusterView,
     view: &RingView,
@@ -50,8 +51,11 @@ pub fn candidates(cluster: &ClusterView, view: &RingView, route: &Route, sizes: 
         Some(Motion::Pending(_)) if mutant!(ReadFromNewOwnersEarly) => route.others(sizes.n),
         _ => route.owners(sizes.n),
     };
-    let (mut live, down): (Vec<_>, Vec<_>) = primaries.iter().partition(|&&store| is_live(store));
-    live.sort_by_key(|&store| (store != own, cluster.latencies.p50_us(store)));
+    let (mut live, mut down) = (Vec::with_capacity(primaries.len()), vec![]);
+    primaries.iter().for_each(|&store| if is_live(store) { live.push(store) } else { down.push(store) });
+    let own_position = live.iter().position(|store| *store == own);
+    (0..own_position.unwrap_or(0)).rev().for_each(|index| live.swap(index, index + 1));
+    live[usize::from(own_position.is_some())..].sort_by_key(|store| cluster.latencies.p50_us(*store));
     let fallbacks = if sizes.sloppy {
         route.fallbacks(sizes.n).filter(|&store| is_live(store)).take(sizes.n as usize).collect()
     } else {
@@ -71,13 +75,14 @@ pub fn hedge_delay(cluster: &ClusterView, actions: &[ReadAction]) -> Duration {
     usual.max().unwrap_or(max).clamp(min, max)
 }
 
-pub fn fetch(id: u64, header: &Header, sizes: QuorumSizes, from: StoreId, stores: &mut Stores) {
+pub fn fetch(id: u64, header: &Header, deadline_ms: u32, sizes: QuorumSizes, from: StoreId, stores: &mut Stores) {
     let reading = match header.route.is_owner(from, sizes.n) {
         true if sizes.is_strict() => Reading::Strict,
         true => Reading::Sloppy,
         false => Reading::StandIn,
     };
-    stores.ask(from, header.route.partition, header.fetch_message(id, reading));
+    let (key, epoch) = (header.key.clone(), header.route.since);
+    stores.ask(from, header.route.partition, ToReplica::Fetch { id, epoch, deadline_ms, key, reading });
 }
 
 /// The result of a read that has its quorum.
@@ -92,7 +97,7 @@ pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> 
     {
         return Err(collection::wrong_type(&value.bytes));
     }
-    let context = machine.merged().map(|object| object.context.encode(&header.key));
+    let context = machine.merged().filter(|_| header.needs_context).map(|object| object.context.encode(&header.key));
     let bytes = values.iter().map(|value| value.bytes.len() as u64).sum();
     cluster.admission().on_read(bytes);
     if !values.is_empty() {

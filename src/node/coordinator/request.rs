@@ -7,7 +7,6 @@ use bytes::Bytes;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::{Key, Token};
 use kv_core::path::{Requirements, RoutedRequest, Source, WriteMode};
-use kv_core::quorum::age::Reading;
 use kv_core::request::{Answer, Edited, Failure, Kind, Request};
 use kv_core::ring::Route;
 use kv_core::version::Timestamp;
@@ -28,14 +27,17 @@ pub struct Job {
     pub constraints: Constraints,
     /// Overrides the TTL of a `Put` with an expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
+    /// For a `Get`: false if the answer may lack the causal context.
+    pub needs_context: bool,
     /// Primaries that refused to queue the request.
     pub declined: Vec<(StoreId, Failure)>,
 }
 
 impl Job {
+    #[inline(always)]
     pub fn new(request: Request, source: Source) -> Box<Job> {
         let (mode, constraints) = (WriteMode::Ordinary, Constraints::default());
-        Box::new(Job { request, source, mode, constraints, expires_ms: None, declined: vec![] })
+        Box::new(Job { request, source, mode, constraints, expires_ms: None, needs_context: true, declined: vec![] })
     }
 
     /// The part of the job that decides its path.
@@ -109,6 +111,8 @@ pub struct Header {
     pub slow_replies: Vec<(StoreId, Duration)>,
     /// See [`Source::is_ordered`].
     pub is_ordered: bool,
+    /// See [`Job::needs_context`].
+    pub needs_context: bool,
 }
 
 /// The memory of an operation that has been answered and still waits for replicas.
@@ -118,9 +122,21 @@ pub struct Lingering {
 }
 
 impl Header {
+    #[inline(always)]
     pub fn new(key: Key, route: Arc<Route>, arrived: Moment, deadline: Moment) -> Header {
         let (reply_to, lingering, slow_replies) = (None, None, vec![]);
-        Header { key, route, reply_to, lingering, arrived, deadline, sent: now(), slow_replies, is_ordered: false }
+        Header {
+            key,
+            route,
+            reply_to,
+            lingering,
+            arrived,
+            deadline,
+            sent: now(),
+            slow_replies,
+            is_ordered: false,
+            needs_context: true,
+        }
     }
 
     pub fn store_message(&self, id: u64, object: Bytes, hint: Option<StoreId>) -> ToReplica {
@@ -142,11 +158,6 @@ impl Header {
     /// For another operation on the key that nothing waits for.
     pub fn for_background(&self) -> Header {
         Header::new(self.key.clone(), self.route.clone(), now(), self.deadline)
-    }
-
-    pub fn fetch_message(&self, id: u64, reading: Reading) -> ToReplica {
-        let (key, epoch, deadline_ms) = (self.key.clone(), self.route.since, millis_left(self.deadline));
-        ToReplica::Fetch { id, epoch, deadline_ms, key, reading }
     }
 }
 

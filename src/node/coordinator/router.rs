@@ -48,7 +48,8 @@ impl<'a> Router<'a> {
         let route = view.route(view.ring.partition_of(&key)).clone();
         let (kind, path) =
             (job.kind(), Path::choose(&self.ops.cluster, &view.ring, &view.buckets, &route, job.routed()));
-        let header = Header { is_ordered: job.source.is_ordered(), ..Header::new(key, route, arrived, deadline) };
+        let mut header = Header::new(key, route, arrived, deadline);
+        (header.is_ordered, header.needs_context) = (job.source.is_ordered(), job.needs_context);
         let started = match path {
             Ok(Path::Read) => {
                 let planned = read::plan(&self.ops.cluster, &view, term, &header, &job.request.options);

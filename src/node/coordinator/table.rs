@@ -1,6 +1,6 @@
 //! The table of operations in flight, and their alarms.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use kv_core::id::{Epoch, StoreId};
 use kv_core::path::BatchEntry;
@@ -8,6 +8,8 @@ use kv_core::quorum::claim::ClaimMachine;
 use kv_core::quorum::read::ReadMachine;
 use kv_core::request::Kind;
 
+pub use super::alarms::Alarm;
+use super::alarms::Alarms;
 use super::catch_up::CatchUpOp;
 use super::forward::ForwardOp;
 use super::request::{Header, Job, Lingering, PendingRequest, Queued};
@@ -15,16 +17,6 @@ use super::write::WriteOp;
 use super::write_back::WriteBackOp;
 use crate::admission::Room;
 use crate::env::Moment;
-
-/// A timed event of an operation.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Alarm {
-    /// A replica is slower than usual.
-    Hedge,
-    /// Links that were down may be up by now.
-    Retry,
-    Deadline,
-}
 
 pub struct Operation {
     pub header: Header,
@@ -82,16 +74,13 @@ impl OperationKind {
 
 /// Operations by ID, and alarms by time.
 ///
-/// IDs increase, and operations end and expire roughly in the order in which they start, so both are kept in queues.
+/// IDs increase, and operations end roughly in the order in which they start, so they are kept in a queue.
 #[derive(Default)]
 pub struct Table {
     /// Indexed by ID minus `first`, the ID of the oldest operation in flight.
     operations: VecDeque<Option<Box<Operation>>>,
     first: u64,
-    /// The deadlines that were added in ascending order. Some belong to operations that have ended.
-    deadlines: VecDeque<(Moment, u64)>,
-    /// All other alarms.
-    alarms: BTreeSet<(Moment, u64, Alarm)>,
+    alarms: Alarms,
     /// The number and size of the operations that are answered and still wait for replicas.
     lingering: usize,
     lingering_bytes: u64,
@@ -105,6 +94,7 @@ impl Table {
     }
 
     /// Inserts an operation under a new ID.
+    #[inline(always)]
     pub fn add(&mut self, header: Header, kind: OperationKind) -> u64 {
         let id = self.next_id();
         self.insert(id, Operation { header, kind });
@@ -145,12 +135,13 @@ impl Table {
     }
 
     /// Adds an operation and an alarm for its deadline.
+    #[inline(always)]
     pub fn insert(&mut self, id: u64, operation: Operation) {
-        let deadline = operation.header.deadline;
-        match self.deadlines.back() {
-            Some((last, _)) if *last > deadline => _ = self.alarms.insert((deadline, id, Alarm::Deadline)),
-            _ => self.deadlines.push_back((deadline, id)),
-        }
+        self.insert_boxed(id, Box::new(operation));
+    }
+
+    fn insert_boxed(&mut self, id: u64, operation: Box<Operation>) {
+        self.set_alarm(operation.header.deadline, id, Alarm::Deadline);
         if let Some(lingering) = &operation.header.lingering {
             self.lingering += 1;
             self.lingering_bytes += lingering.bytes;
@@ -163,8 +154,10 @@ impl Table {
             self.first -= 1;
         }
         let index = (id - self.first) as usize;
-        self.operations.resize_with(self.operations.len().max(index + 1), || None);
-        self.operations[index] = Some(Box::new(operation));
+        while self.operations.len() <= index {
+            self.operations.push_back(None);
+        }
+        self.operations[index] = Some(operation);
     }
 
     /// Accounts for an operation that is answered but may continue.
@@ -205,12 +198,7 @@ impl Table {
         while self.operations.pop_front_if(|operation| operation.is_none()).is_some() {
             self.first += 1;
         }
-        // The deadline of an operation that has ended would wake the arbiter for nothing.
-        while let Some((_, id)) = self.deadlines.front().copied()
-            && self.get(id).is_none()
-        {
-            self.deadlines.pop_front();
-        }
+        self.alarms.drop_hedges_before(self.first);
         Some(operation)
     }
 
@@ -218,27 +206,24 @@ impl Table {
     pub fn renumber(&mut self, id: u64) -> Option<u64> {
         let operation = self.remove(id)?;
         let new_id = self.next_id();
-        self.insert(new_id, *operation);
+        self.insert_boxed(new_id, operation);
         Some(new_id)
     }
 
     pub fn set_alarm(&mut self, at: Moment, id: u64, alarm: Alarm) {
-        self.alarms.insert((at, id, alarm));
+        self.alarms.set(at, id, alarm);
     }
 
-    /// The time of the next alarm, which may belong to an operation that has ended.
+    /// When [`Table::pop_due`] must be called next.
     pub fn next_alarm(&self) -> Option<Moment> {
-        let deadline = self.deadlines.front().map(|(at, _)| *at);
-        deadline.into_iter().chain(self.alarms.first().map(|(at, ..)| *at)).min()
+        self.alarms.next(!self.operations.is_empty())
     }
 
+    /// The alarm may belong to an operation that has ended.
     pub fn pop_due(&mut self, now: Moment) -> Option<(u64, Alarm)> {
-        if let Some((_, id)) = self.deadlines.pop_front_if(|(at, _)| *at <= now) {
-            return Some((id, Alarm::Deadline));
-        }
-        let first = *self.alarms.first().filter(|(at, ..)| *at <= now)?;
-        self.alarms.remove(&first);
-        Some((first.1, first.2))
+        let operations = (self.first..).zip(&self.operations);
+        self.alarms
+            .pop_due(now, operations.filter_map(|(id, operation)| Some((operation.as_ref()?.header.deadline, id))))
     }
 
     pub fn ids(&self) -> Vec<u64> {

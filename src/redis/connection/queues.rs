@@ -1,21 +1,23 @@
 //! Per-key ordering. Each key has a FIFO queue and at most one batch in flight; different keys are independent.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
+
+use kv_core::hash::HashMap;
 
 /// The hash of a key. A collision only makes two keys wait for each other.
 pub type QueueId = u64;
 
 pub struct KeyQueues<T> {
     /// A queue exists while it has waiting items or a batch in flight.
-    waiting: BTreeMap<QueueId, VecDeque<T>>,
+    waiting: HashMap<QueueId, VecDeque<T>>,
     /// The queues without a batch in flight.
     ready: VecDeque<QueueId>,
 }
 
 impl<T> Default for KeyQueues<T> {
     fn default() -> Self {
-        KeyQueues { waiting: BTreeMap::new(), ready: VecDeque::new() }
+        KeyQueues { waiting: HashMap::default(), ready: VecDeque::new() }
     }
 }
 
@@ -52,6 +54,8 @@ impl<T> KeyQueues<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;

@@ -127,11 +127,16 @@ impl Replies {
             }
             Slot::Done(_) => unreachable!("each ticket is completed once"),
         };
-        let mut held_back = Output::default();
-        let target = if index == 0 { &mut self.output } else { &mut held_back };
-        target.push(reply, ticket.protocol);
-        self.slot_bytes += held_back.len();
-        self.slots[index] = Slot::Done(held_back);
+        if index > 0 {
+            let mut held_back = Output::default();
+            held_back.push(reply, ticket.protocol);
+            self.slot_bytes += held_back.len();
+            self.slots[index] = Slot::Done(held_back);
+            return;
+        }
+        self.output.push(reply, ticket.protocol);
+        self.slots.pop_front();
+        self.first_command += 1;
         while let Some(Slot::Done(encoded)) = self.slots.pop_front_if(|slot| matches!(slot, Slot::Done(_))) {
             self.slot_bytes -= encoded.len();
             self.output.append(encoded);

@@ -60,7 +60,7 @@ pub fn evaluate<'a>(
     reply_bytes_max: usize,
 ) -> Result<Vec<Reply>, Failure> {
     let work_bytes_max = if mode == Mode::Atomic { WORK_BYTES_MAX } else { PREFIX_BYTES_MAX };
-    let (mut replies, mut reply_bytes, mut budget) = (vec![], 0, None);
+    let (mut replies, mut reply_bytes, mut budget) = (Vec::with_capacity(1), 0, None);
     let mut spent_bytes = 0;
     for step in steps {
         spend(STEP_COST + (entry.work_bytes() - spent_bytes) / BYTES_PER_WORK_UNIT)?;

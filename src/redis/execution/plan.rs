@@ -41,6 +41,9 @@ pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
     }
     session.ensure_logged_in()?;
     let (caller, bucket) = (session.caller(), &session.client.bucket);
+    if caller.is_unrestricted() {
+        return Ok(());
+    }
     let rights: &[Right] = match call.command.access {
         Access::Cluster(right) => return caller.may(Need::All(right)),
         _ if call.keys().next().is_none() || call.command.has(Flag::AuthorizesKeys) => return caller.may(Need::Login),

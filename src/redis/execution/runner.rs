@@ -43,7 +43,7 @@ pub async fn run(
     mode: Mode,
 ) -> Result<Vec<Reply>, Failure> {
     if steps.clone().all(Step::is_read_only) {
-        let snapshot = client.get(key).await?;
+        let snapshot = client.get_values(key).await?;
         let work_bytes = snapshot.values.first().map_or(0, |value| value.bytes.len()) * steps.clone().count();
         if snapshot.is_collection() || work_bytes > LIGHT_WORK_BYTES || !steps.clone().all(is_light) {
             return Box::pin(read_metered(client, key, snapshot, &Vec::from_iter(steps), mode)).await;
@@ -126,7 +126,7 @@ fn choose_write<'a>(client: &Client, key: &Key, steps: impl Iterator<Item = &'a 
     let (count, may_read) = (steps.clone().count(), client.caller.could(Need::key(Right::Read, key)));
     let setting = client.setting(0);
     let mut entry = if may_read { Entry::unloaded(&key.name, setting) } else { Entry::hidden(&key.name, setting) };
-    let mut replies = vec![];
+    let mut replies = Vec::with_capacity(count);
     for step in steps {
         let Step::Command(call) = step else { return Write::Program };
         if !is_light(step) && step.access() == Access::Update {

@@ -72,6 +72,8 @@ pub enum Route {
     Ordered { expires_ms: Option<u64> },
     /// Likewise, for a program that needs only this permission instead of both.
     OrderedWith(Right),
+    /// Likewise, for a `Get` whose answer may lack the causal context.
+    OrderedValues,
     /// With the sibling semantics of the native API.
     Causal,
 }
@@ -85,7 +87,15 @@ pub struct Channel {
     pub shared: Arc<Shared>,
     /// The event loop that serves the connection.
     pub arbiter: usize,
-    unsent: Mutex<(Vec<OrderedCall>, Vec<Call>)>,
+    unsent: Mutex<Unsent>,
+}
+
+#[derive(Default)]
+struct Unsent {
+    ordered: Vec<OrderedCall>,
+    causal: Vec<Call>,
+    /// The number of ordered calls in the last batch. A pipelining client tends to repeat it.
+    last_length: usize,
 }
 
 impl Channel {
@@ -118,6 +128,7 @@ impl Channel {
         }
     }
 
+    #[inline(always)]
     fn enqueue(
         &self,
         caller: &Caller,
@@ -130,13 +141,17 @@ impl Channel {
             Route::OrderedWith(right) => self.node.admit_with(right, caller, 0, request, slot.clone())?,
             _ => self.node.admit(caller, 0, request, slot.clone())?,
         };
-        let (ordered, causal) = &mut *lock(&self.unsent);
+        let Unsent { ordered, causal, last_length } = &mut *lock(&self.unsent);
+        ordered.reserve(std::mem::take(last_length));
         let constraints = Constraints { hold, ..Constraints::default() };
         match route {
             Route::Ordered { expires_ms } => {
                 ordered.push(OrderedCall { expires_ms, constraints, ..OrderedCall::new(call) })
             }
             Route::OrderedWith(_) => ordered.push(OrderedCall { constraints, ..OrderedCall::new(call) }),
+            Route::OrderedValues => {
+                ordered.push(OrderedCall { needs_context: false, constraints, ..OrderedCall::new(call) })
+            }
             Route::Causal => causal.push(call),
         }
         Ok(slot)
@@ -144,12 +159,13 @@ impl Channel {
 
     /// Submits the pending requests as one batch. The connection calls this whenever it has polled its commands.
     pub fn flush(&self) {
-        let (ordered, causal) = std::mem::take(&mut *lock(&self.unsent));
+        let Unsent { ordered, causal, last_length } = &mut *lock(&self.unsent);
         if !ordered.is_empty() {
-            self.node.submit_ordered(self.arbiter, ordered);
+            *last_length = ordered.len();
+            self.node.submit_ordered(self.arbiter, std::mem::take(ordered));
         }
         if !causal.is_empty() {
-            self.node.hand_over(self.arbiter, causal);
+            self.node.hand_over(self.arbiter, std::mem::take(causal));
         }
     }
 }

@@ -153,14 +153,23 @@ impl Client {
         })
     }
 
-    pub async fn get(&self, key: &Key) -> Result<Snapshot, Failure> {
+    pub fn get(&self, key: &Key) -> impl Future<Output = Result<Snapshot, Failure>> {
+        self.read(Route::ORDERED, key)
+    }
+
+    /// Like [`Client::get`], but the snapshot may have no context.
+    pub fn get_values(&self, key: &Key) -> impl Future<Output = Result<Snapshot, Failure>> {
+        self.read(Route::OrderedValues, key)
+    }
+
+    async fn read(&self, route: Route, key: &Key) -> Result<Snapshot, Failure> {
         let get = || Operation::Get { key: key.clone() };
-        Snapshot::from_answer(match self.send(Route::ORDERED, get).await {
+        Snapshot::from_answer(match self.send(route, get).await {
             // The replicas that answered lack a collection's pages. A strict read moves to one that has them.
             Err(failure) if compat::page_error(&failure).is_some() => {
                 let mut strict = self.clone();
                 (strict.options.strict, strict.options.sloppy) = (true, None);
-                Box::pin(async move { strict.send(Route::ORDERED, get).await }).await?
+                Box::pin(async move { strict.send(route, get).await }).await?
             }
             result => result?,
         })

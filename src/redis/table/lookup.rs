@@ -1,10 +1,10 @@
 //! Finds the command that a list of words names.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::hash::HashMap;
 
 use super::collections::INTERNAL;
 use super::command::{Command, Flag, Handler, Scripting};
@@ -14,14 +14,14 @@ use crate::arguments::{Arguments, Keyword, parse_integer};
 use crate::commands::multi;
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 
-static BY_NAME: LazyLock<HashMap<String, &'static Command>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<HashMap<Vec<u8>, &'static Command>> = LazyLock::new(|| {
     let commands = all().chain(all().flat_map(Command::subcommands));
-    commands.map(|command| (command.name.to_uppercase(), command)).collect()
+    commands.map(|command| (command.name.to_uppercase().into_bytes(), command)).collect()
 });
 
 /// Looks up a command, or `container|subcommand`, in either case.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    BY_NAME.get(&*Keyword::new(name)).copied()
+    BY_NAME.get(Keyword::new(name).as_bytes()).copied()
 }
 
 /// Like [`find`], but includes the commands that are valid only in programs.

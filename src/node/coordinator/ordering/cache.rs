@@ -1,9 +1,10 @@
 //! The versions that this coordinator's latest rounds have committed.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kv_core::collection::merge::Counter;
+use kv_core::hash::HashMap;
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::request::Value;

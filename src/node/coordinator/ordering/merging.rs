@@ -41,8 +41,8 @@ impl Sequencer {
                 let answerers = view.ring.members().iter().filter(|member| replicas.contains(&member.node));
                 self.catch_up(ops, round, answerers.map(|member| (member.store, seen.clone())).collect());
             }
-            Ok(_) => self.retry(ops, *round, 0),
-            Err(failure) => self.decline(ops, *round, &failure),
+            Ok(_) => self.retry(ops, round, 0),
+            Err(failure) => self.decline(ops, round, &failure),
         }
     }
 
@@ -85,13 +85,13 @@ impl Sequencer {
     pub fn abandon_catch_up(&mut self, ops: &mut Operations, id: u64, failure: Option<Failure>) {
         let Some(round) = self.resume_after(ops, id) else { return };
         match failure {
-            Some(failure) => self.decline(ops, *round, &failure),
-            None => self.retry(ops, *round, 0),
+            Some(failure) => self.decline(ops, round, &failure),
+            None => self.retry(ops, round, 0),
         }
     }
 
     /// The key of a round without a claim has turned out to be atomic.
-    pub(super) fn require_majority(&mut self, ops: &mut Operations, round: Round) {
+    pub(super) fn require_majority(&mut self, ops: &mut Operations, round: Box<Round>) {
         if let Some(failure) = round.claim_obstacle().cloned() {
             return self.decline(ops, round, &failure);
         }

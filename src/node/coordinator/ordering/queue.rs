@@ -2,9 +2,10 @@
 //!
 //! A queued request is an entry in the operation table and holds an admission permit, which bounds the queues in bytes.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
 
+use kv_core::hash::HashMap;
 use kv_core::key::Key;
 use kv_core::path::Requirements;
 use kv_core::version::Timestamp;

@@ -122,7 +122,7 @@ impl Round {
         &self.key
     }
 
-    pub fn into_key(self) -> Key {
+    pub fn into_key(self: Box<Self>) -> Key {
         self.key
     }
 
@@ -153,13 +153,13 @@ impl Round {
 
     /// The header of an operation that the round starts. Its deadline is independent of those of the batch.
     pub fn header(&self, cluster: &ClusterView) -> Header {
-        self.extended_header(cluster, Duration::ZERO)
+        let started = now();
+        Header::new(self.key.clone(), self.route.clone(), started, started + Round::timeout(cluster, Duration::ZERO))
     }
 
-    pub fn extended_header(&self, cluster: &ClusterView, extra_time: Duration) -> Header {
-        let (config, started) = (cluster.config(), now());
-        let timeout = (config.timing.request_timeout() + extra_time).min(config.reap.grace().version_age_max());
-        Header::new(self.key.clone(), self.route.clone(), started, started + timeout)
+    pub fn timeout(cluster: &ClusterView, extra_time: Duration) -> Duration {
+        let config = cluster.config();
+        (config.timing.request_timeout() + extra_time).min(config.reap.grace().version_age_max())
     }
 
     /// The facts that decide the round's [`RoundPath`].

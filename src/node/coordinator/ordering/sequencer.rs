@@ -83,7 +83,7 @@ impl Sequencer {
         let cached = self.cache.take(&key);
         let round = Box::new(Round::new(&ops.cluster, &view, &ops.table, key, needs, batch, cached));
         if is_stopping {
-            return self.decline(ops, *round, &Failure::ShuttingDown);
+            return self.decline(ops, round, &Failure::ShuttingDown);
         }
         let path =
             RoundPath::choose(&ops.cluster, has_lease, &view.ring, &round.describe(&ops.cluster, &ops.table, is_retry));
@@ -102,9 +102,9 @@ impl Sequencer {
             RoundPath::Unclaimed(obstacle) => self.read_sloppy(ops, round, obstacle),
             RoundPath::ChangeHold => {
                 round.on_executed(vec![Ok(changed(false))]);
-                self.answer(ops, *round);
+                self.answer(ops, round);
             }
-            RoundPath::Decline(reason) => self.decline(ops, *round, &reason),
+            RoundPath::Decline(reason) => self.decline(ops, round, &reason),
         }
     }
 
@@ -141,7 +141,7 @@ impl Sequencer {
         let view = ops.cluster.ring().load_full();
         match outcome {
             _ if !has_lease || view.ring.since(header.route.partition) != header.route.since => {
-                self.retry(ops, *round, 0)
+                self.retry(ops, round, 0)
             }
             ClaimOutcome::Granted => {
                 ops.cluster.report_lease_use();
@@ -150,7 +150,7 @@ impl Sequencer {
                     Err(sources) => self.catch_up(ops, round, sources),
                 }
             }
-            ClaimOutcome::Contended(rival) => self.retry(ops, *round, rival),
+            ClaimOutcome::Contended(rival) => self.retry(ops, round, rival),
             ClaimOutcome::Failed(shortfall) => {
                 let failure = ops.cluster.failure(header, round.kind(&ops.table), shortfall);
                 let path = RoundPath::without_claim(round.needs(), failure);
@@ -164,7 +164,7 @@ impl Sequencer {
         let now_ms = ops.cluster.env().wall_ms();
         base.drop_expired(now_ms);
         if !round.has_claim() && base.has_atomic_collection() {
-            return self.require_majority(ops, *round);
+            return self.require_majority(ops, round);
         }
         let mut state = KeyState::new(round.key().clone(), base.values.clone(), base.context.clone());
         if let Some(redis) = &ops.cluster.redis {
@@ -192,7 +192,7 @@ impl Sequencer {
         let Some(round) = self.queues.resume(&executed.key) else { return };
         // A request that has timed out meanwhile was told that it had no effect.
         if round.batch().iter().take(executed.results.len()).any(|id| ops.table.queued(*id).is_none()) {
-            return self.retry(ops, *round, 0);
+            return self.retry(ops, round, 0);
         }
         self.commit(ops, round, executed);
     }
@@ -210,14 +210,14 @@ impl Sequencer {
         if let Some(new) = write {
             return match round.proposal(&ops.table, ops.cluster.store(), new, base, now_ms) {
                 Some(job) => self.write(ops, round, job),
-                None => self.require_majority(ops, *round),
+                None => self.require_majority(ops, round),
             };
         }
         let needs_majority = round.needs().merge.is_none() || base.has_atomic_collection();
         match base.confirmation {
             Confirmation::Claim if mutant!(AnswerFromCache) => {
                 round.keep_unconfirmed(base.values.pop(), base.context);
-                self.answer(ops, *round);
+                self.answer(ops, round);
             }
             Confirmation::Claim => self.claim(ops, round),
             Confirmation::WriteBack(machine) => {
@@ -231,7 +231,7 @@ impl Sequencer {
                     WriteBackOp::new(machine, changed(false), needs_majority.then_some(failure)),
                 );
             }
-            Confirmation::None | Confirmation::Rewrite => self.answer(ops, *round),
+            Confirmation::None | Confirmation::Rewrite => self.answer(ops, round),
         }
     }
 
@@ -243,12 +243,12 @@ impl Sequencer {
         }
         // A join may have replaced the local version since it was read.
         if base.local.is_some() && self.queues.retries(round.key()) < BACKOFF_STEPS_MAX {
-            return self.retry(ops, *round, 0);
+            return self.retry(ops, round, 0);
         }
         if let Some(source) = round.page_source() {
             ops.pull(round.header(&ops.cluster), source);
         }
-        self.decline(ops, *round, failure);
+        self.decline(ops, round, failure);
     }
 
     fn write(&mut self, ops: &mut Operations, round: Box<Round>, job: Box<Job>) {
@@ -257,7 +257,8 @@ impl Sequencer {
                 (queued.is_written, queued.ballot) = (is_change, round.ballot().unwrap_or(0));
             }
         }
-        let Header { key, arrived, deadline, .. } = round.extended_header(&ops.cluster, extra_time(&job.request));
+        let (key, arrived) = (round.key().clone(), now());
+        let deadline = arrived + Round::timeout(&ops.cluster, extra_time(&job.request));
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::Round(key));
         self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });
@@ -266,13 +267,13 @@ impl Sequencer {
     /// Drops write `id`, which lost to another write and can never take effect, and retries its round.
     pub fn on_conflict(&mut self, ops: &mut Operations, id: u64) {
         if let Some(round) = ops.table.remove(id).and_then(|write| self.queues.resume(&write.header.key)) {
-            self.retry(ops, *round, 0);
+            self.retry(ops, round, 0);
         }
     }
 
     /// A round's write or write-back has ended.
     pub fn on_round_result(&mut self, ops: &mut Operations, key: &Key, result: Outcome) {
-        let Some(mut round) = self.queues.resume(key).map(|round| *round) else { return };
+        let Some(mut round) = self.queues.resume(key) else { return };
         // A write that failed may still take effect.
         if let Some(kind) = round.kind_to_wake() {
             ops.wake_waiters(key, kind);
@@ -310,7 +311,7 @@ impl Sequencer {
         }
     }
 
-    fn answer(&mut self, ops: &mut Operations, mut round: Round) {
+    fn answer(&mut self, ops: &mut Operations, mut round: Box<Round>) {
         if let Some(hold) = round.constraints().hold {
             self.holds.update(round.key(), hold);
         }
@@ -322,20 +323,20 @@ impl Sequencer {
     }
 
     /// Ends a round that had no effect and passes its requests on to the next primary.
-    pub(super) fn decline(&mut self, ops: &mut Operations, round: Round, reason: &Failure) {
+    pub(super) fn decline(&mut self, ops: &mut Operations, round: Box<Round>, reason: &Failure) {
         ops.cluster.peers.disturb();
         let own = ops.cluster.store();
         round.batch().iter().for_each(|id| self.router(ops).decline(*id, own, reason.clone()));
         self.end(ops, round);
     }
 
-    fn end(&mut self, ops: &mut Operations, round: Round) {
+    fn end(&mut self, ops: &mut Operations, round: Box<Round>) {
         round.release(&mut ops.stores);
         self.queues.on_round_ended(round.into_key());
     }
 
     /// Ends a round whose requests had no effect, and runs them again with a ballot above `rival`.
-    pub(super) fn retry(&mut self, ops: &mut Operations, round: Round, rival: Timestamp) {
+    pub(super) fn retry(&mut self, ops: &mut Operations, round: Box<Round>, rival: Timestamp) {
         round.release(&mut ops.stores);
         self.queues.put_back(round.key(), round.batch());
         let Some(retries) = self.queues.on_retry(round.key(), rival) else { return };
