@@ -13,6 +13,9 @@ use super::inline;
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The longest line that states a length.
 const LENGTH_BYTES_MAX: usize = 32;
+/// A number of this many digits cannot overflow.
+const SHORT_DIGITS_MAX: usize = 9;
+const SHORT_ARGUMENTS_MAX: usize = 8;
 /// The memory of an argument besides its content.
 const ARGUMENT_OVERHEAD: usize = size_of::<Bytes>();
 
@@ -62,6 +65,12 @@ impl Parser {
     /// # Errors
     /// [`ProtocolError`].
     pub fn next(&mut self, input: &mut BytesMut, limits: ParserLimits) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+        if self.partial.missing == 0
+            && let Some((words, length)) = short_command(input, limits)
+        {
+            input.advance(length);
+            return Ok(Some(words));
+        }
         while self.partial.missing == 0 {
             match input.first() {
                 None => return Ok(None),
@@ -115,11 +124,43 @@ impl Partial {
         if input.len() < length + END {
             return Ok(false);
         }
-        self.arguments.push(blob::compact(length, |argument| argument.copy_from_slice(&input[..length])));
+        self.arguments.push(copy(&input[..length]));
         input.advance(length + END);
         (self.length, self.missing) = (None, self.missing - 1);
         Ok(true)
     }
+}
+
+/// The usual case: a few arguments in canonical form, all of which have arrived. Also returns their encoded size.
+fn short_command(input: &[u8], limits: ParserLimits) -> Option<(Vec<Bytes>, usize)> {
+    let (mut rest, mut bytes, mut words) = (input, 0, [&[][..]; SHORT_ARGUMENTS_MAX]);
+    let count = short_length(&mut rest, b'*').filter(|count| (1..=limits.arguments_max).contains(count))?;
+    for word in words.get_mut(..count)? {
+        let length = short_length(&mut rest, b'$')?;
+        *word = rest.split_off(..length)?;
+        rest = rest.strip_prefix(b"\r\n")?;
+        bytes += length + ARGUMENT_OVERHEAD;
+    }
+    (bytes <= limits.bytes_max)
+        .then(|| (words[..count].iter().map(|word| copy(word)).collect(), input.len() - rest.len()))
+}
+
+#[inline(always)]
+fn short_length(input: &mut &[u8], marker: u8) -> Option<usize> {
+    let (mut rest, mut length) = (input.strip_prefix(&[marker])?, 0);
+    for _ in 0..SHORT_DIGITS_MAX {
+        let digit = rest.split_off_first().filter(|byte| byte.is_ascii_digit())?;
+        length = 10 * length + usize::from(digit - b'0');
+        if let Some(rest) = rest.strip_prefix(b"\r\n") {
+            *input = rest;
+            return Some(length);
+        }
+    }
+    None
+}
+
+fn copy(argument: &[u8]) -> Bytes {
+    blob::compact(argument.len(), |room| room.copy_from_slice(argument))
 }
 
 /// Takes a length line, such as `$3\r\n`. Returns `None` if it is invalid and `Some(None)` if it is incomplete.

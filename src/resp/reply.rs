@@ -206,8 +206,9 @@ fn bulk(out: &mut BytesMut, bytes: &[u8]) {
 
 /// Writes a type marker and a number. Nearly every reply needs this, so it avoids `std::fmt`.
 pub(super) fn head(out: &mut BytesMut, mark: u8, number: i64) {
-    const DIGITS_MAX: usize = 20;
-    let (mut text, mut start, mut rest) = ([0; DIGITS_MAX], DIGITS_MAX, number.unsigned_abs());
+    const END: usize = ":-9223372036854775808".len();
+    let (mut text, mut start, mut rest) = ([b'\n'; END + 2], END, number.unsigned_abs());
+    text[END] = b'\r';
     loop {
         start -= 1;
         text[start] = b'0' + (rest % 10) as u8;
@@ -216,12 +217,12 @@ pub(super) fn head(out: &mut BytesMut, mark: u8, number: i64) {
             break;
         }
     }
-    out.put_u8(mark);
     if number < 0 {
-        out.put_u8(b'-');
+        start -= 1;
+        text[start] = b'-';
     }
-    out.put_slice(&text[start..]);
-    out.put_slice(b"\r\n");
+    text[start - 1] = mark;
+    out.extend_from_slice(&text[start - 1..]);
 }
 
 #[cfg(test)]
