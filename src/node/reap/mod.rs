@@ -45,6 +45,10 @@ const TICK: Duration = Duration::from_secs(1);
 /// The interval and size of a step of the context scan. A step blocks the event loop for about a millisecond.
 const SEARCH_EVERY: Duration = Duration::from_millis(100);
 const SEARCHED_MAX: usize = 100;
+/// A context can be pruned only after the grace period, so more frequent passes over a small store would find nothing.
+const PASSES_PER_GRACE_MAX: u64 = 100;
+/// The scan also finds expired siblings, which must not wait long.
+const PASS_PERIOD_MAX: Duration = Duration::from_secs(300);
 /// Concurrent rounds. Other partitions wait for their next check.
 const ROUNDS_MAX: usize = 256;
 
@@ -73,6 +77,8 @@ pub struct Reaper {
     /// The partition and recipient of each outstanding request.
     questions: BTreeMap<u64, (Partition, StoreId)>,
     search: Search,
+    /// When the current pass of the scan began, or when the next one may.
+    pass_start: Moment,
     pace: Pace,
     /// What blocked each partition's last round.
     blocked: BTreeMap<Partition, Block>,
@@ -111,6 +117,7 @@ impl Reaper {
             ready: VecDeque::new(),
             questions: BTreeMap::new(),
             search: Search::default(),
+            pass_start: now(),
             pace,
             blocked: BTreeMap::new(),
             differing: BTreeMap::new(),
@@ -144,13 +151,20 @@ impl Reaper {
     }
 
     fn search(&mut self) {
+        if now() < self.pass_start {
+            return;
+        }
         let (view, own, reap) = (self.parts.ring.load(), self.parts.own, &self.parts.config.node.reap);
         let ring = &view.ring;
         let owned = |partition| ring.owners(partition).any(|owner| owner.store == own);
         let (until_ms, now_ms) = (self.until_ms(0), self.parts.env.wall_ms());
         let criteria = PruneCriteria { entries_min: reap.context_entries_min.into(), until_ms, now_ms };
         match self.search.look(&*self.parts.engine, ring.partitions(), owned, SEARCHED_MAX, criteria) {
-            Ok(Some(entries_most)) => self.parts.stats.set(Gauge::ContextEntriesMost, entries_most as u64),
+            Ok(Some(entries_most)) => {
+                self.parts.stats.set(Gauge::ContextEntriesMost, entries_most as u64);
+                let period = Duration::from_millis(reap.grace_ms / PASSES_PER_GRACE_MAX).min(PASS_PERIOD_MAX);
+                self.pass_start = now().max(self.pass_start + period);
+            }
             Ok(None) => {}
             Err(error) => log::warn!("cannot scan for causal contexts to prune: {error}"),
         }
