@@ -94,6 +94,14 @@ impl DeferredCleanup {
         }
     }
 
+    /// Whether anything is left to free or delete.
+    pub fn is_busy(&self) -> bool {
+        self.memtables.len() > 1
+            || self.versions.len() > 1
+            || self.passing_bytes > 0
+            || self.space.tree.version_free_list_len() > 0
+    }
+
     pub fn needs(&self) -> Needs {
         let full = self.space.tree.sealed_memtable_count() as u64;
         Needs {

@@ -25,6 +25,8 @@ use super::writeback::Writeback;
 const TICK: Duration = Duration::from_millis(10);
 /// The polling interval otherwise.
 const REST: Duration = Duration::from_millis(30);
+/// An idle engine is polled once, and then left alone for this many intervals unless it is written to.
+const IDLE_SKIPS: u32 = 7;
 const ROOM_CHECK: Duration = Duration::from_secs(1);
 
 pub(super) struct MaintenanceParts {
@@ -46,7 +48,7 @@ impl Maintenance {
     pub fn start(path: &Path, parts: MaintenanceParts) -> io::Result<Maintenance> {
         let MaintenanceParts { database, spaces, pacer, budget, snapshots, meter } = parts;
         let mut reclaim =
-            SpaceReclaimer::new(database.clone(), spaces.clone(), budget.clone(), snapshots.clone(), meter);
+            SpaceReclaimer::new(database.clone(), spaces.clone(), budget.clone(), snapshots.clone(), meter.clone());
         let reclaim = Repeating::start("squeezing", move || {
             reclaim.poll();
             ROOM_CHECK
@@ -55,7 +57,13 @@ impl Maintenance {
         let mut tables: Vec<Writeback> = spaces.iter().map(|space| Writeback::new(tables_folder(space))).collect();
         let mut leftovers: Vec<DeferredCleanup> = spaces.iter().cloned().map(DeferredCleanup::new).collect();
         let pace = pacer.clone();
+        let (mut batches, mut skips_left) = (0, 0);
         let polling = Repeating::start("attendant", move || {
+            let has_writes = std::mem::replace(&mut batches, meter.read().batches) != batches;
+            if !has_writes && skips_left > 0 {
+                skips_left -= 1;
+                return REST;
+            }
             tables.iter_mut().for_each(Writeback::poll);
             for space in &mut leftovers {
                 space.poll(&mut disposal);
@@ -65,7 +73,10 @@ impl Maintenance {
             journals.begun().into_iter().for_each(|journal| disposal.hold(journal));
             disposal.poll();
             pace.poll(&spaces);
-            if disposal.is_busy() || tables.iter().any(Writeback::are_written) { TICK } else { REST }
+            let is_writing = disposal.is_busy() || tables.iter().any(Writeback::are_written);
+            let is_idle = !has_writes && !is_writing && !leftovers.iter().any(DeferredCleanup::is_busy);
+            skips_left = if is_idle { IDLE_SKIPS } else { 0 };
+            if is_writing { TICK } else { REST }
         })?;
         Ok(Maintenance { pacer, _threads: [polling, reclaim] })
     }

@@ -30,6 +30,8 @@ const DOUBLINGS_MAX: u32 = 9;
 const LEFT_MIN: u64 = 4;
 /// At least the data's size divided by this must be garbage.
 const GARBAGE_DIVISOR: u64 = 4;
+/// Smaller tables are not worth a compaction, however much of them is garbage.
+const TABLE_BYTES_MIN: u64 = 1 << 20;
 /// Garbage that is smaller than the writes of this many seconds is left to fjall.
 const WRITE_SECONDS: u64 = 60;
 /// The assumed speed of a compaction.
@@ -41,6 +43,8 @@ const BACKLOG_BYTES_MAX: u64 = 128 << 20;
 #[derive(Clone, Copy)]
 struct Usage {
     size: u64,
+    /// The part of `size` that is in table files. The rest is in memtables, whose garbage a compaction does not free.
+    in_tables: u64,
     garbage: u64,
     written_per_s: u64,
     free: u64,
@@ -53,6 +57,7 @@ impl Usage {
 
     fn needs_compaction(self) -> bool {
         self.is_significant(self.garbage)
+            && self.in_tables >= TABLE_BYTES_MIN
             && self.garbage >= self.size / GARBAGE_DIVISOR
             && self.size / COMPACTION_BYTES_PER_S * self.written_per_s <= BACKLOG_BYTES_MAX
             && self.size.saturating_sub(self.garbage) < self.free
@@ -118,7 +123,8 @@ impl SpaceReclaimer {
             return;
         }
         let free = self.budget.bytes_for_merges();
-        let usage = Usage { size: self.measured.0, garbage: reading.garbage, written_per_s, free };
+        let in_tables = garbage::SPACES.iter().map(|space| self.spaces[*space as usize].tree.disk_space()).sum();
+        let usage = Usage { size: self.measured.0, in_tables, garbage: reading.garbage, written_per_s, free };
         self.is_pending = usage.needs_compaction() || is_short && reading.batches != self.compacted_batches;
         let has_old_journals = self.database.journal_count() > 1;
         if self.is_pending || has_old_journals && usage.is_significant(reading.replaced - self.flushed.replaced) {
@@ -180,12 +186,13 @@ mod tests {
 
     #[test]
     fn a_compaction_must_be_worthwhile_and_affordable() {
-        let idle = Usage { size: GIB, garbage: GIB / 2, written_per_s: 0, free: GIB };
+        let idle = Usage { size: GIB, in_tables: GIB, garbage: GIB / 2, written_per_s: 0, free: GIB };
         assert!(idle.needs_compaction());
         assert!(Usage { written_per_s: MIB, ..idle }.needs_compaction());
         assert!(!Usage { written_per_s: 10 * MIB, ..idle }.needs_compaction(), "new data will displace it");
         assert!(!Usage { garbage: GIB / 5, ..idle }.needs_compaction(), "it would rewrite too much");
         assert!(!Usage { size: MIB, garbage: MIB, ..idle }.needs_compaction(), "it would free too little");
+        assert!(!Usage { in_tables: 0, ..idle }.needs_compaction(), "it would only add a table");
         assert!(!Usage { free: GIB / 4, ..idle }.needs_compaction(), "its output does not fit");
         let large = Usage { size: 100 * GIB, garbage: 50 * GIB, free: 100 * GIB, ..idle };
         assert!(large.needs_compaction());
