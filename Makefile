@@ -11,10 +11,10 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 .DEFAULT_GOAL := help
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
 	verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
-	bench-overload bench-peers bench-plan clean-data
+	bench-overload bench-peers bench-instructions bench-plan clean-data
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## build kv-server, kv-cli and kv-bench in release mode
 	cargo build --release --locked
@@ -110,8 +110,11 @@ bench-join: build ## measure request latency and transfer speed while a node joi
 bench-overload: build ## measure throughput, latency, memory and recovery at twice the sustainable load (1 minute)
 	@$(BIN)/kv-bench overload --dir $(TARGET)
 
-bench-peers: build ## run the same workload on Redis and etcd, if they are installed (4 minutes)
+bench-peers: build ## run the same workload on Redis, Kvrocks and etcd, if they are installed (7 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)
+
+bench-instructions: build ## count the instructions per request; needs valgrind (2 minutes)
+	@$(BIN)/kv-bench instructions
 
 bench-plan: build ## measure replica placement for 1,000 nodes
 	@$(BIN)/kv-bench plan

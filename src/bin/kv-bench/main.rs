@@ -12,6 +12,7 @@ mod collections;
 mod driver;
 mod exchange;
 mod floor;
+mod instructions;
 mod join;
 mod load;
 mod machine;
@@ -41,7 +42,8 @@ Examples:
   kv-bench protocols --tls --dir .             The overhead of TLS and authentication
   kv-bench collections --dir .                 CPU time and memory of hashes, sorted sets and lists by size
   kv-bench unauthenticated --dir .             Latency during a flood of handshakes and failed logins
-  kv-bench peers --dir .                       Comparison with Redis and etcd, if they are installed
+  kv-bench instructions get set                Instructions per request, which repeat on a busy machine
+  kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
   kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
   kv-bench plan --nodes 100 --zones 3          Time, memory, balance and data movement of partition placement";
 
@@ -73,7 +75,9 @@ enum Command {
     /// Measure request latency while unauthenticated clients flood a TLS cluster with connections
     #[command(name = "strangers", visible_alias = "unauthenticated")]
     Unauthenticated(unauthenticated::Unauthenticated),
-    /// Compare KV with Redis and etcd, each on three servers
+    /// Count the instructions that three nodes execute for one request; needs valgrind
+    Instructions(instructions::Instructions),
+    /// Compare KV with Redis, Kvrocks and etcd, each on three servers
     Peers(peers::Peers),
     /// Measure the traffic and time of an anti-entropy session, and the Merkle tree's cost per write
     Exchange(exchange::Exchange),
@@ -115,6 +119,7 @@ async fn main() -> ExitCode {
         Command::Protocols(protocols) => protocols.execute().await,
         Command::Collections(collections) => collections.execute().await,
         Command::Unauthenticated(flood) => flood.execute().await,
+        Command::Instructions(instructions) => instructions.execute().await,
         Command::Peers(peers) => peers.execute().await,
         Command::Exchange(exchange) => exchange.execute().await,
         Command::Plan(plan) => plan.execute(),

@@ -18,14 +18,20 @@ use tempfile::TempDir;
 
 use crate::BenchError;
 use crate::driver::{self, Credentials, Interface};
+use crate::instructions::callgrind::Callgrind;
 use crate::machine::{self, MemoryMib};
 
 /// Name of the cluster, and of its user when it requires TLS.
 const NAME: &str = "bench";
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(7 * 86_400);
 const NODES: u32 = 3;
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The end of `cluster.toml` and of a node's file under callgrind, where a node must neither seem slow nor repair.
+const SLOW_COORDINATION: &str = "session_timeout_ms = 60000\nelection_timeout_ms = 5000\nheartbeat_ms = 1000\n";
+const SLOW_TIMING: &str = "[timing]\nrequest_timeout_ms = 60000\npeer_timeout_ms = 30000\nping_interval_ms = 5000\n\
+    hedge_min_ms = 20000\nhedge_max_ms = 20000\nslow_request_ms = 60000\n[anti_entropy]\nenabled = false\n";
 
 /// `storage.sync` of the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
@@ -111,25 +117,45 @@ pub struct Nodes {
     transfer: toml::Table,
     /// The only user, if the cluster requires TLS.
     user: Option<Login>,
+    launch: Launch,
+}
+
+#[derive(Default)]
+struct Launch {
+    /// Replaces the `kv-server` next to this program.
+    server: Option<PathBuf>,
+    uses_callgrind: bool,
 }
 
 impl Nodes {
     /// Starts three nodes with their data under `below`, or in the temporary directory. `transfer` overrides
     /// `[transfer]` settings. Does not wait until the nodes are ready.
     pub fn start(sync: Sync, transfer: toml::Table, below: Option<&Path>) -> Result<Nodes, BenchError> {
-        Nodes::start_for(None, StorageTable { sync, cache_bytes: None }, transfer, below)
+        Nodes::start_for(None, StorageTable { sync, cache_bytes: None }, transfer, below, Launch::default())
     }
 
     /// Starts three nodes that never fsync and have the given `storage.cache_bytes`.
     pub fn start_with_cache(cache_bytes: u64, below: Option<&Path>) -> Result<Nodes, BenchError> {
         let storage = StorageTable { sync: Sync::Never, cache_bytes: Some(cache_bytes) };
-        Nodes::start_for(None, storage, toml::Table::new(), below)
+        Nodes::start_for(None, storage, toml::Table::new(), below, Launch::default())
     }
 
     /// Starts three nodes that require TLS and authentication. Call [`Nodes::add_user`] before sending requests.
     pub fn start_with_tls(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
         let user = Login { user: NAME.into(), secret: Secret::draw() };
-        Nodes::start_for(Some(user), StorageTable { sync, cache_bytes: None }, toml::Table::new(), below)
+        Nodes::start_for(
+            Some(user),
+            StorageTable { sync, cache_bytes: None },
+            toml::Table::new(),
+            below,
+            Launch::default(),
+        )
+    }
+
+    /// Starts three nodes of `server` that never fsync, for [`Nodes::callgrind`].
+    pub fn start_under_callgrind(server: Option<PathBuf>) -> Result<Nodes, BenchError> {
+        let storage = StorageTable { sync: Sync::Never, cache_bytes: None };
+        Nodes::start_for(None, storage, toml::Table::new(), None, Launch { server, uses_callgrind: true })
     }
 
     fn start_for(
@@ -137,6 +163,7 @@ impl Nodes {
         storage: StorageTable,
         transfer: toml::Table,
         below: Option<&Path>,
+        launch: Launch,
     ) -> Result<Nodes, BenchError> {
         let made = match below {
             Some(below) => TempDir::with_prefix_in("kv-bench-", below),
@@ -144,7 +171,7 @@ impl Nodes {
         };
         let directory = made.map_err(BenchError::io("create a directory for the nodes"))?;
         let (addresses, others) = free_addresses(NODES).map_err(BenchError::io("find free ports"))?;
-        let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, storage, transfer, user };
+        let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, storage, transfer, user, launch };
         nodes.certify().map_err(BenchError::io("create certificates"))?;
         nodes.write_files().map_err(BenchError::io("write the nodes' configuration"))?;
         (1..=NODES).try_for_each(|id| nodes.spawn(id))?;
@@ -231,6 +258,14 @@ impl Nodes {
         self.processes.iter().map(|process| machine::processor_time_of(process.id())).sum()
     }
 
+    pub fn process_ids(&self) -> Vec<u32> {
+        self.processes.iter().map(Child::id).collect()
+    }
+
+    pub fn callgrind(&self) -> Callgrind {
+        Callgrind(self.directory.path().into())
+    }
+
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
@@ -250,7 +285,8 @@ impl Nodes {
         let coordination = CoordinationTable { bootstrap: true };
         let cluster =
             ClusterFile { name: NAME, partitions: 256, replication: 3, nodes: entries.collect(), coordination };
-        fs::write(self.directory.path().join("cluster.toml"), to_toml(&cluster))?;
+        let timing = if self.launch.uses_callgrind { SLOW_COORDINATION } else { "" };
+        fs::write(self.directory.path().join("cluster.toml"), to_toml(&cluster) + timing)?;
         (1..=NODES).try_for_each(|id| self.write_file(id))
     }
 
@@ -271,14 +307,20 @@ impl Nodes {
             resp: ListenTable { listen: resp.clone() },
             http: ListenTable { listen: http.clone() },
         };
-        fs::write(self.file(id, "toml"), to_toml(&node))
+        fs::write(self.file(id, "toml"), to_toml(&node) + if self.launch.uses_callgrind { SLOW_TIMING } else { "" })
     }
 
     fn spawn(&mut self, id: u32) -> Result<(), BenchError> {
-        let server = std::env::current_exe().map_err(BenchError::io("locate kv-bench"))?.with_file_name("kv-server");
-        let run = || {
+        let server = match &self.launch.server {
+            Some(server) => server.clone(),
+            None => std::env::current_exe().map_err(BenchError::io("locate kv-bench"))?.with_file_name("kv-server"),
+        };
+        let mut command =
+            if self.launch.uses_callgrind { self.callgrind().command(&server) } else { Command::new(server) };
+        let action = format!("start {}", command.get_program().display());
+        let mut run = || {
             let log = File::create(self.file(id, "log"))?;
-            Command::new(&server)
+            command
                 .arg("--config")
                 .arg(self.file(id, "toml"))
                 .stdin(Stdio::null())
@@ -286,7 +328,7 @@ impl Nodes {
                 .stderr(log)
                 .spawn()
         };
-        let process = run().map_err(BenchError::io(format!("start {}", server.display())))?;
+        let process = run().map_err(BenchError::io(action))?;
         self.processes.push(process);
         Ok(())
     }

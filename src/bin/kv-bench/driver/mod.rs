@@ -33,6 +33,7 @@ pub use mix::{Commands, Mix};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 pub use resp::RespConnection;
+pub use text::ELEMENTS;
 use tokio::task::LocalSet;
 
 use crate::BenchError;
@@ -169,6 +170,14 @@ impl Driver {
 
 fn name(number: usize) -> Key {
     Key::bare(format!("bench-{number:010}"))
+}
+
+/// `per_node` keys for each node that is their first primary, with the nodes in rotation.
+pub async fn balanced_keys(servers: &[String], per_node: usize) -> Result<Vec<Key>, BenchError> {
+    let ring = fetch_ring(servers, &Credentials::default()).await?.ring;
+    let first_primary = |key: &Key| ring.owners(ring.partition_of(key)).next().map(|member| member.store);
+    let (mut keys, members) = ((0..).map(name), ring.members().iter().cycle().take(per_node * servers.len()));
+    Ok(members.filter_map(|member| keys.find(|key| first_primary(key) == Some(member.store))).collect())
 }
 
 /// Checks that every server sees all the others as up.

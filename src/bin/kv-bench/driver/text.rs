@@ -36,15 +36,15 @@ pub struct Dialect {
 
 /// `SET` and `GET`.
 pub const RESP: Dialect = Dialect { ask: ask_resp, has_auth: true, answer: answer_resp, confirm: None };
-/// The same with a `WAIT 1` after the writes.
-pub const REDIS_WAIT: Dialect = Dialect { confirm: Some(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"), ..RESP };
+/// The same with a `WAIT 1` after the writes. It has a timeout, because Kvrocks sometimes does not answer it.
+pub const REDIS_WAIT: Dialect = Dialect { confirm: Some(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$3\r\n100\r\n"), ..RESP };
 /// `PUT` and `GET` of `/buckets/default/keys/…`.
 pub const HTTP: Dialect = Dialect { ask: ask_http, has_auth: false, answer: answer_http, confirm: None };
 /// `/v3/kv/put` and `/v3/kv/range`.
 pub const ETCD: Dialect = Dialect { ask: ask_etcd, ..HTTP };
 
 /// The size to which a hash or sorted set grows.
-const ELEMENTS: u64 = 10;
+pub const ELEMENTS: u64 = 10;
 
 /// Request ID of a confirmation command.
 const CONFIRMATION: u64 = u64::MAX;

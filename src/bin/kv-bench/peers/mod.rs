@@ -1,8 +1,8 @@
-//! `kv-bench peers`: the same workloads on KV, Redis and etcd.
+//! `kv-bench peers`: the same workloads on KV, Redis, Kvrocks and etcd.
 //!
-//! A write completes when two of three servers have it; Redis gets one `WAIT 1` per batch of writes. The systems
-//! alternate, so that background noise affects them equally. On a shared machine, CPU time per operation is the most
-//! stable figure.
+//! A write completes when two of three servers have it; Redis and Kvrocks get one `WAIT 1` per batch of writes.
+//! The systems alternate, so that background noise affects them equally. On a shared machine, CPU time per operation is
+//! the most stable figure.
 
 mod outcome;
 mod servers;
@@ -24,10 +24,11 @@ const CLIENTS: usize = 50;
 const KEYS: usize = 10_000;
 
 /// Each workload's name, its requests, and how many of them a connection has in flight.
-const WORKLOADS: [(&str, Mix, usize); 8] = [
+const WORKLOADS: [(&str, Mix, usize); 9] = [
     ("writes", Mix::uniform(0, Commands::Strings), 1),
     ("writes", Mix::uniform(0, Commands::Strings), 16),
     ("reads", Mix::uniform(100, Commands::Strings), 1),
+    ("reads", Mix::uniform(100, Commands::Strings), 16),
     ("reads r=1", Mix::uniform(100, Commands::StringsFromOneReplica), 1),
     ("skewed mix", Mix { is_skewed: true, ..Mix::uniform(50, Commands::Strings) }, 1),
     ("INCR", Mix::uniform(0, Commands::Incr), 1),
@@ -104,6 +105,7 @@ impl Peers {
         let mut peers = vec![("KV", Peer::Kv(nodes), driver)];
         let others = [
             ("Redis", Interface::RedisWait, Servers::redis(sync, self.dir.as_deref()).await?),
+            ("Kvrocks", Interface::RedisWait, Servers::kvrocks(sync, self.dir.as_deref()).await?),
             ("etcd", Interface::Etcd, Servers::etcd(sync, self.dir.as_deref()).await?),
         ];
         for (name, interface, servers) in others {

@@ -1,4 +1,4 @@
-//! The report of `kv-bench peers`: one row per system and workload, relative to Redis.
+//! The report of `kv-bench peers`: one row per system and workload, relative to Redis and Kvrocks.
 
 use serde::Serialize;
 
@@ -27,6 +27,7 @@ struct Row {
     median: Turn,
     /// Throughput and CPU time relative to Redis in the same round.
     to_redis: Option<[f64; 2]>,
+    to_kvrocks: Option<[f64; 2]>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
@@ -44,11 +45,14 @@ impl Outcome {
     /// Adds a workload. Every round must list the same systems in the same order.
     pub fn add(&mut self, sync: Sync, operation: &'static str, load: &Load, rounds: &[Vec<Turn>]) {
         let Some(first) = rounds.first() else { return };
-        let redis = first.iter().position(|turn| turn.name == "Redis");
         for (place, turn) in first.iter().enumerate() {
             let of = |figure: fn(&Turn) -> f64| median(rounds.iter().map(|round| figure(&round[place])));
-            let by = |redis: usize, figure: fn(&Turn) -> f64| {
-                median(rounds.iter().map(|round| figure(&round[place]) / figure(&round[redis])))
+            let by = |other: usize, figure: fn(&Turn) -> f64| {
+                median(rounds.iter().map(|round| figure(&round[place]) / figure(&round[other])))
+            };
+            let relative_to = |name| {
+                let other = first.iter().position(|turn| turn.name == name)?;
+                Some([by(other, |turn| turn.ops_per_s), by(other, |turn| turn.processor_us)])
             };
             self.rows.push(Row {
                 sync,
@@ -62,7 +66,8 @@ impl Outcome {
                     p99_us: of(|turn| turn.p99_us),
                     processor_us: of(|turn| turn.processor_us),
                 },
-                to_redis: redis.map(|redis| [by(redis, |turn| turn.ops_per_s), by(redis, |turn| turn.processor_us)]),
+                to_redis: relative_to("Redis"),
+                to_kvrocks: relative_to("Kvrocks"),
             });
         }
     }
@@ -73,16 +78,20 @@ impl Outcome {
 
     fn text(&self) -> String {
         let mut text = format!(
-            "{:<7} {:<10} {:>6}  {:<6} {:>8} {:>8} {:>8} {:>9}  {:>11} {:>11}\n",
-            "sync", "", "", "", "ops/s", "p50 µs", "p99 µs", "CPU µs/op", "ops ÷ Redis", "CPU ÷ Redis"
+            "{:<7} {:<10} {:>6}  {:<7} {:>8} {:>8} {:>8} {:>9}  {:>11} {:>11} {:>13}\n",
+            "sync", "", "", "", "ops/s", "p50 µs", "p99 µs", "CPU µs/op", "ops ÷ Redis", "CPU ÷ Redis", "ops ÷ Kvrocks"
         );
         for row in &self.rows {
             let Turn { name, ops_per_s, p50_us, p99_us, processor_us } = row.median;
             let load = format!("{}×{}", row.clients, row.in_flight);
-            text += &format!("{:<7} {:<10} {load:>6}  {name:<6}", row.sync.to_string(), row.operation);
+            text += &format!("{:<7} {:<10} {load:>6}  {name:<7}", row.sync.to_string(), row.operation);
             text += &format!(" {ops_per_s:>8.0} {p50_us:>8.0} {p99_us:>8.0} {processor_us:>9.1}");
             if let Some([ops, processor]) = row.to_redis {
                 text += &format!("  {ops:>11.2} {processor:>11.2}");
+            }
+            if let Some([ops, _]) = row.to_kvrocks {
+                let width = if row.to_redis.is_some() { 13 } else { 38 };
+                text += &format!(" {ops:>width$.2}");
             }
             text += "\n";
         }

@@ -1,4 +1,4 @@
-//! Temporary three-server Redis and etcd clusters on free local ports.
+//! Temporary three-server Redis, Kvrocks and etcd clusters on free local ports.
 
 use std::fs::File;
 use std::io;
@@ -52,6 +52,26 @@ impl Servers {
         servers.addresses = vec![format!("127.0.0.1:{}", ports[0])];
         let ask = "INFO replication\r\n";
         servers.wait_until_ready(ask, |answer| answer.matches("state=online").count() == SERVERS - 1).await?;
+        Ok(Ok(servers))
+    }
+
+    /// Starts a Kvrocks primary, which takes all requests, and two replicas.
+    pub async fn kvrocks(sync: Sync, below: Option<&Path>) -> Started {
+        let (mut servers, ports) = Servers::empty(below)?;
+        for (i, port) in ports.iter().enumerate() {
+            let mut server = Command::new("kvrocks");
+            server.args(["--port", port, "--bind", "127.0.0.1", "--dir"]).arg(servers.folder(i)?);
+            server.args(["--rocksdb.write_options.sync", if sync == Sync::Always { "yes" } else { "no" }]);
+            if i > 0 {
+                server.args(["--slaveof", &format!("127.0.0.1 {}", ports[0])]);
+            }
+            if let Err(missing) = servers.spawn(server, i)? {
+                return Ok(Err(missing));
+            }
+        }
+        servers.addresses = vec![format!("127.0.0.1:{}", ports[0])];
+        let connected = format!("connected_slaves:{}", SERVERS - 1);
+        servers.wait_until_ready("INFO replication\r\n", |answer| answer.contains(&connected)).await?;
         Ok(Ok(servers))
     }
 
