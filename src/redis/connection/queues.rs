@@ -54,7 +54,7 @@ impl<T> KeyQueues<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use proptest::prelude::*;
 
@@ -85,7 +85,7 @@ mod tests {
                     queues.finish_batch(key, batch);
                     model.retain(|_, items| !items.is_empty());
                 }
-                prop_assert!(model.keys().eq(queues.waiting.keys()), "a queue leaked or was lost");
+                prop_assert!(model.keys().eq(BTreeSet::from_iter(queues.waiting.keys())), "a queue leaked or was lost");
             }
         }
     }

@@ -179,7 +179,9 @@ async fn a_request_from_a_newer_ring_waits_for_that_ring() {
         stage.publish(view(6, &[0, 1], None));
         assert_eq!(stage.told().await, []);
         stage.publish(view(7, &[0, 1], Some(Motion::Pending(vec![0, 2]))));
-        assert_eq!(stage.told().await, [said(1, "stored, leased true"), said(2, "fetched, leased true")]);
+        let mut replies = stage.told().await;
+        replies.sort();
+        assert_eq!(replies, [said(1, "stored, leased true"), said(2, "fetched, leased true")]);
         sleep(PATIENCE * 2).await;
         assert_eq!(stage.told().await, []);
     })
