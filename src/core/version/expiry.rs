@@ -35,6 +35,13 @@ impl Object {
         self.siblings.iter().any(Sibling::has_value)
     }
 
+    /// Whether a value has a TTL and siblings, and so may expire before its key does.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_expiring_sibling(&self) -> bool {
+        self.siblings.len() > 1 && self.is_strippable(u64::MAX)
+    }
+
     /// Whether [`Object::strip`] would change anything.
     #[doc(hidden)]
     pub fn is_strippable(&self, until_ms: u64) -> bool {

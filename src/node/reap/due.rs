@@ -74,6 +74,8 @@ pub(super) struct Search {
     entries_most: usize,
     /// The stored keys that still have an expired value. The caller takes them after each step.
     pub expired: Vec<(Partition, Bytes)>,
+    /// Whether the scan has seen a value that may expire before its key. The caller resets it.
+    pub has_expiring_sibling: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -126,6 +128,7 @@ impl Search {
         // Anti-entropy repairs unreadable records.
         let Ok(Record { since_ms, object, .. }) = Record::decode(record) else { return };
         self.entries_most = self.entries_most.max(object.context.entries());
+        self.has_expiring_sibling |= object.has_expiring_sibling();
         if object.is_strippable(criteria.now_ms) {
             self.expired.push((partition, stored.clone()));
         }

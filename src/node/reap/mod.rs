@@ -47,7 +47,7 @@ const SEARCH_EVERY: Duration = Duration::from_millis(100);
 const SEARCHED_MAX: usize = 100;
 /// A context can be pruned only after the grace period, so more frequent passes over a small store would find nothing.
 const PASSES_PER_GRACE_MAX: u64 = 100;
-/// The scan also finds expired siblings, which must not wait long.
+/// The scan also updates a gauge, and finds the expired values of a partition whose reap queue is unreadable.
 const PASS_PERIOD_MAX: Duration = Duration::from_secs(300);
 /// Concurrent rounds. Other partitions wait for their next check.
 const ROUNDS_MAX: usize = 256;
@@ -77,8 +77,9 @@ pub struct Reaper {
     /// The partition and recipient of each outstanding request.
     questions: BTreeMap<u64, (Partition, StoreId)>,
     search: Search,
-    /// When the current pass of the scan began, or when the next one may.
-    pass_start: Moment,
+    /// When the current or last pass of the scan began, and `Stats::expiring_sibling_writes` at that time.
+    pass_start: (Moment, u64),
+    is_between_passes: bool,
     pace: Pace,
     /// What blocked each partition's last round.
     blocked: BTreeMap<Partition, Block>,
@@ -117,7 +118,8 @@ impl Reaper {
             ready: VecDeque::new(),
             questions: BTreeMap::new(),
             search: Search::default(),
-            pass_start: now(),
+            pass_start: (now(), 0),
+            is_between_passes: false,
             pace,
             blocked: BTreeMap::new(),
             differing: BTreeMap::new(),
@@ -150,9 +152,22 @@ impl Reaper {
         }
     }
 
+    /// Only the scan finds a value that expires before its key, so it does not pause while the store has one.
+    fn is_pass_due(&self) -> bool {
+        let (started, writes) = self.pass_start;
+        let period = Duration::from_millis(self.parts.config.node.reap.grace_ms / PASSES_PER_GRACE_MAX);
+        self.search.has_expiring_sibling
+            || self.parts.stats.expiring_sibling_writes() != writes
+            || started.elapsed() >= period.min(PASS_PERIOD_MAX)
+    }
+
     fn search(&mut self) {
-        if now() < self.pass_start {
-            return;
+        if self.is_between_passes {
+            if !self.is_pass_due() {
+                return;
+            }
+            self.pass_start = (now(), self.parts.stats.expiring_sibling_writes());
+            (self.is_between_passes, self.search.has_expiring_sibling) = (false, false);
         }
         let (view, own, reap) = (self.parts.ring.load(), self.parts.own, &self.parts.config.node.reap);
         let ring = &view.ring;
@@ -162,8 +177,7 @@ impl Reaper {
         match self.search.look(&*self.parts.engine, ring.partitions(), owned, SEARCHED_MAX, criteria) {
             Ok(Some(entries_most)) => {
                 self.parts.stats.set(Gauge::ContextEntriesMost, entries_most as u64);
-                let period = Duration::from_millis(reap.grace_ms / PASSES_PER_GRACE_MAX).min(PASS_PERIOD_MAX);
-                self.pass_start = now().max(self.pass_start + period);
+                self.is_between_passes = true;
             }
             Ok(None) => {}
             Err(error) => log::warn!("cannot scan for causal contexts to prune: {error}"),

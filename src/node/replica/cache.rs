@@ -34,6 +34,8 @@ pub struct CachedRecord {
     pub record: Stored,
     /// Computed when the record is first decoded.
     summary: Option<Summary>,
+    /// Known only for a record that this replica has just written.
+    pub has_expiring_sibling: bool,
 }
 
 /// A handle to an entry, valid until the next insertion or eviction.
@@ -75,12 +77,13 @@ pub struct KeyCache {
 impl CachedRecord {
     /// A record that was just encoded as `stored`.
     pub fn new(record: &Record, stored: Bytes) -> CachedRecord {
-        CachedRecord { record: Some(stored), summary: Some(record.summary()) }
+        let has_expiring_sibling = record.object.has_expiring_sibling();
+        CachedRecord { record: Some(stored), summary: Some(record.summary()), has_expiring_sibling }
     }
 
     /// A record as read from the engine.
     pub fn found(record: Stored) -> CachedRecord {
-        CachedRecord { record, summary: None }
+        CachedRecord { record, ..CachedRecord::default() }
     }
 
     /// `None` if there is no record. An undecodable record has the version [`UNREADABLE`].

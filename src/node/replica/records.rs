@@ -324,6 +324,9 @@ impl RecordStore {
             self.merkle.on_flushed(key, before, after);
             self.expiry.on_flushed(key, after);
             self.gaps.on_flushed(key, after);
+            if after.has_expiring_sibling {
+                self.stats.count_expiring_sibling_write();
+            }
             replaced_bytes += before.record.as_ref().map_or(0, |record| key.len() + record.len());
         });
         self.engine.note_replaced(replaced_bytes as u64);

@@ -53,6 +53,7 @@ pub struct Stats {
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
     expired_keys: AtomicU64,
+    expiring_sibling_writes: AtomicU64,
     #[doc(hidden)]
     pub traffic: Traffic,
 }
@@ -67,6 +68,7 @@ impl Default for Stats {
             sizes: Size::ALL.iter().map(|_| histogram(SIZE_MAX)).collect(),
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
             expired_keys: AtomicU64::new(0),
+            expiring_sibling_writes: AtomicU64::new(0),
             traffic: Traffic::default(),
         }
     }
@@ -124,6 +126,15 @@ impl Stats {
     #[doc(hidden)]
     pub fn hits_and_misses(&self) -> (u64, u64) {
         (self.requests(Kind::Read, Outcome::Ok), self.requests(Kind::Read, Outcome::NotFound))
+    }
+
+    pub(crate) fn count_expiring_sibling_write(&self) {
+        self.expiring_sibling_writes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many records with a value that may expire before its key have become durable.
+    pub(crate) fn expiring_sibling_writes(&self) -> u64 {
+        self.expiring_sibling_writes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn count_expired_key(&self) {
