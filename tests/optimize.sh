@@ -9,10 +9,15 @@ for argument; do
     [[ $argument != --test ]] || kind=test
     previous=$argument
 done
+# These flags keep KV's assertions and overflow checks. They drop the checks within the standard library's unsafe code,
+# which are slow to compile and to run, and which only a crate with unsafe code of its own can fail.
+checks=(-C debug-assertions=off -C overflow-checks=on --cfg debug_assertions -A explicit_builtin_cfgs_in_flags)
+[[ $name != kv_lua && $name != kv_server ]] || checks=(-C debug-assertions=on)
 case $kind:$name in
     library:kv_api | library:kv_client | library:kv_coordination | library:kv_core | library:kv_lua | library:kv_node | \
         library:kv_redis | library:kv_resp | library:kv_storage | library:kv_wire | test:nookeeper | test:simulation)
-        exec "$@" -C opt-level=1 -C debug-assertions=on
+        exec "$@" "${checks[@]}" -C codegen-units=1 -C opt-level=1
         ;;
+    *:___ | *:) exec "$@" ;; # Cargo's queries
 esac
-exec "$@"
+exec "$@" "${checks[@]}" -C codegen-units=1
