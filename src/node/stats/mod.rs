@@ -1,17 +1,17 @@
 //! The node's counters, gauges and histograms.
 
+mod histogram;
 mod names;
 mod traffic;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use hdrhistogram::Histogram;
 use kv_core::request::{Answer, Failure, Kind};
 use kv_wire::report::LatencyReport;
 pub use names::{Counter, Gauge, Latency, Outcome, Size};
 
+use self::histogram::AtomicHistogram;
 use self::traffic::Traffic;
 
 /// Larger latencies are recorded as this value.
@@ -30,8 +30,8 @@ pub struct Distribution {
 }
 
 impl Distribution {
-    fn of(histogram: &Mutex<Histogram<u64>>, bounds: &[u64]) -> Distribution {
-        let histogram = histogram.lock().expect("no panic while a histogram is locked");
+    fn of(histogram: &AtomicHistogram, bounds: &[u64]) -> Distribution {
+        let histogram = histogram.snapshot();
         let mut below = 0;
         // An HDR bucket can straddle a bound. Differences of cumulative counts count its samples only once.
         let between = bounds.iter().map(|bound| {
@@ -48,8 +48,8 @@ impl Distribution {
 pub struct Stats {
     counters: Vec<AtomicU64>,
     gauges: Vec<AtomicI64>,
-    latencies: Vec<Mutex<Histogram<u64>>>,
-    sizes: Vec<Mutex<Histogram<u64>>>,
+    latencies: Vec<AtomicHistogram>,
+    sizes: Vec<AtomicHistogram>,
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
     expired_keys: AtomicU64,
@@ -60,12 +60,11 @@ pub struct Stats {
 
 impl Default for Stats {
     fn default() -> Self {
-        let histogram = |most| Mutex::new(Histogram::new_with_bounds(1, most, 2).expect("fixed bounds are valid"));
         Stats {
             counters: Counter::ALL.iter().map(|_| AtomicU64::new(0)).collect(),
             gauges: Gauge::ALL.iter().map(|_| AtomicI64::new(0)).collect(),
-            latencies: Latency::ALL.iter().map(|_| histogram(LATENCY_US_MAX)).collect(),
-            sizes: Size::ALL.iter().map(|_| histogram(SIZE_MAX)).collect(),
+            latencies: Latency::ALL.iter().map(|_| AtomicHistogram::new(LATENCY_US_MAX)).collect(),
+            sizes: Size::ALL.iter().map(|_| AtomicHistogram::new(SIZE_MAX)).collect(),
             requests: (0..2 * Outcome::ALL.len()).map(|_| AtomicU64::new(0)).collect(),
             expired_keys: AtomicU64::new(0),
             expiring_sibling_writes: AtomicU64::new(0),
@@ -103,14 +102,12 @@ impl Stats {
     }
 
     pub fn measure(&self, latency: Latency, took: Duration) {
-        let mut histogram = self.latencies[latency as usize].lock().expect("no panic while a histogram is locked");
-        histogram.saturating_record(took.as_micros() as u64);
+        self.latencies[latency as usize].record(took.as_micros() as u64);
     }
 
     /// Records a size sample.
     pub fn size(&self, size: Size, is: u64) {
-        let mut histogram = self.sizes[size as usize].lock().expect("no panic while a histogram is locked");
-        histogram.saturating_record(is);
+        self.sizes[size as usize].record(is);
     }
 
     /// Counts a finished request by its outcome.
@@ -169,7 +166,7 @@ impl Stats {
 
     pub fn latencies(&self) -> Vec<(String, LatencyReport)> {
         let report = |l: &Latency| {
-            let histogram = self.latencies[*l as usize].lock().expect("no panic while a histogram is locked");
+            let histogram = self.latencies[*l as usize].snapshot();
             let at = |quantile| histogram.value_at_quantile(quantile);
             let report = LatencyReport {
                 count: histogram.len(),
