@@ -289,7 +289,7 @@ struct LinkSink {
 
 impl ReplicaSink for LinkSink {
     fn answer(&self, answers: Vec<ToCoordinator>) {
-        let _ = self.outbox.push_all(answers);
+        let _ = self.outbox.push_batch(answers);
     }
 
     fn asker(&self) -> StoreId {

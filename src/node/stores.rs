@@ -96,7 +96,7 @@ pub struct Stores {
     /// Unsent requests: local ones by arbiter, remote ones by store.
     local: Vec<Vec<Envelope>>,
     remote: BTreeMap<StoreId, Vec<ToReplica>>,
-    /// The recent size of a batch, for which a new one has room.
+    /// The room in a new batch: twice the recent size, because growing a batch copies it.
     batch_length: usize,
     last: u64,
 }
@@ -201,7 +201,7 @@ impl Stores {
     pub fn send(&mut self) {
         let Some(Connection { pool, sink }) = &self.connection else { return };
         let lengths = self.remote.values().map(Vec::len).chain(self.local.iter().map(Vec::len));
-        self.batch_length = lengths.fold(self.batch_length * 7 / 8, usize::max).min(BATCH_ROOM_MAX);
+        self.batch_length = (2 * lengths.max().unwrap_or(0)).clamp(self.batch_length * 7 / 8, BATCH_ROOM_MAX);
         while let Some((to, messages)) = self.remote.pop_first() {
             pool.do_send(PeerSend { to, messages });
         }

@@ -191,7 +191,7 @@ impl ConnectionPool {
                     let unknown = messages.extract_if(.., |message| message.version() > version).collect();
                     refused = refuse(unknown, ReplicaError::Older);
                 }
-                if let Err((left, reason)) = outbox.push_all(messages) {
+                if let Err((left, reason)) = outbox.push_batch(messages) {
                     refused.extend(match reason {
                         NotTaken::Closed => refuse(left, ReplicaError::Unreachable),
                         NotTaken::Full => refuse(left, ReplicaError::Overloaded("limits.link_queue_max".into())),

@@ -136,6 +136,20 @@ impl<M: Weigh> Outbox<M> {
         if rejected.is_empty() { Ok(()) } else { Err((rejected, NotTaken::Full)) }
     }
 
+    /// Like [`Outbox::push_all`], and faster for small messages.
+    pub(crate) fn push_batch(&self, messages: Vec<M>) -> Result<(), (Vec<M>, NotTaken)> {
+        let pushed = match &mut *self.lock() {
+            State { is_closed: true, .. } => Err(messages),
+            State { queue, .. } => queue.push_small(messages, now()),
+        };
+        match pushed {
+            Ok(true) => self.wake.notify_one(),
+            Ok(false) => {}
+            Err(messages) => return self.push_all(messages),
+        }
+        Ok(())
+    }
+
     /// Rejects further messages. The writer sends what is queued and ends.
     pub fn close(&self) {
         self.lock().is_closed = true;

@@ -5,7 +5,6 @@
 //! queued before it. A message that must follow one in a chunked lane joins that lane, whatever its size.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use kv_wire::chunk;
 
@@ -17,9 +16,11 @@ const LANES: usize = 1 + chunk::LANES;
 /// The largest weights of the small and medium size classes. Values and pages of objects are at most medium by default.
 const CLASS_BYTES_MAX: [usize; chunk::LANES] = [64 << 10, 2 << 20];
 
+/// One message, or several small ones that were queued together.
 #[derive(Debug)]
-struct Entry<M> {
-    message: M,
+struct Entry {
+    messages: usize,
+    class: usize,
     queued: Moment,
     weight: usize,
     /// Its position among the messages of all lanes.
@@ -35,7 +36,9 @@ struct Usage {
 
 #[derive(Debug)]
 pub(super) struct Queue<M> {
-    waiting: [VecDeque<Entry<M>>; LANES],
+    waiting: [VecDeque<Entry>; LANES],
+    /// The messages of those entries. They are kept apart so that a whole batch can pass through without being copied.
+    messages: [VecDeque<M>; LANES],
     /// The numbers and orders of the batch that each chunked lane is sending.
     sending: [Vec<(u64, Order)>; LANES],
     /// By size class, so that large messages do not use up the room for small ones.
@@ -50,8 +53,8 @@ pub(super) struct Queue<M> {
 
 impl<M: Weigh> Queue<M> {
     pub fn new(limits: OutboxLimits, order_of: Option<fn(&M) -> Order>) -> Queue<M> {
-        let (waiting, sending, usage, groups) = Default::default();
-        Queue { waiting, sending, usage, groups, pushed: 0, limits, order_of }
+        let (waiting, messages, sending, usage, groups) = Default::default();
+        Queue { waiting, messages, sending, usage, groups, pushed: 0, limits, order_of }
     }
 
     /// Returns whether the writer must be woken, or the message if its size class is full.
@@ -70,8 +73,28 @@ impl<M: Weigh> Queue<M> {
             Some(order_of) if class != WHOLE || self.has_chunks() => self.assign(class, order_of(&message)),
             _ => (WHOLE, Order::Any),
         };
-        self.waiting[lane].push_back(Entry { message, queued, weight, number: self.pushed, order });
+        self.waiting[lane].push_back(Entry { messages: 1, class, queued, weight, number: self.pushed, order });
+        self.messages[lane].push_back(message);
         Ok(lane != WHOLE || self.waiting[lane].len() == 1)
+    }
+
+    /// Like [`Queue::push`] for each message. Returns them all unless they fit into the first lane and into one frame.
+    pub fn push_small(&mut self, messages: Vec<M>, queued: Moment) -> Result<bool, Vec<M>> {
+        let (weight, heaviest) = messages.iter().map(M::weight).fold((0, 0), |(sum, max), w| (sum + w, w.max(max)));
+        let Usage { messages: count, bytes } = self.usage[WHOLE];
+        let usage = Usage { messages: count + messages.len(), bytes: bytes + weight };
+        let fits = usage.messages <= self.limits.messages && usage.bytes <= self.limits.bytes && weight <= FRAME_TARGET;
+        if !fits || messages.is_empty() || class_of(heaviest) != WHOLE || self.has_chunks() {
+            return Err(messages);
+        }
+        (self.usage[WHOLE], self.pushed) = (usage, self.pushed + 1);
+        let (number, order) = (self.pushed, Order::Any);
+        self.waiting[WHOLE].push_back(Entry { messages: messages.len(), class: WHOLE, queued, weight, number, order });
+        match &mut self.messages[WHOLE] {
+            empty if empty.is_empty() => *empty = messages.into(),
+            earlier => earlier.extend(messages),
+        }
+        Ok(self.waiting[WHOLE].len() == 1)
     }
 
     /// Chooses the lane of the newest message.
@@ -90,33 +113,33 @@ impl<M: Weigh> Queue<M> {
         (lane, order)
     }
 
-    /// Moves the next messages of a lane to the empty `batch`, about a frame's worth, and returns their weight. A chunked lane
-    /// must [`finish`](Queue::finish) each batch.
+    /// Moves the next messages of a lane to the empty `batch`, about a frame's worth, and returns their weight. A
+    /// chunked lane must [`finish`](Queue::finish) each batch.
     pub fn take(&mut self, lane: usize, now: Moment, batch: &mut Vec<M>) -> usize {
         let (mut weight, mut count) = (0, 0);
-        // Messages that were queued together have waited equally long.
-        let mut waited = (now, Duration::ZERO);
-        while let Some(next) = self.waiting[lane].get(count)
-            && (count == 0 || weight + next.weight <= FRAME_TARGET)
-            && (lane == WHOLE || self.may_start(lane, next))
+        while let Some(entry) = self.waiting[lane].front()
+            && (count == 0 || weight + entry.weight <= FRAME_TARGET)
+            && (lane == WHOLE || self.may_start(lane, entry))
         {
-            let entry = &mut self.waiting[lane][count];
-            let usage = &mut self.usage[class_of(entry.weight)];
-            (usage.messages, usage.bytes) = (usage.messages - 1, usage.bytes - entry.weight);
+            let usage = &mut self.usage[entry.class];
+            (usage.messages, usage.bytes) = (usage.messages - entry.messages, usage.bytes - entry.weight);
             if lane != WHOLE {
                 self.sending[lane].push((entry.number, entry.order));
             }
-            if waited.0 != entry.queued {
-                waited = (entry.queued, now.saturating_duration_since(entry.queued));
-            }
-            entry.message.waited(waited.1);
-            (weight, count) = (weight + entry.weight, count + 1);
+            let waited = now.saturating_duration_since(entry.queued);
+            self.messages[lane].range_mut(count..count + entry.messages).for_each(|message| message.waited(waited));
+            (weight, count) = (weight + entry.weight, count + entry.messages);
+            self.waiting[lane].pop_front();
         }
-        batch.extend(self.waiting[lane].drain(..count).map(|entry| entry.message));
+        if count == self.messages[lane].len() {
+            *batch = std::mem::replace(&mut self.messages[lane], std::mem::take(batch).into()).into();
+        } else {
+            batch.extend(self.messages[lane].drain(..count));
+        }
         weight
     }
 
-    fn may_start(&self, lane: usize, entry: &Entry<M>) -> bool {
+    fn may_start(&self, lane: usize, entry: &Entry) -> bool {
         let mut ahead = (0..LANES).filter(|other| *other == WHOLE || *other != lane && entry.order == Order::Last);
         ahead.all(|other| self.oldest(other).is_none_or(|oldest| oldest > entry.number))
     }

@@ -49,7 +49,9 @@ fn outbox(version: u16, messages: &[(u64, usize)]) -> Outbox<Message> {
         group => Order::Group(group),
     });
     let numbered = messages.iter().enumerate().map(|(number, (group, bytes))| message(number, *group, *bytes));
-    assert!(outbox.push_all(numbered).is_ok());
+    for batch in Vec::from_iter(numbered).chunks(2) {
+        assert!(outbox.push_batch(batch.to_vec()).is_ok());
+    }
     outbox
 }
 
@@ -163,5 +165,34 @@ async fn chunks_wait_for_acknowledgements_unless_the_reader_waits_for_the_queue(
     tokio::select! {
         drained = tokio::time::timeout(STALL, outbox.below(LARGE)) => drained.unwrap(),
         _ = writing => unreachable!(),
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_batch_is_queued_like_its_single_messages(
+        batches in prop::collection::vec(
+            prop::collection::vec(prop_oneof![4 => 0..50_usize, 1 => 60_000..70_000_usize], 0..5),
+            0..9,
+        ),
+        messages_max in 1..30_usize,
+        bytes_max in 1..400_000_usize,
+    ) {
+        let limits = OutboxLimits { messages: messages_max, bytes: bytes_max };
+        let (batched, single, start, mut numbers) = (Outbox::new(limits), Outbox::new(limits), now(), 0..);
+        for sizes in batches {
+            let batch = Vec::from_iter(sizes.into_iter().zip(&mut numbers).map(|(size, n)| message(n, 0, size)));
+            prop_assert!(batched.push_batch(batch.clone()) == single.push_all(batch));
+            prop_assert_eq!((batched.len(), batched.bytes()), (single.len(), single.bytes()));
+        }
+        let drain = |outbox: Outbox<Message>| {
+            let (mut sent, mut frame) = (vec![], vec![]);
+            while !outbox.is_empty() {
+                assert!(outbox.lock().queue.take(queue::WHOLE, start, &mut frame) <= FRAME_TARGET);
+                sent.extend(frame.drain(..).map(|message| message.number));
+            }
+            (sent, outbox.bytes())
+        };
+        prop_assert_eq!(drain(batched), drain(single));
     }
 }
