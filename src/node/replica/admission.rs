@@ -56,7 +56,7 @@ impl Admission {
     pub fn check_write(&self, turn: &Turn, expires: Moment) -> Check {
         self.check_deadline(turn, expires)?;
         self.check_disk()?;
-        self.check_not_departing()?;
+        self.check_not_departing(turn)?;
         self.check_disk_delay(turn, expires)
     }
 
@@ -104,10 +104,8 @@ impl Admission {
         Ok(())
     }
 
-    pub fn check_not_departing(&self) -> Check {
-        let view = self.ring.load();
-        let is_departing = view.ring.stands_in(self.store) == StandIn::Never;
-        if is_departing || self.departure.is_some_and(|departure| view.ring.epoch < departure) {
+    pub fn check_not_departing(&self, turn: &Turn) -> Check {
+        if turn.ring.is_departing() || self.departure.is_some_and(|departure| turn.ring.view.ring.epoch < departure) {
             return Err(ReplicaError::ReadOnly("its node is leaving the cluster".into()));
         }
         Ok(())

@@ -182,7 +182,15 @@ impl Replica {
 
     fn begin_turn(&self, asker: StoreId) -> Turn {
         let (ticket, wall_ms) = (self.commits.next_ticket(), self.parts.env.wall_ms());
-        Turn { ticket, now: now(), wall_ms, asker, batch: Batch::default(), own: vec![] }
+        Turn {
+            ticket,
+            now: now(),
+            wall_ms,
+            asker,
+            ring: self.placement.snapshot(),
+            batch: Batch::default(),
+            own: vec![],
+        }
     }
 
     /// Runs a batch of requests as one turn.
@@ -196,7 +204,7 @@ impl Replica {
         // Reads see only durable data, so the batch's writes cannot affect them. They are served without being moved.
         questions.retain(|envelope| match &envelope.question {
             Question::Any(ToReplica::Fetch { id, key, .. })
-                if matches!(parking::judge(envelope, &self.placement), Judgement::Serve) =>
+                if matches!(parking::judge(envelope, &turn.ring), Judgement::Serve) =>
             {
                 let answer = self.fetch(&turn, Header::of(envelope), key);
                 immediate.push(answer.unwrap_or_else(|error| ToCoordinator::Failed { id: *id, error }));
@@ -240,7 +248,7 @@ impl Replica {
         sink: &Arc<dyn ReplicaSink>,
         ctx: &mut Context<Self>,
     ) -> Outcome {
-        match parking::judge(&envelope, &self.placement) {
+        match parking::judge(&envelope, &turn.ring) {
             Judgement::Serve => match self.copies.blocked_key(&envelope) {
                 Some(key) => self.copies.hold(key, envelope, sink, &self.parts.limits).map(|()| Reply::None),
                 None => self.dispatch(turn, envelope, sink, ctx),

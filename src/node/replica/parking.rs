@@ -13,13 +13,13 @@ use kv_wire::message::{ReplicaError, ToReplica};
 use kv_wire::redis::{PageRequest, RedisRequest};
 
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaBatch, ReplicaSink};
-use super::placement::Placement;
+use super::placement::RingSnapshot;
 use super::turn::Check;
 use crate::env::{Moment, now};
 use crate::stats::{Counter, Stats};
 
 /// Checks a request's ring epoch against this node's ring. Requests without an epoch are valid under any ring.
-pub(super) fn judge(envelope: &Envelope, placement: &Placement) -> Judgement {
+pub(super) fn judge(envelope: &Envelope, ring: &RingSnapshot) -> Judgement {
     let (epoch, asked) = match &envelope.question {
         Question::Own(OwnQuestion::Mint { epoch, .. }) => (epoch, Asked::Mint),
         Question::Any(ToReplica::Store { epoch, hint: None, .. } | ToReplica::Propose { epoch, .. }) => {
@@ -34,7 +34,7 @@ pub(super) fn judge(envelope: &Envelope, placement: &Placement) -> Judgement {
         }) => (epoch, if hint.is_some() { Asked::Hint } else { Asked::Store }),
         _ => return Judgement::Serve,
     };
-    placement.state_of(envelope.partition).judge(*epoch, asked)
+    ring.state_of(envelope.partition).judge(*epoch, asked)
 }
 
 #[derive(Default)]

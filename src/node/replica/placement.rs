@@ -1,14 +1,17 @@
 //! This replica's role for a partition or key, according to the current ring.
 
+use std::sync::Arc;
+
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::merkle::leaf_count;
 use kv_core::quorum::age::{PartitionState, Role};
+use kv_core::ring::StandIn;
 use kv_wire::message::ReplicaError;
 
 use super::turn::Check;
 use crate::stores::arbiter_of;
-use crate::view::SharedRing;
+use crate::view::{RingView, SharedRing};
 
 pub(super) struct Placement {
     store: StoreId,
@@ -62,12 +65,30 @@ impl Placement {
         self.ring.load().ring.slice(partition).draining.contains(&self.store)
     }
 
+    pub fn snapshot(&self) -> RingSnapshot {
+        let view = self.ring.load_full();
+        let index = view.ring.members().binary_search_by_key(&self.store, |member| member.store);
+        RingSnapshot { index: index.ok().map(|index| index as u16), view }
+    }
+
+    /// The number of Merkle leaves per partition.
+    pub fn leaf_count(&self) -> usize {
+        leaf_count(self.ring.load().ring.partitions())
+    }
+}
+
+/// The ring for the length of one turn. The replica handles a `RingChanged` only between turns.
+pub(super) struct RingSnapshot {
+    pub view: Arc<RingView>,
+    /// This store's position among the members.
+    index: Option<u16>,
+}
+
+impl RingSnapshot {
     /// The partition's state in this node's ring, against which a request's ring epoch is checked.
     pub fn state_of(&self, partition: Partition) -> PartitionState {
-        let view = self.ring.load();
-        let slice = &view.ring.slices()[partition.0 as usize];
-        let index = view.ring.members().binary_search_by_key(&self.store, |member| member.store);
-        let is_among = |members: &[u16]| index.is_ok_and(|index| members.contains(&(index as u16)));
+        let slice = &self.view.ring.slices()[partition.0 as usize];
+        let is_among = |members: &[u16]| members.iter().any(|member| Some(*member) == self.index);
         let role = if is_among(&slice.owners) || is_among(slice.others()) {
             Role::Owner
         } else if is_among(&slice.draining) {
@@ -78,8 +99,7 @@ impl Placement {
         PartitionState { since: slice.since, in_motion: slice.motion.is_some(), role }
     }
 
-    /// The number of Merkle leaves per partition.
-    pub fn leaf_count(&self) -> usize {
-        leaf_count(self.ring.load().ring.partitions())
+    pub fn is_departing(&self) -> bool {
+        self.index.is_some_and(|index| self.view.ring.members()[usize::from(index)].stands_in == StandIn::Never)
     }
 }

@@ -6,6 +6,7 @@ use kv_storage::{Batch, StorageError};
 use kv_wire::message::{ReplicaError, ToCoordinator};
 
 use super::messages::OwnAnswer;
+use super::placement::RingSnapshot;
 use crate::disk::Ticket;
 use crate::env::Moment;
 
@@ -18,6 +19,7 @@ pub(super) struct Turn {
     pub wall_ms: u64,
     /// The store that sent the requests.
     pub asker: StoreId,
+    pub ring: RingSnapshot,
     pub batch: Batch,
     /// Replies to node-local requests, sent at the end of the turn.
     pub own: Vec<OwnAnswer>,

@@ -33,7 +33,7 @@ impl Replica {
         let Header { id, partition, expires } = header;
         self.admission.check_deadline(turn, expires)?;
         self.admission.check_disk()?;
-        self.admission.check_not_departing()?;
+        self.admission.check_not_departing(turn)?;
         self.admission.check_disk_delay(turn, expires)?;
         self.hints.admit(turn, hint, partition, key)?;
         let slot = self.records.load(partition, key)?;
@@ -148,7 +148,7 @@ impl Replica {
         (theirs, encoded): (Object, &Bytes),
         hint: Option<(StoreId, bool)>,
     ) -> Result<Option<Ticket>, ReplicaError> {
-        let conflict = self.parts.ring.load().buckets.get(&key.bucket).conflict;
+        let conflict = turn.ring.view.buckets.get(&key.bucket).conflict;
         self.records.prepare_join(turn, slot, key, &mut record.object, &theirs)?;
         let (merged, doubt) = record.merge(theirs, conflict, &self.life);
         self.report_regression(key, doubt);
