@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_config::{Config, NodeConfig};
 use kv_core::collection::diff;
-use kv_core::id::{NodeId, StoreId};
+use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::quorum::Shortfall;
 use kv_core::quorum::size::QuorumSizes;
@@ -48,6 +48,10 @@ pub struct CoordinatorParts {
 /// Everything that decides where an operation is sent and whether its result counts. It holds no operation's state.
 pub struct ClusterView {
     parts: CoordinatorParts,
+    /// The reachable peers. They change on this event loop, and so only between turns.
+    health: Arc<Vec<StoreId>>,
+    /// The ring's epoch at the start of the turn, which answers report.
+    pub epoch: Epoch,
     pub peers: Peers,
     pub latencies: Latencies,
     /// Without it, the Coordinator serves no collections.
@@ -56,7 +60,12 @@ pub struct ClusterView {
 
 impl ClusterView {
     pub fn new(parts: CoordinatorParts) -> ClusterView {
-        ClusterView { parts, peers: Peers::new(), latencies: Latencies::default(), redis: None }
+        let (health, epoch, latencies) = Default::default();
+        ClusterView { parts, health, epoch, peers: Peers::new(), latencies, redis: None }
+    }
+
+    pub fn begin_turn(&mut self) {
+        (self.health, self.epoch) = (self.parts.health.load_full(), self.parts.ring.load().ring.epoch);
     }
 
     /// The local store.
@@ -94,19 +103,23 @@ impl ClusterView {
         self.parts.ring.load().ring.node_of(store)
     }
 
+    pub fn nodes_of(&self, stores: impl Iterator<Item = StoreId>) -> Vec<NodeId> {
+        let view = self.parts.ring.load();
+        stores.map(|store| view.ring.node_of(store)).collect()
+    }
+
     pub fn accepts_writes(&self) -> bool {
         self.parts.gate.is_open()
     }
 
-    /// A snapshot of the reachable stores, including the local one.
-    pub fn live(&self) -> impl Fn(StoreId) -> bool + use<> {
-        let (own, health) = (self.parts.store, self.parts.health.load_full());
-        move |store| store == own || health.binary_search(&store).is_ok()
+    /// Whether a store is reachable or the local one.
+    pub fn live(&self) -> impl Fn(StoreId) -> bool {
+        |store| store == self.parts.store || self.health.binary_search(&store).is_ok()
     }
 
     /// The peers that this arbiter's links reach.
-    pub fn reachable(&self) -> Arc<Vec<StoreId>> {
-        self.parts.health.load_full()
+    pub fn reachable(&self) -> &[StoreId] {
+        &self.health
     }
 
     /// The object with all pages of its collection. `None` if the local store lacks that version or has replaced it.
@@ -163,7 +176,7 @@ impl ClusterView {
     pub fn failure(&self, header: &Header, kind: Kind, shortfall: Shortfall) -> Failure {
         let Shortfall { needed, got, primaries_needed, primaries_got, applied, .. } = shortfall;
         let nodes = |stores: &[StoreId]| {
-            let mut nodes: Vec<_> = stores.iter().map(|store| self.node_of(*store)).collect();
+            let mut nodes = self.nodes_of(stores.iter().copied());
             nodes.sort();
             nodes
         };

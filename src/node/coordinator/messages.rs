@@ -42,7 +42,7 @@ pub struct OrderedCall {
     pub expires_ms: Option<u64>,
     /// False for a forwarded write that the first node could not order.
     pub is_ordered: bool,
-    /// For a `Get`: false if the answer may lack the causal context.
+    /// For a `Get`: false if the answer may lack the causal context, and the replicas of a string.
     pub needs_context: bool,
     pub constraints: Constraints,
 }

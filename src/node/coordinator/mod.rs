@@ -125,6 +125,7 @@ impl Coordinator {
     fn turn(&mut self, ctx: &mut Context<Self>, work: impl FnOnce(&mut Self)) {
         let is_flush_queued = !self.ops.stores.is_empty();
         (self.ops.turn_start, self.has_sampled_latency) = (now(), false);
+        self.ops.cluster.begin_turn();
         while let Some((id, alarm)) = self.ops.table.pop_due(self.ops.turn_start) {
             self.on_alarm(id, alarm);
         }

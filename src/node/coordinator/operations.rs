@@ -33,7 +33,7 @@ use crate::env::{Moment, now};
 use crate::lease::Term;
 use crate::replica::messages::OwnQuestion;
 use crate::stats::Counter;
-use crate::stores::{Stores, millis_left, store_from};
+use crate::stores::{Stores, millis, millis_left, store_from};
 use crate::view::RingView;
 
 /// The limit on answered operations that still wait for replicas, as a multiple of `calls_in_flight_max`.
@@ -80,18 +80,23 @@ impl Operations {
     }
 
     pub fn send_first_fetches(&mut self, id: u64, actions: Vec<ReadAction>) {
-        self.table.set_alarm(now() + read::hedge_delay(&self.cluster, &actions), id, Alarm::Hedge);
-        self.apply_read(id, actions);
+        let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
+        let deadline_ms = millis(header.deadline.saturating_duration_since(header.sent));
+        for action in &actions {
+            if let ReadAction::Fetch { from } = action {
+                read::fetch(id, header, deadline_ms, machine.sizes(), *from, &mut self.stores);
+            }
+        }
+        let hedge_at = header.sent + read::hedge_delay(&self.cluster, &actions);
+        self.table.set_alarm(hedge_at, id, Alarm::Hedge);
     }
 
     pub fn apply_read(&mut self, id: u64, actions: Vec<ReadAction>) {
-        let mut deadline_ms = None;
         for action in actions {
             let Some(Operation { header, kind: OperationKind::Read(machine) }) = self.table.get(id) else { return };
             match action {
                 ReadAction::Fetch { from } => {
-                    let deadline_ms = *deadline_ms.get_or_insert_with(|| millis_left(header.deadline));
-                    read::fetch(id, header, deadline_ms, machine.sizes(), from, &mut self.stores);
+                    read::fetch(id, header, millis_left(header.deadline), machine.sizes(), from, &mut self.stores);
                 }
                 ReadAction::Repair { to } => {
                     if let Some(repair) = self.repairer.message(&self.cluster, header, machine) {
@@ -420,7 +425,7 @@ impl Operations {
                 {
                     redis.unresolved.record(key, timestamp_max.max(self.cluster.env().timestamp()));
                 }
-                answers.answer(id, self.cluster.ring().load().ring.epoch, result);
+                answers.answer(id, self.cluster.epoch, result);
                 Some(permit.answered())
             }
             ReplyTo::Internal(continuation) => {

@@ -56,7 +56,7 @@ pub fn candidates(cluster: &ClusterView, view: &RingView, route: &Route, sizes: 
     let own_position = live.iter().position(|store| *store == own);
     (0..own_position.unwrap_or(0)).rev().for_each(|index| live.swap(index, index + 1));
     live[usize::from(own_position.is_some())..].sort_by_key(|store| cluster.latencies.p50_us(*store));
-    let fallbacks = if sizes.sloppy {
+    let fallbacks = if sizes.sloppy && view.ring.members().len() > usize::from(sizes.n) {
         route.fallbacks(sizes.n).filter(|&store| is_live(store)).take(sizes.n as usize).collect()
     } else {
         vec![]
@@ -88,15 +88,17 @@ pub fn fetch(id: u64, header: &Header, deadline_ms: u32, sizes: QuorumSizes, fro
 /// The result of a read that has its quorum.
 pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> Outcome {
     cluster.recheck_lease(machine.sizes(), Kind::Read)?;
-    let (view, now_ms, stats) = (cluster.ring().load(), cluster.env().wall_ms(), cluster.stats());
-    let replicas = machine.answerers().map(|store| view.ring.node_of(store)).collect();
+    let (now_ms, stats) = (cluster.env().wall_ms(), cluster.stats());
     let values = machine.merged().map(|object| Value::all(object, now_ms)).unwrap_or_default();
+    let root = values.iter().find(|value| collection::is_marker(value.metadata.as_ref()));
     if !header.is_ordered
         && matches!(header.reply_to, Some(ReplyTo::Caller { .. }))
-        && let Some(value) = values.iter().find(|value| collection::is_marker(value.metadata.as_ref()))
+        && let Some(value) = root
     {
         return Err(collection::wrong_type(&value.bytes));
     }
+    // The reader of a collection asks these replicas for its pages.
+    let replicas = if header.needs_context || root.is_some() { cluster.nodes_of(machine.answerers()) } else { vec![] };
     let context = machine.merged().filter(|_| header.needs_context).map(|object| object.context.encode(&header.key));
     let bytes = values.iter().map(|value| value.bytes.len() as u64).sum();
     cluster.admission().on_read(bytes);

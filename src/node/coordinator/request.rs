@@ -27,7 +27,7 @@ pub struct Job {
     pub constraints: Constraints,
     /// Overrides the TTL of a `Put` with an expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
-    /// For a `Get`: false if the answer may lack the causal context.
+    /// For a `Get`: false if the answer may lack the causal context, and the replicas of a string.
     pub needs_context: bool,
     /// Primaries that refused to queue the request.
     pub declined: Vec<(StoreId, Failure)>,

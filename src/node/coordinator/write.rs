@@ -331,8 +331,7 @@ impl WriteOp {
                 "internal error: a write reached its quorum before it was minted".into(),
             ));
         };
-        let view = cluster.ring().load();
-        let replicas = self.machine.holders().map(|store| view.ring.node_of(store)).collect();
+        let replicas = if self.source.is_round() { vec![] } else { cluster.nodes_of(self.machine.holders()) };
         Ok(Answer::Written { context: context.clone(), siblings: *siblings, replicas })
     }
 
