@@ -5,11 +5,12 @@
 use std::marker::PhantomData;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::bucket::OnSiblings;
 use kv_core::form::{Decode, Encode, Out, Reader, write_array_header};
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::quorum::age::Reading;
-use kv_core::request::{Answer, Edited, Operation, Options, Request};
+use kv_core::request::{Answer, Change, Condition, Edit, Edited, Operation, Options, Request};
 use kv_core::version::fence::Ballot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,20 +33,24 @@ const REDIS: &[u8] = b"\x81\xa5Redis\x92";
 const FORWARD: &[u8] = b"\x81\xa7Forward\x96";
 /// The start of a request whose operation is a `Put`.
 const PUT: &[u8] = b"\x92\x81\xa3Put\x96";
-/// The end of a `Put` after its value, if it has no optional field, and the default options.
-const PLAIN_PUT_END: &[u8] = b"\xc0\xc0\xc0\xc0\x9b\xc0\xc0\xc0\xc0\xc0\xc0\xc2\xc0\xc0\xc2\xc0";
+/// The end of a `Put` after its value, if it has no optional field.
+const PLAIN_PUT_END: &[u8] = b"\xc0\xc0\xc0\xc0";
+/// The start of a request whose operation is an `Edit`.
+const EDIT: &[u8] = b"\x92\x81\xa4Edit\x92";
+/// An unconditional edit, up to the argument of its change.
+const ALWAYS_ADD: &[u8] = b"\x94\xa6Always\x81\xa3Add\x91";
+const ALWAYS_RUN: &[u8] = b"\x94\xa6Always\x81\xa3Run\x91";
+/// The end of an edit that does not fetch, and that fails on siblings.
+const PLAIN_EDIT_END: &[u8] = b"\xc2\xa5error";
+const DEFAULT_OPTIONS: &[u8] = b"\x9b\xc0\xc0\xc0\xc0\xc0\xc0\xc2\xc0\xc0\xc2\xc0";
 /// `is_ordered`, and the constraints up to `until`.
 const ORDERED_UNTIL: &[u8] = b"\xc3\x93\xc0";
 const FORWARDED: &[u8] = b"\x81\xa9Forwarded\x92";
-/// The result [`SET_DONE`].
-const OK_SET_DONE: &[u8] = b"\x81\xa2Ok\x81\xa6Edited\x94\xc3\xc0\x00\xc0";
+const OK_EDITED: &[u8] = b"\x81\xa2Ok\x81\xa6Edited\x94";
 const OK: &[u8] = b"\x81\xa2Ok";
 const SLOPPY: &[u8] = b"\xa6Sloppy";
 const STRICT: &[u8] = b"\xa6Strict";
 const NIL: &[u8] = b"\xc0";
-
-/// The answer to a Redis `SET`.
-const SET_DONE: Edited = Edited { done: true, before: None, number: 0, context: None };
 
 /// Like [`frame::encode`]. `write_directly` may append a message itself, and returns whether it did.
 pub fn encode<T: Serialize>(
@@ -86,32 +91,30 @@ pub fn write_request(request: &ToReplica, to: &mut BytesMut) -> bool {
             ballot.time.write(to);
             ballot.is_retained.write(to);
         }
-        ToReplica::Redis { id, request: RedisRequest::Forward(command) } => return write_set(*id, command, to),
+        ToReplica::Redis { id, request: RedisRequest::Forward(command) } => return write_command(*id, command, to),
         _ => return false,
     }
     true
 }
 
-/// A plain Redis `SET` on its way to the key's first primary.
-fn write_set(id: u64, command: &ForwardedCommand, to: &mut BytesMut) -> bool {
+/// A Redis command with default options on its way to the key's first primary.
+fn write_command(id: u64, command: &ForwardedCommand, to: &mut BytesMut) -> bool {
     let ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints } = command;
-    let Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None } = &request.operation
-    else {
-        return false;
-    };
     let Constraints { after: None, until, hold: None } = constraints else { return false };
     if !is_ordered || request.options != Options::default() {
         return false;
     }
+    let start = to.len();
     to.put(REDIS);
     id.write(to);
     to.put(FORWARD);
     epoch.write(to);
     u64::from(*deadline_ms).write(to);
-    to.put(PUT);
-    key.write(to);
-    value.write(to);
-    to.put(PLAIN_PUT_END);
+    if write_operation(&request.operation, to).is_none() {
+        to.truncate(start);
+        return false;
+    }
+    to.put(DEFAULT_OPTIONS);
     expires_ms.write(to);
     to.put(ORDERED_UNTIL);
     until.write(to);
@@ -119,20 +122,69 @@ fn write_set(id: u64, command: &ForwardedCommand, to: &mut BytesMut) -> bool {
     true
 }
 
-/// The inverse of [`write_set`], after the ID.
-fn read_set(from: &mut Reader) -> Option<Box<ForwardedCommand>> {
+/// A plain `SET`, an increment or a program. For any other operation, the caller must discard the output.
+fn write_operation(operation: &Operation, to: &mut BytesMut) -> Option<()> {
+    match operation {
+        Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None } => {
+            to.put(PUT);
+            key.write(to);
+            value.write(to);
+            to.put(PLAIN_PUT_END);
+        }
+        Operation::Edit {
+            key,
+            edit: Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Error },
+        } => {
+            to.put(EDIT);
+            key.write(to);
+            match change {
+                Change::Add { number } => {
+                    to.put(ALWAYS_ADD);
+                    u64::try_from(*number).ok()?.write(to);
+                }
+                Change::Run { program } => {
+                    to.put(ALWAYS_RUN);
+                    program.write(to);
+                }
+                _ => return None,
+            }
+            to.put(PLAIN_EDIT_END);
+        }
+        _ => return None,
+    }
+    Some(())
+}
+
+/// The inverse of [`write_command`], after the ID.
+fn read_command(from: &mut Reader) -> Option<Box<ForwardedCommand>> {
     from.expect(FORWARD)?;
-    let (epoch, deadline_ms) = (from.read()?, from.read()?);
-    from.expect(PUT)?;
-    let (key, value) = (from.read()?, from.read()?);
-    from.expect(PLAIN_PUT_END)?;
+    let (epoch, deadline_ms, operation) = (from.read()?, from.read()?, read_operation(from)?);
+    from.expect(DEFAULT_OPTIONS)?;
     let expires_ms = from.read()?;
     from.expect(ORDERED_UNTIL)?;
     let constraints = Constraints { after: None, until: from.read()?, hold: None };
     from.expect(NIL)?;
-    let operation = Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None };
     let request = Request { operation, options: Options::default() };
     Some(Box::new(ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered: true, constraints }))
+}
+
+fn read_operation(from: &mut Reader) -> Option<Operation> {
+    if from.consume(PUT) {
+        let (key, value) = (from.read()?, from.read()?);
+        from.expect(PLAIN_PUT_END)?;
+        return Some(Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None });
+    }
+    from.expect(EDIT)?;
+    let key = from.read()?;
+    let change = if from.consume(ALWAYS_ADD) {
+        Change::Add { number: from.read::<u64>()?.try_into().ok()? }
+    } else {
+        from.expect(ALWAYS_RUN)?;
+        Change::Run { program: from.read()? }
+    };
+    from.expect(PLAIN_EDIT_END)?;
+    let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Error };
+    Some(Operation::Edit { key, edit })
 }
 
 fn write_common_fields(id: u64, epoch: Epoch, deadline_ms: u32, key: &Key, to: &mut BytesMut) {
@@ -163,10 +215,15 @@ pub fn write_reply(reply: &ToCoordinator, to: &mut BytesMut) -> bool {
             to.put(OK);
             to.put(NIL);
         }
-        ToCoordinator::Forwarded { id, result: Ok(Answer::Edited(edited)) } if *edited == SET_DONE => {
+        ToCoordinator::Forwarded { id, result: Ok(Answer::Edited(edited)) } if edited.number >= 0 => {
+            let Edited { done, before, number, context } = edited;
             to.put(FORWARDED);
             id.write(to);
-            to.put(OK_SET_DONE);
+            to.put(OK_EDITED);
+            done.write(to);
+            before.write(to);
+            number.unsigned_abs().write(to);
+            context.write(to);
         }
         _ => return false,
     }
@@ -229,7 +286,7 @@ impl Decode for ToReplica {
             let ballot = Ballot { time: from.read()?, is_retained: from.read()? };
             Some(ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot })
         } else if from.consume(REDIS) {
-            Some(ToReplica::Redis { id: from.read()?, request: RedisRequest::Forward(read_set(from)?) })
+            Some(ToReplica::Redis { id: from.read()?, request: RedisRequest::Forward(read_command(from)?) })
         } else {
             None
         }
@@ -248,7 +305,10 @@ impl Decode for ToCoordinator {
             (from.consume(OK) && from.consume(NIL)).then(|| ToCoordinator::Stored { id, leased, met, result: Ok(()) })
         } else if from.consume(FORWARDED) {
             let id = from.read()?;
-            from.consume(OK_SET_DONE).then(|| ToCoordinator::Forwarded { id, result: Ok(Answer::Edited(SET_DONE)) })
+            from.expect(OK_EDITED)?;
+            let (done, before, number) = (from.read()?, from.read()?, from.read::<u64>()?.try_into().ok()?);
+            let edited = Edited { done, before, number, context: from.read()? };
+            Some(ToCoordinator::Forwarded { id, result: Ok(Answer::Edited(edited)) })
         } else {
             None
         }
@@ -320,6 +380,10 @@ mod tests {
 
     #[test]
     fn forwarded_commands_match_serde() {
+        fn edit(change: Change, on_siblings: OnSiblings) -> Operation {
+            let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings };
+            Operation::Edit { key: Key::bare("name"), edit }
+        }
         let forward = |change: fn(&mut ForwardedCommand)| {
             let (key, value) = (Key::bare("name"), Bytes::from("value"));
             let operation = Operation::Put { key, value, metadata: None, context: None, ttl_ms: None, blind: None };
@@ -337,15 +401,24 @@ mod tests {
         let requests = [
             forward(|_| {}),
             forward(|set| (set.expires_ms, set.constraints.until) = (Some(1 << 40), Some(u64::MAX))),
+            forward(|incr| incr.request.operation = edit(Change::Add { number: 200 }, OnSiblings::Error)),
+            forward(|incr| incr.request.operation = edit(Change::Add { number: i64::MAX }, OnSiblings::Error)),
+            forward(|run| run.request.operation = edit(Change::Run { program: "steps".into() }, OnSiblings::Error)),
+            forward(|decr| decr.request.operation = edit(Change::Add { number: -1 }, OnSiblings::Error)),
+            forward(|incr| incr.request.operation = edit(Change::Add { number: 1 }, OnSiblings::Newest)),
+            forward(|del| del.request.operation = edit(Change::Delete, OnSiblings::Error)),
             forward(|set| set.is_ordered = false),
             forward(|set| set.constraints.after = Some(7)),
             forward(|set| set.request.options.strict = true),
             forward(|set| set.request.operation = Operation::Delete { key: Key::bare("name"), context: None }),
         ];
-        check(&requests, write_request, 2);
-        let reply = |edited| ToCoordinator::Forwarded { id: 9, result: Ok(Answer::Edited(edited)) };
-        let others = [Edited { done: false, ..SET_DONE }, Edited { number: 1, ..SET_DONE }].map(reply);
-        check(&[&[reply(SET_DONE)][..], &others].concat(), write_reply, 1);
+        check(&requests, write_request, 5);
+        let replies = [0, 200, 60_001, i64::MAX, -1, i64::MIN].map(|number| {
+            let (before, context) = ((number > 200).then(|| "reply".into()), (number > 0).then(|| "context".into()));
+            let edited = Edited { done: number % 2 == 0, before, number, context };
+            ToCoordinator::Forwarded { id: 9, result: Ok(Answer::Edited(edited)) }
+        });
+        check(&replies, write_reply, 4);
     }
 
     #[test]
