@@ -28,6 +28,8 @@ pub fn within<T>(buffer: &Bytes, decode: impl FnOnce() -> T) -> T {
     decoded
 }
 
+pub(crate) const COMPACT_BYTES_MAX: usize = 502;
+
 /// A short byte string that shares one allocation with its reference count.
 struct Compact<const ROOM: usize> {
     length: u16,
@@ -60,7 +62,7 @@ pub fn compact(length: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
         247..=310 => of::<310>(length, fill),
         311..=374 => of::<374>(length, fill),
         375..=438 => of::<438>(length, fill),
-        439..=502 => of::<502>(length, fill),
+        439..=COMPACT_BYTES_MAX => of::<COMPACT_BYTES_MAX>(length, fill),
         _ => {
             let mut bytes = vec![0; length];
             fill(&mut bytes);

@@ -1,5 +1,8 @@
 //! The byte format of tree pages. `docs/formats.md` describes it.
 
+use std::ops::Deref;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -7,6 +10,8 @@ use super::{PageError, PageResult};
 
 /// No valid tree is this tall. It bounds recursion on untrusted input.
 const HEIGHT_MAX: u8 = 40;
+/// Keeps sums of counts and sizes from overflowing.
+const SIZE_MAX: u64 = u32::MAX as u64;
 
 #[inline(always)]
 pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
@@ -38,14 +43,7 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     pub fn number(&mut self) -> PageResult<u64> {
-        let (number, rest) = match *self.0 {
-            [low @ ..0x80, ref rest @ ..] => (low.into(), rest),
-            [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
-            _ => match long_number(self.0) {
-                Some((number, length)) => (number, &self.0[length..]),
-                None => return Err(PageError::Corrupt),
-            },
-        };
+        let Some((number, rest)) = split_number(self.0) else { return Err(PageError::Corrupt) };
         self.0 = rest;
         Ok(number)
     }
@@ -69,8 +67,24 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The number at the start of `bytes`, and the rest. Loops use this instead of a [`Reader`], whose errors cost more.
+#[inline(always)]
+fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    match *bytes {
+        [low @ ..0x80, ref rest @ ..] => Some((low.into(), rest)),
+        [low, high @ ..0x80, ref rest @ ..] => Some((u64::from(low & 0x7f) | u64::from(high) << 7, rest)),
+        _ => long_number(bytes).map(|(number, length)| (number, &bytes[length..])),
+    }
+}
+
+#[inline(always)]
+fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = split_number(bytes)?;
+    rest.split_at_checked(length.try_into().ok()?)
+}
+
 /// The number at the start of `bytes`, and its length.
-#[inline(never)]
+#[cold]
 fn long_number(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut number = 0;
     for (index, byte) in bytes.iter().take(u64::BITS.div_ceil(7) as usize).enumerate() {
@@ -124,12 +138,17 @@ impl<'a> Reference<'a> {
 
     #[inline(always)]
     pub fn read(from: &mut Reader<'a>) -> PageResult<Reference<'a>> {
-        let (separator, len, bytes, slot) = (from.string()?, from.size()?, from.size()?, from.number()?);
-        let hash = from.take(size_of::<u64>())?.try_into().map(u64::from_be_bytes).map_err(|_| PageError::Corrupt)?;
-        if len == 0 || slot == 0 {
-            return Err(PageError::Corrupt);
+        if let Some((separator, rest)) = split_string(from.0)
+            && let Some((len @ 1..=SIZE_MAX, rest)) = split_number(rest)
+            && let Some((bytes @ ..=SIZE_MAX, rest)) = split_number(rest)
+            && let Some((slot @ 1.., rest)) = split_number(rest)
+            && let Some((hash, rest)) = rest.split_first_chunk()
+        {
+            from.0 = rest;
+            let id = PageId { slot, hash: u64::from_be_bytes(*hash) };
+            return Ok(Reference { separator, len: len as usize, bytes: bytes as usize, id });
         }
-        Ok(Reference { separator, len, bytes, id: PageId { slot, hash } })
+        Err(PageError::Corrupt)
     }
 
     pub fn write(&self, out: &mut Vec<u8>) {
@@ -141,11 +160,62 @@ impl<'a> Reference<'a> {
     }
 }
 
+/// An owned [`Reference::separator`]. A command clones all of those in the branches that it changes, so a short one has
+/// no reference count.
+#[derive(Clone)]
+pub enum Separator {
+    Inline(u8, [u8; Separator::INLINE_BYTES_MAX]),
+    Shared(Arc<[u8]>),
+}
+
+impl Separator {
+    const INLINE_BYTES_MAX: usize = 38;
+
+    pub fn new(bytes: &[u8]) -> Separator {
+        let mut inline = [0; Separator::INLINE_BYTES_MAX];
+        let Some(room) = inline.get_mut(..bytes.len()) else { return Separator::Shared(bytes.into()) };
+        room.copy_from_slice(bytes);
+        Separator::Inline(bytes.len() as u8, inline)
+    }
+}
+
+impl Default for Separator {
+    fn default() -> Separator {
+        Separator::new(&[])
+    }
+}
+
+impl Deref for Separator {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Separator::Inline(length, bytes) => &bytes[..usize::from(*length)],
+            Separator::Shared(bytes) => bytes,
+        }
+    }
+}
+
 /// A key and a value. Both are slices of a leaf.
 #[derive(Clone, Copy)]
 pub struct Item<'a> {
     pub key: &'a [u8],
     pub value: &'a [u8],
+}
+
+/// The encoded items that are left. It stops before an incomplete one.
+struct Items<'a>(&'a [u8]);
+
+impl<'a> Iterator for Items<'a> {
+    type Item = Item<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Item<'a>> {
+        let (key, rest) = split_string(self.0)?;
+        let (value, rest) = split_string(rest)?;
+        self.0 = rest;
+        Some(Item { key, value })
+    }
 }
 
 /// The entries of a leaf page. They stay encoded, so loading a leaf allocates nothing.
@@ -157,13 +227,9 @@ pub struct Leaf {
 
 impl Leaf {
     pub fn decode(entries: Bytes) -> PageResult<Leaf> {
-        let (mut reader, mut len) = (Reader(&entries), 0);
-        while !reader.is_empty() {
-            reader.string()?;
-            reader.string()?;
-            len += 1;
-        }
-        Ok(Leaf { entries, len })
+        let mut items = Items(&entries);
+        let len = items.by_ref().count();
+        if items.0.is_empty() { Ok(Leaf { entries, len }) } else { Err(PageError::Corrupt) }
     }
 
     pub fn from_items<'a>(items: impl Iterator<Item = Item<'a>>) -> Leaf {
@@ -185,24 +251,17 @@ impl Leaf {
     }
 
     pub fn items(&self) -> impl Iterator<Item = Item<'_>> {
-        self.with_ends().map(|(item, _)| item)
+        Items(&self.entries)
     }
 
-    /// Each item with the offset at which it ends.
-    fn with_ends(&self) -> impl Iterator<Item = (Item<'_>, usize)> {
-        let mut reader = Reader(&self.entries);
-        std::iter::from_fn(move || {
-            let item = Item { key: reader.string().ok()?, value: reader.string().ok()? };
-            Some((item, self.entries.len() - reader.0.len()))
-        })
-    }
-
-    fn offset(&self, index: usize) -> usize {
-        match index.checked_sub(1) {
-            None => 0,
-            Some(_) if index >= self.len => self.entries.len(),
-            Some(previous) => self.with_ends().nth(previous).map_or(self.entries.len(), |(_, end)| end),
+    /// The offset that lies `count` items after `offset`.
+    fn skip(&self, offset: usize, count: usize) -> usize {
+        if count >= self.len {
+            return self.entries.len();
         }
+        let mut items = Items(&self.entries[offset..]);
+        items.by_ref().take(count).for_each(drop);
+        self.entries.len() - items.0.len()
     }
 
     /// The index of `key` or of its successor, and the value if the key is present.
@@ -215,8 +274,8 @@ impl Leaf {
 
     /// Replaces `removed` items at `index` with `item`.
     pub fn splice(&mut self, index: usize, removed: usize, item: Option<Item>) {
-        let start = self.offset(index);
-        let end = if removed == 0 { start } else { self.offset(index + removed) };
+        let start = self.skip(0, index);
+        let end = self.skip(start, removed);
         let added = item.map_or(0, |item| item.key.len() + item.value.len() + 2 * size_of::<u32>());
         let mut entries = Vec::with_capacity(self.entries.len() - (end - start) + added);
         entries.extend_from_slice(&self.entries[..start]);
@@ -233,13 +292,13 @@ impl Leaf {
     }
 
     /// Splits a leaf of at least two items near its middle. Returns the shortest separator and the right part.
-    pub fn split(&mut self) -> (Bytes, Leaf) {
-        let before_middle = self.with_ends().take_while(|(_, end)| *end <= self.entries.len() / 2).count();
+    pub fn split(&mut self) -> (Separator, Leaf) {
+        let before_middle = Items(&self.entries[..self.entries.len() / 2]).count();
         let index = before_middle.clamp(1, self.len - 1);
-        let right = Leaf { entries: self.entries.split_off(self.offset(index)), len: self.len - index };
+        let right = Leaf { entries: self.entries.split_off(self.skip(0, index)), len: self.len - index };
         self.len = index;
         let [last, first] = [self.items().last(), right.items().next()].map(|item| item.map_or(&[][..], |i| i.key));
         let common = last.iter().zip(first).take_while(|(left, right)| left == right).count();
-        (Bytes::copy_from_slice(&first[..first.len().min(common + 1)]), right)
+        (Separator::new(&first[..first.len().min(common + 1)]), right)
     }
 }

@@ -73,8 +73,12 @@ pub fn plan(old: Option<&Bytes>, new: Option<&Bytes>, load: Load) -> PageResult<
         let Attachments(attached) = Attachments::of(new)?;
         let (slots, mut pages): (Vec<_>, Vec<_>) = attached.into_iter().map(|(slot, page)| (slot, Some(page))).unzip();
         plan.puts.reserve(slots.len());
+        // A Bloom filter, because most references are to pages that are not attached.
+        let mut may_be_attached = [false; 256];
+        slots.iter().for_each(|slot| may_be_attached[usize::from(*slot as u8)] = true);
         walk(new, |Reference { id, .. }, _| {
-            let Some(page) = slots.binary_search(&id.slot).ok().and_then(|index| pages[index].take()) else {
+            let index = may_be_attached[usize::from(id.slot as u8)].then(|| slots.binary_search(&id.slot).ok());
+            let Some(page) = index.flatten().and_then(|index| pages[index].take()) else {
                 shared.push(*id);
                 return Ok(None);
             };

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::page::{self, Item, Leaf, PageId, Reference};
+use super::page::{self, Item, Leaf, PageId, Reference, Separator};
 use super::{PageError, PageResult};
 
 /// A write replicates one page of each level. Smaller pages make that cheaper and the tree taller.
@@ -46,7 +46,7 @@ enum Node {
 
 #[derive(Clone)]
 struct Child {
-    separator: Bytes,
+    separator: Separator,
     len: usize,
     bytes: usize,
     /// Zero for a page that was never stored.
@@ -135,7 +135,8 @@ impl Tree {
         let root = Arc::make_mut(&mut self.root);
         while root.is_overfull() {
             let height = root.height() + 1;
-            let mut children = vec![Child::new(Bytes::new(), std::mem::replace(root, Node::Leaf(Leaf::default())))];
+            let mut children =
+                vec![Child::new(Separator::default(), std::mem::replace(root, Node::Leaf(Leaf::default())))];
             split_child(&mut children, 0);
             *root = Node::Branch { height, children };
         }
@@ -167,7 +168,7 @@ impl Node {
         let mut children = Vec::with_capacity(page.len() / Reference::BYTES + 1);
         while !reader.is_empty() {
             let Reference { separator, len, bytes, id: PageId { slot, hash } } = Reference::read(&mut reader)?;
-            let separator = page.slice_ref(separator);
+            let separator = Separator::new(separator);
             children.push(Child { separator, len, bytes, slot, hash: Some(hash), node: OnceLock::new() });
         }
         Ok(Node::Branch { height, children })
@@ -236,7 +237,7 @@ impl Node {
     }
 
     /// Returns the right half and its separator.
-    fn split(&mut self) -> (Bytes, Node) {
+    fn split(&mut self) -> (Separator, Node) {
         match self {
             Node::Leaf(leaf) => {
                 let (separator, right) = leaf.split();
@@ -250,7 +251,7 @@ impl Node {
     }
 
     /// The inverse of [`Node::split`]. Both nodes have the same height.
-    fn append(&mut self, separator: Bytes, right: &Node) {
+    fn append(&mut self, separator: Separator, right: &Node) {
         match (self, right) {
             (Node::Leaf(left), Node::Leaf(right)) => left.append(right),
             (Node::Branch { children, .. }, Node::Branch { children: right, .. }) => {
@@ -343,7 +344,7 @@ impl Node {
 }
 
 impl Child {
-    fn new(separator: Bytes, node: Node) -> Child {
+    fn new(separator: Separator, node: Node) -> Child {
         Child { separator, len: node.len(), bytes: node.bytes(), slot: 0, hash: None, node: Arc::new(node).into() }
     }
 
@@ -379,7 +380,7 @@ impl Child {
 }
 
 fn child_for_key(children: &[Child], key: &[u8]) -> usize {
-    children[1..].partition_point(|child| child.separator <= key)
+    children[1..].partition_point(|child| *child.separator <= *key)
 }
 
 /// The child that has a position, and the position within it. The end belongs to the last child.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::actor::COMMANDS;
@@ -290,7 +290,15 @@ impl Object {
 
     /// The encoding used on disk and on the wire.
     pub fn encode(&self) -> Bytes {
-        blob::compact(self.encoded_bytes(), |room| self.encode_into(room))
+        let length = self.encoded_bytes();
+        if length <= blob::COMPACT_BYTES_MAX {
+            return blob::compact(length, |room| self.encode_into(room));
+        }
+        // This buffer is not zeroed first.
+        let mut encoded = BytesMut::with_capacity(length);
+        encoded.put(&[FORMAT]);
+        self.write(&mut encoded);
+        encoded.freeze()
     }
 
     pub fn encoded_bytes(&self) -> usize {
