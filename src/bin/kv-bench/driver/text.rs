@@ -141,10 +141,13 @@ impl TextLine {
         let reading = timeout(RESPONSE_TIMEOUT, self.stream.read_buf(&mut self.input)).await;
         let read = reading.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         while let Some(answer) = (self.dialect.answer)(&mut self.input)? {
-            match self.asked.pop_front().ok_or_else(|| io::Error::other("response without a request"))? {
-                (CONFIRMATION, _) => parsed.append(&mut self.unconfirmed),
-                (id, true) if self.dialect.confirm.is_some() => self.unconfirmed.push((id, answer)),
-                (id, _) => parsed.push((id, answer)),
+            match self.asked.pop_front() {
+                Some((CONFIRMATION, _)) => parsed.append(&mut self.unconfirmed),
+                Some((id, true)) if self.dialect.confirm.is_some() => self.unconfirmed.push((id, answer)),
+                Some((id, _)) => parsed.push((id, answer)),
+                // Kvrocks sends two replies at once to a `WAIT` that it has left blocked until the timeout.
+                None if self.dialect.confirm.is_some() => {}
+                None => return Err(io::Error::other("response without a request")),
             }
         }
         Ok(read > 0)
@@ -265,6 +268,21 @@ mod tests {
         assert_eq!(asked(RESP, Some(b"v v")), "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$3\r\nv v\r\n");
         let parsed = answers(RESP, "+OK\r\n$2\r\n\r\n\r\n$-1\r\n-NOREPLICAS only 1\r\n");
         assert_eq!(parsed, [Ok(()), Ok(()), Err("not found".into()), Err("NOREPLICAS".into())]);
+    }
+
+    #[tokio::test]
+    async fn a_second_reply_to_wait_is_ignored() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut line = TextLine::open(REDIS_WAIT, &address, &Credentials::default()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        line.ask(7, &Key::bare("k"), Some(&"v".into()));
+        line.send().await.unwrap();
+        server.write_all(b"+OK\r\n:1\r\n:1\r\n").await.unwrap();
+        server.shutdown().await.unwrap();
+        let mut parsed = vec![];
+        while line.receive(&mut parsed).await.unwrap() {}
+        assert_eq!(parsed, [(7, Ok(()))]);
     }
 
     #[test]
