@@ -48,7 +48,7 @@ const RECORDED: [(Mutant, &[u64]); 52] = [
     (Mutant::RetireBeforeAcknowledged, &[2]),
     (Mutant::SurvivorsChangePlace, &[0]),
     (Mutant::WriteQuorumInNewSetOnly, &[2, 3, 4]),
-    (Mutant::AcknowledgeWithWritesInFlight, &[97]),
+    (Mutant::AcknowledgeWithWritesInFlight, &[2, 16]),
     (Mutant::ReadFromNewOwnersEarly, &[0, 1, 2]),
     (Mutant::DropBeforeDrained, &[1]),
     (Mutant::LeaveBeforeEmpty, &[37]),
@@ -238,14 +238,15 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.keys = 2;
             plan.habits.duration = Duration::from_secs(10);
         }
-        // A last-moment write to the outgoing primary reaches its disk only after the partition was copied.
+        // A last-moment write to the outgoing primary reaches its disk only after the partition was copied. All
+        // disks stay slow, and the operator pauses, or the replacement would end before the first fault.
         Mutant::AcknowledgeWithWritesInFlight => {
-            faults(&mut plan, Kind::SlowDisk, 1000, 4000);
+            faults(&mut plan, Kind::SlowDisk, 60_000, 61_000);
+            (plan.temper.pause_max, plan.operator.pause_max) = (Duration::from_millis(60), Duration::from_secs(5));
             plan.deeds = vec![Deed::Replace; 6];
             plan.habits.quorums = Some(READ_ONE);
-            plan.habits.apart = false;
-            plan.habits.keys = 6;
-            plan.habits.duration = Duration::from_secs(12);
+            plan.habits.keys = 8;
+            plan.habits.duration = Duration::from_secs(20);
         }
         // A primary accepts writes while isolated and is then removed. It returns with data that was never transferred.
         Mutant::DropBeforeDrained => {
