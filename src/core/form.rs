@@ -12,6 +12,8 @@ use crate::key::{DEFAULT_BUCKET, Key};
 use crate::msgpack::{self, DecodeError};
 
 const NIL: u8 = 0xc0;
+/// The most elements to allocate room for before they are read. One byte of input can announce a large element.
+const CAPACITY_MAX: usize = 1024;
 
 /// A buffer, or a counter that measures the encoding.
 pub trait Out {
@@ -231,7 +233,7 @@ impl<T: Decode> Decode for Vec<T> {
     #[inline(always)]
     fn read(from: &mut Reader) -> Option<Vec<T>> {
         let length = from.array()?;
-        let mut elements = Vec::with_capacity(length);
+        let mut elements = Vec::with_capacity(length.min(CAPACITY_MAX));
         for _ in 0..length {
             elements.push(from.read()?);
         }
