@@ -56,7 +56,7 @@ pub fn candidates(cluster: &ClusterView, view: &RingView, route: &Route, sizes: 
     let own_position = live.iter().position(|store| *store == own);
     (0..own_position.unwrap_or(0)).rev().for_each(|index| live.swap(index, index + 1));
     live[usize::from(own_position.is_some())..].sort_by_key(|store| cluster.latencies.p50_us(*store));
-    let fallbacks = if sizes.sloppy && view.ring.members().len() > usize::from(sizes.n) {
+    let fallbacks = if sizes.sloppy {
         route.fallbacks(sizes.n).filter(|&store| is_live(store)).take(sizes.n as usize).collect()
     } else {
         vec![]
