@@ -10,6 +10,7 @@
 pub mod collections;
 pub mod merging;
 mod print;
+pub mod transactions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -192,6 +193,7 @@ pub enum What {
     Collections(collections::Event),
     /// An operation in a bucket with `collections = merge`.
     Merging(merging::Event),
+    Transactions(transactions::Event),
     /// A store minted a dot for a write. `dot` may use any format that preserves equality.
     Minted {
         store: StoreId,

@@ -20,6 +20,7 @@
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |
 //! | [`linearizable`] | P10 | the Redis operations on each key have a serial order that respects real time and pipeline order | SetBypassesQueue, SkipWriteBack, HedgeToFallback, StandInSkipsClaim, ContinueFencedClaim, AnswerFromCache, SkipStrictRewrite, ForgetBallotCeiling, IgnoreTimeLimits, ForgetUnknownWrites, IgnoreOtherWrites, EditAgain, JudgeByTheRead |
 //! | [`redis_availability`] | P10 | every Redis operation succeeds in a healthy cluster, and a share of them under faults | StopWithoutHandover |
+//! | [`strict_serializability`] | P11 | in a transactional bucket, transactions are atomic, run at most once and have a serial order that respects real time; replicas show committed states and converge | |
 //! | [`complete_pages`] | P1 | a store has all pages of its collections and no others, after every restart and at the end | PatchWrongBase |
 //! | [`lost_elements`] | P1, P10 | a strict read of a collection returns each acknowledged element that no command may have removed; a move never loses its element | DropMovedElement |
 //! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |
@@ -80,6 +81,7 @@ mod shut_out;
 mod sketch;
 mod stale_leases;
 mod strict_recency;
+mod strict_serializability;
 mod timeline;
 mod woken_waiters;
 
@@ -91,7 +93,7 @@ use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 27] = [
+const INVARIANTS: [(&str, Check); 28] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -106,6 +108,7 @@ const INVARIANTS: [(&str, Check); 27] = [
     ("locked once", locked_once::check),
     ("linearizable", linearizable::check),
     ("redis availability", redis_availability::check),
+    ("strict serializability", strict_serializability::check),
     ("complete pages", complete_pages::check),
     ("lost elements", lost_elements::check),
     ("extra elements", extra_elements::check),

@@ -136,6 +136,7 @@ impl<'h> Timeline<'h> {
                 | What::Struck(_)
                 | What::Collections(_)
                 | What::Merging(_)
+                | What::Transactions(_)
                 | What::Reaped { .. }
                 | What::ExpiringWritten { .. }
                 | What::ExpiringRead { .. }
