@@ -23,6 +23,8 @@ use crate::sessions::Sessions;
 pub const LWW: &str = "lww";
 /// The bucket with `collections = merge`: Redis database 1.
 pub const MERGE: &str = "db1";
+/// The Redis database whose bucket has `transactions = true`.
+pub const TRANSACTIONAL_DATABASE: u32 = 2;
 
 pub const NAME: &str = "simulation";
 /// The native protocol's port.
@@ -62,6 +64,8 @@ pub struct Shape {
     pub resp: bool,
     /// Whether the bucket [`MERGE`] exists.
     pub merges: bool,
+    /// Whether the bucket of [`TRANSACTIONAL_DATABASE`] exists.
+    pub has_transactions: bool,
     /// The nodes' certificate file, if TLS and authentication are required.
     pub tls: Option<PathBuf>,
 }
@@ -80,6 +84,12 @@ impl Shape {
         config.cluster.buckets.insert(LWW.into(), lww);
         let merge = Bucket { collections: CollectionMode::Merge, ..Bucket::default() };
         config.cluster.buckets.extend(self.merges.then(|| (MERGE.into(), merge)));
+        if self.has_transactions {
+            // The bucket uses one partition, and the others only slow down a run.
+            config.cluster.partitions = 8;
+            let bucket = Bucket::default();
+            config.cluster.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
+        }
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;
         if !self.has_default_timeouts {

@@ -45,6 +45,7 @@ mod shrink;
 #[path = "../support/simulated_net.rs"]
 mod simulated_net;
 mod slow_links;
+mod transaction_workload;
 mod warden;
 mod watched;
 mod workload;

@@ -30,6 +30,7 @@ use crate::restorer::restore_again_and_again;
 use crate::shrink::Part;
 use crate::simulated_net;
 use crate::slow_links::Links;
+use crate::transaction_workload;
 use crate::warden::{self, Papers};
 use crate::workload::{Character, Habits, Worker};
 
@@ -78,6 +79,8 @@ pub struct Plan {
     pub collections: Option<collection_workload::Settings>,
     /// Replaces the usual clients with the workload of mergeable values.
     pub merging: Option<merge_workload::Settings>,
+    /// Replaces the usual clients with the workload of a transactional bucket.
+    pub transactions: Option<transaction_workload::Settings>,
     /// Slows the links between nodes, and replaces the nodes' short timeouts with the defaults.
     pub links: Option<Links>,
 }
@@ -144,12 +147,13 @@ impl Plan {
             redis: None,
             collections: None,
             merging: None,
+            transactions: None,
             links: None,
         }
     }
 
     fn has_redis_workload(&self) -> bool {
-        self.redis.is_some() || self.collections.is_some() || self.merging.is_some()
+        self.redis.is_some() || self.collections.is_some() || self.merging.is_some() || self.transactions.is_some()
     }
 
     /// The base plan with many keys, many deletes, a short grace period, and faults that outlast it.
@@ -312,6 +316,7 @@ struct Stage {
     redis: Option<Rc<Workload>>,
     collections: Option<Rc<collection_workload::Workload>>,
     merging: Option<Rc<merge_workload::Workload>>,
+    transactions: Option<Rc<transaction_workload::Workload>>,
 }
 
 impl Stage {
@@ -341,6 +346,7 @@ pub fn run(plan: Plan) -> Report {
         repair_ms: plan.repair_ms,
         tls: papers.as_deref().map(Papers::for_nodes),
         merges: plan.merging.is_some(),
+        has_transactions: plan.transactions.is_some(),
         resp: plan.is_locked
             || plan.has_redis_workload()
             || plan.habits.characters.iter().any(|character| character.is_of_redis()),
@@ -372,6 +378,7 @@ pub fn run(plan: Plan) -> Report {
         redis: Workload::new(&plan, recorder.clone()),
         collections: collection_workload::Workload::new(&plan, recorder.clone()),
         merging: merge_workload::Workload::new(&plan, recorder.clone()),
+        transactions: transaction_workload::Workload::new(&plan, recorder.clone()),
     });
     let mut clients = vec![];
     for id in 0..CLIENTS {
@@ -387,6 +394,8 @@ pub fn run(plan: Plan) -> Report {
                 collections.run_host(id).await;
             } else if let Some(merging) = stage.merging.clone() {
                 merging.run_host(id).await;
+            } else if let Some(transactions) = stage.transactions.clone() {
+                transactions.run_host(id).await;
             } else {
                 let client = connect(servers, seed ^ id as u64).await;
                 Worker::new(ClientId(id), client, recorder, seed, habits, part).run().await;
@@ -487,6 +496,9 @@ fn play(
         while let Some((_, action)) = scripted.next_if(|(ms, _)| began + Duration::from_millis(*ms) <= sim.elapsed()) {
             scenarios::inject(*action, sim, cluster);
         }
+        if let Some(transactions) = &stage.transactions {
+            nemesis.bucket_leader = transactions.leader().map(|id| id as usize - 1);
+        }
         nemesis.tick(sim, cluster);
         if let Some(redis) = &stage.redis {
             redis.next_fault.set(nemesis.next_fault());
@@ -504,7 +516,7 @@ fn play(
     if plan.links.is_some_and(|links| links.large_values > 0) {
         Links::FAST.apply(sim, cluster);
     }
-    nemesis.relent(sim, cluster);
+    nemesis.relent(sim, cluster, plan.transactions.is_none_or(|settings| settings.ends_with_restart));
     stage.phase.send_replace(Phase::Settling);
     while stage.verdict.borrow().is_none() {
         nemesis.obey(sim, cluster, &stage.desk, death);
@@ -554,7 +566,10 @@ fn judging(
         let client = connect(servers, seed).await;
         let all =
             |dead: &BTreeSet<NodeId>| (1..=nodes).map(NodeId).filter(|node| !dead.contains(node)).collect::<Vec<_>>();
-        let formed = wait_until_whole(&client, || all(&BTreeSet::new())).await;
+        let mut formed = wait_until_whole(&client, || all(&BTreeSet::new())).await;
+        if let Some(transactions) = stage.transactions.as_ref().filter(|_| formed.is_ok()) {
+            formed = transactions.wait_until_writable(&all(&BTreeSet::new())).await.and(formed);
+        }
         *stage.formed.borrow_mut() = Some(formed);
         stage.reached(Phase::Settling).await?;
         let until = Instant::now() + OPERATOR_PATIENCE;
@@ -576,6 +591,10 @@ fn judging(
         if let Some(merging) = stage.merging.as_ref().filter(|_| verdict.is_ok()) {
             let live = all(&stage.desk.dead.borrow());
             verdict = merging.read_all(&live).await;
+        }
+        if let Some(transactions) = stage.transactions.as_ref().filter(|_| verdict.is_ok()) {
+            let live = all(&stage.desk.dead.borrow());
+            verdict = transactions.finish(&live).await;
         }
         *stage.verdict.borrow_mut() = Some(verdict);
         Ok(())

@@ -28,6 +28,10 @@ impl Part {
         names.map_or(Part::default(), |names| Part(Some(Rc::new(names.split_whitespace().map(String::from).collect()))))
     }
 
+    pub fn is_all(&self) -> bool {
+        self.0.is_none()
+    }
+
     pub fn has(&self, name: &str) -> bool {
         self.0.as_ref().is_none_or(|names| names.contains(name))
     }

@@ -50,6 +50,18 @@ pub enum Kind {
     Reboot,
     /// The node with this index stops gracefully and starts again. With bursts of one, restarts do not overlap.
     GracefulRestart(usize),
+    /// A fault of the transactional bucket's leader, or of a random node if no leader is known to run.
+    BucketLeader(LeaderFault),
+}
+
+/// The network faults affect only the links to other nodes, so clients still reach the leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaderFault {
+    Isolate,
+    DropOutgoing,
+    DropIncoming,
+    PowerLoss,
+    SlowDisk,
 }
 
 impl Kind {

@@ -18,7 +18,7 @@ use crate::operator::Desk;
 use crate::shrink::Part;
 
 use jitter::Jitter;
-pub use kind::{CLOCK_JUMP_MS, Kind};
+pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
 
 /// The shortest pause between two faults.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -90,6 +90,8 @@ pub struct Nemesis {
     forgotten: bool,
     remembered: Option<usize>,
     jitter: Option<Jitter>,
+    /// The index of the transactional bucket's latest known leader.
+    pub bucket_leader: Option<usize>,
 }
 
 impl Nemesis {
@@ -98,7 +100,20 @@ impl Nemesis {
         let (rng, next) = (StdRng::seed_from_u64(seed), Duration::MAX);
         let (strikes, endings) = (0, vec![]);
         let jitter = temper.jitter.then(|| Jitter::new(seed));
-        Nemesis { temper, part, seed, rng, strikes, clients, next, endings, forgotten: false, remembered: None, jitter }
+        Nemesis {
+            temper,
+            part,
+            seed,
+            rng,
+            strikes,
+            clients,
+            next,
+            endings,
+            forgotten: false,
+            remembered: None,
+            jitter,
+            bucket_leader: None,
+        }
     }
 
     /// Schedules the first fault a second, or one calm period, after `now`.
@@ -178,8 +193,8 @@ impl Nemesis {
         }
     }
 
-    /// Ends every fault.
-    pub fn relent(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster) {
+    /// Ends every fault. Disks that fail outside [`Bursts`] recover only with `restart_all`.
+    pub fn relent(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, restart_all: bool) {
         for (_, ending) in std::mem::take(&mut self.endings) {
             let mut ending = Some(ending);
             while let Some(this) = ending {
@@ -193,7 +208,7 @@ impl Nemesis {
         }
         // A replica whose disk has failed accepts no writes until it restarts.
         for node in 0..cluster.nodes.len() {
-            if cluster.may_stop().contains(&node) {
+            if restart_all && cluster.may_stop().contains(&node) {
                 cluster.stop(sim, node, Fault::Crash, &mut self.rng);
             }
             cluster.nodes[node].machine.slow_disk(1);

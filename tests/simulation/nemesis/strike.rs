@@ -5,7 +5,7 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::kind::CLOCK_JUMP_MS;
-use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, Nemesis, VOTERS, pairs};
+use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, LeaderFault, Nemesis, VOTERS, pairs};
 use crate::cluster::SimCluster;
 use crate::history::{Fault, What};
 
@@ -27,6 +27,7 @@ impl Nemesis {
                 cluster.stop(sim, leader, Fault::Crash, &mut self.rng);
                 Some(Ending::Restart(vec![leader]))
             }
+            Kind::BucketLeader(fault) => self.strike_bucket_leader(sim, cluster, fault),
             Kind::Reboot => {
                 let node = self.running(cluster)?;
                 self.reboot(sim, cluster, node, Fault::PowerLoss);
@@ -166,6 +167,33 @@ impl Nemesis {
                 self.temper.bursts.map(|_| Ending::RepairDisk(node))
             }
         }
+    }
+
+    fn strike_bucket_leader(
+        &mut self,
+        sim: &mut turmoil::Sim,
+        cluster: &mut SimCluster,
+        fault: LeaderFault,
+    ) -> Option<Ending> {
+        let node = self.bucket_leader.filter(|node| cluster.may_stop().contains(node));
+        let node = node.or_else(|| self.running(cluster))?;
+        let mut peers: Vec<String> = cluster.nodes.iter().map(|node| node.machine.name.clone()).collect();
+        let leader = peers.remove(node);
+        let links: Vec<_> = match fault {
+            LeaderFault::Isolate => return Some(self.cut(sim, vec![leader], peers)),
+            LeaderFault::DropOutgoing => peers.into_iter().map(|peer| (leader.clone(), peer)).collect(),
+            LeaderFault::DropIncoming => peers.into_iter().map(|peer| (peer, leader.clone())).collect(),
+            LeaderFault::PowerLoss => {
+                cluster.stop(sim, node, Fault::PowerLoss, &mut self.rng);
+                return Some(Ending::Restart(vec![node]));
+            }
+            LeaderFault::SlowDisk => {
+                cluster.nodes[node].machine.slow_disk(100);
+                return Some(Ending::HealthyDisk(node));
+            }
+        };
+        links.iter().for_each(|(from, to)| sim.partition_oneway(from.as_str(), to.as_str()));
+        Some(Ending::Repair(links))
     }
 
     /// Snapshots the disk of the first node that stops, so that `forget` can roll it back during a later stop.

@@ -1,0 +1,99 @@
+//! A Redis connection to the transactional bucket that records its transactions and reconnects after a failure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::request::Request;
+use crate::cluster::{RESP_PORT, TRANSACTIONAL_DATABASE};
+use crate::history::transactions::{Event, Outcome};
+use crate::history::{ClientId, What};
+use crate::recorder::Recorder;
+use crate::redis::{Redis, Reply};
+
+/// The timeout of commands that a node answers without its peers.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub struct Connection {
+    client: ClientId,
+    pub node: u32,
+    may_be_stale: bool,
+    recorder: Arc<Recorder>,
+    redis: Option<Redis>,
+}
+
+impl Connection {
+    pub fn new(client: ClientId, node: u32, may_be_stale: bool, recorder: Arc<Recorder>) -> Connection {
+        Connection { client, node, may_be_stale, recorder, redis: None }
+    }
+
+    /// Sends the requests as one pipeline. A request with `WATCH` must be the first.
+    pub async fn execute(&mut self, requests: &[Request], limit: Duration) -> Vec<Outcome> {
+        let Some(mut redis) = self.take_or_connect().await else {
+            return vec![Outcome::Refused("no connection".into()); requests.len()];
+        };
+        let Connection { client, node, may_be_stale, .. } = *self;
+        for Request { form, operations, .. } in requests {
+            self.record(Event::Invoked { client, node, may_be_stale, form: *form, operations: operations.clone() });
+        }
+        let result = timeout(limit, exchange(&mut redis, requests)).await;
+        let result = result.unwrap_or_else(|_| Err(Outcome::Unknown("timeout".into())));
+        self.redis = result.is_ok().then_some(redis);
+        let outcomes = result.unwrap_or_else(|failure| vec![failure; requests.len()]);
+        outcomes.iter().for_each(|outcome| self.record(Event::Completed { client, outcome: outcome.clone() }));
+        outcomes
+    }
+
+    /// The term and the leader's ID, if the node knows a leader.
+    pub async fn leader(&mut self) -> Option<(u64, u32)> {
+        let mut redis = self.take_or_connect().await?;
+        let reply = timeout(LOCAL_TIMEOUT, redis.ask_all(&["INFO transactions"])).await.ok()??.pop()?;
+        self.redis = Some(redis);
+        let Reply::Bulk(info) = reply else { return None };
+        let (info, prefix) = (String::from_utf8(info).ok()?, format!("db{TRANSACTIONAL_DATABASE}:"));
+        let line = info.lines().find_map(|line| line.strip_prefix(&prefix))?;
+        let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name));
+        let (term, leader) = (field("term=")?.parse().ok()?, field("leader=")?.parse().ok()?);
+        (leader != 0).then_some((term, leader))
+    }
+
+    async fn take_or_connect(&mut self) -> Option<Redis> {
+        match self.redis.take() {
+            Some(redis) => Some(redis),
+            None => timeout(LOCAL_TIMEOUT, self.connect()).await.ok()?,
+        }
+    }
+
+    async fn connect(&self) -> Option<Redis> {
+        let mut redis = Redis::dial(&format!("n{}:{RESP_PORT}", self.node)).await.ok()?;
+        let mut lines = vec![format!("SELECT {TRANSACTIONAL_DATABASE}")];
+        lines.extend(self.may_be_stale.then(|| "KV.QUORUM R 1".into()));
+        let replies = redis.ask_all(&lines).await?;
+        replies.iter().all(|reply| matches!(reply, Reply::Status(_))).then_some(redis)
+    }
+
+    fn record(&self, event: Event) {
+        self.recorder.record(What::Transactions(event));
+    }
+}
+
+/// An error applies to all requests, and leaves the connection unusable.
+async fn exchange(redis: &mut Redis, requests: &[Request]) -> Result<Vec<Outcome>, Outcome> {
+    let mut watched = None;
+    if let Some(lines) = requests[0].watch_lines() {
+        let mut replies = redis.ask_all(&lines).await.ok_or_else(|| Outcome::Refused("closed during WATCH".into()))?;
+        if let Some(error) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
+            return Err(requests[0].outcome(None, error));
+        }
+        watched = replies.pop();
+    }
+    let lines: Vec<_> = requests.iter().map(Request::lines).collect();
+    let replies = redis.ask_all(&lines.concat()).await.ok_or_else(|| Outcome::Unknown("connection closed".into()))?;
+    let (mut outcomes, mut end) = (vec![], 0);
+    for (request, lines) in requests.iter().zip(&lines) {
+        end += lines.len();
+        outcomes.push(request.outcome(watched.take(), &replies[end - 1]));
+    }
+    Ok(outcomes)
+}
