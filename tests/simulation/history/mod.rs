@@ -10,6 +10,7 @@
 pub mod collections;
 pub mod merging;
 mod print;
+#[allow(dead_code, reason = "shared with other test targets")]
 pub mod transactions;
 
 use std::collections::BTreeSet;
