@@ -11,12 +11,33 @@ use tempfile::TempDir;
 
 use crate::http::Http;
 use crate::process::{Cluster, Setup};
-use crate::redis::Redis;
+use crate::redis::{Redis, Reply};
 use crate::skip::skip_unless_required;
 use crate::wait::{until, until_ok};
 
 /// The tests allow no errors, so a busy test machine must not look like a failed node.
 pub const TIMING: &str = "[timing]\npeer_timeout_ms = 10000\nrequest_timeout_ms = 20000\n";
+
+/// The node of [`Nodes::start_transactional`] that has weight 0, so it holds no replica and never leads.
+pub const GATEWAY: u32 = 4;
+
+/// A database's line in `INFO transactions`.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupStatus {
+    /// A node id, or 0.
+    pub leader: u32,
+    pub voters: u32,
+    pub lag: u32,
+}
+
+impl GroupStatus {
+    fn parse(info: &Reply, database: u32) -> Option<GroupStatus> {
+        let Reply::Bulk(info) = info else { return None };
+        let line = str::from_utf8(info).ok()?.lines().find_map(|line| line.strip_prefix(&format!("db{database}:")))?;
+        let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok());
+        Some(GroupStatus { leader: field("leader=")?, voters: field("voters=")?, lag: field("lag=")? })
+    }
+}
 
 pub struct Nodes {
     pub cluster: Cluster,
@@ -35,6 +56,41 @@ impl Nodes {
         let mut nodes = Nodes::prepare(count, tables);
         nodes.run_all().await;
         nodes
+    }
+
+    /// Starts three replicas and the [`GATEWAY`], and waits until the transactional `databases` are healthy.
+    pub async fn start_transactional(databases: &[u32]) -> Nodes {
+        let mut nodes = Nodes::prepare(GATEWAY, "");
+        let (path, entry) = (nodes.cluster.path("cluster.toml"), format!("id = {GATEWAY}\n"));
+        let mut config = fs::read_to_string(&path).unwrap().replace(&entry, &format!("{entry}weight = 0\n"));
+        for database in databases {
+            let bucket = if *database == 0 { "default".into() } else { format!("db{database}") };
+            config += &format!("[buckets.{bucket}]\ntransactions = true\n");
+        }
+        fs::write(path, config).unwrap();
+        nodes.run_all().await;
+        for database in databases {
+            nodes.healthy_leader(*database).await;
+        }
+        nodes
+    }
+
+    /// Waits until the [`GATEWAY`] reports a status of `database` that satisfies `condition`.
+    pub async fn wait_for_group(&self, database: u32, condition: impl Fn(GroupStatus) -> bool) -> GroupStatus {
+        let mut redis = self.connect(GATEWAY).await;
+        until_ok("the Raft group has the expected status", async || {
+            let reply = redis.pipeline(&["INFO transactions"]).await.remove(0);
+            GroupStatus::parse(&reply, database).filter(|status| condition(*status)).ok_or(reply)
+        })
+        .await
+    }
+
+    /// Waits until `database` has a leader and three voters that keep up with it. Returns the leader.
+    pub async fn healthy_leader(&self, database: u32) -> u32 {
+        // Under load, some entries are always in flight.
+        const LAG_MAX: u32 = 8;
+        let is_healthy = |group: GroupStatus| group.leader != 0 && group.voters == 3 && group.lag <= LAG_MAX;
+        self.wait_for_group(database, is_healthy).await.leader
     }
 
     /// Writes the configuration files and starts nothing.

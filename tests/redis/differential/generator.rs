@@ -1,5 +1,7 @@
 //! Builds random episodes from the [`grammar`](super::grammar).
 
+mod transactional;
+
 use std::fmt;
 
 use rand::rngs::SmallRng;
@@ -7,6 +9,7 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 use sha1::{Digest, Sha1};
 
+use self::transactional::INTERPRETER;
 use super::CONNECTIONS;
 use super::collections::{self, FAMILIES, Family, MIXABLE};
 use super::comparison::Comparison;
@@ -40,7 +43,7 @@ pub struct Command {
     pub comparison: Comparison,
     /// The name under which differences are grouped.
     pub label: String,
-    /// For `EXEC`, the commands whose replies it returns.
+    /// For `EXEC` or a script, the commands whose replies it returns.
     pub queued: Vec<Command>,
 }
 
@@ -58,6 +61,9 @@ impl Command {
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let quote = |word: &Vec<u8>| match !word.is_empty() && word.iter().all(u8::is_ascii_graphic) {
+            _ if word.starts_with(b"local call") => {
+                format!("{:?}", String::from_utf8_lossy(word).replace(INTERPRETER, ".."))
+            }
             true if word.len() > 30 => format!("{}..({} bytes)", word[..8].escape_ascii(), word.len()),
             true => word.escape_ascii().to_string(),
             false => format!("\"{}\"", word.escape_ascii()).replace("\\'", "'"),
@@ -131,27 +137,37 @@ impl Generator {
 
     /// An episode on collections. Consecutive calls go through each family and their mixture, in each size.
     pub fn collection_episode(&mut self) -> Vec<Pipeline> {
+        self.choose_collections();
+        self.episode()
+    }
+
+    fn choose_collections(&mut self) {
         let (theme, round) =
             (self.collection_episodes % (FAMILIES.len() + 1), self.collection_episodes / (FAMILIES.len() + 1));
         self.collection_episodes += 1;
         self.families = FAMILIES.get(theme..=theme).unwrap_or(MIXABLE);
         self.size = SIZES[round % SIZES.len()];
-        self.episode()
     }
 
-    /// Pipelines to send one after another, starting from empty databases.
-    pub fn episode(&mut self) -> Vec<Pipeline> {
-        let has_collections = !self.families.is_empty();
+    /// Chooses the keys and the protocols, and fills the collections.
+    fn start_episode(&mut self) -> Vec<Pipeline> {
         self.keys = self.pick(&KEY_SETS);
         let mut episode = vec![];
         for connection in 0..CONNECTIONS {
             let hello = Command::new(&["HELLO", self.pick(&["2", "3"])]).compared(Comparison::SameType);
             episode.push(Pipeline { connection, commands: vec![hello] });
         }
-        if has_collections {
+        if !self.families.is_empty() {
             let keys = self.keys;
             episode.push(Pipeline { connection: 0, commands: keys[1..].iter().map(|key| self.fill(key)).collect() });
         }
+        episode
+    }
+
+    /// Pipelines to send one after another, starting from empty databases.
+    pub fn episode(&mut self) -> Vec<Pipeline> {
+        let has_collections = !self.families.is_empty();
+        let mut episode = self.start_episode();
         for _ in 0..SCENARIOS_PER_EPISODE {
             let connection = self.rng.random_range(0..CONNECTIONS);
             let commands = match self.rng.random_range(0..40) {
@@ -195,6 +211,10 @@ impl Generator {
 
     fn transaction(&mut self) -> Vec<Command> {
         let queued = self.repeat(0, 6, Generator::command);
+        self.transaction_of(queued)
+    }
+
+    fn transaction_of(&mut self, queued: Vec<Command>) -> Vec<Command> {
         let mut commands = [&[Command::new(&["MULTI"])], &queued[..]].concat();
         let exec = Command { queued, ..Command::new(&["EXEC"]) };
         commands.extend(match self.rng.random_range(0..30) {

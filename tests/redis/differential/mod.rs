@@ -24,7 +24,7 @@ use self::generator::{Command, Generator, Pipeline};
 use self::grammar::Class;
 use crate::numbers::number;
 use crate::redis::Reply;
-use crate::servers::{Nodes, RedisServer};
+use crate::servers::{GATEWAY, Nodes, RedisServer};
 use crate::skip::skip;
 
 const CONNECTIONS: usize = 3;
@@ -67,6 +67,16 @@ async fn random_commands_on_mergeable_values_match_redis() {
     for episode in [Generator::collection_episode, Generator::episode] {
         Runner::new(&redis, &nodes.addresses).run_random(episode);
     }
+}
+
+#[tokio::test]
+async fn random_transactions_on_transactional_buckets_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start_transactional(&[0, 1]).await;
+    let leader = nodes.healthy_leader(0).await;
+    let follower = leader % 3 + 1;
+    let addresses = [leader, follower, GATEWAY].map(|id| nodes.address(id).to_owned());
+    Runner::new(&redis, &addresses).run_random(Generator::transactional_episode);
 }
 
 #[tokio::test]
