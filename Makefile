@@ -82,10 +82,11 @@ chaos: build ## inject faults into five real nodes for MINUTES and check the gua
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) \
 		$(TEST_RELEASE) --test chaos -- --nocapture --test-threads 1 promises_hold callers_find_another_node both_sides
 
-redis-check: server ## check 10,000 histories for linearizability and compare 1,000,000 replies with redis-server
+redis-check: server test-clients ## check 10,000 histories, 1,000,000 replies against redis-server, and 10,000 jobs
 	KV_REQUIRE_REDIS=1 KV_HISTORIES=10000 KV_COMMANDS=1000000 KV_ELEMENTS=250000 KV_COMPARED_ELEMENTS=200000 \
-		$(if $(SEED),KV_SEED=$(SEED)) \
-		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential:: large:: only_the_pages
+		KV_JOBS=10000 $(if $(SEED),KV_SEED=$(SEED)) \
+		$(TEST_RELEASE) --test redis -- --nocapture --test-threads 1 histories:: differential:: large:: only_the_pages \
+		job_queues::
 
 fuzz: ## fuzz the parsers of untrusted input for MINUTES; needs cargo-fuzz
 	tests/fuzz/run.sh $(MINUTES) $(abspath $(TARGET))/fuzz

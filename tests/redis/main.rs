@@ -5,6 +5,7 @@
 //! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`queues`] runs job queue libraries during restarts.
+//! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
 //!
 //! | variable | meaning |
@@ -16,7 +17,7 @@
 //! | `KV_COMMANDS` | commands per differential test |
 //! | `KV_ELEMENTS` | elements per collection in [`large`] and [`slow_links`] |
 //! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
-//! | `KV_JOBS` | jobs per queue test |
+//! | `KV_JOBS` | jobs per queue test; from 10,000, [`job_queues`] kills five leaders and limits failover times |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
 //!
@@ -65,6 +66,7 @@ mod checker;
 mod collections;
 mod differential;
 mod histories;
+mod job_queues;
 mod large;
 mod limits;
 mod merging;

@@ -90,8 +90,7 @@ async fn no_job_is_lost_or_repeated_during_graceful_restarts() {
 async fn libraries_work_across_nodes_during_graceful_restarts() {
     let Some(libraries) = libraries() else { return };
     let mut nodes = Nodes::start(3).await;
-    let mut scripts =
-        vec![("python3", "redis_huey.py"), ("python3", "redis_celery.py"), ("node", "redis_socketio.cjs")];
+    let mut scripts = vec![("python3", "redis_huey.py"), ("node", "redis_socketio.cjs")];
     scripts.extend(has("ruby", &["-rsidekiq", "-e", ""]).then_some(("ruby", "redis_sidekiq.rb")));
     for (database, (program, script)) in scripts.into_iter().enumerate() {
         let log_path = nodes.cluster.path(&format!("{script}.log"));
