@@ -44,6 +44,7 @@ Examples:
   kv-bench unauthenticated --dir .             Latency during a flood of handshakes and failed logins
   kv-bench instructions get set                Instructions per request, which repeat on a busy machine
   kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
+  kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and Redis
   kv-bench exchange --different 0,1,100,10000  Cost of anti-entropy by the number of differing keys
   kv-bench plan --nodes 100 --zones 3          Time, memory, balance and data movement of partition placement";
 

@@ -125,6 +125,8 @@ struct Launch {
     /// Replaces the `kv-server` next to this program.
     server: Option<PathBuf>,
     uses_callgrind: bool,
+    /// The `[buckets]` tables of `cluster.toml`.
+    buckets: &'static str,
 }
 
 impl Nodes {
@@ -132,6 +134,12 @@ impl Nodes {
     /// `[transfer]` settings. Does not wait until the nodes are ready.
     pub fn start(sync: Sync, transfer: toml::Table, below: Option<&Path>) -> Result<Nodes, BenchError> {
         Nodes::start_for(None, StorageTable { sync, cache_bytes: None }, transfer, below, Launch::default())
+    }
+
+    /// Starts three nodes whose default bucket is transactional.
+    pub fn start_transactional(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
+        let launch = Launch { buckets: "[buckets.default]\ntransactions = true\n", ..Launch::default() };
+        Nodes::start_for(None, StorageTable { sync, cache_bytes: None }, toml::Table::new(), below, launch)
     }
 
     /// Starts three nodes that never fsync and have the given `storage.cache_bytes`.
@@ -155,7 +163,8 @@ impl Nodes {
     /// Starts three nodes of `server` that never fsync, for [`Nodes::callgrind`].
     pub fn start_under_callgrind(server: Option<PathBuf>) -> Result<Nodes, BenchError> {
         let storage = StorageTable { sync: Sync::Never, cache_bytes: None };
-        Nodes::start_for(None, storage, toml::Table::new(), None, Launch { server, uses_callgrind: true })
+        let launch = Launch { server, uses_callgrind: true, ..Launch::default() };
+        Nodes::start_for(None, storage, toml::Table::new(), None, launch)
     }
 
     fn start_for(
@@ -286,7 +295,7 @@ impl Nodes {
         let cluster =
             ClusterFile { name: NAME, partitions: 256, replication: 3, nodes: entries.collect(), coordination };
         let timing = if self.launch.uses_callgrind { SLOW_COORDINATION } else { "" };
-        fs::write(self.directory.path().join("cluster.toml"), to_toml(&cluster) + timing)?;
+        fs::write(self.directory.path().join("cluster.toml"), to_toml(&cluster) + timing + self.launch.buckets)?;
         (1..=NODES).try_for_each(|id| self.write_file(id))
     }
 

@@ -6,8 +6,10 @@
 
 mod outcome;
 mod servers;
+mod transactions;
 
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
@@ -23,8 +25,13 @@ use crate::nodes::{Nodes, Sync};
 const CLIENTS: usize = 50;
 const KEYS: usize = 10_000;
 
-/// Each workload's name, its requests, and how many of them a connection has in flight.
-const WORKLOADS: [(&str, Mix, usize); 9] = [
+/// A workload's name, its requests, and how many of them a connection has in flight.
+type Workload = (&'static str, Mix, usize);
+
+/// A name in the report, the system, and the driver that sends to it.
+type Target = (&'static str, Peer, Driver);
+
+const WORKLOADS: [Workload; 9] = [
     ("writes", Mix::uniform(0, Commands::Strings), 1),
     ("writes", Mix::uniform(0, Commands::Strings), 16),
     ("reads", Mix::uniform(100, Commands::Strings), 1),
@@ -53,11 +60,17 @@ pub struct Peers {
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
+    /// Compare a transactional bucket with an ordinary bucket and Redis, all with fsync
+    #[arg(long)]
+    transactions: bool,
+    /// With --transactions, a program to run on each system instead of the workloads; the argument URL is replaced
+    #[arg(last = true, requires = "transactions", conflicts_with = "json")]
+    program: Vec<String>,
 }
 
 /// A system under test.
 enum Peer {
-    Kv(Nodes),
+    Kv(Rc<Nodes>),
     Other(Servers),
 }
 
@@ -72,37 +85,63 @@ impl Peer {
 
 impl Peers {
     pub async fn execute(self) -> Result<(), BenchError> {
+        if self.transactions {
+            return transactions::execute(&self).await;
+        }
         let mut outcome = Outcome::default();
         for sync in [Sync::Never, Sync::Always] {
             let peers = self.start(sync, &mut outcome).await?;
-            for (operation, mix, in_flight) in WORKLOADS {
-                let measured = Duration::from_millis(self.turn_ms.into());
-                let load = Load { clients: CLIENTS, in_flight, warmup: Duration::ZERO, measured };
-                let mut rounds = vec![];
-                for _ in 0..self.rounds {
-                    let mut round = vec![];
-                    for (name, peer, driver) in &peers {
-                        if *name != "etcd" || mix.commands == Commands::Strings {
-                            round.push(turn(name, peer, driver, &load, mix).await?);
-                        }
-                    }
-                    rounds.push(round);
-                }
-                outcome.add(sync, operation, &load, &rounds);
-            }
+            self.measure(sync, &peers, &WORKLOADS, &mut outcome).await?;
         }
         outcome.print(self.json);
         Ok(())
     }
 
-    /// Starts and loads every installed system, KV first.
-    async fn start(&self, sync: Sync, outcome: &mut Outcome) -> Result<Vec<(&'static str, Peer, Driver)>, BenchError> {
-        let data = || Data { keys: KEYS, value_bytes: self.value_bytes as usize, options: Options::default() };
+    /// Loads the keys into every system, and runs the workloads.
+    async fn measure(
+        &self,
+        sync: Sync,
+        peers: &[Target],
+        workloads: &[Workload],
+        outcome: &mut Outcome,
+    ) -> Result<(), BenchError> {
+        for (_, _, driver) in peers {
+            driver.load(CLIENTS).await?;
+        }
+        for &(operation, mix, in_flight) in workloads {
+            let measured = Duration::from_millis(self.turn_ms.into());
+            let load = Load { clients: CLIENTS, in_flight, warmup: Duration::ZERO, measured };
+            let mut rounds = vec![];
+            for _ in 0..self.rounds {
+                let mut round = vec![];
+                for (name, peer, driver) in peers {
+                    if *name != "etcd" || mix.commands == Commands::Strings {
+                        round.push(turn(name, peer, driver, &load, mix).await?);
+                    }
+                }
+                rounds.push(round);
+            }
+            outcome.add(sync, operation, &load, &rounds);
+        }
+        Ok(())
+    }
+
+    fn data(&self) -> Data {
+        Data { keys: KEYS, value_bytes: self.value_bytes as usize, options: Options::default() }
+    }
+
+    /// Starts KV with an ordinary bucket.
+    async fn start_kv(&self, name: &'static str, sync: Sync) -> Result<Target, BenchError> {
         let mut nodes = Nodes::start(sync, toml::Table::new(), self.dir.as_deref())?;
         nodes.wait_until_ready().await?;
-        let native = Driver::new(nodes.addresses(), nodes.credentials(), CLIENTS, data()).await?;
+        let native = Driver::new(nodes.addresses(), nodes.credentials(), CLIENTS, self.data()).await?;
         let driver = native.through(Interface::Resp, |node| nodes.address_for(Interface::Resp, node));
-        let mut peers = vec![("KV", Peer::Kv(nodes), driver)];
+        Ok((name, Peer::Kv(Rc::new(nodes)), driver))
+    }
+
+    /// Starts every installed system, KV first.
+    async fn start(&self, sync: Sync, outcome: &mut Outcome) -> Result<Vec<Target>, BenchError> {
+        let mut peers = vec![self.start_kv("KV", sync).await?];
         let others = [
             ("Redis", Interface::RedisWait, Servers::redis(sync, self.dir.as_deref()).await?),
             ("Kvrocks", Interface::RedisWait, Servers::kvrocks(sync, self.dir.as_deref()).await?),
@@ -111,14 +150,11 @@ impl Peers {
         for (name, interface, servers) in others {
             match servers {
                 Ok(servers) => {
-                    let driver = Driver::to(interface, servers.addresses(), data());
+                    let driver = Driver::to(interface, servers.addresses(), self.data());
                     peers.push((name, Peer::Other(servers), driver));
                 }
                 Err(reason) => outcome.missing(name, sync, reason),
             }
-        }
-        for (_, _, driver) in &peers {
-            driver.load(CLIENTS).await?;
         }
         Ok(peers)
     }

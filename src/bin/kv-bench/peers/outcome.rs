@@ -6,6 +6,9 @@ use crate::measure::Load;
 use crate::nodes::Sync;
 use crate::report::{self, median};
 
+/// The name of an ordinary bucket beside a transactional one.
+pub const ORDINARY: &str = "ordinary";
+
 /// One measurement of one system.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Turn {
@@ -28,6 +31,8 @@ struct Row {
     /// Throughput and CPU time relative to Redis in the same round.
     to_redis: Option<[f64; 2]>,
     to_kvrocks: Option<[f64; 2]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to_ordinary: Option<[f64; 2]>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
@@ -68,6 +73,7 @@ impl Outcome {
                 },
                 to_redis: relative_to("Redis"),
                 to_kvrocks: relative_to("Kvrocks"),
+                to_ordinary: relative_to(ORDINARY),
             });
         }
     }
@@ -77,20 +83,22 @@ impl Outcome {
     }
 
     fn text(&self) -> String {
+        let has_ordinary = self.rows.iter().any(|row| row.to_ordinary.is_some());
+        let last = if has_ordinary { "ops ÷ ordinary" } else { "ops ÷ Kvrocks" };
         let mut text = format!(
-            "{:<7} {:<10} {:>6}  {:<7} {:>8} {:>8} {:>8} {:>9}  {:>11} {:>11} {:>13}\n",
-            "sync", "", "", "", "ops/s", "p50 µs", "p99 µs", "CPU µs/op", "ops ÷ Redis", "CPU ÷ Redis", "ops ÷ Kvrocks"
+            "{:<7} {:<10} {:>6}  {:<8} {:>8} {:>8} {:>8} {:>9}  {:>11} {:>11} {:>14}\n",
+            "sync", "", "", "", "ops/s", "p50 µs", "p99 µs", "CPU µs/op", "ops ÷ Redis", "CPU ÷ Redis", last
         );
         for row in &self.rows {
             let Turn { name, ops_per_s, p50_us, p99_us, processor_us } = row.median;
             let load = format!("{}×{}", row.clients, row.in_flight);
-            text += &format!("{:<7} {:<10} {load:>6}  {name:<7}", row.sync.to_string(), row.operation);
+            text += &format!("{:<7} {:<10} {load:>6}  {name:<8}", row.sync.to_string(), row.operation);
             text += &format!(" {ops_per_s:>8.0} {p50_us:>8.0} {p99_us:>8.0} {processor_us:>9.1}");
             if let Some([ops, processor]) = row.to_redis {
                 text += &format!("  {ops:>11.2} {processor:>11.2}");
             }
-            if let Some([ops, _]) = row.to_kvrocks {
-                let width = if row.to_redis.is_some() { 13 } else { 38 };
+            if let Some([ops, _]) = row.to_kvrocks.or(row.to_ordinary) {
+                let width = if row.to_redis.is_some() { 14 } else { 39 };
                 text += &format!(" {ops:>width$.2}");
             }
             text += "\n";

@@ -132,14 +132,8 @@ impl Servers {
     }
 
     async fn wait_until_ready(&self, ask: &str, is_ready: impl Fn(&str) -> bool) -> Result<(), BenchError> {
-        let deadline = Instant::now() + READY_TIMEOUT;
         for address in &self.addresses {
-            while !answer(address, ask).await.is_ok_and(|answer| is_ready(&answer)) {
-                if Instant::now() >= deadline {
-                    return Err(BenchError::Cluster(format!("the server at {address} is not ready")));
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            poll(address, ask, |answer| is_ready(answer).then_some(())).await?;
         }
         Ok(())
     }
@@ -162,6 +156,20 @@ impl Drop for Servers {
             let _ = process.kill();
             let _ = process.wait();
         }
+    }
+}
+
+/// Sends `ask` until `parse` accepts the response.
+pub async fn poll<T>(address: &str, ask: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, BenchError> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        if let Some(parsed) = answer(address, ask).await.ok().and_then(|answer| parse(&answer)) {
+            return Ok(parsed);
+        }
+        if Instant::now() >= deadline {
+            return Err(BenchError::Cluster(format!("the server at {address} is not ready")));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
