@@ -1,4 +1,5 @@
-//! The `[buckets.NAME]` tables. Other buckets inherit the properties of `default` that they do not set.
+//! The `[buckets.NAME]` tables. Other buckets inherit the properties of `default` that they do not set, except
+//! for `transactions`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub(super) fn read(buckets: &mut BTreeMap<String, Bucket>, table: &mut Table) {
     let mut default = Bucket::default();
     table.section(DEFAULT_BUCKET, |table| read_bucket(&mut default, table));
     for name in table.keys_left() {
-        let mut bucket = default.clone();
+        let mut bucket = default.with_transactions(false);
         table.section(&name, |table| read_bucket(&mut bucket, table));
         buckets.insert(name, bucket);
     }
@@ -40,6 +41,12 @@ fn read_bucket(bucket: &mut Bucket, table: &mut Table) {
     table.word("resp_siblings", &mut bucket.resp_siblings, on_siblings);
     let modes = &[("atomic", CollectionMode::Atomic), ("merge", CollectionMode::Merge)];
     table.word("collections", &mut bucket.collections, modes);
+    let (mut is_transactional, merges) = (false, bucket.collections == CollectionMode::Merge);
+    let expected = if merges { "false, unless collections is \"atomic\"" } else { "true or false" };
+    table.value("transactions", &mut is_transactional, expected, |value| value.as_bool().filter(|on| !(*on && merges)));
+    if is_transactional {
+        *bucket = bucket.with_transactions(true);
+    }
 }
 
 fn read_size(table: &mut Table, key: &str, into: &mut QuorumSize) {
@@ -57,6 +64,7 @@ pub(super) fn check(buckets: &BTreeMap<String, Bucket>, replication: u8, source:
     for (name, bucket) in buckets {
         let mut refuse =
             |key: &str, complaint| problems.push(source.problem(format!("buckets.{name}.{key}"), complaint));
+        let bucket = bucket.with_transactions(false);
         let n = bucket.n.unwrap_or(replication);
         if n > replication {
             refuse("n", Complaint::ReplicasAboveReplication { n, replication });

@@ -8,6 +8,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::msgpack::SelfDescribing;
+use crate::group::{GroupSpec, GroupSpecs};
 
 /// A quorum size as configured: a number, or a name whose value depends on N.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -168,6 +169,27 @@ pub struct Bucket {
     pub collections: CollectionMode,
 }
 
+/// `Bucket` is released and cannot gain a field. A transactional bucket has no use for `pr` and `pw`, so this value in
+/// both marks it. No quorum can meet it, which also makes an older node refuse the bucket's requests.
+const TRANSACTIONAL: QuorumSize = QuorumSize::Count(u8::MAX);
+
+impl Bucket {
+    /// Whether the bucket has `transactions = true`.
+    pub fn is_transactional(&self) -> bool {
+        self.pr == TRANSACTIONAL && self.pw == TRANSACTIONAL
+    }
+
+    /// Sets the property `transactions`, which takes the place of `pr` and `pw`. Clearing it sets both to zero.
+    #[must_use]
+    pub fn with_transactions(&self, is_enabled: bool) -> Bucket {
+        match (is_enabled, self.is_transactional()) {
+            (true, _) => Bucket { pr: TRANSACTIONAL, pw: TRANSACTIONAL, ..self.clone() },
+            (false, true) => Bucket { pr: QuorumSize::Count(0), pw: QuorumSize::Count(0), ..self.clone() },
+            (false, false) => self.clone(),
+        }
+    }
+}
+
 /// Released clients reject an array that is longer than their `Bucket`, but skip the unknown keys of a map. So a bucket
 /// is a map on the wire if it needs `collections`, and otherwise the array that every release has sent.
 impl Serialize for Bucket {
@@ -218,14 +240,36 @@ impl Default for Bucket {
 pub struct Buckets {
     default: Bucket,
     named: BTreeMap<Vec<u8>, Bucket>,
+    groups: GroupSpecs,
 }
 
 impl Buckets {
-    /// The table named `default` applies to bare keys and to every bucket without a table.
+    /// The table named `default` applies to bare keys and to every bucket without a table, except that
+    /// `transactions` is not inherited.
     pub fn new<'a>(tables: impl IntoIterator<Item = (&'a String, &'a Bucket)>) -> Buckets {
         let named: BTreeMap<_, _> = tables.into_iter().map(|(n, b)| (n.clone().into_bytes(), b.clone())).collect();
         let default = named.get(super::key::DEFAULT_BUCKET.as_bytes()).cloned().unwrap_or_default();
-        Buckets { default, named }
+        Buckets { default: default.with_transactions(false), named, groups: GroupSpecs::new() }
+    }
+
+    /// The groups are not part of the serialized form.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_groups(self, groups: GroupSpecs) -> Buckets {
+        Buckets { groups, ..self }
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn groups(&self) -> &GroupSpecs {
+        &self.groups
+    }
+
+    /// The Raft group of a transactional bucket.
+    #[doc(hidden)]
+    #[inline]
+    pub fn group(&self, name: &[u8]) -> Option<&GroupSpec> {
+        if self.groups.is_empty() { None } else { self.groups.get(str::from_utf8(name).ok()?) }
     }
 
     #[inline]

@@ -21,6 +21,7 @@ pub mod bucket;
 #[doc(hidden)]
 pub mod collection;
 pub mod form;
+pub mod group;
 pub mod hash;
 pub mod hint;
 pub mod id;

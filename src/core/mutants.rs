@@ -125,6 +125,21 @@ pub enum Mutant {
     /// A link between nodes sends a large message in one piece, so small ones wait behind it.
     #[cfg(feature = "mutants")]
     SendLargeMessagesWhole,
+    /// The leader of a transactional bucket replies when it proposes a batch.
+    #[cfg(feature = "mutants")]
+    ReplyBeforeCommit,
+    /// A leader executes on the uncommitted changes of its earlier term, and replicas apply the result.
+    #[cfg(feature = "mutants")]
+    ApplyOnWrongBase,
+    /// A leader executes a resent request although its replies are recorded.
+    #[cfg(feature = "mutants")]
+    RunForwardedTwice,
+    /// A leader answers reads without confirming its leadership.
+    #[cfg(feature = "mutants")]
+    ReadByDeposedLeader,
+    /// A checkpoint includes changes that are not committed.
+    #[cfg(feature = "mutants")]
+    CheckpointAheadOfLog,
 }
 
 #[cfg(feature = "mutants")]

@@ -2,10 +2,12 @@
 //!
 //! The `default` bucket always exists, and applies to bare keys and to buckets without their own properties. A bucket
 //! copies its unspecified properties from `default` when it is first configured, and does not follow later changes.
+//! The property `transactions` is never inherited.
 
 use std::collections::BTreeMap;
 
 use kv_core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
+use kv_core::group::{GroupSpec, Phase};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::limits::Limits;
 
@@ -90,7 +92,7 @@ impl BucketChanges {
                 let names =
                     Vec::from_iter(all_properties(&Bucket::default()).into_iter().map(|(name, _)| name)).join(", ");
                 return Err(Error::Invalid {
-                    reason: format!("unknown bucket property '{property}': expected one of {names}"),
+                    reason: format!("unknown bucket property '{property}': expected one of {names}, transactions"),
                 });
             }
         }
@@ -126,6 +128,7 @@ pub fn all_properties(bucket: &Bucket) -> Vec<(&'static str, String)> {
 
 /// Those of [`all_properties`] that the nodes of every release accept.
 pub fn properties(bucket: &Bucket) -> [(&'static str, String); 11] {
+    let bucket = bucket.with_transactions(false);
     let conflict = match bucket.conflict {
         Conflict::Siblings => "siblings",
         Conflict::Lww => "lww",
@@ -155,7 +158,10 @@ pub fn properties(bucket: &Bucket) -> [(&'static str, String); 11] {
 
 /// The properties that differ, each as its name and the two values.
 pub(super) fn differences(one: &Bucket, other: &Bucket) -> Vec<(&'static str, String, String)> {
-    let both = all_properties(one).into_iter().zip(all_properties(other));
+    let all = |bucket: &Bucket| {
+        all_properties(bucket).into_iter().chain([("transactions", bucket.is_transactional().to_string())])
+    };
+    let both = all(one).zip(all(other));
     both.filter(|(one, other)| one.1 != other.1).map(|((name, one), (_, other))| (name, one, other)).collect()
 }
 
@@ -166,6 +172,10 @@ pub(super) fn check(name: &str, bucket: &Bucket, replication: u8) -> Result<(), 
     if name.is_empty() || name.len() > limit as usize {
         return refuse(format!("the name must be 1 to {limit} bytes long"));
     }
+    if bucket.is_transactional() && bucket.collections == CollectionMode::Merge {
+        return refuse("transactions=true needs collections=atomic".into());
+    }
+    let bucket = bucket.with_transactions(false);
     let n = bucket.n.unwrap_or(replication);
     if n > replication {
         return refuse(format!("n is {n}, but the cluster's replication factor is {replication}"));
@@ -210,6 +220,17 @@ pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, B
 /// # Errors
 /// [`Error::Invalid`] for unsatisfiable quorums, and for raising `n`, since the added replicas would have no data.
 pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChanges) -> Result<Bucket, Error> {
+    update_bucket(session, name, changes, None).await
+}
+
+/// Like [`set_bucket`]. If `transactions` differs from the bucket's mode, this also begins the change of mode, which
+/// the nodes then finish or revert.
+pub async fn update_bucket(
+    session: &dyn Session,
+    name: &str,
+    changes: &BucketChanges,
+    transactions: Option<bool>,
+) -> Result<Bucket, Error> {
     let (cluster_path, ring_path, path) =
         (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?, paths::bucket(name)?);
     let mut attempts = Attempts::at(paths::RING);
@@ -223,10 +244,21 @@ pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChang
             Some(record) => record.value.properties.clone(),
             None => {
                 let default = access::read::<BucketRecord>(session, &paths::bucket(DEFAULT_BUCKET)?).await?;
-                default.map(|record| record.value.properties).unwrap_or_default()
+                default.map(|record| record.value.properties.with_transactions(false)).unwrap_or_default()
             }
         };
-        let properties = changes.apply(&before);
+        let group = match (ring.value.groups().remove(name), transactions) {
+            (None, Some(true)) => Some(GroupSpec::new(name, ring.value.epoch)),
+            (Some(group @ GroupSpec { phase: Phase::Active, .. }), Some(false)) => {
+                Some(GroupSpec { phase: Phase::Closing, ..group })
+            }
+            _ => None,
+        };
+        let properties = changes.apply(&before.with_transactions(false));
+        if properties.is_transactional() {
+            return Err(Error::Invalid { reason: format!("bucket '{name}': pr and pw must not exceed r and w") });
+        }
+        let properties = properties.with_transactions(before.is_transactional() || group.is_some());
         check(name, &properties, cluster.replication)?;
         let replicas = |bucket: &Bucket| bucket.n.unwrap_or(cluster.replication);
         if replicas(&properties) > replicas(&before) {
@@ -236,11 +268,14 @@ pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChang
             );
             return Err(Error::Invalid { reason });
         }
-        if own.as_ref().is_some_and(|record| record.value.properties == properties) {
+        if group.is_none() && own.as_ref().is_some_and(|record| record.value.properties == properties) {
             return Ok(properties);
         }
         let mut new_ring = ring.value;
         new_ring.epoch.counter += 1;
+        if group.is_some() {
+            new_ring.set_group(name, group);
+        }
         let epoch = new_ring.epoch;
         let change = match own {
             Some(record) => {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kv_config::NodeEntry;
 use kv_core::bucket::Bucket;
+use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::{Ring, Slice};
@@ -115,7 +116,7 @@ fn records(founding: &Founding, now_ms: u64, draw: &mut (dyn FnMut() -> StoreId 
     let members: Vec<RingMember> = founding.nodes.iter().map(|(entry, store)| member(entry, *store, draw)).collect();
     let slices = placed(founding, &members)?;
     let persistent = CreateMode::Persistent;
-    let ring = RingRecord { epoch: FIRST, members, slices, rest: Rest::new() };
+    let mut ring = RingRecord { epoch: FIRST, members, slices, rest: Rest::new() };
     let mut changes = vec![access::create(paths::path(paths::CLUSTER)?, &cluster, persistent)?];
     for (RingMember { store, node, .. }, (_, known)) in ring.members.iter().zip(&founding.nodes) {
         let record = StoreRecord {
@@ -136,6 +137,11 @@ fn records(founding: &Founding, now_ms: u64, draw: &mut (dyn FnMut() -> StoreId 
     buckets.entry(DEFAULT_BUCKET.into()).or_default();
     for (name, properties) in buckets {
         super::buckets::check(&name, &properties, founding.replication)?;
+        if properties.is_transactional() {
+            let home = home_partition(name.as_bytes(), founding.partitions);
+            let founders = target_voters(&ring.named_slices()[usize::from(home.0)], &properties);
+            ring.set_group(&name, Some(GroupSpec { founders, phase: Phase::Active, ..GroupSpec::new(&name, FIRST) }));
+        }
         let record = BucketRecord { properties, epoch: FIRST, rest: Rest::new() };
         changes.push(access::create(paths::bucket(&name)?, &record, persistent)?);
     }

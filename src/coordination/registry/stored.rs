@@ -3,6 +3,7 @@
 //! The file is JSON. Its format number is decoded first, so that a newer file is not reported as damaged.
 
 use kv_core::access::Users;
+use kv_core::group::GroupSpecs;
 use serde::{Deserialize, Serialize};
 
 use crate::Membership;
@@ -29,10 +30,13 @@ struct StoredFile<M, U> {
     membership: M,
     /// The first release neither writes nor reads this field.
     users: Option<U>,
+    #[serde(default, skip_serializing_if = "GroupSpecs::is_empty")]
+    groups: GroupSpecs,
 }
 
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
-    Ok(serde_json::to_vec_pretty(&StoredFile { format: FORMAT, membership, users: Some(users) })?)
+    let groups = membership.buckets.groups().clone();
+    Ok(serde_json::to_vec_pretty(&StoredFile { format: FORMAT, membership, users: Some(users), groups })?)
 }
 
 pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredError> {
@@ -41,7 +45,8 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
         return Err(StoredError::Newer { found: format });
     }
     let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
-    Ok((stored.membership, stored.users.unwrap_or_default()))
+    let buckets = stored.membership.buckets.with_groups(stored.groups);
+    Ok((Membership { buckets, ..stored.membership }, stored.users.unwrap_or_default()))
 }
 
 #[cfg(test)]
