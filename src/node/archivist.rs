@@ -8,6 +8,8 @@
 //! A snapshot may include writes that are applied but not yet fsynced. That is safe: it contains every acknowledged
 //! write, and an unacknowledged write is allowed to take effect.
 //!
+//! A transactional bucket has a snapshot of its own, which the client takes on one of its replicas.
+//!
 //! An open snapshot makes the engine retain overwritten data. Snapshots are therefore limited in number and expire when
 //! idle, in case the client has gone.
 
@@ -21,9 +23,11 @@ use kv_core::id::{ClusterId, NodeId, Partition, Start, StoreId};
 use kv_core::transfer::Objects;
 use kv_core::version::Record;
 use kv_storage::{Engine, Ranges, StorageError};
+use kv_wire::group::backup_bucket;
 use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport};
 
 use super::env::{Env, Moment, now};
+use super::groups::{BackupSource, GroupsHandle};
 use super::pages::{SnapshotPages, whole_object};
 use super::replica::{Budget, KeyCache, Visited, Walk, page_bytes, put};
 use super::view::{RingView, SharedRing};
@@ -49,10 +53,13 @@ pub struct Archivist {
     parts: ArchivistParts,
     snapshots: BTreeMap<u64, OpenSnapshot>,
     last: u64,
+    groups: GroupsHandle,
 }
 
 struct OpenSnapshot {
-    snapshot: Arc<Snapshot>,
+    snapshot: Arc<dyn BackupSource>,
+    /// `None` for a snapshot of the ordinary buckets.
+    bucket: Option<Bytes>,
     last_used: Moment,
 }
 
@@ -69,29 +76,48 @@ pub struct Archive(pub BackupRequest);
 
 impl Archivist {
     pub fn new(parts: ArchivistParts) -> Archivist {
-        Archivist { parts, snapshots: BTreeMap::new(), last: 0 }
+        Archivist { parts, snapshots: BTreeMap::new(), last: 0, groups: GroupsHandle::default() }
+    }
+
+    pub(crate) fn with_groups(self, groups: GroupsHandle) -> Archivist {
+        Archivist { groups, ..self }
     }
 
     fn take(&mut self) -> Result<SnapshotReport, String> {
-        if self.snapshots.len() >= SNAPSHOTS_MAX {
+        let (view, own) = (self.parts.ring.load_full(), self.parts.start.store);
+        let objects = self.parts.engine.snapshot().map_err(|error| error.to_string())?;
+        self.open(Arc::new(Snapshot { own, objects, view }), None)
+    }
+
+    fn take_transactional(&self, bucket: Bytes) -> ResponseActFuture<Self, BackupAnswer> {
+        let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone()));
+        let snapshot = async move { snapshot?.await };
+        Box::pin(snapshot.into_actor(self).map(|snapshot, this, _| {
+            let opened =
+                snapshot.map_err(|failure| failure.to_string()).and_then(|snapshot| this.open(snapshot, Some(bucket)));
+            opened.map_or_else(BackupAnswer::Refused, BackupAnswer::Taken)
+        }))
+    }
+
+    fn open(&mut self, snapshot: Arc<dyn BackupSource>, bucket: Option<Bytes>) -> Result<SnapshotReport, String> {
+        if self.snapshots.values().filter(|open| open.bucket == bucket).count() >= SNAPSHOTS_MAX {
             return Err(format!(
                 "{SNAPSHOTS_MAX} backups are already running; retry later (an abandoned backup expires after a minute)"
             ));
         }
-        let ArchivistParts { node, cluster, start, ring, engine, env } = &self.parts;
-        let (view, own) = (ring.load_full(), start.store);
-        let (epoch, objects) = (view.ring.epoch, engine.snapshot().map_err(|error| error.to_string())?);
+        let ArchivistParts { node, cluster, start, ring, env, .. } = &self.parts;
+        let (epoch, own) = (ring.load().ring.epoch, start.store);
         self.last += 1;
         // Include the start number, so that a backup cannot continue on a different snapshot after a restart.
         let number = (start.number << 32) | self.last;
-        let snapshot = Arc::new(Snapshot { own, objects, view });
-        self.snapshots.insert(number, OpenSnapshot { snapshot, last_used: now() });
+
+        self.snapshots.insert(number, OpenSnapshot { snapshot, bucket, last_used: now() });
         let (node, cluster, taken_ms) = (*node, *cluster, env.wall_ms());
         Ok(SnapshotReport { snapshot: number, node, cluster, store: own, start: start.number, epoch, taken_ms })
     }
 
     /// Looks up a snapshot and resets its idle timer.
-    fn find(&mut self, number: u64) -> Result<Arc<Snapshot>, String> {
+    fn find(&mut self, number: u64) -> Result<Arc<dyn BackupSource>, String> {
         let open = self
             .snapshots
             .get_mut(&number)
@@ -117,7 +143,7 @@ impl Snapshot {
     }
 
     /// Reads one page after the key `after`. `strays` includes partitions for which this store is not a primary.
-    fn read(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, StorageError> {
+    fn read_page(&self, mut after: Option<Bytes>, strays: bool) -> Result<Objects, StorageError> {
         let (mut page, mut left, nothing_in_flight) = (Objects::default(), PAGE, KeyCache::new(0));
         let partitions = self.view.ring.partitions();
         let first = after.as_ref().and_then(|after| after.first_chunk()).map_or(0, |bytes| u16::from_be_bytes(*bytes));
@@ -150,6 +176,15 @@ impl Snapshot {
     }
 }
 
+impl BackupSource for Snapshot {
+    fn read(&self, after: Option<Bytes>, strays: bool) -> Result<Objects, String> {
+        let mut page = self.read_page(after, strays).map_err(|error| error.to_string())?;
+        // These are tombstones from before the bucket became transactional.
+        page.objects.retain(|(key, _)| self.view.buckets.group(&key.bucket).is_none());
+        Ok(page)
+    }
+}
+
 /// A key that sorts before all keys of `partition` and after those of the previous partition.
 fn beginning_of(partition: Partition) -> Bytes {
     Bytes::copy_from_slice(&partition.0.to_be_bytes())
@@ -164,7 +199,7 @@ impl Actor for Archivist {
 }
 
 impl Handler<Archive> for Archivist {
-    type Result = ResponseFuture<BackupAnswer>;
+    type Result = ResponseActFuture<Self, BackupAnswer>;
 
     fn handle(&mut self, archive: Archive, _: &mut Context<Self>) -> Self::Result {
         let answer = match archive.0 {
@@ -174,25 +209,33 @@ impl Handler<Archive> for Archivist {
                 self.snapshots.remove(&snapshot);
                 Ok(BackupAnswer::Done)
             }
+            BackupRequest::Read { after: Some(cursor), .. } if let Some(bucket) = backup_bucket(&cursor) => {
+                return self.take_transactional(bucket);
+            }
+            BackupRequest::Read { after: None, .. } if self.groups.get().is_ok_and(|groups| groups.has_keys()) => {
+                Err("the backup would lack the transactional buckets; upgrade the client".into())
+            }
             BackupRequest::Read { snapshot, after, strays } => match self.find(snapshot) {
                 // Two references are the map's and this one. A third belongs to a read in progress.
                 Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => {
                     Err("another read of this snapshot is in progress".into())
                 }
-                Ok(snapshot) => return Box::pin(page(self.parts.env.has_threads(), snapshot, after, strays)),
+                Ok(snapshot) => {
+                    return Box::pin(page(self.parts.env.has_threads(), snapshot, after, strays).into_actor(self));
+                }
                 Err(reason) => Err(reason),
             },
         };
-        Box::pin(std::future::ready(answer.unwrap_or_else(BackupAnswer::Refused)))
+        Box::pin(fut::ready(answer.unwrap_or_else(BackupAnswer::Refused)))
     }
 }
 
 /// Reads a page off the event loop, so that requests are not delayed.
-async fn page(has_threads: bool, snapshot: Arc<Snapshot>, after: Option<Bytes>, strays: bool) -> BackupAnswer {
-    let read = move || snapshot.read(after, strays);
+async fn page(has_threads: bool, snapshot: Arc<dyn BackupSource>, after: Option<Bytes>, strays: bool) -> BackupAnswer {
+    let read = move || snapshot.read(after.filter(|after| !after.is_empty()), strays);
     let page = match has_threads {
-        true => tokio::task::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed)),
+        true => tokio::task::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
         false => read(),
     };
-    page.map_or_else(|error| BackupAnswer::Refused(error.to_string()), BackupAnswer::Page)
+    page.map_or_else(BackupAnswer::Refused, BackupAnswer::Page)
 }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use kv_config::{StorageConfig, SyncPolicy};
 use kv_core::mutant;
 use kv_storage::{Batch, Engine, Space, StorageError, disk};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::env::{Env, Moment, Purpose, now};
 use super::replica::messages::{Flushed, Unwritten};
@@ -127,9 +127,14 @@ enum ToThread {
     Finish,
 }
 
+/// The recipient of a batch's result.
+enum Completion {
+    Replica(Recipient<Flushed>, Ticket),
+    Task(oneshot::Sender<Result<(), Unwritten>>),
+}
+
 struct Job {
-    replica: Recipient<Flushed>,
-    ticket: Ticket,
+    completion: Completion,
     /// Emptied when it is applied.
     batch: Batch,
     bytes: usize,
@@ -243,7 +248,17 @@ impl Disk {
         batch: Batch,
         chain: Option<Chain>,
     ) {
-        let job = Job { replica, ticket, bytes: bytes(&batch), batch, since: now(), chain };
+        self.enqueue(Completion::Replica(replica, ticket), batch, chain);
+    }
+
+    pub(crate) fn submit_awaited(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
+        let (sender, receiver) = oneshot::channel();
+        self.enqueue(Completion::Task(sender), batch, None);
+        receiver
+    }
+
+    fn enqueue(&self, completion: Completion, batch: Batch, chain: Option<Chain>) {
+        let job = Job { completion, bytes: bytes(&batch), batch, since: now(), chain };
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
         match &self.queue {
             // Sending fails only after `finish`, when no replica waits for a result.
@@ -308,7 +323,7 @@ impl Writer {
             dirty |= self.policy == SyncPolicy::Interval && !batch.is_empty();
             if !batch.is_empty() {
                 let applied = self.apply(&mut batch);
-                self.report(&batch, applied.and_then(|()| self.sync_if_always()));
+                self.report(batch, applied.and_then(|()| self.sync_if_always()));
             }
             if dirty && synced.elapsed() >= self.interval {
                 self.sync_unawaited();
@@ -334,13 +349,13 @@ impl Writer {
             }
             let result = self.apply(&mut jobs);
             if mutant!(AnswerBeforeDurable) {
-                self.report(&jobs, result);
+                self.report(jobs, result);
                 tokio::time::sleep(self.interval).await;
                 self.sync_unawaited();
                 continue;
             }
             tokio::time::sleep(env.sync_latency(&mut rng)).await;
-            self.report(&jobs, result.and_then(|()| self.sync_if_always()));
+            self.report(jobs, result.and_then(|()| self.sync_if_always()));
         }
     }
 
@@ -378,7 +393,7 @@ impl Writer {
 
     /// Sends the result to the replicas. A batch that was certainly not applied fails alone. Any other error leaves the
     /// disk's contents unknown, so all later batches fail too.
-    fn report(&self, jobs: &[Job], result: Result<(), StorageError>) {
+    fn report(&self, jobs: Vec<Job>, result: Result<(), StorageError>) {
         let unwritten = match result {
             Err(error) if error.is_surely_unapplied() => {
                 self.stats.count(Counter::StorageErrors);
@@ -401,7 +416,10 @@ impl Writer {
             self.stats.measure(Latency::Disk, job.since.elapsed());
             self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed);
             let result = unwritten.clone().map_or(Ok(()), Err);
-            job.replica.do_send(Flushed { ticket: job.ticket, result });
+            match job.completion {
+                Completion::Replica(replica, ticket) => replica.do_send(Flushed { ticket, result }),
+                Completion::Task(task) => drop(task.send(result)),
+            }
         }
     }
 

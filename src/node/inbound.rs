@@ -30,6 +30,7 @@ use super::connection_pool::LinkReader;
 use super::connection_pool::messages::Called;
 use super::coordinator::messages::{Answers, Call, OrderedCall};
 use super::env::{Moment, now};
+use super::groups::Responder;
 use super::outbox::{Order, Outbox, OutboxLimits, Weigh};
 use super::redis::broker::Publication;
 use super::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
@@ -189,6 +190,13 @@ impl Inbound {
         let respond = move |outbox: &Outbox<ToCoordinator>, response: Option<RedisResponse>| {
             let _ = response.map(|response| outbox.push(ToCoordinator::Redis { id, response }));
         };
+        if let RedisRequest::Group(message) = request {
+            let responder = Responder::new(id, self.outbox.clone());
+            if let Ok(groups) = self.node.redis.groups.get() {
+                groups.serve(self.from, message, responder);
+            }
+            return;
+        }
         if let RedisRequest::Publish { kind, channel, payload } = request {
             let outbox = self.outbox.clone();
             let on_done = move |receivers| respond(&outbox, Some(RedisResponse::Receivers(receivers)));

@@ -22,6 +22,8 @@
 //! delivers hints, [`anti_entropy`] repairs replicas, and [`reap`] purges tombstones. [`work`] executes the steps of
 //! transfers and repairs.
 //!
+//! **Transactional buckets** bypass the Replicas. A Coordinator passes their requests to [`groups`].
+//!
 //! **Administration.** [`lister`] lists keys, [`archivist`] serves backups, [`inspector`] produces status reports, and
 //! [`gateway`] runs operators' requests against the coordination service.
 //!
@@ -45,6 +47,7 @@ pub mod drain;
 mod driver;
 pub mod env;
 pub mod gateway;
+pub mod groups;
 pub mod handoff;
 mod hybrid;
 pub mod inbound;

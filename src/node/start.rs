@@ -23,6 +23,7 @@ use super::coordinator::{Coordinator, CoordinatorParts};
 use super::disk::{Disk, FreeSpace, Gate};
 use super::env::{Env, now};
 use super::gateway::Gateway;
+use super::groups::{GatedReports, Services};
 use super::handoff::{Handoff, HandoffParts};
 use super::inspector::{Inspector, InspectorParts, ShowThrough};
 use super::lister::{Lister, ListerParts};
@@ -57,6 +58,7 @@ pub struct Node {
     handoff: Addr<Handoff>,
     connection: ClusterConnection,
     gate: Arc<Gate>,
+    services: Arc<Services>,
 }
 
 /// Stops an actor that has no state to persist.
@@ -171,7 +173,11 @@ impl Node {
             hints: hints.clone(),
             missed,
             replicas: replicas.clone(),
-            reports: reports.clone(),
+            reports: Arc::new(GatedReports {
+                reports: reports.clone(),
+                groups: redis.groups.clone(),
+                ring: ring.clone(),
+            }),
             stats: stats.clone(),
         };
         let mover = Mover::new(mover)?;
@@ -212,6 +218,7 @@ impl Node {
             let (session, status, env) = (connection.session.clone(), connection.status.clone(), env.clone());
             Gateway::new(config.node.id, session, status, move || env.wall_ms())
         };
+        gateway.groups.get_or_init(|| redis.groups.clone());
         let archivist = ArchivistParts {
             node: config.node.id,
             cluster,
@@ -220,13 +227,14 @@ impl Node {
             engine: engine.clone(),
             env: env.clone(),
         };
-        let archivist = env.start(0, move |_| Archivist::new(archivist));
+        let archivist = Archivist::new(archivist).with_groups(redis.groups.clone());
+        let archivist = env.start(0, move |_| archivist);
         let inspector = InspectorParts {
             store: start.store,
             start: start.number,
             config: config.clone(),
             ring: ring.clone(),
-            engine,
+            engine: engine.clone(),
             gate: gate.clone(),
             hints,
             stats: stats.clone(),
@@ -252,7 +260,7 @@ impl Node {
         let lister = env.start(0, move |_| Lister::new(lister));
 
         let (mut pools, mut coordinators, mut peer_calls) = (vec![], vec![], vec![]);
-        for (arbiter, health) in health.into_iter().enumerate() {
+        for (arbiter, health) in health.iter().cloned().enumerate() {
             let calls = PeerCalls::new(health.clone());
             peer_calls.push(env.start(arbiter, move |_| calls));
             let pool = PoolParts {
@@ -337,7 +345,14 @@ impl Node {
         for (arbiter, replica) in handle.replicas.iter().enumerate() {
             replica.do_send(handle.peer_caller(arbiter));
         }
-        Ok(Node { handle, disk, handoff, connection, gate })
+        let (node, presence) = (handle.clone(), connection.presence.clone());
+        let services = Arc::new(Services { node, engine, disk: disk.clone(), gate: gate.clone(), presence, health });
+        Ok(Node { handle, disk, handoff, connection, gate, services })
+    }
+
+    #[doc(hidden)]
+    pub fn services(&self) -> Arc<Services> {
+        self.services.clone()
     }
 
     /// This node's Raft replica, if the cluster uses the embedded coordination service.

@@ -27,6 +27,9 @@ pub const VERSION_OF_PAGE_COPIES: u16 = 5;
 /// The first version whose links between nodes carry chunks, and whose clients accept more `Pong`s than they asked for.
 pub const VERSION_OF_CHUNKS: u16 = 5;
 
+/// The first version with transactional buckets.
+pub const VERSION_OF_GROUPS: u16 = 5;
+
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";
 

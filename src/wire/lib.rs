@@ -17,6 +17,7 @@ pub mod exchange;
 pub mod frame;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
+pub mod group;
 pub mod handshake;
 pub mod heartbeat;
 pub mod join;

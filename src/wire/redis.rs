@@ -8,7 +8,7 @@ use kv_core::request::{Failure, Request, Value};
 use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_PAGE_COPIES};
+use super::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES};
 
 /// What a client subscribes to. Each kind has its own namespace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -41,6 +41,8 @@ pub enum RedisRequest {
     Forward(Box<ForwardedCommand>),
     /// A request to the key's replica. Since version 5.
     Pages { key: Key, request: PageRequest },
+    /// A message between the Raft groups of transactional buckets. Answered by `Group`. Since version 5.
+    Group(#[serde(with = "kv_core::blob")] Bytes),
 }
 
 /// The requests with which one replica copies a large collection from another.
@@ -119,6 +121,8 @@ pub enum RedisResponse {
     Copied {
         bytes: u64,
     },
+    /// `None` if the receiver dropped the message.
+    Group(#[serde(with = "kv_core::blob::option")] Option<Bytes>),
 }
 
 impl RedisRequest {
@@ -127,6 +131,7 @@ impl RedisRequest {
         match self {
             RedisRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
             RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
+            RedisRequest::Group(_) => VERSION_OF_GROUPS,
             _ => VERSION_OF_COLLECTIONS,
         }
     }
@@ -135,6 +140,7 @@ impl RedisRequest {
     pub fn weight(&self) -> usize {
         match self {
             RedisRequest::EnableCollections => 0,
+            RedisRequest::Group(message) => message.len(),
             RedisRequest::Wake { key, .. } => key.name.len(),
             RedisRequest::Query { key, values, program } => {
                 key.name.len() + program.len() + values.iter().map(Value::weight).sum::<usize>()
@@ -157,6 +163,7 @@ impl RedisResponse {
             RedisResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
             RedisResponse::Receivers(_) | RedisResponse::Copied { .. } => 0,
             RedisResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
+            RedisResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
             RedisResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),
             RedisResponse::Topics(topics) => topics.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum(),
         }

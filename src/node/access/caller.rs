@@ -157,6 +157,12 @@ impl Caller {
         self.with_grants(|grants| grants.meet(need)).unwrap_or(false)
     }
 
+    /// The current grants, for another node to check. `None` if the caller is unrestricted.
+    #[doc(hidden)]
+    pub fn grants(&self) -> Option<Grants> {
+        (!self.is_unrestricted()).then(|| self.with_grants(Grants::clone).unwrap_or_default())
+    }
+
     /// See [`Grants::readable`].
     pub(super) fn readable(&self, bucket: &[u8], prefix: &[u8]) -> Result<Vec<Bytes>, Denied> {
         self.may(Need::Listing(bucket, prefix))?;

@@ -13,6 +13,7 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
+use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
@@ -137,13 +138,16 @@ impl NodeHandle {
             self.stats.count(Counter::Overloaded);
             return Err(overloaded("limits.calls_in_flight_max"));
         };
+        if self.ring.load().buckets.group(&request.bucket).is_some() {
+            return self.redis.groups.get()?.list(request, deadline).await;
+        }
         self.lister.send(List { request, deleted, deadline, permit }).await.unwrap_or(Err(Failure::ShuttingDown))
     }
 
     /// Counts a bucket's keys. Replicas keep counts only for whole buckets, so for a caller with narrower read access
     /// every partition is reported as unknown and has to be listed.
     pub async fn count(&self, caller: &Caller, bucket: Bytes, deadline: Moment) -> Result<Counted, Failure> {
-        if !caller.could(Need::Bucket(Right::Read, &bucket)) {
+        if !caller.could(Need::Bucket(Right::Read, &bucket)) || self.ring.load().buckets.group(&bucket).is_some() {
             let unknown = (0..self.ring.load().ring.partitions()).map(|partition| Partition(partition as u16));
             return Ok(Counted { keys: 0, unknown: unknown.collect() });
         }
@@ -171,6 +175,9 @@ impl NodeHandle {
         if let Inspection::Ring(report) = &mut shown {
             hide_others(caller, &mut report.buckets);
         }
+        if let (Inspection::Stats(report), Ok(groups)) = (&mut shown, self.redis.groups.get()) {
+            report.counters.extend(groups.own_reports().into_iter().flat_map(GroupReport::into_counters));
+        }
         Ok(shown)
     }
 
@@ -185,6 +192,15 @@ impl NodeHandle {
     #[doc(hidden)]
     pub async fn unreachable_nodes(&self, caller: &Caller) -> Option<BTreeSet<NodeId>> {
         if caller.could(Need::Progress) { Some(self.peers_without_link().await) } else { None }
+    }
+
+    /// The state of every transactional bucket. The caller must have checked the `watch` permission.
+    #[doc(hidden)]
+    pub async fn group_reports(&self) -> Vec<GroupReport> {
+        match self.redis.groups.get() {
+            Ok(groups) => groups.reports().await,
+            Err(_) => vec![],
+        }
     }
 
     /// The node's status without a permission check, for readiness probes.

@@ -4,7 +4,7 @@ use actix::prelude::*;
 use kv_core::mutant;
 
 use super::Coordinator;
-use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, ReportLatencies};
+use super::messages::{Calls, Drain, Flush, OrderedCall, OrderedCalls, ReportLatencies, UsesBucket};
 use super::ordering::executor::Executed;
 use crate::connection_pool::messages::PeerConnected;
 use crate::ring_manager::RingChanged;
@@ -18,9 +18,8 @@ impl Handler<Calls> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, calls: Calls, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| {
-            calls.0.into_iter().for_each(|call| this.admit(OrderedCall { is_ordered: false, ..OrderedCall::new(call) }))
-        });
+        let calls = calls.0.into_iter().map(|call| OrderedCall { is_ordered: false, ..OrderedCall::new(call) });
+        self.turn(ctx, |this| this.admit_all(calls));
     }
 }
 
@@ -28,7 +27,7 @@ impl Handler<OrderedCalls> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, calls: OrderedCalls, ctx: &mut Context<Self>) {
-        self.turn(ctx, |this| calls.0.into_iter().for_each(|call| this.admit(call)));
+        self.turn(ctx, |this| this.admit_all(calls.0.into_iter()));
     }
 }
 
@@ -90,6 +89,15 @@ impl Handler<ReportLatencies> for Coordinator {
 
     fn handle(&mut self, _: ReportLatencies, _: &mut Context<Self>) -> Self::Result {
         MessageResult(self.ops.cluster.latencies.report())
+    }
+}
+
+impl Handler<UsesBucket> for Coordinator {
+    type Result = bool;
+
+    fn handle(&mut self, UsesBucket(bucket): UsesBucket, _: &mut Context<Self>) -> bool {
+        let table = &mut self.ops.table;
+        table.ids().into_iter().any(|id| table.get(id).is_some_and(|operation| operation.header.key.bucket == bucket))
     }
 }
 

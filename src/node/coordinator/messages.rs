@@ -87,3 +87,8 @@ pub struct ReportLatencies;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Drain;
+
+/// Asks whether an operation on a key of this bucket is in progress.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub(crate) struct UsesBucket(pub bytes::Bytes);

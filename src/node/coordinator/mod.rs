@@ -53,6 +53,7 @@ use bytes::Bytes;
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
 use self::messages::{Call, Flush, OrderedCall};
+pub(crate) use self::metrics::RequestMetrics;
 use self::operations::Operations;
 pub use self::ordering::holds::HOLD_TIMEOUT;
 use kv_core::collection;
@@ -182,6 +183,20 @@ impl Coordinator {
             this.shedder.on_probe();
             this.arm_delay_probe(ctx);
         });
+    }
+
+    /// Passes the calls for transactional buckets to their groups, and starts the others.
+    fn admit_all(&mut self, calls: impl Iterator<Item = OrderedCall>) {
+        let view = self.ops.cluster.ring().load();
+        for ordered in calls {
+            let Call { id, request, caller, .. } = &ordered.call;
+            let is_transactional = view.buckets.group(&request.operation.key().bucket).is_some();
+            match self.ops.cluster.redis.as_ref().filter(|_| is_transactional).map(|redis| redis.groups.get()) {
+                None => self.admit(ordered),
+                Some(Ok(groups)) => groups.submit(ordered),
+                Some(Err(failure)) => caller.answer(*id, view.ring.epoch, Err(failure)),
+            }
+        }
     }
 
     /// Starts a call, or refuses it if it is invalid or the node is stopping or overloaded.

@@ -21,7 +21,7 @@ mod tests;
 mod users;
 mod watching;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub use connection::GatewayConnection;
 pub use knowledge::{Knowledge, Registry};
@@ -33,6 +33,7 @@ use kv_wire::report::ServiceReport;
 use kv_wire::tree::TreeFailure;
 
 use super::admission::{Admission, Permit};
+use super::groups::GroupsHandle;
 
 /// Concurrent requests across all connections. Each may hold a watch in the coordination service.
 const REQUESTS_MAX: u32 = 256;
@@ -43,6 +44,7 @@ pub struct Gateway {
     session: SharedSession,
     status: SharedStatus,
     admission: Arc<Admission>,
+    pub(crate) groups: OnceLock<GroupsHandle>,
     wall_ms: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 
@@ -54,7 +56,14 @@ impl Gateway {
         status: SharedStatus,
         wall_ms: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> Arc<Gateway> {
-        Arc::new(Gateway { node, session, status, admission: Admission::new(REQUESTS_MAX), wall_ms: Box::new(wall_ms) })
+        Arc::new(Gateway {
+            node,
+            session,
+            status,
+            admission: Admission::new(REQUESTS_MAX),
+            groups: OnceLock::new(),
+            wall_ms: Box::new(wall_ms),
+        })
     }
 
     pub fn shared_session(&self) -> &SharedSession {

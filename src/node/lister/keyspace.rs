@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_wire::group::GroupReport;
 use kv_wire::list::KeyCount;
 use tokio::sync::Mutex;
 
@@ -40,7 +41,13 @@ impl NodeHandle {
     /// The caller must have checked the `watch` permission.
     #[doc(hidden)]
     pub async fn keyspace(&self, age_max: Duration) -> Keyspace {
-        self.lister.send(CountKeyspace { age_max }).await.ok()?
+        let mut keyspace = self.lister.send(CountKeyspace { age_max }).await.ok()??;
+        for GroupReport { bucket, keys, expiring, .. } in self.group_reports().await {
+            if keys > 0 {
+                Arc::make_mut(&mut keyspace).insert(bucket.into(), KeyCount { keys, expiring });
+            }
+        }
+        Some(keyspace)
     }
 }
 

@@ -156,6 +156,10 @@ impl<M: Weigh> Outbox<M> {
         self.wake.notify_one();
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
     pub fn len(&self) -> usize {
         self.lock().queue.len()
     }

@@ -27,6 +27,7 @@ pub use self::gate::FeatureGate;
 use self::older_peers::OlderPeers;
 use self::unresolved::UnresolvedWrites;
 use self::waiters::Waiters;
+use super::groups::{GroupsHandle, NonAtomicTransactions};
 use super::pages::PageStore;
 
 pub struct RedisState {
@@ -36,14 +37,16 @@ pub struct RedisState {
     pub waiters: Waiters,
     pub broker: Broker,
     pub unresolved: UnresolvedWrites,
+    pub groups: GroupsHandle,
+    pub non_atomic: NonAtomicTransactions,
 }
 
 impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
         let gate = FeatureGate::load(&*engine)?;
         let pages = Arc::new(PageStore::new(engine));
-        let (older_peers, waiters, broker, unresolved) = Default::default();
-        Ok(RedisState { pages, gate, older_peers, waiters, broker, unresolved })
+        let (older_peers, waiters, broker, unresolved, groups, non_atomic) = Default::default();
+        Ok(RedisState { pages, gate, older_peers, waiters, broker, unresolved, groups, non_atomic })
     }
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {

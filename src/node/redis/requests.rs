@@ -67,14 +67,20 @@ impl NodeHandle {
 
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
     #[doc(hidden)]
-    pub async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {
+    pub fn publish(
+        &self,
+        arbiter: usize,
+        kind: TopicKind,
+        channel: Bytes,
+        payload: Bytes,
+    ) -> impl Future<Output = u64> + use<> {
         let (done, local) = oneshot::channel();
         let message = Publication { kind, channel: channel.clone(), payload: payload.clone() };
         self.deliver(message, move |receivers| _ = done.send(receivers));
         let request = RedisRequest::Publish { kind, channel, payload };
         let receivers = |response| if let RedisResponse::Receivers(count) = response { count } else { 0 };
-        let remote: u64 = self.ask_redis(arbiter, None, request, PUBSUB_TIMEOUT).await.into_iter().map(receivers).sum();
-        remote + local.await.unwrap_or(0)
+        let remote = self.ask_redis(arbiter, None, request, PUBSUB_TIMEOUT);
+        async move { remote.await.into_iter().map(receivers).sum::<u64>() + local.await.unwrap_or(0) }
     }
 
     /// Delivers a message to this node's subscribers, and then calls `on_done` with their number.
@@ -93,21 +99,24 @@ impl NodeHandle {
         counts
     }
 
-    async fn ask_redis(
+    /// Sends the request at once.
+    fn ask_redis(
         &self,
         arbiter: usize,
         peers: Option<Vec<StoreId>>,
         request: RedisRequest,
         timeout: Duration,
-    ) -> Vec<RedisResponse> {
+    ) -> impl Future<Output = Vec<RedisResponse>> + use<> {
         let mut answers = self.ask_peers(arbiter, peers, timeout, move |id| ToReplica::Redis { id, request });
-        let mut responses = vec![];
-        while let Some(answer) = answers.recv().await {
-            if let ToCoordinator::Redis { response, .. } = answer {
-                responses.push(response);
+        async move {
+            let mut responses = vec![];
+            while let Some(answer) = answers.recv().await {
+                if let ToCoordinator::Redis { response, .. } = answer {
+                    responses.push(response);
+                }
             }
+            responses
         }
-        responses
     }
 
     /// Serves a peer's request. Only a query takes long.
@@ -115,8 +124,11 @@ impl NodeHandle {
         let redis = &self.redis;
         match request {
             RedisRequest::EnableCollections => _ = redis.gate.enable(),
-            // The link passes these to a Coordinator, a Replica or `deliver`.
-            RedisRequest::Forward(_) | RedisRequest::Pages { .. } | RedisRequest::Publish { .. } => {}
+            // The link passes these to a Coordinator, a Replica, the groups or `deliver`.
+            RedisRequest::Forward(_)
+            | RedisRequest::Group(_)
+            | RedisRequest::Pages { .. }
+            | RedisRequest::Publish { .. } => {}
             RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             RedisRequest::Query { key, values, program } => {
                 let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;

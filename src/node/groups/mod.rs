@@ -1,0 +1,136 @@
+//! The interface between a node and the Raft groups of its transactional buckets.
+//!
+//! The groups are in the crate `kv-transactions`, which depends on this one. The node passes them work through the
+//! trait [`Groups`], and they use its disk and links through [`Services`].
+
+mod services;
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::request::Failure;
+use kv_core::transfer::Objects;
+use kv_wire::group::GroupReport;
+use kv_wire::list::{ListPage, ListRequest};
+
+pub use self::services::{Responder, Services};
+use crate::coordinator::messages::OrderedCall;
+use crate::env::Moment;
+use crate::transfer::Reports;
+
+pub type Pending<T> = BoxFuture<'static, Result<T, Failure>>;
+
+pub trait Groups: Any + Send + Sync {
+    /// Runs a request for a key of a transactional bucket.
+    fn submit(&self, call: OrderedCall);
+
+    /// Handles a message from the groups of another node.
+    fn serve(&self, from: StoreId, message: Bytes, responder: Responder);
+
+    fn list(&self, request: ListRequest, deadline: Moment) -> Pending<ListPage>;
+
+    /// Asks the leader of every group.
+    fn reports(&self) -> BoxFuture<'static, Vec<GroupReport>>;
+
+    /// The groups that this node leads.
+    fn own_reports(&self) -> Vec<GroupReport>;
+
+    /// Fails unless every member responds, supports transactional buckets and has no key of this ordinary bucket.
+    fn check_empty(&self, bucket: Bytes) -> Pending<()>;
+
+    /// A snapshot of this node's replica that has every acknowledged write.
+    fn snapshot(&self, bucket: Bytes) -> Pending<Arc<dyn BackupSource>>;
+
+    /// Whether the replica of any group on this node has keys.
+    fn has_keys(&self) -> bool;
+
+    /// Whether this store has joined and left the groups of a partition, or all groups, as the ring requires.
+    fn has_moved(&self, partition: Option<Partition>) -> bool;
+}
+
+/// A snapshot that a backup reads.
+pub trait BackupSource: Send + Sync {
+    /// One page of objects, in the order of their stored keys. May block on the disk.
+    fn read(&self, after: Option<Bytes>, strays: bool) -> Result<Objects, String>;
+}
+
+/// Where the parts of a node find its groups, which start after them.
+#[derive(Clone, Default)]
+pub struct GroupsHandle(Arc<OnceLock<Weak<dyn Groups>>>);
+
+impl GroupsHandle {
+    pub fn set(&self, groups: Weak<dyn Groups>) {
+        self.0.get_or_init(|| groups);
+    }
+
+    pub fn get(&self) -> Result<Arc<dyn Groups>, Failure> {
+        self.0.get().and_then(Weak::upgrade).ok_or(Failure::ShuttingDown)
+    }
+}
+
+/// Withholds the progress reports of a rebalance until the groups have moved too.
+pub(crate) struct GatedReports {
+    pub reports: Arc<dyn Reports>,
+    pub groups: GroupsHandle,
+    pub ring: crate::view::SharedRing,
+}
+
+impl GatedReports {
+    fn has_moved(&self, partition: Option<Partition>) -> bool {
+        self.ring.load().buckets.groups().is_empty() || self.groups.get().is_ok_and(|all| all.has_moved(partition))
+    }
+
+    fn moved(&self, mut partitions: Vec<(Partition, Epoch)>) -> Vec<(Partition, Epoch)> {
+        partitions.retain(|(partition, _)| self.has_moved(Some(*partition)));
+        partitions
+    }
+}
+
+impl Reports for GatedReports {
+    fn arrived(&self, partitions: Vec<(Partition, Epoch)>) {
+        self.reports.arrived(self.moved(partitions));
+    }
+
+    fn drained(&self, partitions: Vec<(Partition, Epoch)>) {
+        self.reports.drained(self.moved(partitions));
+    }
+
+    fn emptied(&self, change: u64) {
+        if self.has_moved(None) {
+            self.reports.emptied(change);
+        }
+    }
+
+    fn unsynced(&self, partitions: BTreeSet<Partition>) {
+        self.reports.unsynced(partitions);
+    }
+}
+
+/// Counts the transactions over several keys of ordinary buckets, which are atomic only per key.
+#[derive(Default)]
+pub struct NonAtomicTransactions(Mutex<BTreeMap<Bytes, u64>>);
+
+impl NonAtomicTransactions {
+    /// `bucket` must be a Redis database, of which there is a limited number.
+    pub fn record(&self, bucket: &Bytes) {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = counts.entry(bucket.clone()).or_default();
+        *count += 1;
+        if *count == 1 {
+            log::warn!(
+                "a client ran MULTI over several keys of bucket {0}, where it is atomic only per key; if the \
+                 application relies on it, empty the bucket and run `kv-cli bucket set {0} transactions=true`",
+                bucket.escape_ascii()
+            );
+        }
+    }
+
+    /// By bucket, since this node started.
+    pub fn counts(&self) -> BTreeMap<Bytes, u64> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}

@@ -1,0 +1,153 @@
+//! What a node provides to its Raft groups: the disk writer, the links and the liveness of its peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use kv_core::id::{Partition, StoreId};
+use kv_core::key::Key;
+use kv_core::request::{Answer, Failure, Interpret, Kind};
+use kv_core::version::Record;
+use kv_storage::{Batch, Engine, Space};
+use kv_wire::message::{ToCoordinator, ToReplica};
+use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
+
+use crate::NodeHandle;
+use crate::coordinator::RequestMetrics;
+use crate::coordinator::messages::UsesBucket;
+use crate::disk::{Disk, Gate};
+use crate::outbox::Outbox;
+use crate::stats::{Counter, Latency};
+use crate::transfer::Watched;
+use crate::view::SharedHealth;
+
+/// Records per engine scan. Each may be as large as `limits.object_bytes_max`.
+const SCAN_STEP: usize = 8;
+
+pub struct Services {
+    pub node: NodeHandle,
+    pub engine: Arc<dyn Engine>,
+    pub disk: Disk,
+    pub gate: Arc<Gate>,
+    /// `None` until the coordination service has accepted this start of the store.
+    pub presence: Watched,
+    /// One per arbiter.
+    pub(crate) health: Vec<SharedHealth>,
+}
+
+impl Services {
+    pub fn store(&self) -> StoreId {
+        self.node.start.store
+    }
+
+    pub fn interpret(&self) -> Interpret {
+        self.node.interpret
+    }
+
+    pub fn is_reachable(&self, arbiter: usize, store: StoreId) -> bool {
+        store == self.store() || self.health[arbiter].load().binary_search(&store).is_ok()
+    }
+
+    /// Queues a batch at once. It succeeds when it is as durable as the sync policy requires.
+    pub fn write(&self, batch: Batch) -> impl Future<Output = Result<(), String>> + use<> {
+        let flushed = self.disk.submit_awaited(batch);
+        async move { flushed.await.map_or(Err("the node is stopping".into()), |result| result.map_err(|e| e.reason)) }
+    }
+
+    /// Sends a message to the groups of a peer at once. `None` if the link fails or the peer does not support groups.
+    pub fn call(
+        &self,
+        arbiter: usize,
+        to: StoreId,
+        message: Bytes,
+        timeout: Duration,
+    ) -> impl Future<Output = Option<Bytes>> + use<> {
+        let request = move |id| ToReplica::Redis { id, request: RedisRequest::Group(message) };
+        let mut answers = self.node.ask_peers(arbiter, Some(vec![to]), timeout, request);
+        async move {
+            match answers.recv().await? {
+                ToCoordinator::Redis { response: RedisResponse::Group(response), .. } => response,
+                _ => None,
+            }
+        }
+    }
+
+    /// Publishes a message at once, and resolves to the number of its receivers.
+    pub fn publish(
+        &self,
+        arbiter: usize,
+        (kind, channel, payload): (TopicKind, Bytes, Bytes),
+    ) -> impl Future<Output = u64> + use<> {
+        self.node.publish(arbiter, kind, channel, payload)
+    }
+
+    /// Adds a client's request to the node's metrics.
+    pub fn record(&self, kind: Kind, took: Duration, result: &Result<Answer, Failure>) {
+        let stats = &self.node.stats;
+        let (counter, latency) =
+            if kind == Kind::Read { (Counter::Reads, Latency::Read) } else { (Counter::Writes, Latency::Write) };
+        stats.count(counter);
+        stats.measure(latency, took);
+        stats.traffic.record(kind, Some(took), result);
+        RequestMetrics::count(stats, kind, result);
+    }
+
+    /// Whether this node coordinates an ordinary request for a key of the bucket.
+    pub async fn uses_bucket(&self, bucket: &Bytes) -> Result<bool, MailboxError> {
+        let mut is_used = false;
+        for coordinator in self.node.coordinators.iter() {
+            is_used |= coordinator.send(UsesBucket(bucket.clone())).await?;
+        }
+        Ok(is_used)
+    }
+
+    /// A key of an ordinary bucket for which this store has a value. Blocks on the disk.
+    pub fn find_key(&self, bucket: &Bytes) -> Result<Option<Key>, String> {
+        let now_ms = self.node.env.wall_ms();
+        for partition in 0..self.node.ring.load().ring.partitions() {
+            let prefix = Key::new(bucket.clone(), "").stored(Partition(partition as u16));
+            let mut after = Some(prefix.clone());
+            while let Some(from) = after.take() {
+                let records = self.engine.scan(Space::Objects, &prefix, Some(&from), SCAN_STEP);
+                for (stored, record) in records.map_err(|error| error.to_string())? {
+                    if !Record::decode(&record).is_ok_and(|record| record.object.is_deleted(now_ms)) {
+                        return Ok(Some(Key::new(bucket.clone(), stored.slice(prefix.len()..))));
+                    }
+                    after = Some(stored);
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Answers a peer's message. Dropping it tells the peer that there is no answer.
+pub struct Responder {
+    id: u64,
+    outbox: Arc<Outbox<ToCoordinator>>,
+    response: Option<Bytes>,
+}
+
+impl Responder {
+    pub(crate) fn new(id: u64, outbox: Arc<Outbox<ToCoordinator>>) -> Responder {
+        Responder { id, outbox, response: None }
+    }
+
+    pub fn send(mut self, response: Bytes) {
+        self.response = Some(response);
+    }
+
+    /// Whether the link has ended.
+    pub fn is_closed(&self) -> bool {
+        self.outbox.is_closed()
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        let response = RedisResponse::Group(self.response.take());
+        // If the link is closed, the peer has already failed the request.
+        let _ = self.outbox.push(ToCoordinator::Redis { id: self.id, response });
+    }
+}
