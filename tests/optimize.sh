@@ -15,7 +15,8 @@ checks=(-C debug-assertions=off -C overflow-checks=on --cfg debug_assertions -A 
 [[ $name != kv_lua && $name != kv_server ]] || checks=(-C debug-assertions=on)
 case $kind:$name in
     library:kv_api | library:kv_client | library:kv_coordination | library:kv_core | library:kv_lua | library:kv_node | \
-        library:kv_redis | library:kv_resp | library:kv_storage | library:kv_wire | test:nookeeper | test:simulation)
+        library:kv_redis | library:kv_resp | library:kv_storage | library:kv_transactions | library:kv_wire | \
+        test:nookeeper | test:simulation)
         exec "$@" "${checks[@]}" -C codegen-units=1 -C opt-level=1
         ;;
     *:___ | *:) exec "$@" ;; # Cargo's queries

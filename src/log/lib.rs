@@ -9,7 +9,7 @@ pub use log::log as with_target;
 pub use log::{Level, LevelFilter, Record};
 
 /// The target of each crate's root. The programs are not listed, because they log under their own names.
-const CRATES: [(&str, &str); 14] = [
+const CRATES: [(&str, &str); 15] = [
     ("kv_api", "kv::api"),
     ("kv_client", "kv::client"),
     ("kv_common", "kv::api"),
@@ -23,6 +23,7 @@ const CRATES: [(&str, &str); 14] = [
     ("kv_redis", "kv::api::resp"),
     ("kv_storage", "kv::storage"),
     ("kv_testing", "kv::testing"),
+    ("kv_transactions", "kv::transactions"),
     ("kv_wire", "kv::wire"),
 ];
 

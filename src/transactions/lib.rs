@@ -1,0 +1,3 @@
+//! Transactional buckets.
+
+pub mod state;

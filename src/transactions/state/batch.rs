@@ -1,0 +1,75 @@
+//! The contents of a log entry.
+
+use bytes::Bytes;
+use kv_core::id::Epoch;
+use kv_core::version::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::strings::Strings;
+
+/// The part of the state that is not in the map.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Header {
+    pub batch: BatchId,
+    /// The size of all batches so far.
+    pub log_bytes: u64,
+    /// The leader's clock. It never decreases.
+    pub time_ms: u64,
+    /// The latest version of any record.
+    pub version: Timestamp,
+    /// The number of keys that have ever been created.
+    pub creations: u64,
+    pub namespace: u64,
+    pub totals: Totals,
+    /// No key expires earlier.
+    pub next_expiry_ms: u64,
+    /// The latest attempt to make the bucket ordinary.
+    pub closing: Epoch,
+    pub is_closed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct BatchId {
+    /// The Raft term in which the batch was executed.
+    pub term: u64,
+    pub number: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Totals {
+    pub keys: u64,
+    pub expiring: u64,
+    pub bytes: u64,
+    /// The XOR of all records' checksums. A replica compares its disk with this.
+    pub digest: u64,
+}
+
+impl Header {
+    /// When keys should next be checked for expiry.
+    pub fn expiry_due_ms(&self) -> Option<u64> {
+        (self.totals.expiring > 0).then_some(self.next_expiry_ms)
+    }
+}
+
+/// The effects of some requests.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Batch {
+    /// The predecessor that the batch was executed on.
+    pub base: BatchId,
+    pub header: Header,
+    /// Keys and values in turn, as [`Strings`]. An empty value removes its key.
+    #[serde(with = "kv_core::blob")]
+    pub changes: Bytes,
+    /// The hashes of the names that the batch creates, for `WATCH`.
+    pub created: Vec<u64>,
+}
+
+impl Batch {
+    /// What an entry occupies in the log besides its changes.
+    pub const OVERHEAD_BYTES: usize = 160;
+
+    pub fn changes(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let mut strings = Strings(self.changes.clone());
+        std::iter::from_fn(move || strings.next().zip(strings.next()))
+    }
+}

@@ -1,0 +1,339 @@
+//! Runs the requests of one leader's term, in order.
+//!
+//! Execution is speculative: the caller must hold back the outcomes of a [sealed](Executor::seal) batch until it is
+//! committed or, if it has no changes, until a majority has confirmed the leadership.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use foldhash::HashMap;
+use kv_core::collection::Kind;
+use kv_core::id::StoreId;
+use kv_core::request::Failure;
+use kv_core::{allowance, mutant};
+
+use super::batch::Batch;
+use super::layers::{SharedLayers, describe_damage};
+use super::record::{Record, Value};
+use super::request::{Attempt, Language, Mode, Outcome, Request};
+use super::strings::{self, Strings};
+use super::transaction::{Abort, Input, Progress, Publication, Settings, Transaction};
+use super::waiters::{Ticket, Waiters};
+use super::{keys, native};
+
+/// No step starts once the changes and replies of a batch have this size.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Expiry leaves the rest of a batch to requests.
+const EXPIRY_BYTES_MAX: usize = BATCH_BYTES_MAX / 4;
+
+/// Where the outcome of a request goes.
+pub trait Requester {
+    /// Whether the outcome can no longer be delivered.
+    fn is_closed(&self) -> bool;
+}
+
+pub struct Job<R> {
+    pub origin: StoreId,
+    pub request: Request,
+    pub requester: R,
+}
+
+pub struct Finished<R> {
+    pub requester: R,
+    pub outcome: Outcome,
+    pub messages: Vec<Publication>,
+    /// See [`Request::replicas`].
+    pub replicas: u8,
+}
+
+pub struct Executor<R> {
+    term: u64,
+    transaction: Transaction,
+    queue: VecDeque<Job<R>>,
+    /// The latest attempt of each slot, and when its request first arrived.
+    slots: HashMap<(StoreId, u32), (Attempt, Ticket)>,
+    last_ticket: Ticket,
+    waiters: Waiters<Job<R>>,
+    finished: Vec<Finished<R>>,
+    reply_bytes: usize,
+    replies: BytesMut,
+    /// See [`Transaction::expire`]. `None` after expiry has failed.
+    expired_until: Option<Bytes>,
+    /// Set when stored data was unreadable.
+    pub damage: Option<String>,
+}
+
+/// The result of running a request's steps.
+enum Executed {
+    Replied(Bytes),
+    Blocked(Vec<Bytes>, Kind),
+}
+
+impl<R: Requester> Executor<R> {
+    /// The replica must have applied an entry of `term`. `seed` must be random.
+    pub fn new(term: u64, settings: Arc<Settings>, layers: Arc<SharedLayers>, seed: u64) -> Executor<R> {
+        layers.lock().begin_term(term);
+        Executor {
+            term,
+            transaction: Transaction::new(settings, layers, seed),
+            queue: VecDeque::new(),
+            slots: HashMap::default(),
+            last_ticket: 0,
+            waiters: Waiters::new(),
+            finished: vec![],
+            reply_bytes: 0,
+            replies: BytesMut::new(),
+            expired_until: Some(Bytes::new()),
+            damage: None,
+        }
+    }
+
+    pub fn push(&mut self, job: Job<R>) {
+        self.queue.push_back(job);
+    }
+
+    /// Removes the requests that have not taken effect.
+    pub fn drain(&mut self) -> impl Iterator<Item = Job<R>> {
+        self.waiters.drain().chain(self.queue.drain(..))
+    }
+
+    pub fn expiry_due_ms(&self) -> Option<u64> {
+        let layers = self.transaction.layers.lock();
+        let may_expire = self.expired_until.is_some() && layers.open_bytes() + self.reply_bytes < EXPIRY_BYTES_MAX;
+        layers.speculation.header.expiry_due_ms().filter(|_| may_expire)
+    }
+
+    /// Whether [`Executor::run`] has requests to run, and room for them.
+    pub fn has_work(&self) -> bool {
+        !(self.queue.is_empty() && self.waiters.ready.is_empty()) && self.has_room()
+    }
+
+    /// Runs requests until the open batch is full or the [`allowance`] is spent. No entry may be applied meanwhile.
+    pub fn run(&mut self, input: Input) {
+        let layers = self.transaction.layers.clone();
+        if !layers.lock().is_leading(self.term) {
+            return;
+        }
+        self.transaction.header = layers.lock().speculation.header;
+        self.expire(input);
+        while !is_spent() && self.has_room() {
+            if let Some(key) = self.waiters.ready.pop_front() {
+                if !self.serve_waiters(&key, input) {
+                    self.waiters.ready.push_front(key);
+                }
+            } else if let Some(job) = self.queue.pop_front() {
+                self.start(job, input);
+            } else {
+                break;
+            }
+        }
+        layers.lock().speculation.header = self.transaction.header;
+    }
+
+    /// Closes the open batch. The previous one must have been applied.
+    pub fn seal(&mut self) -> (Option<Batch>, Vec<Finished<R>>) {
+        (self.reply_bytes, self.replies) = (0, BytesMut::new());
+        (self.transaction.layers.lock().seal(), std::mem::take(&mut self.finished))
+    }
+
+    fn has_room(&self) -> bool {
+        self.transaction.layers.lock().open_bytes() + self.reply_bytes + self.replies.len() < BATCH_BYTES_MAX
+    }
+
+    fn expire(&mut self, input: Input) {
+        let now_ms = input.now_ms.max(self.transaction.now_ms());
+        while self.transaction.header.expiry_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
+            && self.transaction.layers.lock().open_bytes() < EXPIRY_BYTES_MAX
+            && let Some(after) = self.expired_until.clone()
+        {
+            match self.transact(input, |transaction, _| transaction.expire(after)) {
+                Err(_) if is_spent() => return,
+                result => self.expired_until = result.ok().map(|(until, _)| until),
+            }
+        }
+    }
+
+    fn start(&mut self, job: Job<R>, input: Input) {
+        let Request { slot, attempt, .. } = job.request;
+        let (latest, ticket) = self.slots.entry((job.origin, slot)).or_default();
+        if attempt < *latest {
+            return;
+        }
+        self.waiters.remove(*ticket);
+        if std::mem::replace(latest, attempt).request() != attempt.request() {
+            self.last_ticket += 1;
+            *ticket = self.last_ticket;
+        }
+        let ticket = *ticket;
+        let result = match self.recorded_replies(&job, input) {
+            Ok(Some(replies)) => Ok(Executed::Replied(replies)),
+            Ok(None) if job.request.mode == Mode::Cancel => Ok(Executed::Replied(Bytes::new())),
+            Ok(None) if self.transaction.header.is_closed && !native::is_close(&job.request) => {
+                let moved = Failure::Moved { epoch: self.transaction.header.closing };
+                return self.finish(job, Outcome::Failed(moved.into()));
+            }
+            Ok(None) => self.execute(job.origin, &job.request, input),
+            Err(abort) if is_spent() => Err(abort),
+            // Only another replica can tell whether the request has taken effect.
+            Err(_) => return,
+        };
+        match result {
+            Ok(Executed::Blocked(keys, kind)) => self.waiters.insert(ticket, job, keys, kind),
+            Err(_) if is_spent() => self.queue.push_front(job),
+            result => self.finish(job, self.outcome(result)),
+        }
+    }
+
+    fn recorded_replies(&mut self, job: &Job<R>, input: Input) -> Result<Option<Bytes>, Abort> {
+        let Request { slot, attempt, .. } = job.request;
+        if attempt.retry == 0 || mutant!(RunForwardedTwice) {
+            return Ok(None);
+        }
+        let key = keys::replies(job.origin, slot);
+        let (recorded, _) = self.transact(input, |transaction, _| Ok(transaction.layers.lock().get(&key)?))?;
+        let recorded = recorded.and_then(Attempt::decode_replies);
+        Ok(recorded.filter(|(request, _)| *request == attempt.request()).map(|(_, replies)| replies))
+    }
+
+    /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served.
+    fn execute(&mut self, origin: StoreId, request: &Request, input: Input) -> Result<Executed, Abort> {
+        let mut has_effects = false;
+        for (index, step) in Strings(request.steps.clone()).enumerate() {
+            if index > 0 && !(self.waiters.ready.is_empty() && self.has_room()) {
+                break;
+            }
+            let messages = self.transaction.messages.len();
+            match self.transact(input, |transaction, replies| run_step(request, step, transaction, replies)) {
+                Ok((Progress::Blocked(keys, kind), _)) if request.mode == Mode::Wait => {
+                    self.replies.clear();
+                    return Ok(Executed::Blocked(keys, kind));
+                }
+                Ok((_, has_effect)) => has_effects |= has_effect,
+                Err(abort) if index == 0 => return Err(abort),
+                Err(_) => break,
+            }
+            let published = self.transaction.messages[messages..].iter();
+            self.reply_bytes += published.map(|(_, channel, payload)| channel.len() + payload.len()).sum::<usize>();
+        }
+        let replies = Bytes::copy_from_slice(&self.replies);
+        self.replies.clear();
+        if has_effects {
+            let key = keys::replies(origin, request.slot);
+            self.transaction.layers.lock().put(key.into(), request.attempt.encode_replies(&replies));
+        }
+        Ok(Executed::Replied(replies))
+    }
+
+    /// Serves the requests that wait for `key`, oldest first. Returns `false` if it must be called again.
+    fn serve_waiters(&mut self, key: &Bytes, input: Input) -> bool {
+        let mut from = 0;
+        while self.has_room() {
+            let found = self.transact(input, |transaction, _| transaction.get(key));
+            let Ok((Some(Record { value: Value::Collection(collection), .. }), _)) = found else { return !is_spent() };
+            let Some((ticket, job)) = self.waiters.next(key, collection.kind(), from) else { return true };
+            from = ticket + 1;
+            if job.requester.is_closed() {
+                self.waiters.remove(ticket);
+                continue;
+            }
+            let (origin, request) = (job.origin, job.request.clone());
+            self.transaction.ready_key = Some(key.clone());
+            let result = self.execute(origin, &request, input);
+            self.transaction.ready_key = None;
+            match result {
+                Ok(Executed::Blocked(..)) => {}
+                Err(_) if is_spent() => break,
+                result => {
+                    let job = self.waiters.remove(ticket).expect("execution removes no waiter");
+                    self.finish(job, self.outcome(result));
+                }
+            }
+        }
+        false
+    }
+
+    /// Runs `body` atomically. Also returns whether it had an effect.
+    fn transact<T>(
+        &mut self,
+        input: Input,
+        body: impl FnOnce(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
+    ) -> Result<(T, bool), Abort> {
+        let (transaction, earlier_replies) = (&mut self.transaction, self.replies.len());
+        transaction.begin(input);
+        let result = body(transaction, &mut self.replies).and_then(|result| Ok((result, transaction.commit()?)));
+        if let Err(abort) = &result {
+            transaction.roll_back();
+            self.replies.truncate(earlier_replies);
+            if let (Abort::Read(error), false) = (abort, is_spent()) {
+                self.damage = Some(describe_damage(error));
+            }
+        }
+        transaction.written.drain(..).for_each(|name| self.waiters.on_write(name));
+        result
+    }
+
+    fn outcome(&self, result: Result<Executed, Abort>) -> Outcome {
+        let Settings { node, bytes_max, .. } = *self.transaction.settings;
+        let reason = match result {
+            Ok(Executed::Replied(replies)) => return Outcome::Replies(replies),
+            Ok(Executed::Blocked(..)) => unreachable!("a blocked request has no outcome yet"),
+            Err(Abort::TooLarge) => {
+                return Outcome::Failed(Box::new(Failure::Invalid(format!(
+                    "the transaction's changes or replies exceed {bytes_max} bytes (a quarter of \
+                     limits.message_bytes_max); nothing was written. Split it"
+                ))));
+            }
+            Err(Abort::DiskFull) => "the disks of the bucket's replicas are nearly full, so it accepts only removals \
+                                     and TTL changes until space is freed (storage.disk_free_bytes_min)"
+                .into(),
+            Err(Abort::Read(error)) => format!(
+                "its replica of the bucket is damaged ({}); try again, because a healthy replica takes over",
+                describe_damage(&error)
+            ),
+        };
+        Outcome::Failed(Failure::Unavailable { node, reason }.into())
+    }
+
+    fn finish(&mut self, Job { request, requester, .. }: Job<R>, outcome: Outcome) {
+        self.reply_bytes += size_of::<Finished<R>>() + if let Outcome::Replies(all) = &outcome { all.len() } else { 0 };
+        let messages = std::mem::take(&mut self.transaction.messages);
+        self.finished.push(Finished { requester, outcome, messages, replicas: request.replicas });
+    }
+}
+
+/// Runs the first steps of a request that only reads on the committed state. No entry may be applied meanwhile.
+pub fn read_committed(
+    request: &Request,
+    settings: Arc<Settings>,
+    layers: &Arc<SharedLayers>,
+    now_ms: u64,
+) -> Result<Bytes, Abort> {
+    let speculation = std::mem::take(&mut layers.lock().speculation);
+    let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
+    transaction.header = layers.lock().header();
+    let (mut steps, mut replies, mut result) = (Strings(request.steps.clone()), BytesMut::new(), Ok(()));
+    while let Some(step) = steps.next().filter(|_| result.is_ok() && replies.len() < BATCH_BYTES_MAX) {
+        transaction.begin(Input { now_ms, is_disk_full: false });
+        result = run_step(request, step, &mut transaction, &mut replies).map(drop);
+        transaction.roll_back();
+    }
+    layers.lock().speculation = speculation;
+    result.map(|()| replies.freeze())
+}
+
+fn run_step(
+    request: &Request,
+    step: Bytes,
+    transaction: &mut Transaction,
+    out: &mut BytesMut,
+) -> Result<Progress, Abort> {
+    let execute = if request.language == Language::Redis { transaction.settings.redis } else { native::execute };
+    let start = out.len();
+    let progress = strings::put_with(out, |out| execute(&request.context, step, transaction, out))?;
+    if out.len() - start > transaction.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(progress) }
+}
+
+fn is_spent() -> bool {
+    allowance::spend(0).is_err()
+}

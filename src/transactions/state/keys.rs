@@ -1,0 +1,72 @@
+//! The keys of the state's map. Each starts with a *namespace* and the byte of its kind. `FLUSHDB` moves on to the next
+//! namespace, and each replica deletes the earlier ones in the background.
+//!
+//! | kind | rest of the key | value |
+//! |---|---|---|
+//! | `k` | partition, name | a record. Listings and backups need this order. |
+//! | `p` | tree, slot | a page of a collection |
+//! | `x` | expiry time, name | a placeholder |
+//! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
+
+use bytes::Bytes;
+use kv_core::id::{Partition, StoreId};
+
+pub const RECORD: u8 = b'k';
+const PAGE: u8 = b'p';
+pub const EXPIRY: u8 = b'x';
+const REPLIES: u8 = b'r';
+
+/// A namespace and a kind.
+pub type Section = [u8; 9];
+
+pub fn section(namespace: u64, kind: u8) -> Section {
+    let mut section = [kind; _];
+    section[..8].copy_from_slice(&namespace.to_be_bytes());
+    section
+}
+
+/// Whether `key` was flushed before `namespace` began.
+pub fn is_flushed(key: &[u8], namespace: u64) -> bool {
+    *key < namespace.to_be_bytes()[..]
+}
+
+pub fn record(namespace: u64, partition: Partition, name: &[u8]) -> Vec<u8> {
+    [&section(namespace, RECORD)[..], &partition.0.to_be_bytes(), name].concat()
+}
+
+pub fn parse_record(key: &Bytes) -> (Partition, Bytes) {
+    let (partition, name) = split(key);
+    (Partition(u16::from_be_bytes(partition)), name)
+}
+
+/// The start of the keys of a collection's pages.
+pub fn tree(namespace: u64, tree: u64) -> Bytes {
+    [&section(namespace, PAGE)[..], &tree.to_be_bytes()].concat().into()
+}
+
+pub fn page(tree: &[u8], slot: u64) -> Vec<u8> {
+    [tree, &slot.to_be_bytes()].concat()
+}
+
+pub fn expiry(namespace: u64, at_ms: u64, name: &[u8]) -> Vec<u8> {
+    [&section(namespace, EXPIRY)[..], &at_ms.to_be_bytes(), name].concat()
+}
+
+pub fn parse_expiry(key: &Bytes) -> (u64, Bytes) {
+    let (at_ms, name) = split(key);
+    (u64::from_be_bytes(at_ms), name)
+}
+
+/// The start of the keys of one origin's replies.
+pub fn origin(origin: StoreId) -> Vec<u8> {
+    [&section(u64::MAX, REPLIES)[..], &origin.0.to_be_bytes()].concat()
+}
+
+pub fn replies(origin: StoreId, slot: u32) -> Vec<u8> {
+    [&section(u64::MAX, REPLIES)[..], &origin.0.to_be_bytes(), &slot.to_be_bytes()].concat()
+}
+
+fn split<const N: usize>(key: &Bytes) -> ([u8; N], Bytes) {
+    let field = key[size_of::<Section>()..].first_chunk().expect("the key has the fields of its kind");
+    (*field, key.slice(size_of::<Section>() + N..))
+}

@@ -1,0 +1,287 @@
+//! The state's map. A read looks through these layers in order, and an empty value hides those below it.
+//!
+//! | layer | contents |
+//! |---|---|
+//! | open | executed by the leader, and not yet proposed |
+//! | proposed | in the log, and not yet committed |
+//! | committed | applied since the last checkpoint began |
+//! | frozen | being written by a checkpoint |
+//! | checkpointed | in the storage engine, with a cache on the leader |
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use foldhash::HashMap;
+use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
+use kv_core::collection::{PageError, PageResult, PageSource};
+use kv_core::key::Key;
+use kv_core::mutant;
+
+use super::batch::{Batch, BatchId, Header};
+use super::cache::Cache;
+use super::keys::{self, Section};
+use super::strings;
+
+/// An entry's share of a hash table.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// Entries per scan. Each may have a value of the maximum size.
+const SCAN_STEP: usize = 32;
+/// The work units of a lookup in the storage engine, and of adding a key to an index.
+const ENGINE_COST: usize = 256;
+const INDEX_COST: usize = 16;
+
+/// A `WATCH` of an absent key fails once more keys than this have been created.
+const CREATED_MAX: usize = 1 << 18;
+
+pub type Pairs = Vec<(Bytes, Bytes)>;
+
+/// The part of the map that checkpoints have written.
+pub trait Checkpointed: Send + Sync {
+    fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>>;
+
+    /// Up to `limit` entries whose keys start with `prefix` and are greater than `after`, in order.
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs>;
+}
+
+pub fn describe_damage(error: &PageError) -> String {
+    if let PageError::Unreadable(reason) = error { reason.clone() } else { "stored data fails its checksum".into() }
+}
+
+#[derive(Default)]
+struct Layer {
+    values: Arc<HashMap<Bytes, Bytes>>,
+    /// The sorted keys of the sections that have been scanned. Most layers never need one.
+    indexes: BTreeMap<Section, BTreeSet<Bytes>>,
+    /// Includes replaced values, which share their allocation with others.
+    bytes: usize,
+}
+
+impl Layer {
+    fn insert(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
+        self.bytes += key.len() + value.len();
+        if let Some(index) = key.first_chunk().and_then(|section| self.indexes.get_mut(section)) {
+            index.insert(key.clone());
+        }
+        Arc::make_mut(&mut self.values).insert(key, value)
+    }
+
+    fn memory(&self) -> usize {
+        self.bytes + ENTRY_OVERHEAD_BYTES * self.values.len()
+    }
+
+    fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<Pairs> {
+        let section: &Section = prefix.first_chunk().expect("a scan stays within a section");
+        if !self.indexes.contains_key(section) {
+            allowance::spend(INDEX_COST * self.values.len())?;
+            self.indexes.insert(*section, self.values.keys().filter(|key| key.starts_with(section)).cloned().collect());
+        }
+        let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+        let keys = self.indexes[section].range::<[u8], _>((start, Bound::Unbounded));
+        let keys = keys.take_while(|key| key.starts_with(prefix));
+        Ok(keys.filter_map(|key| Some((key.clone(), self.values.get(key)?.clone()))).take(SCAN_STEP).collect())
+    }
+}
+
+/// What only the leader has.
+#[derive(Default)]
+pub(super) struct Speculation {
+    /// `None` unless this replica leads.
+    term: Option<u64>,
+    open: Layer,
+    proposed: Layer,
+    /// Continues [`Layers::created`] through both layers.
+    pub created: Vec<u64>,
+    /// The header after the open layer.
+    pub header: Header,
+}
+
+pub struct Layers {
+    pub(super) speculation: Speculation,
+    header: Header,
+    /// The latest of [`Batch::created`]. Every replica keeps them, so that `WATCH` survives a change of leader.
+    created: VecDeque<u64>,
+    committed: Layer,
+    frozen: Layer,
+    cache: Cache,
+    checkpointed: Box<dyn Checkpointed>,
+}
+
+impl Layers {
+    pub fn new(header: Header, checkpointed: Box<dyn Checkpointed>) -> Layers {
+        let (speculation, created, committed, frozen) = Default::default();
+        Layers { speculation, header, created, committed, frozen, cache: Cache::new(0), checkpointed }
+    }
+
+    /// The header of the committed state.
+    pub fn header(&self) -> Header {
+        self.header
+    }
+
+    pub fn committed_bytes(&self) -> usize {
+        self.committed.memory()
+    }
+
+    pub fn resize_cache(&mut self, bytes_max: usize) {
+        self.cache.resize(bytes_max);
+    }
+
+    /// The replica must have applied an entry of `term`.
+    pub fn begin_term(&mut self, term: u64) {
+        self.end_term();
+        (self.speculation.term, self.speculation.header) = (Some(term), self.header);
+    }
+
+    /// Drops everything that is not committed.
+    pub fn end_term(&mut self) {
+        self.speculation.term = None;
+        if !mutant!(ApplyOnWrongBase) {
+            self.speculation = Speculation::default();
+        }
+    }
+
+    pub fn is_leading(&self, term: u64) -> bool {
+        self.speculation.term == Some(term)
+    }
+
+    /// Applies the batch of a committed entry of `term`, unless it was executed in another term or on another state.
+    pub fn apply(&mut self, term: u64, batch: &Batch) -> bool {
+        let is_valid = batch.header.batch.term == term && batch.base == self.header.batch || mutant!(ApplyOnWrongBase);
+        if is_valid {
+            batch.changes().for_each(|(key, value)| _ = self.committed.insert(key, value));
+            self.committed.bytes += Batch::OVERHEAD_BYTES;
+            self.header = batch.header;
+            for hash in &batch.created {
+                if self.created.len() == CREATED_MAX {
+                    self.created.pop_front();
+                }
+                self.created.push_back(*hash);
+            }
+            self.speculation.created.drain(..batch.created.len().min(self.speculation.created.len()));
+            match self.is_leading(term) {
+                true => self.speculation.proposed = Layer::default(),
+                false => self.end_term(),
+            }
+        }
+        is_valid
+    }
+
+    /// Begins a checkpoint, and returns the changes that it must write.
+    pub fn freeze(&mut self) -> Arc<HashMap<Bytes, Bytes>> {
+        self.frozen = std::mem::take(&mut self.committed);
+        if mutant!(CheckpointAheadOfLog) {
+            for (key, value) in self.speculation.proposed.values.iter().chain(&*self.speculation.open.values) {
+                self.frozen.insert(key.clone(), value.clone());
+            }
+        }
+        self.frozen.values.clone()
+    }
+
+    /// Must be called with all of the frozen changes before [`Layers::end_checkpoint`].
+    pub fn refresh_cache(&mut self, changes: &[(Bytes, Bytes)]) {
+        changes.iter().for_each(|(key, value)| self.cache.insert(key, value));
+    }
+
+    pub fn end_checkpoint(&mut self) {
+        self.frozen = Layer::default();
+    }
+
+    pub(super) fn get(&mut self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        let layers = [&self.speculation.open, &self.speculation.proposed, &self.committed, &self.frozen];
+        let value = match layers.iter().find_map(|layer| layer.values.get(key)).cloned().or_else(|| self.cache.get(key))
+        {
+            Some(value) => value,
+            None => {
+                allowance::spend(ENGINE_COST)?;
+                let value = self.checkpointed.get(key)?.unwrap_or_default();
+                self.cache.insert(key, &value);
+                value
+            }
+        };
+        allowance::spend(value.len() / BYTES_PER_WORK_UNIT)?;
+        Ok(Some(value).filter(|value| !value.is_empty()))
+    }
+
+    /// Some entries whose keys start with `prefix` and follow `after`, and the key to continue after, if any.
+    pub(super) fn scan(&mut self, prefix: &[u8], after: &[u8]) -> PageResult<(Pairs, Option<Bytes>)> {
+        allowance::spend(ENGINE_COST + SCAN_STEP * INDEX_COST)?;
+        let mut pages = vec![self.checkpointed.scan(prefix, after, SCAN_STEP)?];
+        for layer in [&mut self.frozen, &mut self.committed, &mut self.speculation.proposed, &mut self.speculation.open]
+        {
+            pages.push(layer.scan(prefix, after)?);
+        }
+        allowance::spend(pages.iter().flatten().map(|(_, value)| value.len() / BYTES_PER_WORK_UNIT).sum())?;
+        let end = pages.iter().filter_map(|page| page.get(SCAN_STEP - 1)).map(|(key, _)| key).min().cloned();
+        let mut merged = BTreeMap::new();
+        merged.extend(pages.into_iter().flatten().filter(|(key, _)| end.as_ref().is_none_or(|end| key <= end)));
+        Ok((merged.into_iter().filter(|(_, value)| !value.is_empty()).collect(), end))
+    }
+
+    /// Whether a name with this hash may be among the last `count` that were created.
+    pub(super) fn may_have_created(&self, hash: u64, count: u64) -> PageResult<bool> {
+        if count > (self.created.len() + self.speculation.created.len()) as u64 {
+            return Ok(true);
+        }
+        allowance::spend(count as usize / BYTES_PER_WORK_UNIT)?;
+        Ok(self.created.iter().chain(&self.speculation.created).rev().take(count as usize).any(|other| *other == hash))
+    }
+
+    /// Writes to the open layer, and returns what [`Layers::undo`] needs.
+    pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
+        let key_bytes = key.len();
+        let replaced = self.speculation.open.insert(key, value);
+        self.speculation.open.bytes -= replaced.as_ref().map_or(0, |replaced| key_bytes + replaced.len());
+        replaced
+    }
+
+    pub(super) fn undo(&mut self, key: Bytes, replaced: Option<Bytes>) {
+        let open = &mut self.speculation.open;
+        open.bytes -= Arc::make_mut(&mut open.values).remove(&key).map_or(0, |value| key.len() + value.len());
+        if let Some(replaced) = replaced {
+            open.insert(key, replaced);
+        }
+    }
+
+    pub(super) fn open_bytes(&self) -> usize {
+        self.speculation.open.memory()
+    }
+
+    /// Makes the open layer the proposed one, unless it is empty. The previous batch must have been applied.
+    pub(super) fn seal(&mut self) -> Option<Batch> {
+        let Speculation { term, open, proposed, created, header } = &mut self.speculation;
+        let term = term.filter(|_| !open.values.is_empty())?;
+        let mut changes = BytesMut::with_capacity(open.bytes + 2 * size_of::<u32>() * open.values.len());
+        for (key, value) in open.values.iter() {
+            strings::put(&mut changes, key);
+            strings::put(&mut changes, value);
+        }
+        *proposed = std::mem::take(open);
+        let base = header.batch;
+        header.batch = BatchId { term, number: base.number + 1 };
+        header.log_bytes += (Batch::OVERHEAD_BYTES + changes.len()) as u64;
+        Some(Batch { base, header: *header, changes: changes.freeze(), created: created.clone() })
+    }
+}
+
+/// The layers, shared with the collections that read their pages from them. The lock is held for single operations.
+pub struct SharedLayers(Mutex<Layers>);
+
+impl SharedLayers {
+    pub fn new(layers: Layers) -> Arc<SharedLayers> {
+        Arc::new(SharedLayers(Mutex::new(layers)))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Layers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PageSource for SharedLayers {
+    /// The name in `tree` is from [`keys::tree`].
+    fn page(&self, tree: &Key, slot: u64) -> PageResult<Option<Bytes>> {
+        let page = self.lock().get(&keys::page(&tree.name, slot))?;
+        // This accounts for what commands do with the elements.
+        allowance::spend(page.as_ref().map_or(0, Bytes::len) / 4).map(|()| page)
+    }
+}

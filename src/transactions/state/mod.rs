@@ -1,0 +1,27 @@
+//! The state machine of a transactional bucket. It has no runtime, clock, random source or I/O: time and seeds are
+//! arguments, and stored data comes through the trait [`Checkpointed`].
+//!
+//! The state is an ordered map of byte strings (`keys`, `record`) and a small [`Header`]. The leader's [`Executor`]
+//! runs each step of a [`Request`] in a [`Transaction`], which writes to the topmost of the [`Layers`]. Sealing that
+//! layer yields a [`Batch`] for the log, and every replica applies committed batches to its own layers.
+
+mod batch;
+mod cache;
+mod executor;
+pub mod keys;
+mod layers;
+pub mod native;
+mod record;
+mod request;
+pub mod strings;
+#[cfg(test)]
+mod tests;
+mod transaction;
+mod waiters;
+
+pub use batch::{Batch, Header};
+pub use executor::{Executor, Finished, Job, Requester, read_committed};
+pub use layers::{Checkpointed, Layers, Pairs, SharedLayers, describe_damage};
+pub use record::{Record, StoredRecord, Value};
+pub use request::{Attempt, Language, Mode, Outcome, Request};
+pub use transaction::{Abort, Execute, Input, Progress, Publication, Settings, Transaction, WatchToken};

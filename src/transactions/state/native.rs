@@ -1,0 +1,284 @@
+//! The steps of the native and HTTP APIs, and those that nodes need for themselves.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::bucket::{BlindWrite, Conflict};
+use kv_core::collection::{self, Collection, Contents, Environment, PageResult, PageSource};
+use kv_core::id::{Epoch, StoreId};
+use kv_core::key::Key;
+use kv_core::listing::Cursor;
+use kv_core::request::{self, Answer, Condition, Edit, Edited, Failure, KeyState, Operation};
+use kv_core::version::{Actor, Context, Object};
+use kv_core::{blob, msgpack};
+use kv_wire::compat;
+use kv_wire::list::{ListPage, ListRequest, Listed};
+use serde::{Deserialize, Serialize};
+
+use super::keys;
+use super::layers::SharedLayers;
+use super::record::{Record, StoredRecord, Value};
+use super::request::{Attempt, Language, Request};
+use super::strings::{self, Strings};
+use super::transaction::{Abort, Progress, Transaction};
+
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub enum Step {
+    /// Replies an [`Answer`].
+    Call(Call),
+    /// Replies a [`ListPage`].
+    List(ListRequest),
+    /// Deletes the recorded replies to an origin's requests before `before`, except in the sorted `pending` slots.
+    Confirm { origin: StoreId, before: Attempt, pending: Vec<u32> },
+    /// Refuses all later requests if the bucket is empty, and replies whether it was. Each epoch is decided once.
+    Close(Epoch),
+    /// Does nothing, at a point in the log that follows every acknowledged write.
+    Barrier,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Call {
+    pub operation: Operation,
+    /// Overrides the TTL of a `Put`.
+    pub expires_ms: Option<u64>,
+    /// Whether the caller handles collections, and wants to know if a deleted key existed.
+    pub is_command: bool,
+    pub conflict: Conflict,
+    pub blind_write: BlindWrite,
+}
+
+impl Step {
+    pub fn to_request(&self) -> Request {
+        let mut steps = BytesMut::new();
+        strings::put_with(&mut steps, |out| encode(self, out));
+        Request::new(Language::Native, Bytes::new(), steps.freeze())
+    }
+}
+
+pub(super) fn is_close(request: &Request) -> bool {
+    let is_close = |step: Bytes| matches!(msgpack::decode(&step), Ok(Step::Close(_)));
+    request.language == Language::Native && Strings(request.steps.clone()).all(is_close)
+}
+
+/// The causal context of a version. It has the format of an ordinary bucket's, with the group as its only actor.
+pub fn context_of(group: u64, version: u64) -> Context {
+    // The low byte of a timestamp could mark it as a command's.
+    Context { vector: [(actor_of(group), version)].into_iter().collect(), dots: vec![], time: version & !0xff }
+}
+
+pub fn actor_of(group: u64) -> Actor {
+    Actor { incarnation: group, birth: 1 }
+}
+
+enum Error {
+    Refused(Failure),
+    Aborted(Abort),
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Error {
+        compat::page_error(&failure).map_or(Error::Refused(failure), |error| Error::Aborted(error.into()))
+    }
+}
+
+impl From<Abort> for Error {
+    fn from(abort: Abort) -> Error {
+        Error::Aborted(abort)
+    }
+}
+
+/// The reply is a `Result` with a [`Failure`].
+pub(super) fn execute(
+    _: &Bytes,
+    step: Bytes,
+    transaction: &mut Transaction,
+    out: &mut BytesMut,
+) -> Result<Progress, Abort> {
+    match blob::within(&step, || msgpack::decode(&step)) {
+        Ok(Step::Call(call)) => reply(run_call(call, transaction), out),
+        Ok(Step::List(request)) => reply(list(&request, transaction), out),
+        Ok(Step::Confirm { origin, before, pending }) => reply(confirm(origin, before, &pending, transaction), out),
+        Ok(Step::Close(epoch)) => {
+            let header = &mut transaction.header;
+            if epoch > header.closing {
+                (header.closing, header.is_closed) = (epoch, header.totals.keys == 0);
+            }
+            reply(Ok(header.is_closed), out)
+        }
+        Ok(Step::Barrier) => reply(Ok(()), out),
+        Err(error) => reply::<()>(Err(Failure::Invalid(format!("malformed step: {error}")).into()), out),
+    }
+}
+
+fn reply<T: Serialize>(result: Result<T, Error>, out: &mut BytesMut) -> Result<Progress, Abort> {
+    let result = match result {
+        Ok(value) => Ok(value),
+        Err(Error::Refused(failure)) => Err(failure),
+        Err(Error::Aborted(abort)) => return Err(abort),
+    };
+    encode(&result, out);
+    Ok(Progress::Done)
+}
+
+fn encode(value: &impl Serialize, out: &mut BytesMut) {
+    rmp_serde::encode::write(&mut out.writer(), value).expect("encoding to memory succeeds");
+}
+
+fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> {
+    let Call { operation, expires_ms, is_command, conflict, blind_write } = call;
+    let (key, now_ms, group) = (operation.key().clone(), transaction.now_ms(), transaction.settings.group);
+    let stored = transaction.stored(&key.name)?;
+    // A write that an ordinary bucket would keep as a sibling is refused, so that it replaces nothing unseen.
+    let check_covers = |context: Option<&Bytes>| match (version_in(context, &key, group)?, &stored) {
+        (seen, Some(stored)) if seen != stored.version && conflict == Conflict::Siblings => Err(Failure::BadContext(
+            "it does not cover the current value, and a transactional bucket keeps no siblings; nothing was written"
+                .into(),
+        )),
+        _ => Ok(()),
+    };
+    match operation {
+        Operation::Get { .. } => {
+            if let Some(root) = stored.as_ref().and_then(StoredRecord::root).filter(|_| !is_command) {
+                return Err(collection::wrong_type(root).into());
+            }
+            let context = stored.as_ref().map(|stored| context_of(group, stored.version).encode(&key));
+            let values = Vec::from_iter(stored.map(StoredRecord::into_value));
+            return Ok(Answer::Read { values, context, replicas: vec![transaction.settings.node] });
+        }
+        Operation::Edit { edit, .. } => return run_edit(&key, edit, stored, transaction).map(Answer::Edited),
+        Operation::Put { value, metadata, context, ttl_ms, blind, .. } => {
+            collection::check_metadata(metadata.as_ref())?;
+            transaction.settings.limits.check_value(&value, metadata.as_deref())?;
+            if context.is_some() || !is_command && blind.unwrap_or(blind_write) == BlindWrite::Sibling {
+                check_covers(context.as_ref())?;
+            }
+            let expires_ms = expires_ms.or(ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)));
+            let is_live = expires_ms.is_none_or(|at| at > now_ms);
+            transaction.set(&key.name, is_live.then(|| Record::string(value, metadata, expires_ms)))?;
+        }
+        Operation::Delete { context, .. } => {
+            context.iter().try_for_each(|context| check_covers(Some(context)))?;
+            if stored.is_some() {
+                transaction.set(&key.name, None)?;
+            }
+            if is_command && context.is_none() {
+                return Ok(Answer::Edited(Edited { done: stored.is_some(), before: None, number: 0, context: None }));
+            }
+        }
+        Operation::Merge { object, .. } => {
+            if stored.is_none()
+                && let Some(record) = restored(&object, conflict, now_ms)?
+            {
+                transaction.set(&key.name, Some(record))?;
+            }
+        }
+    }
+    let version = transaction.stored(&key.name)?.map(|stored| stored.version);
+    let context = context_of(group, version.unwrap_or(0)).encode(&key);
+    Ok(Answer::Written { context, siblings: version.is_some().into(), replicas: vec![] })
+}
+
+/// The version that a client has seen, or zero.
+fn version_in(context: Option<&Bytes>, key: &Key, group: u64) -> Result<u64, Failure> {
+    let context = context.map(|context| Context::decode(context, key)).transpose();
+    Ok(context.map_err(|bad| Failure::BadContext(bad.to_string()))?.map_or(0, |seen| seen.highest(actor_of(group))))
+}
+
+/// The pages of one collection, whatever its key is called.
+struct TreePages(Arc<SharedLayers>, Key);
+
+impl PageSource for TreePages {
+    fn page(&self, _: &Key, slot: u64) -> PageResult<Option<Bytes>> {
+        self.0.page(&self.1, slot)
+    }
+}
+
+fn run_edit(
+    key: &Key,
+    mut edit: Edit,
+    stored: Option<StoredRecord>,
+    transaction: &mut Transaction,
+) -> Result<Edited, Error> {
+    let settings = transaction.settings.clone();
+    if let Condition::Unchanged { since } = &edit.condition {
+        let version = stored.as_ref().map_or(0, |stored| stored.version);
+        let holds = version_in(since.as_ref(), key, settings.group)? == version;
+        edit.condition = if holds == stored.is_some() { Condition::Present } else { Condition::Absent };
+    }
+    let tree = transaction.tree_key(stored.as_ref().and_then(|stored| stored.tree).unwrap_or(0));
+    let pages = Arc::new(TreePages(transaction.layers.clone(), tree));
+    let mut state = KeyState::new(key.clone(), Vec::from_iter(stored.map(StoredRecord::into_value)), None)
+        .with_environment(Environment { pages, ..transaction.environment() });
+    let edited = state.execute(&edit, settings.interpret, &settings.limits, transaction.now_ms())?;
+    if !state.is_changed() {
+        return Ok(edited);
+    }
+    let expires_ms = state.expires_ms();
+    let record = match state.collection()? {
+        Some(collection) => Some(Record { value: Value::Collection(collection), metadata: None, expires_ms }),
+        None => state.string().map(|value| Record::string(value.clone(), state.metadata().cloned(), expires_ms)),
+    };
+    transaction.set(&key.name, record)?;
+    let version = transaction.stored(&key.name)?.map_or(0, |stored| stored.version);
+    Ok(Edited { context: Some(context_of(settings.group, version).encode(key)), ..edited })
+}
+
+/// The value of an object from a backup.
+fn restored(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<Record>, Failure> {
+    let malformed = |reason: String| Failure::Invalid(format!("the object is malformed: {reason}"));
+    kv_core::allowance::spend(object.len()).map_err(|error| Failure::Invalid(error.to_string()))?;
+    let values = request::Value::all(&Object::decode(object).map_err(|error| malformed(error.0))?, now_ms);
+    if values.len() > 1 && conflict == Conflict::Siblings {
+        return Err(Failure::Siblings { count: values.len() as u32 });
+    }
+    let Some(request::Value { bytes, metadata, expires_ms, .. }) = values.into_iter().next() else { return Ok(None) };
+    if !collection::is_marker(metadata.as_ref()) {
+        return Ok(Some(Record::string(bytes, metadata, expires_ms)));
+    }
+    let contents = Contents::from_whole(&bytes).map_err(|error| malformed(error.to_string()))?;
+    let value = Value::Collection(Collection::from_contents(&contents));
+    Ok((!contents.is_empty()).then_some(Record { value, metadata: None, expires_ms }))
+}
+
+/// As in an ordinary bucket, a page has keys of one partition.
+fn list(request: &ListRequest, transaction: &mut Transaction) -> Result<ListPage, Error> {
+    let (partitions, group) = (transaction.settings.partitions, transaction.settings.group);
+    let start = request.cursor.as_ref().map_or(Ok(Cursor::START), |cursor| Cursor::decode(cursor, partitions));
+    let start = start.map_err(|bad| Failure::Invalid(bad.to_string()))?;
+    let (partition, mut next, mut keys, mut bytes) = (start.partition, Some(start), vec![], 0);
+    'page: while let Some(cursor) = next.take_if(|next| next.partition == partition) {
+        let found;
+        (found, next) = transaction.list(&cursor, &request.prefix)?;
+        for (name, record) in found {
+            bytes += size_of::<Listed>() + name.len() + if request.values { record.value.len() } else { 0 };
+            let context = request.values.then(|| context_of(group, record.version).encode(&transaction.key(&name)));
+            let values = Vec::from_iter(request.values.then(|| record.into_value()));
+            keys.push(Listed { name: name.clone(), values, context });
+            if keys.len() >= request.keys_max as usize || bytes >= PAGE_BYTES_MAX {
+                next = Some(Cursor { partition, after: Some(name) });
+                break 'page;
+            }
+        }
+    }
+    let partitions_done = next.as_ref().map_or(partitions, |next| next.partition.0.into());
+    Ok(ListPage { keys, next: next.map(|next| next.encode()), partitions_done, partitions })
+}
+
+fn confirm(origin: StoreId, before: Attempt, pending: &[u32], transaction: &mut Transaction) -> Result<(), Error> {
+    let (prefix, mut next) = (keys::origin(origin), Some(Bytes::new()));
+
+    while let Some(after) = next {
+        let recorded;
+        (recorded, next) = transaction.scan(&prefix, &after)?;
+        for (key, replies) in recorded {
+            let is_pending =
+                key.last_chunk().is_some_and(|slot| pending.binary_search(&u32::from_be_bytes(*slot)).is_ok());
+            if !is_pending && Attempt::decode_replies(replies).is_none_or(|(request, _)| request < before.request()) {
+                transaction.put(key, Bytes::new())?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! The value of a key, as commands see it and as it is stored.
+
+use bytes::{Buf, BufMut, Bytes};
+use kv_core::collection::{self, Collection, PageError, PageResult, patch};
+use kv_core::request;
+use kv_core::version::{Timestamp, wall_ms};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+const CHECKSUM_BYTES: usize = size_of::<u64>();
+
+/// A value of one of Redis's data types.
+#[derive(Clone, Debug)]
+pub enum Value {
+    String(Bytes),
+    Collection(Collection),
+}
+
+impl Value {
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Value::String(_) => "string",
+            Value::Collection(collection) => collection.kind().name(),
+        }
+    }
+
+    /// The size that the limits apply to.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Value::String(bytes) => bytes.len(),
+            Value::Collection(collection) => collection.bytes(),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Record {
+    pub value: Value,
+    /// Written through other APIs, such as an HTTP content type. In-place updates keep it.
+    pub metadata: Option<Bytes>,
+    /// Milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+}
+
+impl Record {
+    #[inline]
+    pub fn string(bytes: Bytes, metadata: Option<Bytes>, expires_ms: Option<u64>) -> Record {
+        Record { value: Value::String(bytes), metadata, expires_ms }
+    }
+}
+
+/// Encoded as: checksum, version, one bit for each optional number, those numbers, metadata, value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoredRecord {
+    /// Covers the name and the rest of the encoding, and through a root's hashes all of its pages.
+    pub checksum: u64,
+    /// Increases with each write to the bucket.
+    pub version: Timestamp,
+    pub expires_ms: Option<u64>,
+    /// Set for a collection. It identifies the pages, so that a rename does not move them.
+    pub tree: Option<u64>,
+    pub metadata: Option<Bytes>,
+    /// A string, or the root of a collection.
+    pub value: Bytes,
+}
+
+impl StoredRecord {
+    /// Also sets the checksum.
+    pub fn encode(&mut self, name: &[u8]) -> Bytes {
+        let metadata = self.metadata.as_deref();
+        let numbers = [self.expires_ms, self.tree, metadata.map(|metadata| metadata.len() as u64)];
+        let metadata = metadata.unwrap_or_default();
+        let head_bytes = 1 + size_of::<u64>() * (2 + numbers.iter().flatten().count());
+        let mut out = Vec::with_capacity(head_bytes + metadata.len() + self.value.len());
+        out.put_u64(0);
+        out.put_u64(self.version);
+        out.put_u8(numbers.iter().rfold(0, |bits, number| bits << 1 | u8::from(number.is_some())));
+        numbers.into_iter().flatten().for_each(|number| out.put_u64(number));
+        out.extend_from_slice(metadata);
+        out.extend_from_slice(&self.value);
+        self.checksum = xxh3_64_with_seed(&out[CHECKSUM_BYTES..], xxh3_64(name));
+        out[..CHECKSUM_BYTES].copy_from_slice(&self.checksum.to_be_bytes());
+        out.into()
+    }
+
+    pub fn decode(name: &[u8], mut bytes: Bytes) -> PageResult<StoredRecord> {
+        let checksum = bytes.try_get_u64().map_err(|_| PageError::Corrupt)?;
+        if checksum != xxh3_64_with_seed(&bytes, xxh3_64(name)) {
+            return Err(PageError::Corrupt);
+        }
+        let (version, bits) = (bytes.get_u64(), bytes.get_u8());
+        let [expires_ms, tree, metadata_bytes] = [1, 2, 4].map(|bit| (bits & bit != 0).then(|| bytes.get_u64()));
+        let metadata = metadata_bytes.map(|length| bytes.split_to(length as usize));
+        Ok(StoredRecord { checksum, version, expires_ms, tree, metadata, value: bytes })
+    }
+
+    pub fn is_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|at| at <= now_ms)
+    }
+
+    /// The size of the value, with the pages of a collection.
+    pub fn bytes(&self) -> usize {
+        let value = if self.tree.is_some() { patch::whole_bytes(&self.value) } else { self.value.len() };
+        value + self.metadata.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// The root, if this is a collection.
+    pub fn root(&self) -> Option<&Bytes> {
+        self.tree.map(|_| &self.value)
+    }
+
+    /// As a read of an ordinary bucket would return it.
+    pub fn into_value(self) -> request::Value {
+        let metadata = self.tree.map(|_| collection::MARKER.into()).or(self.metadata);
+        request::Value { bytes: self.value, metadata, written_ms: wall_ms(self.version), expires_ms: self.expires_ms }
+    }
+}

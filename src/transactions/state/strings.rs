@@ -1,0 +1,34 @@
+//! Sequences of byte strings in one buffer, each after its length. They decode without an allocation.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+pub fn put(out: &mut BytesMut, string: &[u8]) {
+    out.put_u32(string.len() as u32);
+    out.extend_from_slice(string);
+}
+
+/// Appends what `write` appends as one string.
+pub fn put_with<T>(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut) -> T) -> T {
+    out.put_u32(0);
+    let start = out.len();
+    let result = write(out);
+    let length = (out.len() - start) as u32;
+    out[start - LENGTH_BYTES..start].copy_from_slice(&length.to_be_bytes());
+    result
+}
+
+/// Yields the strings of a buffer.
+#[derive(Clone)]
+pub struct Strings(pub Bytes);
+
+impl Iterator for Strings {
+    type Item = Bytes;
+
+    #[inline]
+    fn next(&mut self) -> Option<Bytes> {
+        let length = self.0.try_get_u32().ok()? as usize;
+        (length <= self.0.len()).then(|| self.0.split_to(length))
+    }
+}
