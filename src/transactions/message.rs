@@ -1,0 +1,159 @@
+//! The messages between the groups of different nodes. Any of them may be lost, and each is safe to send again.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kv_core::id::{Epoch, StoreId};
+use kv_core::{blob, msgpack};
+use kv_wire::group::GroupReport;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::raft::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
+use crate::state::{Outcome, Pairs, Request};
+
+#[derive(Serialize, Deserialize)]
+pub enum Envelope {
+    Group {
+        #[serde(with = "kv_core::blob")]
+        bucket: Bytes,
+        group: u64,
+        message: Message,
+    },
+    /// Asks why this ordinary bucket cannot become transactional. Answered by an `Option<String>`.
+    CheckEmpty(Bytes),
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Message {
+    /// Answered by `Executed` or `NotLeader`. Without an answer, the request may or may not take effect.
+    Execute(Route, Request),
+    /// Answered by `Status`. From the leader, it is also the heartbeat.
+    Status(Option<Heartbeat>),
+    /// Dropped unless the receiver runs this replica of this generation.
+    Raft(u32, ReplicaId, Box<RaftMessage>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum RaftMessage {
+    Append(AppendEntriesRequest<Types>),
+    Vote(VoteRequest<ReplicaId>),
+    /// The next part of the snapshot that the receiver collects in `area`. Answered by `Done` once it is durable.
+    Chunk {
+        area: u64,
+        number: u64,
+        pairs: Pairs,
+    },
+    /// Follows the last chunk. Answered by `Installed`.
+    Install {
+        vote: Vote,
+        chunks: u64,
+        checkpoint: Box<Checkpoint>,
+    },
+    /// The leader of this term has stopped writing, and asks the receiver to start an election. Answered by `Done`.
+    TakeOver(u64),
+    /// Answered by `Done` once the receiver has applied this index.
+    AwaitApplied(u64),
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Response {
+    Executed(Executed),
+    /// This attempt had no effect.
+    NotLeader,
+    Status(Box<Status>),
+    Appended(AppendEntriesResponse<ReplicaId>),
+    Voted(Box<VoteResponse<ReplicaId>>),
+    Installed(Vote),
+    Done,
+}
+
+impl Response {
+    pub fn into_status(self) -> Option<Status> {
+        if let Response::Status(status) = self { Some(*status) } else { None }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Executed {
+    pub outcome: Outcome,
+    /// A replica that has applied this index has the state that the request saw and left.
+    pub index: u64,
+    /// For each message that the request published. Empty if the replies were recorded earlier.
+    pub receivers: Vec<u64>,
+    /// The replicas that are known to have the batch. Only for native requests, and those that wait for replicas.
+    pub holders: Vec<StoreId>,
+}
+
+/// One leader's term. A request is valid only there, so a delayed copy cannot run under a later leader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Route {
+    pub generation: u32,
+    pub term: u64,
+    pub leader: StoreId,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Heartbeat {
+    pub route: Route,
+    /// No replica needs the log up to this index.
+    pub purged: Option<u64>,
+    /// The receiver's replica, if it has lost entries that it had acknowledged.
+    pub reverted: Option<ReplicaId>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Status {
+    pub store: StoreId,
+    /// The ring that the node acts on. `None` until it has read its disk.
+    pub epoch: Option<Epoch>,
+    pub replica: Option<ReplicaStatus>,
+    /// Set by a leader that reaches a majority.
+    pub leading: Option<Leading>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    pub id: ReplicaId,
+    pub generation: u32,
+    pub is_running: bool,
+    pub is_damaged: bool,
+    /// The disk has failed or hangs.
+    pub is_stalled: bool,
+    pub is_full: bool,
+    pub term: u64,
+    pub last_log: Option<LogId>,
+    pub applied: Option<LogId>,
+    /// The leader, if it is reachable and has sent a heartbeat recently.
+    pub leader: Option<StoreId>,
+    /// Two sets during a change, which both need a majority.
+    pub voters: Vec<BTreeSet<ReplicaId>>,
+}
+
+impl ReplicaStatus {
+    pub fn is_healthy(&self) -> bool {
+        self.is_running && !self.is_damaged && !self.is_stalled
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Leading {
+    pub route: Route,
+    pub is_serving: bool,
+    /// The voters and learners, including those whose removal is not committed.
+    pub members: BTreeSet<ReplicaId>,
+    pub applied: Option<LogId>,
+    pub report: GroupReport,
+}
+
+pub fn encode(value: &impl Serialize) -> Bytes {
+    const USUAL_BYTES: usize = 256;
+    let mut out = Vec::with_capacity(USUAL_BYTES);
+    rmp_serde::encode::write(&mut out, value).expect("encoding to memory succeeds");
+    out.into()
+}
+
+pub fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, String> {
+    blob::within(bytes, || msgpack::decode(bytes)).map_err(|error| error.to_string())
+}

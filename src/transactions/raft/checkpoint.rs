@@ -1,0 +1,155 @@
+//! Writes the committed changes to the storage engine, and removes what flushes and snapshots leave behind.
+//!
+//! A checkpoint is written in small sorted batches, between which the log's writes get their turn. It need not be
+//! atomic, because applying the log again gives the same result.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_storage::{Batch, Space};
+use tokio::time::timeout;
+
+use super::machine::Machine;
+use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, DATA, numbered};
+use super::types::Checkpoint;
+use crate::host::{Share, lock};
+use crate::state::keys;
+
+/// The longest time between a change and the checkpoint that has it.
+const INTERVAL: Duration = Duration::from_secs(3);
+const LAYER_BYTES_MIN: usize = 256 << 10;
+const LAYER_BYTES_MAX: usize = 64 << 20;
+const BATCH_CHANGES_MAX: usize = 1024;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+impl Machine {
+    /// The size of the committed layer at which a checkpoint begins.
+    pub(super) fn layer_bytes_max(&self) -> usize {
+        let host = &self.storage.host;
+        let for_all = host.node().config.node.storage.records_bytes() as usize / 2;
+        (for_all / host.shared.writers.load(Ordering::Relaxed).max(1)).clamp(LAYER_BYTES_MIN, LAYER_BYTES_MAX)
+    }
+
+    /// Waits while the checkpoints are behind. Call it before the log grows.
+    pub async fn make_room(&self) -> Result<(), String> {
+        while self.layers.lock().committed_bytes() >= 2 * self.layer_bytes_max() {
+            if self.storage.is_closed() {
+                return Err("the replica has stopped".into());
+            }
+            self.checkpoint_due.notify_one();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Ok(())
+    }
+
+    /// Runs until the replica stops.
+    pub async fn maintain(self: Arc<Machine>) {
+        let checkpoints = async {
+            let (mut current, mut share) =
+                (self.current.subscribe(), Share::new(&self.storage.host, |all| &all.writers));
+            loop {
+                let durable = lock(&self.durable).applied;
+                share.set_active(self.applied() > durable);
+                drop(current.wait_for(|current| current.applied > durable).await);
+                share.set_active(true);
+                let is_due = async {
+                    while self.layers.lock().committed_bytes() < self.layer_bytes_max() {
+                        self.checkpoint_due.notified().await;
+                    }
+                };
+                let _ = timeout(INTERVAL, is_due).await;
+                if self.checkpoint(|_| ()).await.is_err() {
+                    return;
+                }
+            }
+        };
+        let sweeps = async {
+            while self.sweep().await.is_ok() {
+                self.sweep_due.notified().await;
+            }
+        };
+        tokio::join!(checkpoints, sweeps);
+    }
+
+    /// Writes everything that has been applied, and calls `then` while the engine has exactly that state. It must be
+    /// polled to its end, unless the replica stops.
+    pub(super) async fn checkpoint<T>(&self, then: impl FnOnce(Checkpoint) -> T) -> Result<T, String> {
+        let _checkpointing = self.checkpointing.lock().await;
+        let previous = lock(&self.durable).clone();
+        let (frozen, checkpoint) = {
+            let mut layers = self.layers.lock();
+            let checkpoint = self.current.borrow().clone();
+            if self.storage.is_closed() {
+                return Err("the replica has stopped".into());
+            } else if checkpoint.applied == previous.applied {
+                return Ok(then(checkpoint));
+            }
+            (layers.freeze(), checkpoint)
+        };
+        let (host, namespace, area) =
+            (&self.storage.host, checkpoint.header.namespace, self.storage.area(checkpoint.area));
+        let unsorted = frozen.clone();
+        let changes =
+            host.blocking(move || sorted(unsorted.iter().filter(|(key, _)| !keys::is_flushed(key, namespace)))).await;
+        let (mut rest, mut batch, mut written) = (&changes[..], Batch::default(), 0);
+        self.storage.put(&mut batch, CHECKPOINT_TARGET, &checkpoint.applied);
+        while !rest.is_empty() {
+            let (mut count, limit) = (0, written + BATCH_BYTES_MAX);
+            while let Some((key, value)) = rest.get(count).filter(|_| count < BATCH_CHANGES_MAX && written < limit) {
+                // The value is a slice of a log entry, which the engine would keep in memory.
+                let stored = (!value.is_empty()).then(|| Bytes::copy_from_slice(value));
+                batch.changes.push((Space::Meta, area.key(key).into(), stored));
+                (count, written) = (count + 1, written + value.len());
+            }
+            self.layers.lock().refresh_cache(&rest[..count]);
+            rest = &rest[count..];
+            if !rest.is_empty() {
+                self.storage.write(std::mem::take(&mut batch)).await?;
+            }
+        }
+        self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
+        self.storage.write(batch).await?;
+        self.layers.lock().end_checkpoint();
+        *lock(&self.durable) = checkpoint.clone();
+        host.blocking(move || drop((frozen, changes))).await;
+        if namespace == previous.header.namespace {
+            let bytes = previous.header.totals.bytes + written as u64;
+            self.storage.note_garbage(bytes.saturating_sub(checkpoint.header.totals.bytes));
+        } else {
+            self.sweep_due.notify_one();
+        }
+        Ok(then(checkpoint))
+    }
+
+    /// Removes the flushed namespaces, and the areas that are no longer in use.
+    async fn sweep(&self) -> Result<(), String> {
+        let (storage, mut after) = (&self.storage, vec![]);
+        loop {
+            let (engine, prefix) = (storage.engine().clone(), storage.key(&[DATA]));
+            let next_area = move || {
+                let (key, _) = engine.scan(Space::Meta, &prefix, Some(&after), 1).ok()?.pop()?;
+                key[prefix.len()..].first_chunk().copied().map(u64::from_be_bytes)
+            };
+            let Some(area) = storage.host.blocking(next_area).await else { return Ok(()) };
+            let (durable, stored) = (lock(&self.durable).clone(), storage.area(area));
+            if area == durable.area {
+                let end = stored.key(&durable.header.namespace.to_be_bytes());
+                storage.remove_range(stored.prefix, Some(end)).await?;
+            } else if area != self.incoming_area.load(Ordering::Relaxed) {
+                storage.remove_range(stored.prefix, None).await?;
+            }
+            let Some(next) = area.checked_add(1) else { return Ok(()) };
+            after = storage.key(&numbered(DATA, next));
+        }
+    }
+}
+
+fn sorted<'a>(changes: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> Vec<(Bytes, Bytes)> {
+    // Most comparisons end within the first bytes, which saves reading the keys from all over the heap.
+    let start = |key: &Bytes| std::array::from_fn(|index| key.get(index).copied().unwrap_or(0));
+    let mut changes = Vec::from_iter(changes.map(|(key, value)| (u128::from_be_bytes(start(key)), key, value)));
+    changes.sort_unstable();
+    changes.into_iter().map(|(_, key, value)| (key.clone(), value.clone())).collect()
+}

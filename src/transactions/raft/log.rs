@@ -1,0 +1,260 @@
+//! The Raft log and vote.
+//!
+//! openraft replicates an entry only after the leader has flushed it, which puts two fsyncs in sequence. This log
+//! therefore reports the leader's own batches as flushed at once. That is safe because nothing acts on a commit before
+//! [`Log::await_durable`]: neither the state machine nor a message to a follower. A leader that loses such an entry in
+//! a crash must win a new term, so it cannot write another entry with the same ID.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt::Debug;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kv_storage::{Batch, Space};
+use openraft::storage::{LogFlushed, RaftLogStorage};
+use openraft::{CommittedLeaderId, EntryPayload, LogIdOptionExt, LogState, RaftLogReader};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::storage::{BOUNDS, CHECKPOINT, CHECKPOINT_TARGET, LOG, Storage, VOTE, numbered};
+use super::types::{Checkpoint, Entry, LogId, RaftResult, ReplicaId, Types, Vote, fatal};
+use crate::host::lock;
+
+/// The durable entries that stay in memory for slower followers.
+const TAIL_BYTES_MAX: usize = 1 << 20;
+/// No further entry joins a message of this size.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Bounds {
+    purged: Option<LogId>,
+    last: Option<LogId>,
+}
+
+struct State {
+    bounds: Bounds,
+    vote: Vote,
+    /// The last entries.
+    tail: VecDeque<Entry>,
+    tail_bytes: usize,
+}
+
+pub struct Log {
+    storage: Arc<Storage>,
+    own: ReplicaId,
+    state: Mutex<State>,
+    /// Held during each write, so that one that is retried keeps its place.
+    writing: Arc<tokio::sync::Mutex<()>>,
+    /// The first index that was reported as flushed and is not. Zero once the storage has been closed.
+    unflushed: watch::Sender<u64>,
+}
+
+fn weight(entry: &Entry) -> usize {
+    size_of::<Entry>() + if let EntryPayload::Normal(batch) = &entry.payload { batch.changes.len() } else { 0 }
+}
+
+impl Log {
+    pub fn open(storage: Arc<Storage>, own: ReplicaId) -> Result<Arc<Log>, String> {
+        let bounds = storage.read(&storage.key(BOUNDS))?.unwrap_or_default();
+        let mut vote: Vote = storage.read(&storage.key(VOTE))?.unwrap_or_default();
+        vote.committed &= vote.leader_id.voted_for() != Some(own);
+        let state = Mutex::new(State { bounds, vote, tail: VecDeque::new(), tail_bytes: 0 });
+        Ok(Arc::new(Log { storage, own, state, writing: Arc::default(), unflushed: watch::Sender::new(u64::MAX) }))
+    }
+
+    /// The changes that make `voters` the only members, whatever the log says. Raft must not be running.
+    pub fn force_voters(&self, voters: BTreeSet<ReplicaId>) -> Batch {
+        let (State { bounds, vote, .. }, mut batch) = (&*lock(&self.state), Batch::default());
+        // All founders of a new group write the same first entry.
+        let mut log_id = LogId::default();
+        if let Some(last) = bounds.last {
+            let term = vote.leader_id.term + 1;
+            log_id = LogId::new(CommittedLeaderId::new(term, self.own), last.index + 1);
+            self.storage.put(&mut batch, VOTE, &Vote::new(term, self.own));
+        }
+        let payload = EntryPayload::Membership(openraft::Membership::new(vec![voters], ()));
+        self.storage.put(&mut batch, &numbered(LOG, log_id.index), &Entry { log_id, payload });
+        self.storage.put(&mut batch, BOUNDS, &Bounds { last: Some(log_id), ..*bounds });
+        batch
+    }
+
+    pub fn last(&self) -> Option<LogId> {
+        self.bounds().last
+    }
+
+    pub fn purged(&self) -> Option<u64> {
+        self.bounds().purged.index()
+    }
+
+    pub async fn await_durable(&self, index: u64) -> Result<(), String> {
+        let mut unflushed = self.unflushed.subscribe();
+        match unflushed.wait_for(|first| *first > index || *first == 0).await.as_deref() {
+            Ok(1..) => Ok(()),
+            _ => Err("the replica has stopped".into()),
+        }
+    }
+
+    fn bounds(&self) -> Bounds {
+        lock(&self.state).bounds
+    }
+
+    /// The entries of `range` that exist, until they have `bytes_max`.
+    async fn entries(self: &Arc<Log>, range: Range<u64>, bytes_max: usize) -> RaftResult<Vec<Entry>> {
+        let is_in_memory = lock(&self.state).tail.front().is_some_and(|first| first.log_id.index <= range.start);
+        let log = self.clone();
+        let read = move || {
+            let (mut entries, mut bytes, Bounds { purged, last }) = (vec![], 0, log.bounds());
+            for index in range.start.max(purged.next_index())..range.end.min(last.next_index()) {
+                let Some(entry) = log.entry(index)? else { break };
+                bytes += weight(&entry);
+                entries.push(entry);
+                if bytes >= bytes_max {
+                    break;
+                }
+            }
+            Ok(entries)
+        };
+        if is_in_memory { read() } else { self.storage.host.blocking(read).await }.map_err(fatal)
+    }
+
+    /// `None` if the entry has been removed meanwhile.
+    fn entry(&self, index: u64) -> Result<Option<Entry>, String> {
+        let in_memory =
+            |tail: &VecDeque<Entry>| tail.get(index.checked_sub(tail.front()?.log_id.index)? as usize).cloned();
+        if let Some(entry) = in_memory(&lock(&self.state).tail) {
+            return Ok(Some(entry));
+        }
+        let stored = self.storage.read(&self.storage.key(&numbered(LOG, index)))?;
+        let State { bounds, tail, .. } = &*lock(&self.state);
+        match stored.or_else(|| in_memory(tail)) {
+            None if (bounds.purged.next_index()..bounds.last.next_index()).contains(&index) => {
+                Err(format!("entry {index} of the Raft log is missing"))
+            }
+            entry => Ok(entry),
+        }
+    }
+
+    /// Changes the bounds, and returns the batch that stores them and removes these entries.
+    fn remove(&self, indexes: Range<u64>, bounds: Bounds) -> Batch {
+        let (mut state, mut batch) = (lock(&self.state), Batch::default());
+        state.tail.retain(|entry| !indexes.contains(&entry.log_id.index));
+        (state.bounds, state.tail_bytes) = (bounds, state.tail.iter().map(weight).sum());
+        indexes.for_each(|index| batch.remove(Space::Meta, self.storage.key(&numbered(LOG, index))));
+        self.storage.put(&mut batch, BOUNDS, &bounds);
+        batch
+    }
+}
+
+impl RaftLogReader<Types> for Arc<Log> {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: R,
+    ) -> RaftResult<Vec<Entry>> {
+        let start = match range.start_bound() {
+            Bound::Included(start) => *start,
+            Bound::Excluded(before) => before + 1,
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(last) => last + 1,
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => u64::MAX,
+        };
+        self.entries(start..end, usize::MAX).await
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> RaftResult<Vec<Entry>> {
+        let vote = lock(&self.state).vote;
+        let entries = self.entries(start..end, MESSAGE_BYTES_MAX).await?;
+        // The replication of a deposed leader ends with a delay, and its log may have been rewritten by then.
+        let is_leader = lock(&self.state).vote == vote && vote.leader_id.voted_for() == Some(self.own);
+        let is_whole = entries.first().is_some_and(|first| first.log_id.index == start);
+        Ok(if is_leader && is_whole { entries } else { vec![] })
+    }
+}
+
+impl RaftLogStorage<Types> for Arc<Log> {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> RaftResult<LogState<Types>> {
+        let Bounds { purged, last } = self.bounds();
+        Ok(LogState { last_purged_log_id: purged, last_log_id: last })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> RaftResult<()> {
+        let (_writing, mut batch) = (self.writing.lock().await, Batch::default());
+        lock(&self.state).vote = *vote;
+        self.storage.put(&mut batch, VOTE, vote);
+        self.storage.write(batch).await.map_err(fatal)
+    }
+
+    async fn read_vote(&mut self) -> RaftResult<Option<Vote>> {
+        Ok(Some(lock(&self.state).vote))
+    }
+
+    /// Raft applies the log up to here before it starts, which hides a checkpoint that was interrupted.
+    async fn read_committed(&mut self) -> RaftResult<Option<LogId>> {
+        self.storage.read(&self.storage.key(CHECKPOINT_TARGET)).map_err(fatal)
+    }
+
+    async fn append<I: IntoIterator<Item = Entry> + Send>(
+        &mut self,
+        entries: I,
+        flushed: LogFlushed<Types>,
+    ) -> RaftResult<()> {
+        let (writing, mut batch) = (self.writing.clone().lock_owned().await, Batch::default());
+        let (first, is_own_batch) = {
+            let State { bounds, vote, tail, tail_bytes } = &mut *lock(&self.state);
+            // A follower applies its last entry after it has appended the next.
+            while *tail_bytes > TAIL_BYTES_MAX && tail.len() > 1 {
+                *tail_bytes -= tail.pop_front().as_ref().map_or(0, weight);
+            }
+            let (first, mut is_own_batch) = (bounds.last.next_index(), vote.leader_id.voted_for() == Some(self.own));
+            for entry in entries {
+                self.storage.put(&mut batch, &numbered(LOG, entry.log_id.index), &entry);
+                is_own_batch &= matches!(entry.payload, EntryPayload::Normal(_));
+                (bounds.last, *tail_bytes) = (Some(entry.log_id), *tail_bytes + weight(&entry));
+                tail.push_back(entry);
+            }
+            self.storage.put(&mut batch, BOUNDS, bounds);
+            (first, is_own_batch)
+        };
+        if is_own_batch && !self.storage.is_closed() {
+            self.unflushed.send_replace(first);
+            let log = self.clone();
+            tokio::spawn(async move {
+                log.unflushed.send_replace(log.storage.write(batch).await.map_or(0, |()| u64::MAX));
+                drop(writing);
+            });
+        } else {
+            self.storage.write(batch).await.map_err(fatal)?;
+        }
+        flushed.log_io_completed(Ok(()));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, from: LogId) -> RaftResult<()> {
+        let (_writing, Bounds { purged, last }) = (self.writing.lock().await, self.bounds());
+        let previous = self.entries(from.index.saturating_sub(1)..from.index, usize::MAX).await?;
+        let bounds = Bounds { purged, last: previous.first().map(|entry| entry.log_id).or(purged) };
+        self.storage.write(self.remove(from.index..last.next_index(), bounds)).await.map_err(fatal)
+    }
+
+    async fn purge(&mut self, upto: LogId) -> RaftResult<()> {
+        // Raft purges the log while the state machine still installs the snapshot that replaces it.
+        let checkpoint = || self.storage.read::<Checkpoint>(&self.storage.key(CHECKPOINT));
+        while !self.storage.is_closed() && checkpoint().map_err(fatal)?.and_then(|stored| stored.applied) < Some(upto) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        let (_writing, Bounds { purged, last }) = (self.writing.lock().await, self.bounds());
+        // After a crash, a longer log of an older term can be left beside a snapshot.
+        let end = if last < Some(upto) { last.next_index() } else { upto.index + 1 };
+        let batch = self.remove(purged.next_index()..end, Bounds { purged: Some(upto), last: last.max(Some(upto)) });
+        self.storage.write(batch).await.map_err(fatal)
+    }
+}

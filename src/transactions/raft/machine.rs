@@ -1,0 +1,155 @@
+//! Connects the [state](crate::state) to Raft.
+
+use std::io::Cursor;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+
+use kv_storage::Batch;
+use openraft::storage::RaftStateMachine;
+use openraft::{EmptyNode, EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
+use tokio::sync::{Notify, watch};
+
+use super::log::Log;
+use super::storage::{CHECKPOINT, Storage};
+use super::types::{Checkpoint, Entry, LogId, Membership, RaftResult, ReplicaId, Types, fatal};
+use crate::host::lock;
+use crate::message::{decode, encode};
+use crate::state::{Header, Layers, SharedLayers};
+
+pub struct Machine {
+    pub storage: Arc<Storage>,
+    pub log: Arc<Log>,
+    pub layers: Arc<SharedLayers>,
+    /// Held while requests execute and while entries are applied, so that a transaction sees one state.
+    pub turn: Arc<tokio::sync::Mutex<()>>,
+    /// The state after the last applied entry.
+    pub(super) current: watch::Sender<Checkpoint>,
+    /// The last durable checkpoint.
+    pub(super) durable: Mutex<Checkpoint>,
+    /// Held while the map in the engine changes.
+    pub(super) checkpointing: tokio::sync::Mutex<()>,
+    pub(super) checkpoint_due: Notify,
+    /// The number of chunks received into `incoming_area`. Held while a chunk is written or the snapshot installed.
+    pub(super) incoming_chunks: tokio::sync::Mutex<u64>,
+    pub(super) incoming_area: AtomicU64,
+    pub(super) sweep_due: Notify,
+}
+
+impl Machine {
+    pub fn open(storage: Arc<Storage>, log: Arc<Log>) -> Result<Arc<Machine>, String> {
+        let stored: Checkpoint = storage.read(&storage.key(CHECKPOINT))?.unwrap_or_default();
+        if stored.applied.map(|applied| applied.index) < log.purged() {
+            return Err("the checkpoint is older than the Raft log".into());
+        }
+        Ok(Arc::new(Machine {
+            layers: SharedLayers::new(Layers::new(stored.header, Box::new(storage.area(stored.area)))),
+            storage,
+            log,
+            turn: Arc::default(),
+            current: watch::Sender::new(stored.clone()),
+            checkpointing: Default::default(),
+            checkpoint_due: Notify::new(),
+            incoming_chunks: Default::default(),
+            incoming_area: stored.area.into(),
+            sweep_due: Notify::new(),
+            durable: Mutex::new(stored),
+        }))
+    }
+
+    pub fn applied(&self) -> Option<LogId> {
+        self.current.borrow().applied
+    }
+
+    pub fn header(&self) -> Header {
+        self.current.borrow().header
+    }
+
+    /// The last committed membership.
+    pub fn membership(&self) -> Membership {
+        self.current.borrow().membership.clone()
+    }
+
+    /// The last entry of the durable checkpoint, and its [`Header::log_bytes`].
+    pub fn checkpointed(&self) -> Option<(LogId, u64)> {
+        let durable = lock(&self.durable);
+        Some((durable.applied?, durable.header.log_bytes))
+    }
+
+    pub async fn await_applied(&self, index: u64) {
+        // `self` owns the sender, so this cannot fail.
+        let _ = self.current.subscribe().wait_for(|current| current.applied.is_some_and(|at| at.index >= index)).await;
+    }
+}
+
+impl Checkpoint {
+    pub(super) fn to_snapshot(&self) -> Snapshot<Types> {
+        let (last_log_id, last_membership) = (self.applied, self.membership.clone());
+        let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id: String::new() };
+        Snapshot { meta, snapshot: Box::new(Cursor::new(encode(self).into())) }
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Arc<Machine> {
+    async fn build_snapshot(&mut self) -> RaftResult<Snapshot<Types>> {
+        Ok(lock(&self.durable).to_snapshot())
+    }
+}
+
+impl RaftStateMachine<Types> for Arc<Machine> {
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> RaftResult<(Option<LogId>, Membership)> {
+        Ok((self.applied(), self.membership()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> RaftResult<Vec<bool>>
+    where
+        I: IntoIterator<Item = Entry, IntoIter: Send> + Send,
+    {
+        let mut results = vec![];
+        for Entry { log_id, payload } in entries {
+            self.log.await_durable(log_id.index).await.map_err(fatal)?;
+            let _turn = self.turn.lock().await;
+            let mut layers = self.layers.lock();
+            results.push(matches!(&payload, EntryPayload::Normal(batch) if layers.apply(log_id.leader_id.term, batch)));
+            self.current.send_modify(|current| {
+                (current.applied, current.header) = (Some(log_id), layers.header());
+                if let EntryPayload::Membership(membership) = payload {
+                    current.membership = Membership::new(Some(log_id), membership);
+                }
+            });
+            if layers.committed_bytes() >= self.layer_bytes_max() {
+                self.checkpoint_due.notify_one();
+            }
+        }
+        Ok(results)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> RaftResult<Box<Cursor<Vec<u8>>>> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _: &SnapshotMeta<ReplicaId, EmptyNode>,
+        data: Box<Cursor<Vec<u8>>>,
+    ) -> RaftResult<()> {
+        let checkpoint: Checkpoint = decode(&data.into_inner().into()).map_err(fatal)?;
+        let (_checkpointing, mut batch) = (self.checkpointing.lock().await, Batch::default());
+        self.storage.put(&mut batch, CHECKPOINT, &checkpoint);
+        self.storage.write(batch).await.map_err(fatal)?;
+        let _turn = self.turn.lock().await;
+        *self.layers.lock() = Layers::new(checkpoint.header, Box::new(self.storage.area(checkpoint.area)));
+        *lock(&self.durable) = checkpoint.clone();
+        self.current.send_replace(checkpoint);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> RaftResult<Option<Snapshot<Types>>> {
+        Ok(Some(lock(&self.durable).to_snapshot()).filter(|snapshot| snapshot.meta.last_log_id.is_some()))
+    }
+}

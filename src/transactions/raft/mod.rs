@@ -1,0 +1,170 @@
+//! One replica of a group: openraft with its log, state machine and network.
+//!
+//! openraft replicates entries and changes members. Its timers are off, because idle groups must cost nothing and the
+//! links already detect dead peers. Its snapshots are only markers for the last checkpoint: `snapshot` streams the data.
+
+mod checkpoint;
+mod log;
+mod machine;
+mod network;
+pub mod snapshot;
+pub mod storage;
+pub mod types;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft::{Raft, ServerState, SnapshotPolicy};
+use tokio::time::{sleep, timeout};
+
+pub use self::log::Log;
+pub use self::machine::Machine;
+pub use self::network::Network;
+use self::storage::Storage;
+use self::types::{Membership, ReplicaId, Types};
+use crate::host::{Host, lock};
+use crate::message::{RaftMessage, Response};
+
+/// openraft refuses to vote for this long after it has heard from a leader. `election` does that instead.
+const LEASE_MS: u64 = 2;
+/// The entries that one truncation of the log removes.
+const PURGE_ENTRIES_MAX: u64 = 4096;
+
+pub struct Replica {
+    pub id: ReplicaId,
+    pub generation: u32,
+    pub raft: Raft<Types>,
+    pub storage: Arc<Storage>,
+    pub log: Arc<Log>,
+    pub machine: Arc<Machine>,
+    pub network: Arc<Network>,
+    /// The index and [`crate::state::Header::log_bytes`] of the last checkpoint before the log, and of those in it.
+    checkpoints: Mutex<VecDeque<(u64, u64)>>,
+}
+
+impl Replica {
+    /// Fails if the stored state is damaged.
+    pub async fn open(host: &Arc<Host>, id: ReplicaId, generation: u32) -> Result<Replica, String> {
+        let storage = Storage::new(host.clone(), Some(id.incarnation));
+        let log = Log::open(storage.clone(), id)?;
+        let machine = Machine::open(storage.clone(), log.clone())?;
+        let network = Network::new(generation, machine.clone());
+        let config = openraft::Config {
+            cluster_name: host.name(),
+            enable_tick: false,
+            heartbeat_interval: types::NEVER.as_millis() as u64,
+            election_timeout_min: LEASE_MS - 1,
+            election_timeout_max: LEASE_MS,
+            max_payload_entries: 1024,
+            snapshot_policy: SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
+            ..openraft::Config::default()
+        };
+        let raft = Raft::new(id, Arc::new(config), network.clone(), log.clone(), machine.clone()).await;
+        let raft = raft.map_err(|error| error.to_string())?;
+        // The metrics are blank until Raft has started.
+        raft.is_initialized().await.map_err(|error| error.to_string())?;
+        Ok(Replica { id, generation, raft, storage, log, machine, network, checkpoints: Mutex::default() })
+    }
+
+    pub async fn stop(&self) {
+        self.storage.close();
+        // An error means that Raft has stopped already.
+        let _ = self.raft.shutdown().await;
+    }
+
+    pub fn term(&self) -> u64 {
+        self.raft.metrics().borrow().current_term
+    }
+
+    /// The term, if this replica has won it and has applied an entry of it.
+    pub fn leading_term(&self) -> Option<u64> {
+        let term = self.elected_term()?;
+        self.machine.applied().filter(|applied| applied.leader_id.term == term).map(|_| term)
+    }
+
+    pub fn elected_term(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        (metrics.state == ServerState::Leader).then_some(metrics.current_term)
+    }
+
+    /// The latest membership in the log, which may not be committed.
+    pub fn membership(&self) -> Arc<Membership> {
+        self.raft.metrics().borrow().membership_config.clone()
+    }
+
+    pub fn voters(&self) -> Vec<BTreeSet<ReplicaId>> {
+        self.membership().membership().get_joint_config().clone()
+    }
+
+    /// On the leader: the last entry that a member is known to have.
+    pub fn matched(&self, member: ReplicaId) -> Option<u64> {
+        self.raft.metrics().borrow().replication.as_ref()?.get(&member)?.map(|matched| matched.index)
+    }
+
+    /// Roughly the size of the log from `index` on.
+    pub fn log_bytes_from(&self, index: u64) -> u64 {
+        let (checkpoints, total) = (lock(&self.checkpoints), self.machine.header().log_bytes);
+        let start = checkpoints.iter().rfind(|(at, _)| *at <= index).or(checkpoints.front());
+        total.saturating_sub(start.map_or(0, |(_, bytes)| *bytes))
+    }
+
+    /// Takes a step towards truncating the log up to `index`, as far as a checkpoint covers it.
+    pub async fn purge(&self, index: Option<u64>) {
+        let Some((covered, log_bytes)) = self.machine.checkpointed() else { return };
+        let (known, purged) = (self.raft.metrics().borrow().snapshot, self.log.purged());
+        {
+            let mut checkpoints = lock(&self.checkpoints);
+            if checkpoints.back().is_none_or(|(last, _)| *last < covered.index) {
+                checkpoints.push_back((covered.index, log_bytes));
+            }
+            while let Some((_, bytes)) = checkpoints.get(1).copied().filter(|(next, _)| Some(*next) <= purged) {
+                let (_, before) = checkpoints.pop_front().unwrap_or_default();
+                self.storage.note_garbage(bytes.saturating_sub(before));
+            }
+        }
+        let index = index.min(Some(covered.index)).min(Some(purged.unwrap_or(0) + PURGE_ENTRIES_MAX));
+        // An error means that Raft has stopped, which the supervisor notices.
+        if known < Some(covered) {
+            let _ = self.raft.trigger().snapshot().await;
+        } else if let Some(index) = index.filter(|_| index > purged) {
+            let _ = self.raft.trigger().purge_log(index).await;
+        }
+    }
+
+    pub async fn handle(&self, message: RaftMessage) -> Option<Response> {
+        let host = &self.storage.host;
+        let response = match message {
+            // Raft would queue these without a limit.
+            _ if self.storage.is_stalled() => return None,
+            RaftMessage::Append(request) => {
+                if !request.entries.is_empty() {
+                    self.machine.make_room().await.ok()?;
+                }
+                Response::Appended(self.raft.append_entries(request).await.ok()?)
+            }
+            RaftMessage::Vote(request) => {
+                sleep(Duration::from_millis(LEASE_MS + 1)).await;
+                Response::Voted(self.raft.vote(request).await.ok()?.into())
+            }
+            RaftMessage::Chunk { area, number, pairs } => snapshot::receive(&self.machine, area, number, pairs).await?,
+            RaftMessage::Install { vote, chunks, checkpoint } => {
+                snapshot::install(self, vote, chunks, *checkpoint).await?
+            }
+            RaftMessage::TakeOver(term) if term == self.term() => {
+                self.raft.trigger().elect().await.ok().map(|()| Response::Done)?
+            }
+            RaftMessage::TakeOver(_) => return None,
+            RaftMessage::AwaitApplied(index) => {
+                timeout(host.node().config.node.timing.request_timeout(), self.machine.await_applied(index))
+                    .await
+                    .ok()?;
+                Response::Done
+            }
+        };
+        // A recovery may have compared the logs meanwhile.
+        host.is_current(self.generation).then_some(response)
+    }
+}

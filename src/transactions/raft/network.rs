@@ -1,0 +1,203 @@
+//! Carries Raft's messages over the node's links.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft::error::{
+    Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
+};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, SnapshotResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, EmptyNode, LogIdOptionExt, RaftNetwork, RaftNetworkFactory};
+use tokio::sync::Semaphore;
+
+use super::machine::Machine;
+use super::snapshot::Reader;
+use super::types::{Checkpoint, LogId, ReplicaId, Types, Vote};
+use crate::host::lock;
+use crate::message::{Message, RaftMessage, Response};
+
+/// Enough for the largest entry on a slow link. The links detect a dead peer much sooner.
+const TIMEOUT: Duration = Duration::from_secs(300);
+const BACKOFF: Duration = Duration::from_millis(100);
+/// Each batch of reads sends a message to every voter, and waits only for a majority.
+const MESSAGES_IN_FLIGHT_MAX: usize = 32;
+
+type RpcResult<T, E = openraft::error::Infallible> = Result<T, RPCError<ReplicaId, EmptyNode, RaftError<ReplicaId, E>>>;
+
+/// What the leader knows about a member besides Raft's own progress.
+#[derive(Clone, Copy, Default)]
+pub struct PeerState {
+    /// The last entry that it has acknowledged, and in which term.
+    acknowledged: (u64, Option<LogId>),
+    /// It has lost entries that it had acknowledged, so it must be rebuilt.
+    pub is_reverted: bool,
+    /// It gets no entries, because its disk is nearly full and the others suffice.
+    pub is_paused: bool,
+    /// It needs the log from this index on, once it has the snapshot that was last sent to it.
+    pub snapshot_index: Option<u64>,
+}
+
+pub struct Network {
+    generation: u32,
+    machine: Arc<Machine>,
+    peers: Mutex<BTreeMap<ReplicaId, (PeerState, Arc<Semaphore>)>>,
+    announcements: AtomicU64,
+}
+
+impl Network {
+    pub fn new(generation: u32, machine: Arc<Machine>) -> Arc<Network> {
+        Arc::new(Network { generation, machine, peers: Mutex::default(), announcements: AtomicU64::new(0) })
+    }
+
+    pub fn peer<T>(&self, id: ReplicaId, visit: impl FnOnce(&mut PeerState) -> T) -> T {
+        self.with_entry(id, |(state, _)| visit(state))
+    }
+
+    fn with_entry<T>(&self, id: ReplicaId, visit: impl FnOnce(&mut (PeerState, Arc<Semaphore>)) -> T) -> T {
+        let new = || (PeerState::default(), Arc::new(Semaphore::new(MESSAGES_IN_FLIGHT_MAX)));
+        visit(lock(&self.peers).entry(id).or_insert_with(new))
+    }
+
+    /// Raft follows each commit with an empty message, which would delay the next entry by a round trip. Such messages
+    /// are dropped, except for the first after this call.
+    pub fn announce_commit(&self) {
+        self.announcements.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub async fn call(&self, to: ReplicaId, message: RaftMessage) -> Option<Response> {
+        let host = &self.machine.storage.host;
+        if !host.is_current(self.generation) || !host.is_reachable(to.store) {
+            return None;
+        }
+        host.call(to.store, Message::Raft(self.generation, to, message.into()), TIMEOUT).await
+    }
+}
+
+pub struct Connection {
+    network: Arc<Network>,
+    to: ReplicaId,
+    /// The last entry that was acknowledged on this connection, and the number of announcements before that. A
+    /// confirmation of leadership uses a new connection, so its message is never dropped.
+    synced: Option<(Option<LogId>, u64)>,
+}
+
+impl RaftNetworkFactory<Types> for Arc<Network> {
+    type Network = Connection;
+
+    async fn new_client(&mut self, to: ReplicaId, _: &EmptyNode) -> Connection {
+        Connection { network: self.clone(), to, synced: None }
+    }
+}
+
+fn unreachable() -> Unreachable {
+    Unreachable::new(&AnyError::error("the replica does not respond"))
+}
+
+impl Connection {
+    async fn append(&mut self, request: AppendEntriesRequest<Types>) -> Option<AppendEntriesResponse<ReplicaId>> {
+        let (network, term, previous) = (&self.network, request.vote.leader_id.term, request.prev_log_id);
+        let (announcements, is_empty) = (network.announcements.load(Ordering::Relaxed), request.entries.is_empty());
+        if is_empty && self.synced == Some((previous, announcements)) {
+            return Some(AppendEntriesResponse::Success);
+        }
+        let (peer, in_flight) = network.with_entry(self.to, |entry| entry.clone());
+        if peer.is_reverted || peer.is_paused && !is_empty {
+            return None;
+        }
+        let _permit = if is_empty { Some(in_flight.try_acquire().ok()?) } else { None };
+        network.machine.log.await_durable(request.leader_commit.index().unwrap_or(0)).await.ok()?;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let Response::Appended(response) = network.call(self.to, RaftMessage::Append(request)).await? else {
+            return None;
+        };
+        if response.is_success() {
+            self.synced = Some((last, announcements));
+            self.on_acknowledged(term, last);
+        } else if response.is_conflict() && peer.acknowledged.0 == term && previous <= peer.acknowledged.1 {
+            network.peer(self.to, |peer| peer.is_reverted = true);
+            return None;
+        }
+        Some(response)
+    }
+
+    fn on_acknowledged(&self, term: u64, last: Option<LogId>) {
+        self.network.peer(self.to, |peer| peer.acknowledged = peer.acknowledged.max((term, last)));
+    }
+
+    /// Sends a snapshot that is at least as new as `known`, which Raft believes it is sending.
+    async fn send_snapshot(&self, vote: Vote, known: Option<LogId>) -> Option<Vote> {
+        let (Connection { network, to, .. }, host) = (self, &self.network.machine.storage.host);
+        let (area, mut chunks) = (host.random(), 1);
+        // No snapshot is taken for a replica that is down.
+        network.call(*to, RaftMessage::Chunk { area, number: 0, pairs: vec![] }).await?;
+        network.peer(*to, |peer| peer.snapshot_index = known.index());
+        if network.machine.log.purged() > known.index() {
+            return None;
+        }
+        let mut reader = Reader::open(&network.machine, host.node().config.node.transfer.bytes_per_s_max).await.ok()?;
+        let checkpoint = Box::new(Checkpoint { area, ..reader.snapshot.checkpoint.clone() });
+        let (node, keys) = (host.node_of(to.store), checkpoint.header.totals.keys);
+        log::info!("bucket {}: sending a snapshot of {keys} keys to node {node}", host.name());
+        while let Some(pairs) = reader.next().await.ok()? {
+            network.call(*to, RaftMessage::Chunk { area, number: chunks, pairs }).await?;
+            chunks += 1;
+        }
+        let Response::Installed(theirs) = network.call(*to, RaftMessage::Install { vote, chunks, checkpoint }).await?
+        else {
+            return None;
+        };
+        self.on_acknowledged(vote.leader_id.term, known);
+        Some(theirs)
+    }
+}
+
+impl RaftNetwork<Types> for Connection {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<ReplicaId>> {
+        Ok(self.append(request).await.ok_or_else(unreachable)?)
+    }
+
+    async fn vote(&mut self, request: VoteRequest<ReplicaId>, _: RPCOption) -> RpcResult<VoteResponse<ReplicaId>> {
+        match self.network.call(self.to, RaftMessage::Vote(request)).await {
+            Some(Response::Voted(response)) => Ok(*response),
+            _ => Err(unreachable().into()),
+        }
+    }
+
+    /// Only the default of `full_snapshot` calls this.
+    async fn install_snapshot(
+        &mut self,
+        _: InstallSnapshotRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<InstallSnapshotResponse<ReplicaId>, InstallSnapshotError> {
+        Err(unreachable().into())
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::Snapshot<Types>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<ReplicaId>, StreamingError<Types, Fatal<ReplicaId>>> {
+        let theirs = tokio::select! {
+            biased;
+            closed = cancel => return Err(closed.into()),
+            theirs = self.send_snapshot(vote, snapshot.meta.last_log_id) => theirs,
+        };
+        Ok(SnapshotResponse::new(theirs.ok_or_else(unreachable)?))
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(BACKOFF))
+    }
+}

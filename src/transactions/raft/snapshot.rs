@@ -1,0 +1,136 @@
+//! Snapshots of the state: sent to a replica that the log cannot reach, read by backups, and verified periodically.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use kv_core::collection::{PageError, PageResult};
+use kv_core::transfer::Pace;
+use kv_node::env::now;
+use kv_storage::{Batch, Ranges, Space};
+
+use super::Replica;
+use super::machine::Machine;
+use super::storage::{Area, SCAN_STEP};
+use super::types::{Checkpoint, Vote};
+use crate::host::lock;
+use crate::message::Response;
+use crate::state::{Pairs, StoredRecord, describe_damage, keys};
+
+const CHUNK_BYTES: usize = 512 << 10;
+
+/// The state at a checkpoint, in a snapshot of the engine.
+pub struct Snapshot {
+    pub checkpoint: Checkpoint,
+    pub map: Area<Box<dyn Ranges>>,
+}
+
+impl Snapshot {
+    /// Has everything that has been applied.
+    pub async fn take(machine: &Arc<Machine>) -> Result<Snapshot, String> {
+        let machine = machine.clone();
+        let take = async move {
+            let storage = &machine.storage;
+            let (checkpoint, ranges) =
+                machine.checkpoint(|checkpoint| (checkpoint, storage.engine().snapshot())).await?;
+            let (ranges, prefix) = (ranges.map_err(|error| error.to_string())?, storage.area(checkpoint.area).prefix);
+            Ok(Snapshot { checkpoint, map: Area { ranges, prefix } })
+        };
+        // The caller may be cancelled, but a checkpoint must not be.
+        tokio::spawn(take).await.map_err(|error| error.to_string())?
+    }
+
+    /// The entries that follow `after`, and the digest of the records among them.
+    fn chunk(&self, mut after: Bytes) -> PageResult<(Pairs, u64)> {
+        let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
+        let (mut chunk, mut bytes, mut digest) = (vec![], 0, 0);
+        while bytes < CHUNK_BYTES {
+            let pairs = self.map.pairs(b"", &after, SCAN_STEP)?;
+            if pairs.is_empty() {
+                break;
+            }
+            for (key, value) in pairs {
+                if key.starts_with(&records) {
+                    digest ^= StoredRecord::decode(&keys::parse_record(&key).1, value.clone())?.checksum;
+                }
+                (bytes, after) = (bytes + key.len() + value.len(), key.clone());
+                chunk.push((key, value));
+                if bytes >= CHUNK_BYTES {
+                    break;
+                }
+            }
+        }
+        Ok((chunk, digest))
+    }
+}
+
+/// Reads a whole snapshot at a limited rate, and compares it with the digest that the leader computed.
+pub struct Reader {
+    machine: Arc<Machine>,
+    pub snapshot: Arc<Snapshot>,
+    after: Bytes,
+    digest: u64,
+    pace: Pace,
+    began: kv_node::env::Moment,
+}
+
+impl Reader {
+    pub async fn open(machine: &Arc<Machine>, bytes_per_s_max: u64) -> Result<Reader, String> {
+        let (snapshot, began) = (Arc::new(Snapshot::take(machine).await?), now());
+        let after = Bytes::copy_from_slice(&snapshot.checkpoint.header.namespace.to_be_bytes());
+        let pace = Pace::new(bytes_per_s_max, began.elapsed());
+        Ok(Reader { machine: machine.clone(), snapshot, after, digest: 0, pace, began })
+    }
+
+    /// An error also marks the replica as damaged.
+    pub async fn next(&mut self) -> Result<Option<Pairs>, String> {
+        let result = self.read().await.map_err(|error| describe_damage(&error));
+        result.inspect_err(|reason| self.machine.storage.report_damage(reason.clone()))
+    }
+
+    async fn read(&mut self) -> PageResult<Option<Pairs>> {
+        tokio::time::sleep(self.pace.wait(self.began.elapsed())).await;
+        let (snapshot, after) = (self.snapshot.clone(), self.after.clone());
+        let (chunk, digest) = self.machine.storage.host.blocking(move || snapshot.chunk(after)).await?;
+        self.digest ^= digest;
+        match chunk.last() {
+            Some((last, _)) => self.after = last.clone(),
+            None if self.digest == self.snapshot.checkpoint.header.totals.digest => return Ok(None),
+            None => return Err(PageError::Unreadable("its records differ from the digest in the log".into())),
+        }
+        self.pace.spend(chunk.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum());
+        Ok(Some(chunk))
+    }
+}
+
+/// The first chunk, number zero, abandons any other transfer.
+pub(super) async fn receive(machine: &Machine, area: u64, number: u64, pairs: Pairs) -> Option<Response> {
+    let mut chunks = machine.incoming_chunks.lock().await;
+    if number == 0 && machine.incoming_area.swap(area, Ordering::Relaxed) != area {
+        *chunks = 0;
+        machine.sweep_due.notify_one();
+    }
+    if (area, number) != (machine.incoming_area.load(Ordering::Relaxed), *chunks)
+        || !machine.storage.host.services.gate.is_open()
+    {
+        return None;
+    }
+    let stored = machine.storage.area(area);
+    let changes = pairs.into_iter().map(|(key, value)| (Space::Meta, stored.key(&key).into(), Some(value))).collect();
+    machine.storage.write(Batch { changes }).await.ok()?;
+    *chunks += 1;
+    Some(Response::Done)
+}
+
+pub(super) async fn install(replica: &Replica, vote: Vote, chunks: u64, checkpoint: Checkpoint) -> Option<Response> {
+    let machine = &replica.machine;
+    let received = machine.incoming_chunks.lock().await;
+    if (checkpoint.area, chunks) != (machine.incoming_area.load(Ordering::Relaxed), *received) {
+        return None;
+    }
+    let response = replica.raft.install_full_snapshot(vote, checkpoint.to_snapshot()).await.ok()?;
+    // Raft ignores a snapshot that is outdated or from a deposed leader.
+    machine.incoming_area.store(lock(&machine.durable).area, Ordering::Relaxed);
+    machine.sweep_due.notify_one();
+    Some(Response::Installed(response.vote))
+}

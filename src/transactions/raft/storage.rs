@@ -1,0 +1,238 @@
+//! A group's records in the storage engine. They are in [`Space::Meta`], under `groups/`, the group's ID and the
+//! replica's incarnation. A rebuilt replica thus never meets what could not be removed of a damaged one.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use kv_core::collection::{PageError, PageResult};
+use kv_core::id::Epoch;
+use kv_node::env::{Moment, now};
+use kv_storage::{Batch, Engine, Ranges, Space};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::host::{Host, lock};
+use crate::message::decode;
+use crate::state::{Checkpointed, Pairs};
+
+const PREFIX: &[u8] = b"groups/";
+/// Followed by a group's ID. It is apart from the rest, so that the groups on a disk can be listed.
+const IDENTITIES: &[u8] = b"group-identities/";
+
+pub const VOTE: &[u8] = b"v";
+/// The first and last entry of the log.
+pub const BOUNDS: &[u8] = b"b";
+/// Followed by an index.
+pub const LOG: u8 = b'l';
+pub const CHECKPOINT: &[u8] = b"c";
+/// The entry up to which the last checkpoint has begun to write.
+pub const CHECKPOINT_TARGET: &[u8] = b"t";
+/// Followed by an area and a key of the state's map.
+pub const DATA: u8 = b'd';
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A disk that completes no write for this long counts as failed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Entries per scan. Each may be large.
+pub const SCAN_STEP: usize = 16;
+const REMOVALS_MAX: usize = 1024;
+
+/// Which replica of the group this store has, or had last.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Identity {
+    pub generation: u32,
+    pub incarnation: u64,
+    /// A ring that has the group.
+    pub epoch: Epoch,
+    pub is_discarded: bool,
+}
+
+pub fn numbered(kind: u8, number: u64) -> [u8; 9] {
+    let mut key = [kind; _];
+    key[1..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+/// Encodes a value with a checksum.
+pub fn seal(value: &impl Serialize) -> Bytes {
+    let mut out = vec![0; size_of::<u64>()];
+    rmp_serde::encode::write(&mut out, value).expect("encoding to memory succeeds");
+    let (mut checksum, body) = out.split_at_mut(size_of::<u64>());
+    checksum.put_u64(xxh3_64(body));
+    out.into()
+}
+
+pub fn unseal<T: DeserializeOwned>(sealed: &Bytes) -> Result<T, String> {
+    match sealed.split_first_chunk() {
+        Some((checksum, body)) if u64::from_be_bytes(*checksum) == xxh3_64(body) => decode(&sealed.slice_ref(body)),
+        _ => Err("a record of the Raft log fails its checksum".into()),
+    }
+}
+
+/// The groups that have records on this disk.
+pub fn stored_groups(engine: &dyn Engine) -> Vec<u64> {
+    let identities = engine.scan(Space::Meta, IDENTITIES, None, usize::MAX).unwrap_or_default();
+    identities.iter().filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes)).collect()
+}
+
+pub struct Storage {
+    pub host: Arc<Host>,
+    prefix: Vec<u8>,
+    is_closed: AtomicBool,
+    /// When each write in progress began.
+    writes: Mutex<Vec<Moment>>,
+    damage: Mutex<Option<String>>,
+}
+
+impl Storage {
+    /// Without an incarnation, the storage covers all of them.
+    pub fn new(host: Arc<Host>, incarnation: Option<u64>) -> Arc<Storage> {
+        let numbers = [host.group].into_iter().chain(incarnation).flat_map(u64::to_be_bytes);
+        let (prefix, (is_closed, writes, damage)) =
+            (PREFIX.iter().copied().chain(numbers).collect(), Default::default());
+        Arc::new(Storage { host, prefix, is_closed, writes, damage })
+    }
+
+    pub fn engine(&self) -> &Arc<dyn Engine> {
+        &self.host.services.engine
+    }
+
+    pub fn key(&self, key: &[u8]) -> Vec<u8> {
+        [&self.prefix, key].concat()
+    }
+
+    pub fn identity_key(&self) -> Vec<u8> {
+        [IDENTITIES, &self.host.group.to_be_bytes()].concat()
+    }
+
+    pub fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, String> {
+        self.engine().get(Space::Meta, key).map_err(|error| error.to_string())?.as_ref().map(unseal).transpose()
+    }
+
+    pub fn put(&self, batch: &mut Batch, key: &[u8], value: &impl Serialize) {
+        batch.put(Space::Meta, self.key(key), seal(value));
+    }
+
+    /// Writes a batch durably, and waits for as long as the disk is full. Fails once the storage is closed.
+    pub async fn write(&self, batch: Batch) -> Result<(), String> {
+        let _write = WriteInProgress::begin(&self.writes);
+        while !self.is_closed() {
+            if !self.host.services.gate.has_failed() && self.host.services.write(batch.clone()).await.is_ok() {
+                return Ok(());
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Err("the replica has stopped".into())
+    }
+
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.host.services.gate.has_failed()
+            || lock(&self.writes).first().is_some_and(|began| began.elapsed() > STALL_TIMEOUT)
+    }
+
+    pub fn report_damage(&self, reason: String) {
+        lock(&self.damage).get_or_insert(reason);
+    }
+
+    pub fn damage(&self) -> Option<String> {
+        lock(&self.damage).clone()
+    }
+
+    pub fn note_garbage(&self, bytes: u64) {
+        self.engine().note_replaced(bytes);
+    }
+
+    pub fn area(&self, area: u64) -> Area<Arc<dyn Engine>> {
+        Area { ranges: self.engine().clone(), prefix: self.key(&numbered(DATA, area)) }
+    }
+
+    /// Removes the keys that start with `prefix` and are less than `end`. Skips those that are unreadable.
+    pub async fn remove_range(&self, prefix: Vec<u8>, end: Option<Vec<u8>>) -> Result<(), String> {
+        let mut next = Some(Bytes::new());
+        while next.is_some() {
+            let (engine, prefix, end) = (self.engine().clone(), prefix.clone(), end.clone());
+            let collect = move || {
+                let (mut batch, mut bytes) = (Batch::default(), 0);
+                while let Some(after) = next.take_if(|_| batch.changes.len() < REMOVALS_MAX) {
+                    let Ok(pairs) = engine.scan(Space::Meta, &prefix, Some(&after), SCAN_STEP) else {
+                        next = skip_unreadable(&*engine, &prefix, &after);
+                        continue;
+                    };
+                    for (key, value) in pairs.iter().filter(|(key, _)| end.as_ref().is_none_or(|end| key < end)) {
+                        bytes += key.len() + value.len();
+                        batch.remove(Space::Meta, next.insert(Bytes::copy_from_slice(key)).clone());
+                    }
+                }
+                (batch, bytes, next)
+            };
+            let (batch, bytes, rest) = self.host.blocking(collect).await;
+            if !batch.changes.is_empty() {
+                self.write(batch).await?;
+                self.note_garbage(bytes as u64);
+            }
+            next = rest;
+        }
+        Ok(())
+    }
+}
+
+/// A position closer to the end of the damage that a scan from `after` has met.
+fn skip_unreadable(engine: &dyn Engine, prefix: &[u8], after: &[u8]) -> Option<Bytes> {
+    match engine.scan(Space::Meta, prefix, Some(after), 1) {
+        Ok(mut pairs) => pairs.pop().map(|(key, _)| key),
+        Err(_) => kv_storage::behind_damage(engine, Space::Meta, prefix, Some(after.max(prefix))),
+    }
+}
+
+struct WriteInProgress<'a>(&'a Mutex<Vec<Moment>>, Moment);
+
+impl WriteInProgress<'_> {
+    fn begin(writes: &Mutex<Vec<Moment>>) -> WriteInProgress<'_> {
+        WriteInProgress(writes, *lock(writes).push_mut(now()))
+    }
+}
+
+impl Drop for WriteInProgress<'_> {
+    fn drop(&mut self) {
+        lock(self.0).extract_if(.., |began| *began == self.1).next();
+    }
+}
+
+/// The state's map in the engine, or in a snapshot of it.
+pub struct Area<R> {
+    pub ranges: R,
+    pub prefix: Vec<u8>,
+}
+
+impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
+    pub fn key(&self, key: &[u8]) -> Vec<u8> {
+        [&self.prefix, key].concat()
+    }
+
+    pub fn pairs(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+        let pairs = self.ranges.scan(Space::Meta, &self.key(prefix), Some(&self.key(after)), limit);
+        let pairs = pairs.map_err(|error| PageError::Unreadable(error.to_string()))?;
+        Ok(pairs.into_iter().map(|(key, value)| (key.slice(self.prefix.len()..), value)).collect())
+    }
+}
+
+impl Checkpointed for Area<Arc<dyn Engine>> {
+    fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        self.ranges.get(Space::Meta, &self.key(key)).map_err(|error| PageError::Unreadable(error.to_string()))
+    }
+
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+        self.pairs(prefix, after, limit)
+    }
+}
