@@ -1,3 +1,42 @@
-//! Transactional buckets.
+//! Transactional buckets: one order for all keys of a bucket, kept by a Raft group of its own.
+//!
+//! # The life of a write
+//!
+//! 1. The client's node sends a [`state::Request`] to the bucket's leader (`router`), and sends it again if the leader
+//!    changes.
+//! 2. The `leader` executes it once, on top of all earlier requests, and collects the changed records in a batch
+//!    ([`state`]).
+//! 3. Raft replicates the batch as one log entry (`raft`). Meanwhile the leader executes the next batch.
+//! 4. When the entry is committed, the leader releases its replies and published messages.
+//! 5. Every replica applies the entry in memory. Later it writes many entries to the storage engine as one checkpoint,
+//!    and truncates its log.
+//!
+//! # Keeping a group alive
+//!
+//! Every node runs a `supervisor` for each [`Group`]. It creates and discards the node's replica as the ring requires,
+//! and runs `election`s. On the leader it sends heartbeats and moves the voters (`leadership`, `membership`). One node
+//! also finishes the changes that need the coordination service: creating, closing and recovering a group
+//! (`lifecycle`).
+//!
+//! Followers never run a command, and safety does not depend on clocks. A bucket is not sharded: it must fit on one
+//! node's disk, and one thread executes its requests.
 
+mod backup;
+mod calls;
+mod election;
+mod group;
+mod host;
+mod leader;
+mod leadership;
+mod lifecycle;
+mod membership;
+mod message;
+mod raft;
+mod router;
+mod service;
 pub mod state;
+mod supervisor;
+
+pub use group::Group;
+pub use router::{Interrupt, Replies, Slot, Submission};
+pub use service::Transactions;

@@ -82,14 +82,14 @@ impl Services {
         self.node.publish(arbiter, kind, channel, payload)
     }
 
-    /// Adds a client's request to the node's metrics.
-    pub fn record(&self, kind: Kind, took: Duration, result: &Result<Answer, Failure>) {
+    /// Adds a client's request to the node's metrics. One that blocks has no meaningful latency.
+    pub fn record(&self, kind: Kind, took: Option<Duration>, result: &Result<Answer, Failure>) {
         let stats = &self.node.stats;
         let (counter, latency) =
             if kind == Kind::Read { (Counter::Reads, Latency::Read) } else { (Counter::Writes, Latency::Write) };
         stats.count(counter);
-        stats.measure(latency, took);
-        stats.traffic.record(kind, Some(took), result);
+        took.into_iter().for_each(|took| stats.measure(latency, took));
+        stats.traffic.record(kind, took, result);
         RequestMetrics::count(stats, kind, result);
     }
 

@@ -1,0 +1,84 @@
+//! The requests of the native and HTTP APIs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_core::bucket::QuorumSize;
+use kv_core::id::NodeId;
+use kv_core::request::{Answer, Failure, Kind, Operation, Options, Request};
+use kv_node::coordinator::messages::{self, OrderedCall};
+use kv_node::env::Moment;
+use serde::de::DeserializeOwned;
+
+use crate::group::Group;
+use crate::message::decode;
+use crate::router::{Replies, Submission};
+use crate::state::native::{Call, Step};
+
+impl Group {
+    pub(crate) async fn answer(self: Arc<Group>, OrderedCall { call, expires_ms, is_ordered, .. }: OrderedCall) {
+        let messages::Call { id, request, caller, permit: _permit, arrived, deadline, .. } = call;
+        let kind = if request.operation.is_write() { Kind::Write } else { Kind::Read };
+        let result = self.run_call(request, kind, expires_ms, is_ordered, deadline).await;
+        self.record(kind, Some(arrived.elapsed()), &result);
+        caller.answer(id, self.host.node().ring.load().ring.epoch, result);
+    }
+
+    /// Adds a request to the node's metrics.
+    pub fn record(&self, kind: Kind, took: Option<Duration>, result: &Result<Answer, Failure>) {
+        self.host.services.record(kind, took, result);
+    }
+
+    async fn run_call(
+        self: &Arc<Group>,
+        Request { operation, options }: Request,
+        kind: Kind,
+        expires_ms: Option<u64>,
+        is_command: bool,
+        deadline: Moment,
+    ) -> Result<Answer, Failure> {
+        self.settings.limits.check_key(operation.key())?;
+        if let Operation::Merge { held_ms: Some(held_ms), .. } = operation {
+            let age_ms = self.host.node().env.wall_ms().saturating_sub(held_ms);
+            let age_ms_max = self.host.node().config.node.reap.grace().backup_age_max().as_millis() as u64;
+            if age_ms > age_ms_max {
+                return Err(Failure::Outdated { age_ms, age_ms_max });
+            }
+        }
+        let bucket = self.host.node().ring.load().buckets.get(&self.host.bucket).clone();
+        let call =
+            Call { operation, expires_ms, is_command, conflict: bucket.conflict, blind_write: bucket.blind_write };
+        let (mut answer, holders) = self.run_with(&Step::Call(call), kind, &options, Some(deadline)).await?;
+        match &mut answer {
+            Answer::Written { replicas, .. } => *replicas = holders,
+            Answer::Read { values, .. } => {
+                self.host.node().admission.on_read(values.iter().map(|value| value.bytes.len() as u64).sum())
+            }
+            Answer::Edited(_) => {}
+        }
+        Ok(answer)
+    }
+
+    /// Runs a step that is safe to repeat on the leader, whatever the bucket's quorums.
+    pub(crate) async fn run_step<T: DeserializeOwned>(
+        self: &Arc<Group>,
+        step: &Step,
+        deadline: Option<Moment>,
+    ) -> Result<T, Failure> {
+        let options = Options { r: Some(QuorumSize::Quorum), ..Options::default() };
+        self.run_with(step, Kind::Read, &options, deadline).await.map(|(reply, _)| reply)
+    }
+
+    async fn run_with<T: DeserializeOwned>(
+        self: &Arc<Group>,
+        step: &Step,
+        kind: Kind,
+        options: &Options,
+        deadline: Option<Moment>,
+    ) -> Result<(T, Vec<NodeId>), Failure> {
+        let submission = Submission { request: step.to_request(), kind, options, deadline, interrupt: None };
+        let Replies { mut replies, holders, .. } = self.slot().submit(submission).await?;
+        let reply: Result<T, Failure> = decode(&replies.next().unwrap_or_default()).map_err(Failure::OutcomeUnknown)?;
+        Ok((reply?, holders))
+    }
+}

@@ -1,0 +1,210 @@
+//! One node's part in a bucket's Raft group, shared between its supervisor, its clients and its peers' messages.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use kv_core::id::StoreId;
+use kv_node::env::{Moment, now};
+use kv_node::groups::Responder;
+use tokio::sync::watch;
+
+use crate::host::{Host, lock};
+use crate::leader::{Channel, Leader, Requester};
+use crate::leadership::HEARTBEAT_INTERVAL;
+use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route, Status, encode};
+use crate::raft::Replica;
+use crate::raft::types::ReplicaId;
+use crate::router::Router;
+use crate::state::{Execute, Job, Language, Request, Settings};
+
+const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+
+/// Every node has one for each transactional bucket, whether or not it holds a replica.
+pub struct Group {
+    pub(crate) host: Arc<Host>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) router: Router,
+    pub(crate) local: Mutex<Local>,
+    /// The supervisor holds a receiver until it has stopped.
+    pub(crate) is_stopping: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+pub(crate) struct Local {
+    /// Whether `stored` and `replica` reflect the disk yet.
+    pub is_loaded: bool,
+    /// The generation and ID of the replica on this disk.
+    pub stored: Option<(u32, ReplicaId)>,
+    /// That replica, unless it is too damaged to run.
+    pub replica: Option<Arc<Replica>>,
+    pub is_damaged: bool,
+    /// The last message from a leader.
+    pub heard: Option<(Route, Moment)>,
+    /// See [`Heartbeat::purged`].
+    pub purged: Option<u64>,
+    leader: Option<(Arc<Leader>, Leading)>,
+}
+
+impl Group {
+    pub(crate) fn new(host: Host, redis: Execute) -> Group {
+        let config = &host.node().config.node;
+        let settings = Arc::new(Settings {
+            bucket: host.bucket.clone(),
+            group: host.group,
+            node: config.id,
+            partitions: host.node().ring.load().ring.partitions(),
+            limits: config.limits.object.clone(),
+            bytes_max: config.limits.message_bytes_max as usize / 4,
+            script_time_max: config.timing.request_timeout(),
+            redis,
+            interpret: host.services.interpret(),
+        });
+        let (router, (local, is_stopping)) = (Router::new(settings.bytes_max), Default::default());
+        Group { host: Arc::new(host), settings, router, local, is_stopping }
+    }
+
+    pub fn id(&self) -> u64 {
+        self.host.group
+    }
+
+    /// The replica, if it may take part in Raft.
+    pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
+        lock(&self.local).replica.clone().filter(|replica| self.host.is_current(replica.generation))
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        lock(&self.local).is_damaged
+    }
+
+    pub(crate) fn set_leader(&self, leader: Option<(Arc<Leader>, Leading)>) {
+        let route = leader.as_ref().filter(|(_, leading)| leading.is_serving).map(|(leader, _)| leader.route);
+        lock(&self.local).leader = leader;
+        route.into_iter().for_each(|route| self.router.learn(route));
+    }
+
+    pub(crate) fn leading(&self) -> Option<Leading> {
+        let Local { leader, replica, .. } = &*lock(&self.local);
+        let (mut leading, totals) = (leader.as_ref()?.1.clone(), replica.as_ref()?.machine.header().totals);
+        // A client expects these to include its last write, while the rest is from the last tick.
+        (leading.report.keys, leading.report.expiring, leading.report.bytes) =
+            (totals.keys, totals.expiring, totals.bytes);
+        Some(leading)
+    }
+
+    /// See [`ReplicaStatus::leader`].
+    pub(crate) fn live_leader(&self, replica: &Replica) -> Option<StoreId> {
+        let local = lock(&self.local);
+        let heard = local.heard.filter(|(route, at)| {
+            (route.generation, route.term) >= (replica.generation, replica.term())
+                && at.elapsed() < LEADER_TIMEOUT
+                && self.host.is_reachable(route.leader)
+        });
+        local.leader.as_ref().map(|_| replica.id.store).or(heard.map(|(route, _)| route.leader))
+    }
+
+    pub(crate) fn replica_status(&self) -> Option<ReplicaStatus> {
+        let (status, replica) = {
+            let Local { stored, replica, is_damaged, .. } = &*lock(&self.local);
+            let ((generation, id), is_damaged) = ((*stored)?, *is_damaged);
+            (ReplicaStatus { id, generation, is_damaged, ..ReplicaStatus::default() }, replica.clone())
+        };
+        let Some(replica) = replica else { return Some(status) };
+        let gate = &self.host.services.gate;
+        Some(ReplicaStatus {
+            is_running: true,
+            is_stalled: replica.storage.is_stalled(),
+            is_full: !gate.is_open() && !gate.has_failed(),
+            term: replica.term(),
+            last_log: replica.log.last(),
+            applied: replica.machine.applied(),
+            leader: self.live_leader(&replica),
+            voters: replica.voters(),
+            ..status
+        })
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        let epoch = lock(&self.local).is_loaded.then(|| self.host.node().ring.load().ring.epoch);
+        Status { store: self.host.store(), epoch, replica: self.replica_status(), leading: self.leading() }
+    }
+
+    /// Asks the stores that may lead, and then those that they name. Leaders before `known` are skipped.
+    pub(crate) async fn find_leader(&self, known: Route) -> Option<Leading> {
+        let is_recent = |leading: &Leading| leading.route >= known;
+        if let Some(own) = self.leading().filter(is_recent) {
+            return Some(own);
+        }
+        let slice = self.host.node().ring.load().ring.slice(self.host.home());
+        let heard = lock(&self.local).heard.map(|(route, _)| route.leader);
+        let mut asked = BTreeSet::from_iter(slice.named().copied().chain(heard).chain([known.leader]));
+        let mut statuses = self.host.statuses(asked.clone());
+        while let Some(status) = statuses.next().await {
+            let Some(Status { leading, replica, .. }) = status else { continue };
+            if let Some(leading) = leading.filter(is_recent) {
+                return Some(leading);
+            }
+            let named = replica.and_then(|replica| replica.leader).filter(|leader| asked.insert(*leader));
+            statuses.extend(self.host.statuses(named.into_iter().collect()));
+        }
+        None
+    }
+
+    /// Whether this store's part in moving the group to the ring's voters is done.
+    pub(crate) fn has_moved(&self) -> bool {
+        let targets = BTreeSet::from_iter(self.host.targets());
+        if !targets.contains(&self.host.store()) {
+            let local = lock(&self.local);
+            return local.is_loaded && local.stored.is_none();
+        }
+        self.replica().is_some_and(|replica| match &replica.machine.membership().membership().get_joint_config()[..] {
+            [voters] => voters.contains(&replica.id) && voters.iter().map(|id| id.store).eq(targets),
+            _ => false,
+        })
+    }
+
+    pub(crate) fn execute(&self, route: Route, origin: StoreId, request: Request, channel: Channel) {
+        let requester = Requester { channel, wants_holders: request.language == Language::Native };
+        match &lock(&self.local).leader {
+            Some((leader, _)) if leader.route == route => leader.submit(Job { origin, request, requester }),
+            _ => requester.respond(Response::NotLeader),
+        }
+    }
+
+    pub(crate) fn serve(&self, from: StoreId, message: Message, responder: Responder) {
+        match message {
+            Message::Execute(route, request) => self.execute(route, from, request, Channel::Remote(responder)),
+            Message::Status(heartbeat) => {
+                heartbeat.into_iter().for_each(|heartbeat| self.on_heartbeat(heartbeat));
+                responder.send(encode(&Response::Status(self.status().into())));
+            }
+            Message::Raft(generation, id, message) => {
+                let Some(replica) = self.replica().filter(|own| (own.generation, own.id) == (generation, id)) else {
+                    return;
+                };
+                // The first append of a term may arrive before its first heartbeat.
+                if let RaftMessage::Append(append) = &*message {
+                    let (route, mut local) =
+                        (Route { generation, term: append.vote.leader_id.term, leader: from }, lock(&self.local));
+                    local.heard = local.heard.filter(|(heard, _)| *heard >= route).or_else(|| Some((route, now())));
+                }
+                self.host.node().env.spawn(self.host.arbiter, move || async move {
+                    if let Some(response) = replica.handle(*message).await {
+                        responder.send(encode(&response));
+                    }
+                });
+            }
+        }
+    }
+
+    fn on_heartbeat(&self, Heartbeat { route, purged, reverted }: Heartbeat) {
+        let mut local = lock(&self.local);
+        if local.heard.is_none_or(|(heard, _)| heard <= route) {
+            (local.heard, local.purged) = (Some((route, now())), purged);
+        }
+        if let Some(replica) = local.replica.as_ref().filter(|replica| Some(replica.id) == reverted) {
+            replica.storage.report_damage("its Raft log has lost entries that it had acknowledged".into());
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The request loop of a leader. One batch is in flight at a time, while the next one executes.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::{OptionFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use kv_core::id::StoreId;
+use kv_core::mutant;
+use kv_node::groups::Responder;
+use openraft::LogIdOptionExt;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
+
+use crate::message::{Executed, RaftMessage, Response, Route, encode};
+use crate::raft::Replica;
+use crate::state::{self, Batch, Executor, Finished, Input, Job, Settings};
+
+/// Without requests, expired keys are removed at most this often. The longer interval follows changes of the clock.
+const EXPIRY_INTERVAL_MS: (u64, u64) = (100, 10_000);
+
+pub enum Channel {
+    Local(oneshot::Sender<Response>),
+    Remote(Responder),
+}
+
+/// Dropping it tells the origin that the outcome is unknown.
+pub struct Requester {
+    pub channel: Channel,
+    pub wants_holders: bool,
+}
+
+impl Requester {
+    pub fn respond(self, response: Response) {
+        match self.channel {
+            Channel::Local(sender) => drop(sender.send(response)),
+            Channel::Remote(responder) => responder.send(encode(&response)),
+        }
+    }
+}
+
+impl state::Requester for Requester {
+    fn is_closed(&self) -> bool {
+        match &self.channel {
+            Channel::Local(sender) => sender.is_closed(),
+            Channel::Remote(responder) => responder.is_closed(),
+        }
+    }
+}
+
+/// The handle of one term's loop.
+pub struct Leader {
+    pub route: Route,
+    /// Each origin limits the bytes that it has in flight.
+    jobs: mpsc::UnboundedSender<Job<Requester>>,
+    /// While it is false, the loop finishes what has been executed and refuses the rest.
+    pub is_serving: watch::Sender<bool>,
+    /// Whether the loop has finished that.
+    pub is_drained: AtomicBool,
+    pub is_disk_full: AtomicBool,
+}
+
+impl Leader {
+    /// Returns the handle and the loop, which ends if the term is lost.
+    pub fn new(
+        route: Route,
+        replica: Arc<Replica>,
+        settings: Arc<Settings>,
+    ) -> (Arc<Leader>, impl Future<Output = ()>) {
+        let ((jobs, receiver), (is_serving, is_drained, is_disk_full)) =
+            (mpsc::unbounded_channel(), Default::default());
+        let leader = Arc::new(Leader { route, jobs, is_serving, is_drained, is_disk_full });
+        (leader.clone(), leader.run(replica, settings, receiver))
+    }
+
+    pub fn submit(&self, job: Job<Requester>) {
+        if let Err(unsent) = self.jobs.send(job) {
+            unsent.0.requester.respond(Response::NotLeader);
+        }
+    }
+
+    async fn run(
+        self: Arc<Leader>,
+        replica: Arc<Replica>,
+        settings: Arc<Settings>,
+        mut jobs: mpsc::UnboundedReceiver<Job<Requester>>,
+    ) {
+        let (term, host, machine) = (self.route.term, &replica.storage.host, &replica.machine);
+        let mut executor = {
+            let _turn = machine.turn.lock().await;
+            Box::new(Executor::new(term, settings, machine.layers.clone(), host.random()))
+        };
+        let (mut is_serving, mut in_flight) = (self.is_serving.subscribe(), None::<JoinHandle<bool>>);
+        loop {
+            let mut turn = machine.turn.clone().lock_owned().await;
+            while let Ok(job) = jobs.try_recv() {
+                executor.push(job);
+            }
+            let (serves, leads) = (*is_serving.borrow_and_update(), machine.layers.lock().is_leading(term));
+            if !serves || !leads {
+                executor.drain().for_each(|job| job.requester.respond(Response::NotLeader));
+            }
+            if !leads {
+                return;
+            }
+            let input =
+                Input { now_ms: host.node().env.wall_ms(), is_disk_full: self.is_disk_full.load(Ordering::Relaxed) };
+            let has_work = executor.has_work() || executor.expiry_due_ms().is_some_and(|due| due <= input.now_ms);
+            // A thread hop costs more than most batches.
+            if serves && has_work && host.node().env.workers().try_inline(|| executor.run(input)).is_none() {
+                let run = move || {
+                    executor.run(input);
+                    (executor, turn)
+                };
+                (executor, turn) = host.blocking(run).await;
+            }
+            executor.damage.take().into_iter().for_each(|reason| replica.storage.report_damage(reason));
+            if in_flight.is_none() {
+                let (batch, finished) = executor.seal();
+                if batch.is_some() || !finished.is_empty() {
+                    in_flight = Some(spawn_local(commit(replica.clone(), term, batch, finished)));
+                }
+            }
+            self.is_drained.store(!serves && in_flight.is_none(), Ordering::Relaxed);
+            let (has_work, due_ms) =
+                (executor.has_work(), executor.expiry_due_ms().filter(|_| serves && in_flight.is_none()));
+            drop(turn);
+            let wait_ms =
+                due_ms.map(|due| due.saturating_sub(input.now_ms).clamp(EXPIRY_INTERVAL_MS.0, EXPIRY_INTERVAL_MS.1));
+            tokio::select! {
+                biased;
+                Some(committed) = OptionFuture::from(in_flight.as_mut()) => match committed {
+                    Ok(true) => in_flight = None,
+                    _ => return,
+                },
+                Some(job) = jobs.recv() => executor.push(job),
+                _ = is_serving.changed() => {}
+                () = tokio::task::yield_now(), if has_work => {}
+                Some(()) = OptionFuture::from(wait_ms.map(|ms| sleep(Duration::from_millis(ms)))) => {}
+            }
+        }
+    }
+}
+
+/// Commits a batch, or confirms the leadership, and then releases the outcomes. Returns whether the term continues.
+async fn commit(
+    replica: Arc<Replica>,
+    term: u64,
+    batch: Option<Batch>,
+    mut finished: Vec<Finished<Requester>>,
+) -> bool {
+    let applied = replica.machine.applied().index().unwrap_or(0);
+    let index = match batch {
+        Some(batch) => {
+            if mutant!(ReplyBeforeCommit) {
+                release(&replica, applied, std::mem::take(&mut finished));
+            }
+            if replica.machine.make_room().await.is_err() {
+                return false;
+            }
+            match replica.raft.client_write(batch).await {
+                Ok(written) if written.data => written.log_id.index,
+                _ => return false,
+            }
+        }
+        None if mutant!(ReadByDeposedLeader) => applied,
+        None => match replica.raft.get_read_log_id().await {
+            Ok((Some(confirmed), _)) if confirmed.leader_id.term == term => applied,
+            // The origins send the requests again.
+            _ => return true,
+        },
+    };
+    release(&replica, index, finished);
+    true
+}
+
+fn release(replica: &Arc<Replica>, index: u64, finished: Vec<Finished<Requester>>) {
+    let (host, mut holders, mut waiting) = (&replica.storage.host, None, vec![]);
+    let find_holders = || {
+        let voters = Vec::from_iter(replica.membership().voter_ids());
+        Vec::from_iter(voters.into_iter().filter(|id| replica.matched(*id) >= Some(index)).map(|id| id.store))
+    };
+    for Finished { requester, outcome, messages, replicas } in finished {
+        let holders = if requester.wants_holders { holders.get_or_insert_with(find_holders).clone() } else { vec![] };
+        let mut executed = Executed { outcome, index, receivers: vec![], holders };
+        if messages.is_empty() && replicas == 0 {
+            requester.respond(Response::Executed(executed));
+            continue;
+        }
+        let published = join_all(messages.into_iter().map(|message| host.services.publish(host.arbiter, message)));
+        let (replicated, holders) = oneshot::channel();
+        waiting.extend((replicas > 0).then_some((replicas.into(), replicated)));
+        spawn_local(async move {
+            executed.receivers = published.await;
+            executed.holders = holders.await.unwrap_or(executed.holders);
+            requester.respond(Response::Executed(executed));
+        });
+    }
+    if !waiting.is_empty() {
+        spawn_local(await_replicas(replica.clone(), index, waiting));
+    }
+}
+
+/// Sends each of `waiting` the voters that have applied `index`, once there are as many as it wants or as will be.
+async fn await_replicas(replica: Arc<Replica>, index: u64, mut waiting: Vec<(usize, oneshot::Sender<Vec<StoreId>>)>) {
+    replica.network.announce_commit();
+    // An error means that Raft has stopped. The followers then do not answer.
+    let _ = replica.raft.trigger().heartbeat().await;
+    let (network, membership) = (&replica.network, replica.membership());
+    let ask = |id| async move { network.call(id, RaftMessage::AwaitApplied(index)).await.map(|_| id.store) };
+    let mut responses =
+        pin!(FuturesUnordered::from_iter(membership.voter_ids().filter(|id| *id != replica.id).map(ask)));
+    let mut holders = vec![replica.id.store];
+    while !waiting.is_empty() {
+        let response = responses.next().await;
+        holders.extend(response.flatten());
+        for (_, sender) in waiting.extract_if(.., |(wanted, _)| *wanted <= holders.len() || response.is_none()) {
+            drop(sender.send(holders.clone()));
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! What a leader does besides serving requests: heartbeats, membership changes, log truncation and handover.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_core::id::StoreId;
+use kv_core::mutant;
+use kv_node::env::{Moment, now};
+use kv_wire::group::GroupReport;
+use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
+use tokio::time::{sleep, timeout};
+
+use crate::group::Group;
+use crate::host::{STATUS_TIMEOUT, Share, Task};
+use crate::leader::Leader;
+use crate::membership::{Change, Observed, Situation, Voters, is_majority};
+use crate::message::{Heartbeat, Leading, Message, RaftMessage, ReplicaStatus, Response, Route};
+use crate::raft::Replica;
+use crate::raft::types::ReplicaId;
+
+/// While all is well. A follower notices a dead leader sooner, because its link fails.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// For this long after a change, the leader asks its peers at every tick.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDOVER_POLL: Duration = Duration::from_millis(2);
+/// The log that is kept for a replica that is down. One that responds gets twice the size of the bucket on top.
+const RETAINED_BYTES_MAX: u64 = 64 << 20;
+const CATCHING_UP_BYTES_MIN: u64 = 256 << 20;
+
+pub struct Leadership {
+    group: Arc<Group>,
+    replica: Arc<Replica>,
+    pub route: Route,
+    /// Starts once an entry of the term has been applied.
+    leader: Option<(Arc<Leader>, Task)>,
+    /// The last response of each peer.
+    statuses: Rc<RefCell<BTreeMap<StoreId, Option<ReplicaStatus>>>>,
+    heartbeats: BTreeMap<StoreId, Task>,
+    heartbeat_at: Moment,
+    changed_at: Moment,
+    change: Task,
+    /// The applied index at the last tick. A replica that has it has caught up.
+    earlier_applied: Option<u64>,
+    cache: Share,
+}
+
+impl Leadership {
+    pub fn new(group: Arc<Group>, replica: Arc<Replica>, term: u64) -> Leadership {
+        log::info!("bucket {}: this node is the leader of term {term}", group.host.name());
+        let route = Route { generation: replica.generation, term, leader: replica.id.store };
+        let cache = Share::new(&group.host, |all| &all.caches);
+        let (leader, statuses, heartbeats, change, earlier_applied) = Default::default();
+        let (heartbeat_at, changed_at) = (now(), now());
+        Leadership {
+            group,
+            replica,
+            route,
+            leader,
+            statuses,
+            heartbeats,
+            heartbeat_at,
+            changed_at,
+            change,
+            earlier_applied,
+            cache,
+        }
+    }
+
+    pub fn is_starting(&self) -> bool {
+        self.leader.is_none()
+    }
+
+    /// Whether the request loop has ended, although Raft still has this term.
+    pub fn has_failed(&self) -> bool {
+        self.leader.as_ref().is_some_and(|(_, task)| !task.is_running())
+    }
+
+    pub async fn tick(&mut self) {
+        let (replica, situation) = (self.replica.clone(), self.situation());
+        let is_connected = !replica.storage.is_stalled()
+            && (is_majority(&situation.voters, |id| self.group.host.is_reachable(id.store))
+                || mutant!(ReadByDeposedLeader));
+        let applied = replica.machine.applied().index();
+        let is_due = now() >= self.heartbeat_at || self.changed_at.elapsed() < SETTLING_TIME;
+        if is_due && is_connected {
+            self.send_heartbeats(&situation);
+        }
+        // Raft's own heartbeat carries the commit index, and ends this term if a follower has a later one.
+        let differs = |status: &ReplicaStatus| status.term != self.route.term || status.applied.index() < applied;
+        if std::mem::replace(&mut self.earlier_applied, applied) != applied
+            || is_due && self.statuses.borrow().values().flatten().any(differs)
+        {
+            replica.network.announce_commit();
+            let _ = replica.raft.trigger().heartbeat().await;
+        }
+        if self.leader.is_none() && replica.leading_term() == Some(self.route.term) {
+            let (leader, run) = Leader::new(self.route, replica.clone(), self.group.settings.clone());
+            self.leader = Some((leader, Task::spawn(run)));
+        }
+        let Some((leader, _)) = &self.leader else { return };
+        // After a recovery or the removal of damaged replicas, a majority of the voters may be too few copies.
+        let has_copies = situation.voters.iter().all(|set| 2 * set.len() > self.group.host.replication());
+        let is_serving = is_connected && has_copies;
+        let with_room = Voters::from_iter(
+            members(&situation).filter(|id| self.status(*id).is_some_and(|s| !s.is_full && !s.is_stalled)),
+        );
+        let others_suffice = is_majority(&situation.voters, |id| with_room.contains(id));
+        let is_full = |id: ReplicaId| self.status(id).is_some_and(|status| status.is_full);
+        for id in members(&situation) {
+            let is_paused = others_suffice && is_full(id);
+            replica.network.peer(id, |peer| peer.is_paused = is_paused);
+        }
+        leader
+            .is_disk_full
+            .store(!others_suffice && situation.voters.iter().flatten().copied().any(is_full), Ordering::Relaxed);
+        leader.is_serving.send_if_modified(|serves| std::mem::replace(serves, is_serving) != is_serving);
+        self.group.set_leader(is_connected.then(|| (leader.clone(), self.describe(&situation, is_serving))));
+
+        let is_unfit = others_suffice && !with_room.contains(&replica.id);
+        let change = if is_unfit { Some(Change::HandOver(with_room)) } else { situation.next_change() };
+        self.resize_cache();
+        replica.purge(members(&situation).filter_map(|id| self.needed_by(id)).min().unwrap_or(applied)).await;
+        if let Some(change) = change.filter(|_| !self.change.is_running()) {
+            self.begin(change).await;
+        }
+    }
+
+    /// `None` unless the replica responds.
+    fn status(&self, id: ReplicaId) -> Option<ReplicaStatus> {
+        self.status_of(id.store).filter(|status| status.id == id)
+    }
+
+    fn status_of(&self, store: StoreId) -> Option<ReplicaStatus> {
+        let status = self.statuses.borrow().get(&store).filter(|_| self.group.host.is_reachable(store))?.clone();
+        status.filter(|status| status.generation == self.route.generation)
+    }
+
+    fn situation(&self) -> Situation {
+        let (replica, membership) = (&self.replica, self.replica.membership());
+        self.statuses.borrow_mut().insert(replica.id.store, self.group.replica_status().map(without_voters));
+        let observe = |store: &StoreId| {
+            let status = self.status_of(*store)?;
+            let is_ready = status.is_healthy() && replica.matched(status.id) >= self.earlier_applied.max(Some(0));
+            Some((*store, Observed { id: status.id, is_damaged: status.is_damaged, is_ready }))
+        };
+        Situation {
+            own: replica.id,
+            voters: replica.voters(),
+            learners: membership.membership().learner_ids().collect(),
+            targets: self.group.host.targets(),
+            observed: self.statuses.borrow().keys().filter_map(observe).collect(),
+        }
+    }
+
+    fn send_heartbeats(&mut self, situation: &Situation) {
+        self.heartbeat_at = now() + HEARTBEAT_INTERVAL;
+        let stores = BTreeSet::from_iter(members(situation).map(|id| id.store).chain(situation.targets.clone()));
+        self.heartbeats.retain(|_, task| task.is_running());
+        self.statuses.borrow_mut().retain(|store, _| stores.contains(store));
+        for store in stores.into_iter().filter(|store| *store != self.route.leader) {
+            self.heartbeats.entry(store).or_insert_with(|| {
+                let is_reverted =
+                    |id: &ReplicaId| id.store == store && self.replica.network.peer(*id, |peer| peer.is_reverted);
+                let known = members(situation).chain(situation.observed.get(&store).map(|observed| observed.id));
+                let (purged, reverted) = (self.replica.log.purged(), known.into_iter().find(is_reverted));
+                let heartbeat = Message::Status(Some(Heartbeat { route: self.route, purged, reverted }));
+                let (response, statuses) =
+                    (self.group.host.call(store, heartbeat, STATUS_TIMEOUT), self.statuses.clone());
+                Task::spawn(async move {
+                    let status = response.await.and_then(Response::into_status).and_then(|status| status.replica);
+                    statuses.borrow_mut().insert(store, status.map(without_voters));
+                })
+            });
+        }
+    }
+
+    /// The index up to which a member lets the log be truncated. `None` if it should get a snapshot instead.
+    fn needed_by(&self, id: ReplicaId) -> Option<Option<u64>> {
+        let (replica, peer) = (&self.replica, self.replica.network.peer(id, |peer| *peer));
+        let needed = replica.matched(id).max(peer.snapshot_index);
+        let is_catching_up = !peer.is_paused && self.status(id).is_some_and(|status| status.is_healthy());
+        let extra = if is_catching_up { CATCHING_UP_BYTES_MIN + 2 * replica.machine.header().totals.bytes } else { 0 };
+        let is_reachable_by_log = needed.is_none() || needed >= replica.log.purged();
+        (is_reachable_by_log && replica.log_bytes_from(needed.unwrap_or(0)) <= RETAINED_BYTES_MAX + extra)
+            .then_some(needed)
+    }
+
+    fn resize_cache(&mut self) {
+        let (host, machine) = (&self.group.host, &self.replica.machine);
+        self.cache.set_active(machine.header().version > 0);
+        let caches = host.shared.caches.load(Ordering::Relaxed);
+        let bytes = (host.node().config.node.storage.records_bytes() as usize)
+            .checked_div(caches)
+            .filter(|_| machine.header().version > 0);
+        machine.layers.lock().resize_cache(bytes.unwrap_or(0));
+    }
+
+    fn describe(&self, situation: &Situation, is_serving: bool) -> Leading {
+        let (host, replica) = (&self.group.host, &self.replica);
+        let applied = replica.machine.applied();
+        let lag = |id| applied.next_index().saturating_sub(replica.matched(id).map_or(0, |matched| matched + 1));
+        let is_healthy = |id: &&ReplicaId| self.status(**id).is_some_and(|status| status.is_healthy());
+        let report = GroupReport {
+            bucket: host.name(),
+            leader: Some(host.node().config.node.id),
+            term: self.route.term,
+            voters: situation.voters.iter().map(|set| set.iter().filter(is_healthy).count() as u64).min().unwrap_or(0),
+            replicas: host.replication() as u64,
+            lag: members(situation).map(lag).max().unwrap_or(0),
+            log_bytes: replica.log_bytes_from(0),
+            ..GroupReport::default()
+        };
+        let members = members(situation).chain(replica.machine.membership().nodes().map(|(id, _)| *id)).collect();
+        Leading { route: self.route, is_serving, members, applied, report }
+    }
+
+    async fn begin(&mut self, change: Change) {
+        let host = &self.group.host;
+        let nodes = |ids: &Voters| Vec::from_iter(ids.iter().map(|id| host.node_of(id.store).0));
+        let (what, change) = match change {
+            Change::HandOver(successors) => return self.hand_over(|id| successors.contains(id)).await,
+            Change::AddLearners(ids) => (
+                format!("adding learners {:?}", nodes(&ids)),
+                ChangeMembers::AddNodes(ids.into_iter().map(|id| (id, EmptyNode {})).collect()),
+            ),
+            Change::RemoveLearners(ids) => {
+                (format!("removing learners {:?}", nodes(&ids)), ChangeMembers::RemoveNodes(ids))
+            }
+            Change::SetVoters(ids) => {
+                (format!("changing the voters to {:?}", nodes(&ids)), ChangeMembers::ReplaceAllVoters(ids))
+            }
+        };
+        log::info!("bucket {}: {what}", host.name());
+        let raft = self.replica.raft.clone();
+        self.changed_at = now();
+        // After an error, the next tick or the next leader decides again.
+        self.change = Task::spawn(async move { drop(raft.change_membership(change, false).await) });
+    }
+
+    /// Stops serving, and has the first acceptable voter with the whole log start an election.
+    pub async fn hand_over(&self, is_acceptable: impl Fn(&ReplicaId) -> bool) {
+        let (replica, situation) = (&self.replica, self.situation());
+        let voters = situation.voters.last().into_iter().flatten().copied();
+        let is_fit = |id: &ReplicaId| self.status(*id).is_some_and(|status| status.is_healthy());
+        let successors = Vec::from_iter(voters.filter(|id| *id != replica.id && is_acceptable(id) && is_fit(id)));
+        let Some((leader, _)) = self.leader.as_ref().filter(|_| !successors.is_empty()) else { return };
+        leader.is_serving.send_replace(false);
+        self.group.set_leader(None);
+        let hand_over = async {
+            let mut has_asked = false;
+            while replica.elected_term() == Some(self.route.term) {
+                let is_idle = leader.is_drained.load(Ordering::Relaxed) || replica.storage.is_stalled();
+                let successor = successors.iter().find(|id| replica.matched(**id) == replica.log.last().index());
+                if let Some(successor) = successor.filter(|_| is_idle && !has_asked) {
+                    let host = &self.group.host;
+                    log::info!("bucket {}: handing over to node {}", host.name(), host.node_of(successor.store));
+                    has_asked = true;
+                    replica.network.call(*successor, RaftMessage::TakeOver(self.route.term)).await;
+                }
+                sleep(HANDOVER_POLL).await;
+            }
+        };
+        // The next tick resumes serving if this fails.
+        let _ = timeout(HANDOVER_TIMEOUT, hand_over).await;
+    }
+}
+
+impl Drop for Leadership {
+    fn drop(&mut self) {
+        self.group.set_leader(None);
+        // The uncommitted layers are dropped with the next batch or term, because a script may still be using them.
+        self.replica.machine.layers.lock().resize_cache(0);
+    }
+}
+
+fn members(situation: &Situation) -> impl Iterator<Item = ReplicaId> {
+    situation.voters.iter().flatten().chain(&situation.learners).copied()
+}
+
+/// Makes a status cheap to clone.
+fn without_voters(status: ReplicaStatus) -> ReplicaStatus {
+    ReplicaStatus { voters: vec![], ..status }
+}

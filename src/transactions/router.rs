@@ -1,0 +1,341 @@
+//! Sends this node's requests to the group's leader, and sends them again until one leader has answered.
+
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::{Either, OptionFuture};
+use kv_core::id::{NodeId, StoreId};
+use kv_core::quorum::size::{read_sizes, write_sizes};
+use kv_core::request::{Failure, Kind, Options};
+use kv_node::env::{Moment, now};
+use openraft::LogIdOptionExt;
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::time::{sleep, sleep_until, timeout};
+
+use crate::group::Group;
+use crate::host::lock;
+use crate::leader::Channel;
+use crate::message::{Executed, Message, Response, Route};
+use crate::state::native::Step;
+use crate::state::strings::Strings;
+use crate::state::{Attempt, Mode, Outcome, Request, read_committed};
+
+/// The leader is checked at this interval while requests get no answers.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const SEARCH_DELAY: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
+/// With a live leader, a request may wait for this many scripts that each take the request timeout.
+const TIMEOUTS_MAX: u32 = 12;
+/// A blocked request is sent again at this interval, and keeps its place.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct Router {
+    /// The latest leader that is known, and whether it is believed to serve.
+    route: watch::Sender<(Route, bool)>,
+    route_needed: Notify,
+    /// The bytes of the requests in flight.
+    window: Semaphore,
+    slots: Mutex<Slots>,
+    responses: AtomicU64,
+    /// The highest index in any response.
+    index: AtomicU64,
+}
+
+#[derive(Default)]
+struct Slots {
+    /// For each slot, whether its last request may still be sent or arrive.
+    is_pending: Vec<bool>,
+    free: Vec<u32>,
+    sequence: u64,
+}
+
+impl Router {
+    pub fn new(bytes_max: usize) -> Router {
+        let (route, route_needed, slots, responses, index) = Default::default();
+        Router { route, route_needed, window: Semaphore::new(bytes_max), slots, responses, index }
+    }
+
+    pub fn learn(&self, route: Route) {
+        self.route
+            .send_if_modified(|known| (route, true) > *known && std::mem::replace(known, (route, true)) != *known);
+    }
+
+    fn doubt(&self, route: Route) {
+        if self.route.send_if_modified(|(known, is_usable)| *known == route && std::mem::take(is_usable)) {
+            self.route_needed.notify_one();
+        }
+    }
+
+    pub fn known(&self) -> Route {
+        self.route.borrow().0
+    }
+}
+
+/// Resolves when a blocked request should stop waiting: to [`Mode::Run`] for a last try, or to [`Mode::Cancel`].
+pub type Interrupt<'a> = Pin<&'a mut (dyn Future<Output = Mode> + Send)>;
+
+pub struct Submission<'a, 'i> {
+    pub request: Request,
+    /// A read must have no effect, and is safe to run on any replica.
+    pub kind: Kind,
+    pub options: &'a Options,
+    /// By default, a request fails when the group has had no leader for the request timeout.
+    pub deadline: Option<Moment>,
+    /// Lets the request block.
+    pub interrupt: Option<Interrupt<'i>>,
+}
+
+pub struct Replies {
+    /// For the first steps. The others did not run.
+    pub replies: Strings,
+    /// The number of receivers of each published message, as far as that is known.
+    pub receivers: Vec<u64>,
+    pub holders: Vec<NodeId>,
+}
+
+/// Runs one request at a time. Each takes effect before the next or never, even if its outcome is unknown.
+pub struct Slot {
+    group: Arc<Group>,
+    number: u32,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        lock(&self.group.router.slots).free.push(self.number);
+    }
+}
+
+impl Slot {
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    pub async fn submit(&self, submission: Submission<'_, '_>) -> Result<Replies, Failure> {
+        let Submission { mut request, kind, options, deadline, interrupt } = submission;
+        let (group, router, host) = (&self.group, &self.group.router, &self.group.host);
+        let (bytes, bytes_max) = (request.steps.len(), group.settings.bytes_max);
+        if bytes > bytes_max {
+            return Err(Failure::Invalid(format!(
+                "the request exceeds {bytes_max} bytes (a quarter of limits.message_bytes_max); nothing was written"
+            )));
+        }
+        let sizes = {
+            let view = host.node().ring.load();
+            let sizes = if kind == Kind::Read { read_sizes } else { write_sizes };
+            sizes(options, &view.buckets.get(&host.bucket).with_transactions(false), view.ring.replication)?
+        };
+        let was_pending = {
+            let Slots { is_pending, sequence, .. } = &mut *lock(&router.slots);
+            *sequence += 1;
+            request.attempt = Attempt { start: host.node().start.number, sequence: *sequence, retry: 0 };
+            std::mem::replace(&mut is_pending[self.number as usize], true)
+        };
+        request.slot = self.number;
+        request.mode = if interrupt.is_some() { Mode::Wait } else { Mode::Run };
+        request.replicas = if kind == Kind::Write && sizes.needed > sizes.n / 2 + 1 { sizes.needed } else { 0 };
+        let may_be_stale = kind == Kind::Read && sizes.needed == 1 && sizes.n > 1 && !sizes.is_strict() && !was_pending;
+        let replicas = request.replicas;
+        let executed = match OptionFuture::from(may_be_stale.then(|| Box::pin(group.read_locally(&request)))).await {
+            Some(Some(executed)) => executed,
+            _ => {
+                // Blocked requests could fill the window for good.
+                let _window = router.window.acquire_many(if interrupt.is_some() { 0 } else { bytes as u32 }).await;
+                group.deliver(request, kind, deadline, interrupt).await?
+            }
+        };
+        lock(&router.slots).is_pending[self.number as usize] = false;
+        let Executed { outcome, receivers, holders, .. } = executed;
+        match outcome {
+            Outcome::Failed(failure) => Err(*failure),
+            Outcome::Replies(_) if holders.len() < replicas.into() => Err(group.shortfall(replicas, &holders)),
+            Outcome::Replies(replies) => {
+                let mut holders = Vec::from_iter(holders.into_iter().map(|store| host.node_of(store)));
+                holders.sort_unstable();
+                Ok(Replies { replies: Strings(replies), receivers, holders })
+            }
+        }
+    }
+}
+
+impl Group {
+    pub fn slot(self: &Arc<Group>) -> Slot {
+        let Slots { is_pending, free, .. } = &mut *lock(&self.router.slots);
+        let number = free.pop().unwrap_or_else(|| {
+            is_pending.push(false);
+            is_pending.len() as u32 - 1
+        });
+        Slot { group: self.clone(), number }
+    }
+
+    /// The highest log index that a response to this node has named.
+    pub(crate) fn seen_index(&self) -> u64 {
+        self.router.index.load(Ordering::Relaxed)
+    }
+
+    /// `None` unless this node has a replica that is at least as new as every response that it has received.
+    async fn read_locally(&self, request: &Request) -> Option<Executed> {
+        let replica = self.replica().filter(|_| !self.is_damaged())?;
+        let machine = replica.machine.clone();
+        let index =
+            machine.applied().index().filter(|index| *index >= self.seen_index() && !machine.header().is_closed)?;
+        let (turn, request, settings) =
+            (machine.turn.clone().lock_owned().await, request.clone(), self.settings.clone());
+        let now_ms = self.host.node().env.wall_ms();
+        let read = move || {
+            let _held = &turn;
+            read_committed(&request, settings.clone(), &machine.layers, now_ms)
+        };
+        let replies = match self.host.node().env.workers().try_inline(&read) {
+            Some(replies) => replies,
+            None => self.host.blocking(read).await,
+        };
+        // A replica that was discarded meanwhile may have lost keys.
+        let outcome = Outcome::Replies(replies.ok().filter(|_| !replica.storage.is_closed())?);
+        Some(Executed { outcome, index, receivers: vec![], holders: vec![] })
+    }
+
+    async fn deliver(
+        &self,
+        mut request: Request,
+        kind: Kind,
+        deadline: Option<Moment>,
+        mut interrupt: Option<Interrupt<'_>>,
+    ) -> Result<Executed, Failure> {
+        let (router, patience) = (&self.router, self.host.node().config.node.timing.request_timeout());
+        let (mut routes, mut may_have_run) = (router.route.subscribe(), false);
+        // When the request last had a leader that seemed to work.
+        let mut served_at = now();
+        let may_block = interrupt.is_some();
+        loop {
+            let ((route, is_usable), sent_at) = (*routes.borrow_and_update(), now());
+            let limit = match request.mode {
+                _ if !is_usable => served_at + patience,
+                Mode::Wait => sent_at + 2 * WAIT_MAX,
+                _ => served_at + TIMEOUTS_MAX * patience,
+            };
+            let limit = deadline.unwrap_or(limit);
+            if !is_usable {
+                router.route_needed.notify_one();
+            }
+            let may_have_run_before = may_have_run;
+            let response = pin!(OptionFuture::from((is_usable && sent_at < limit).then(|| {
+                let response = self.send(route, request.clone());
+                (request.attempt.retry, may_have_run) = (request.attempt.retry + 1, true);
+                response
+            })));
+            tokio::select! {
+                biased;
+                Some(response) = response => match response {
+                    Some(Response::Executed(executed)) => {
+                        router.responses.fetch_add(1, Ordering::Relaxed);
+                        router.index.fetch_max(executed.index, Ordering::Relaxed);
+                        return Ok(executed);
+                    }
+                    response => {
+                        may_have_run = may_have_run_before || response.is_none();
+                        router.doubt(route);
+                    }
+                },
+                _ = routes.changed() => {}
+                Some(mode) = OptionFuture::from(interrupt.as_mut()) => (request.mode, interrupt) = (mode, None),
+                () = sleep_until(limit) => {
+                    if may_have_run {
+                        drop(self.send(route, Request { mode: Mode::Cancel, steps: Default::default(), ..request }));
+                    }
+                    return Err(self.unanswered(may_have_run && kind == Kind::Write));
+                }
+            }
+            // A blocked request outlasts any number of leaders. Others must end even if each attempt takes long.
+            if is_usable
+                && sent_at.elapsed() > 2 * PROBE_INTERVAL
+                && (may_block || request.attempt.retry < TIMEOUTS_MAX)
+            {
+                served_at = now();
+            }
+        }
+    }
+
+    /// Sends the request at once.
+    fn send(&self, route: Route, request: Request) -> impl Future<Output = Option<Response>> + use<> {
+        if route.leader != self.host.store() {
+            return Either::Left(self.host.call(route.leader, Message::Execute(route, request), WAIT_MAX));
+        }
+        let (sender, response) = oneshot::channel();
+        self.execute(route, route.leader, request, Channel::Local(sender));
+        Either::Right(async move { response.await.ok() })
+    }
+
+    fn unanswered(&self, may_have_written: bool) -> Failure {
+        let reason = format!(
+            "no leader of the transactional bucket {} answered in time; it needs a majority of its replicas (see \
+             `kv-cli status`)",
+            self.host.name()
+        );
+        match may_have_written {
+            true => Failure::OutcomeUnknown(reason),
+            false => Failure::Unavailable { node: self.settings.node, reason },
+        }
+    }
+
+    fn shortfall(&self, needed: u8, holders: &[StoreId]) -> Failure {
+        let missing = self.host.targets().into_iter().filter(|store| !holders.contains(store));
+        let (missing, got) = (missing.map(|store| self.host.node_of(store)).collect(), holders.len() as u8);
+        Failure::QuorumNotMet {
+            kind: Kind::Write,
+            needed,
+            got,
+            primaries_needed: 0,
+            primaries_got: got,
+            missing,
+            unleased: vec![],
+            applied: true,
+        }
+    }
+
+    /// Keeps the route up to date while there are requests.
+    pub(crate) async fn follow_leader(self: Arc<Group>) {
+        let (router, mut delay, mut responses) = (&self.router, SEARCH_DELAY.0, 0);
+        loop {
+            let is_idle = || router.route.receiver_count() == 0;
+            if router.route.borrow().1 || is_idle() {
+                let _ = timeout(PROBE_INTERVAL, router.route_needed.notified()).await;
+            }
+            let (known, is_usable) = *router.route.borrow();
+            let has_responses =
+                std::mem::replace(&mut responses, router.responses.load(Ordering::Relaxed)) != responses;
+            if has_responses {
+                delay = SEARCH_DELAY.0;
+            }
+            if is_idle() || is_usable && has_responses {
+                continue;
+            }
+            match self.find_leader(known).await.filter(|leading| leading.is_serving) {
+                Some(leading) => router.learn(leading.route),
+                None => router.doubt(known),
+            }
+            if !is_usable {
+                sleep(delay).await;
+                delay = (delay + delay / 4).min(SEARCH_DELAY.1);
+            }
+        }
+    }
+
+    /// Lets the group delete the recorded replies that this node no longer needs.
+    pub(crate) async fn confirm_replies(self: Arc<Group>) {
+        let mut confirmed = 0;
+        loop {
+            sleep(CONFIRM_INTERVAL).await;
+            let (sequence, pending) = {
+                let Slots { is_pending, sequence, .. } = &*lock(&self.router.slots);
+                (*sequence, (0..).zip(is_pending).filter_map(|(slot, is_pending)| is_pending.then_some(slot)).collect())
+            };
+            let before = Attempt { start: self.host.node().start.number, sequence: sequence + 1, retry: 0 };
+            let step = Step::Confirm { origin: self.host.store(), before, pending };
+            if sequence > confirmed && self.run_step::<()>(&step, None).await.is_ok() {
+                confirmed = before.sequence;
+            }
+        }
+    }
+}
