@@ -15,6 +15,7 @@ use kv_node::env::Env;
 use kv_node::stats::Stats;
 use kv_node::{Node, NodeHandle, StartError};
 use kv_redis as resp;
+use kv_transactions::Transactions;
 use kv_wire::net::Listener;
 use tokio::sync::watch;
 
@@ -53,6 +54,7 @@ impl ServeError {
 /// A running node and its listeners.
 pub struct Server {
     pub node: Node,
+    transactions: Arc<Transactions>,
     address: io::Result<SocketAddr>,
     http: Option<Http>,
     /// Publishes the node to the listeners while it is ready.
@@ -101,8 +103,9 @@ impl Server {
         frontend.spawn(|frontend| frontend.tend(stopped));
         let member = bootstrap.run(given).await?;
         let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;
+        let transactions = Transactions::start(node.services(), resp::execute);
         published.send_replace(Some(node.handle.clone()));
-        Ok(Server { node, address, http, published, stop })
+        Ok(Server { node, transactions, address, http, published, stop })
     }
 
     /// The bound address of the native port.
@@ -135,6 +138,8 @@ impl Server {
         }
         // HTTP workers end slightly later and must not keep the node alive.
         self.published.send_replace(None);
+        self.transactions.stop().await;
+        drop(self.transactions);
         self.node.stop().await;
     }
 }

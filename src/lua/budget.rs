@@ -29,7 +29,7 @@ const UNCHECKED_BYTES_MAX: usize = 2 << 20;
 pub(super) enum Limit {
     #[error("the script was stopped after {STEPS_MAX} steps")]
     Steps,
-    #[error("the script was stopped after {} ms of CPU time", CPU_TIME_MAX.as_millis())]
+    #[error("the script was stopped at its limit of CPU time")]
     Time,
     #[error(
         "not enough memory: the script needs more than {} MiB, or more than {} MiB for one string or array",
@@ -47,11 +47,12 @@ pub struct Budget {
     pub(super) steps: usize,
     pub(super) cpu_time: Duration,
     pub(super) reply_bytes: usize,
+    pub(super) is_exceeded: bool,
 }
 
 impl Default for Budget {
     fn default() -> Budget {
-        Budget { steps: STEPS_MAX, cpu_time: CPU_TIME_MAX, reply_bytes: REPLY_BYTES_MAX }
+        Budget { steps: STEPS_MAX, cpu_time: CPU_TIME_MAX, reply_bytes: REPLY_BYTES_MAX, is_exceeded: false }
     }
 }
 
@@ -59,6 +60,21 @@ impl Budget {
     /// For a first attempt on an event loop.
     pub fn brief() -> Budget {
         Budget { steps: STEPS_MAX / 50, cpu_time: CPU_TIME_MAX / 30, ..Budget::default() }
+    }
+
+    /// Without a limit on the steps.
+    pub fn timed(cpu_time: Duration) -> Budget {
+        Budget { steps: usize::MAX / 2, cpu_time, ..Budget::default() }
+    }
+
+    /// The steps that are left.
+    pub fn steps(&self) -> usize {
+        self.steps
+    }
+
+    /// Whether a limit has stopped a script.
+    pub fn is_exceeded(&self) -> bool {
+        self.is_exceeded
     }
 
     pub fn is_spent(&self) -> bool {

@@ -60,7 +60,7 @@ pub(super) fn execute(
 
 /// Runs `body` in this thread's interpreter. An `Error::Message` from it is the full text of the error reply.
 fn metered<T>(budget: &mut Budget, body: impl FnOnce(&Lua) -> Result<T>) -> std::result::Result<T, Reply> {
-    budget.check().map_err(limit_reply)?;
+    budget.check().inspect_err(|_| budget.is_exceeded = true).map_err(limit_reply)?;
     let vm = IDLE.take().map_or_else(create, Ok).map_err(error_reply)?;
     let lua = vm.lua();
     let cpu_deadline = lua.meter().start(budget);
@@ -75,6 +75,7 @@ fn metered<T>(budget: &mut Budget, body: impl FnOnce(&Lua) -> Result<T>) -> std:
     let is_reusable = status.is_ok() && clean(&vm);
     IDLE.set(is_reusable.then_some(vm));
     budget.cpu_time = cpu_deadline.saturating_sub(thread_cpu_time());
+    budget.is_exceeded |= status.is_err();
     status.map_err(limit_reply)?;
     result.map_err(error_reply)
 }

@@ -50,7 +50,7 @@ pub fn check(source: &[u8]) -> Result<Flags, Reply> {
 /// Runs a script. `call` executes its commands.
 ///
 /// # Errors
-/// The script failed, and the caller must roll back its writes. An error reply that the script returns is `Ok`.
+/// The script raised an error or exceeded a limit. An error reply that the script returns is `Ok`.
 pub fn execute(
     invocation: Invocation,
     budget: &mut Budget,

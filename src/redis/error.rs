@@ -106,6 +106,14 @@ pub fn failure_reply(failure: Failure) -> Reply {
     CommandError::Store(failure).into()
 }
 
+/// Ends the error of something that only a transactional bucket supports.
+pub fn transactions_advice(bucket: &[u8]) -> String {
+    format!(
+        "a transactional bucket has no such limit: run `kv-cli bucket set {} transactions=true` while it is empty",
+        bucket.escape_ascii()
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use kv_core::request::Kind;

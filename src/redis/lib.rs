@@ -29,6 +29,9 @@
 //! The `Get` of a collection returns only its root. If this node lacks the other pages, the steps run on a replica that
 //! has them. `commands::multi` composes the collection commands over several keys from single-key commands.
 //!
+//! In a transactional bucket, a connection has one queue for all keys. `execution::forward` sends its commands to the
+//! bucket's leader, where [`execute`] calls the same `semantics` functions.
+//!
 //! # Adding a command
 //!
 //! 1. Write a function of its arguments and the key's `Entry` in `semantics`. It then works alone, pipelined, in
@@ -52,4 +55,4 @@ mod session;
 mod store;
 mod table;
 
-pub use execution::interpret;
+pub use execution::{execute, interpret};

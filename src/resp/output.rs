@@ -104,7 +104,7 @@ impl Output {
                 head(&mut self.tail, b'*', elements.len() as i64);
                 elements.into_iter().for_each(|element| self.encode(element, protocol, SHARED_ELEMENT_BYTES));
             }
-            Reply::Encoded(bytes) => self.push_chunk(bytes),
+            Reply::Encoded(bytes) if bytes.len() >= shared_bytes_min => self.push_chunk(bytes),
             // All subscribers share a large payload.
             Reply::Push(parts) => {
                 head(&mut self.tail, if protocol == Protocol::Resp3 { b'>' } else { b'*' }, parts.len() as i64);

@@ -52,7 +52,7 @@ pub enum Reply {
         #[serde(with = "kv_core::blob")]
         text: Bytes,
     },
-    /// A large reply that is already in its connection's protocol.
+    /// A reply that is already in its connection's protocol.
     #[serde(skip)]
     Encoded(Bytes),
 }

@@ -77,17 +77,27 @@ async fn move_value(
     Err(Failure::OutcomeUnknown(format!("the new key was written, but deleting the old key failed: {cause}")).into())
 }
 
-pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let client = session.client.clone();
-    let [source, mut destination] = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
-    let mut existing = Existing::Keep;
+/// The options of `COPY`.
+pub(super) fn parse_copy(
+    arguments: &mut Arguments,
+    parse_database: impl Fn(&mut Arguments) -> CommandResult<u32>,
+) -> CommandResult<(Existing, Option<u32>)> {
+    let (mut existing, mut database) = (Existing::Keep, None);
     while let Some(option) = arguments.keyword() {
         match &*option {
             "REPLACE" => existing = Existing::Replace,
-            "DB" => destination.bucket = bucket_of(parse_database(arguments, session)?),
+            "DB" => database = Some(parse_database(arguments)?),
             _ => return Err(CommandError::Syntax),
         }
     }
+    Ok((existing, database))
+}
+
+pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    let [source, mut destination] = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
+    let (existing, database) = parse_copy(arguments, |arguments| parse_database(arguments, session))?;
+    destination.bucket = database.map_or(destination.bucket, bucket_of);
     client.require(&[Right::Read], &source)?;
     client.require(&[Right::Write], &destination)?;
     if existing == Existing::Keep {

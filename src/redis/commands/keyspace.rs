@@ -7,16 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kv_core::access::{Need, Right};
 use kv_core::allowance::BYTES_PER_WORK_UNIT;
 use kv_core::id::Partition;
 use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
-use kv_core::request::Failure;
+use kv_core::request::{Failure, Kind};
 use kv_node::env::Purpose;
-use kv_resp::Reply;
+use kv_resp::{Protocol, Reply};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -25,6 +25,7 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
+use crate::store::group::{StepKind, put_words};
 use crate::store::{Client, ScanCursor, bucket_of};
 
 /// Used even for a smaller `COUNT`, so that most partitions take one page.
@@ -35,24 +36,39 @@ const FLUSH_PAGE_KEYS: u32 = 256;
 const FLUSH_ATTEMPTS: u32 = 50;
 const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+pub(super) struct ScanOptions {
+    pub start: ScanCursor,
+    pub pattern: Bytes,
+    pub count: u32,
+    pub type_name: Option<Bytes>,
+}
+
+impl ScanOptions {
+    pub fn parse(arguments: &mut Arguments, partitions: u32) -> CommandResult<ScanOptions> {
+        let number = str::from_utf8(arguments.bytes()?).ok().and_then(|text| text.parse().ok());
+        let start = ScanCursor::from_number(number.ok_or(CommandError::other("invalid cursor"))?);
+        let (mut pattern, mut count, mut type_name) = (Bytes::from_static(b"*"), 10, None);
+        while let Some(option) = arguments.keyword() {
+            match &*option {
+                "MATCH" => pattern = arguments.bytes()?.clone(),
+                "COUNT" => count = arguments.integer()?.clamp(0, u32::MAX.into()) as u32,
+                "TYPE" => type_name = Some(arguments.bytes()?.clone()),
+                _ => return Err(CommandError::Syntax),
+            }
+            if count == 0 {
+                return Err(CommandError::Syntax);
+            }
+        }
+        if u32::from(start.partition.0) >= partitions {
+            return Err(CommandError::other("invalid cursor: this cluster did not issue it; start again with SCAN 0"));
+        }
+        Ok(ScanOptions { start, pattern, count, type_name })
+    }
+}
+
 pub fn scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let number = str::from_utf8(arguments.bytes()?).ok().and_then(|text| text.parse().ok());
-    let start = ScanCursor::from_number(number.ok_or(CommandError::other("invalid cursor"))?);
-    let (mut pattern, mut count, mut type_name) = (Bytes::from_static(b"*"), 10, None);
-    while let Some(option) = arguments.keyword() {
-        match &*option {
-            "MATCH" => pattern = arguments.bytes()?.clone(),
-            "COUNT" => count = arguments.integer()?.clamp(0, u32::MAX.into()) as u32,
-            "TYPE" => type_name = Some(arguments.bytes()?.clone()),
-            _ => return Err(CommandError::Syntax),
-        }
-        if count == 0 {
-            return Err(CommandError::Syntax);
-        }
-    }
-    if u32::from(start.partition.0) >= session.node().ring.load().ring.partitions() {
-        return Err(CommandError::other("invalid cursor: this cluster did not issue it; start again with SCAN 0"));
-    }
+    let ScanOptions { start, pattern, count, type_name } =
+        ScanOptions::parse(arguments, session.node().ring.load().ring.partitions())?;
     let client = session.client.clone();
     authorize_listing(&client, &pattern)?;
     Ok(Task::new(Scope::AllKeys, async move {
@@ -204,11 +220,15 @@ pub fn flushall(arguments: &mut Arguments, session: &Session) -> CommandResult<T
     flush(arguments, session, 0..session.node().config.node.resp.databases)
 }
 
-fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Range<u32>) -> CommandResult<Task> {
+pub(super) fn parse_flush(arguments: &mut Arguments) -> CommandResult<()> {
     if !matches!(arguments.keyword().as_deref(), None | Some("ASYNC" | "SYNC")) {
         return Err(CommandError::Syntax);
     }
-    arguments.end()?;
+    arguments.end()
+}
+
+fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Range<u32>) -> CommandResult<Task> {
+    parse_flush(arguments)?;
     let mut client = Client::clone(&session.client);
     for bucket in databases.clone().map(bucket_of) {
         client.caller.may(Need::Bucket(Right::Write, &bucket))?;
@@ -228,6 +248,11 @@ fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Rang
 
 /// Deletes each key at most once, so a write that follows the key's deletion survives.
 async fn delete_all(client: &Client) -> Result<(), Failure> {
+    if client.is_transactional() {
+        let mut step = BytesMut::new();
+        put_words(&mut step, StepKind::Command, Protocol::Resp2, &["flushdb".into()]);
+        return client.submit(step, Kind::Write, None).await.map(drop);
+    }
     let (mut next, prefix) = (Some(Cursor::START), Bytes::new());
     while let Some(cursor) = next {
         let names;

@@ -1,5 +1,6 @@
 //! `LCS`: the longest common subsequence of two strings.
 
+use bytes::Bytes;
 use futures_util::future::try_join;
 use kv_resp::Reply;
 
@@ -12,28 +13,51 @@ use crate::session::Session;
 const CELLS_MAX: usize = 16 << 20;
 const CELLS_PER_WORK_UNIT: usize = 8;
 
+pub(super) const NOT_STRINGS: &str = "The specified keys must contain string values";
+
 pub fn lcs(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
     let keys = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
-    let format = Format::parse(arguments);
+    let (command, options) = (arguments.command(), arguments.rest().to_vec());
     Ok(Task::new(Scope::Keys(keys.to_vec()), async move {
         let read = async |key| -> CommandResult<_> {
             let snapshot = client.get(key).await?;
             if snapshot.is_collection() {
-                return Err(CommandError::other("The specified keys must contain string values"));
+                return Err(CommandError::other(NOT_STRINGS));
             }
             Ok(snapshot.single(client.on_siblings())?.map(|value| value.bytes.clone()).unwrap_or_default())
         };
         let (a, b) = try_join(read(&keys[0]), read(&keys[1])).await?;
         // Redis checks the types before the options.
-        let format = format?;
+        let comparison = Comparison::new([a, b], &mut Arguments::new(command, &options))?;
+        Ok(client.workers().compute(comparison.cost(), move || comparison.reply()).await)
+    }))
+}
+
+pub(super) struct Comparison {
+    a: Bytes,
+    b: Bytes,
+    format: Format,
+}
+
+impl Comparison {
+    pub fn new([a, b]: [Bytes; 2], options: &mut Arguments) -> CommandResult<Comparison> {
+        let format = Format::parse(options)?;
         if (a.len() + 1).saturating_mul(b.len() + 1) > CELLS_MAX {
             let message = format!("the values are too long for LCS: the product of their lengths exceeds {CELLS_MAX}");
             return Err(CommandError::other(message));
         }
-        let cost = a.len() * b.len() / CELLS_PER_WORK_UNIT;
-        Ok(client.workers().compute(cost, move || format.reply(&a, &find_matches(&a, &b))).await)
-    }))
+        Ok(Comparison { a, b, format })
+    }
+
+    /// In work units.
+    pub fn cost(&self) -> usize {
+        self.a.len() * self.b.len() / CELLS_PER_WORK_UNIT
+    }
+
+    pub fn reply(&self) -> Reply {
+        self.format.reply(&self.a, &find_matches(&self.a, &self.b))
+    }
 }
 
 /// A run of bytes that is contiguous in both strings.

@@ -3,6 +3,7 @@
 //! A handler changes nothing but the session that it is given. If it needs the store, it checks arguments and
 //! permissions and returns a [`Task`]. `EXEC` relies on this to validate a whole transaction before any of it runs.
 
+pub mod atomic;
 pub mod connection;
 pub mod cross_key;
 pub mod keyspace;

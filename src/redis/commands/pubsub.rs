@@ -26,8 +26,11 @@ pub fn check_topic(topic: &[u8], limits: &Limits) -> CommandResult<()> {
 }
 
 fn check_message(client: &Client, channel: &[u8], payload: &[u8]) -> CommandResult<()> {
-    let limits = &client.limits().object;
     client.caller.may(need(Right::Write, channel))?;
+    check_size(channel, payload, &client.limits().object)
+}
+
+pub fn check_size(channel: &[u8], payload: &[u8], limits: &Limits) -> CommandResult<()> {
     check_topic(channel, limits)?;
     match payload.len() <= limits.object_bytes_max as usize {
         true => Ok(()),

@@ -5,20 +5,25 @@ use std::sync::Arc;
 
 use kv_core::key::Key;
 use kv_core::request::Failure;
+use kv_node::env::now;
 use kv_resp::Reply;
 
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
+use crate::arguments::weight;
 use crate::commands::Task;
 use crate::error::failure_reply;
-use crate::execution::{self, Step};
+use crate::execution::{self, Step, forward};
 use crate::store::program::Mode;
 use crate::store::{Client, unexpected_answer};
+use crate::table::{Access, Call};
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 pub enum Work {
     Step(Step),
     Task(Task),
+    /// A command for the leader of a transactional bucket. The name of its key is empty.
+    Forward(Call),
 }
 
 /// A command, or the part of one that concerns one key.
@@ -43,6 +48,9 @@ impl Job {
     pub fn reservation(&self) -> usize {
         let value_bytes = self.client.limits().object.value_bytes_max as usize;
         let values = |step: &Step| if step.is_script() { Step::SCRIPT_COST } else { step.may_fetch_value().into() };
+        if let Some(call) = self.forwarded() {
+            return self.word_bytes + if call.command.access == Access::Write { 0 } else { value_bytes };
+        }
         let argument_bytes = self.word_bytes.max(self.key.name.len() + self.step().map_or(0, Step::weight));
         argument_bytes + self.step().map_or(1, values) * value_bytes
     }
@@ -51,13 +59,23 @@ impl Job {
         if let Work::Step(step) = &self.work { Some(step) } else { None }
     }
 
+    pub fn forwarded(&self) -> Option<&Call> {
+        if let Work::Forward(call) = &self.work { Some(call) } else { None }
+    }
+
     fn can_share_request(&self, other: &Job) -> bool {
-        let (Some(step), Some(other_step)) = (self.step(), other.step()) else { return false };
+        let is_mixed = || match (&self.work, &other.work) {
+            (Work::Step(one), Work::Step(other)) => Some(one.is_read_only() != other.is_read_only()),
+            (Work::Forward(one), Work::Forward(other)) => {
+                Some(forward::is_plain_read(one) != forward::is_plain_read(other))
+            }
+            _ => None,
+        };
         let has_read_quorum = self.client.options.r.is_some() || self.client.options.pr.is_some();
         Arc::ptr_eq(&self.client, &other.client)
             && self.key == other.key
             // A read that travels with a write would ignore its explicit quorum.
-            && (!has_read_quorum || step.is_read_only() == other_step.is_read_only())
+            && is_mixed().is_some_and(|is_mixed| !(has_read_quorum && is_mixed))
     }
 }
 
@@ -65,7 +83,7 @@ impl Job {
 pub fn length(queue: &VecDeque<Job>) -> usize {
     let (first, mut bytes) = (&queue[0], 0);
     let followers = queue.iter().skip(1).take_while(|job| {
-        bytes += job.step().map_or(0, Step::weight);
+        bytes += job.forwarded().map_or_else(|| job.step().map_or(0, Step::weight), |call| weight(&call.words));
         !first.runs_alone && bytes <= BATCH_BYTES_MAX && first.can_share_request(job)
     });
     1 + followers.count()
@@ -85,6 +103,9 @@ async fn execute(jobs: &mut [Job]) -> Vec<Reply> {
     if let [Job { work: Work::Task(task), .. }] = jobs {
         return vec![task.reply.as_mut().await];
     }
+    if jobs[0].forwarded().is_some() {
+        return Box::pin(execute_forwarded(jobs)).await;
+    }
     let failure =
         match execution::run(&jobs[0].client, &jobs[0].key, jobs.iter().filter_map(Job::step), Mode::Prefix).await {
             Ok(replies) if !replies.is_empty() => return replies,
@@ -95,6 +116,18 @@ async fn execute(jobs: &mut [Job]) -> Vec<Reply> {
         return vec![];
     }
     vec![failure_reply(failure); jobs.len()]
+}
+
+async fn execute_forwarded(jobs: &[Job]) -> Vec<Reply> {
+    let (calls, began) = (jobs.iter().filter_map(|job| Some((job.forwarded()?, job.ticket.protocol))), now());
+    let failure = match forward::run_commands(&jobs[0].client, calls).await {
+        Ok(replies) if !replies.is_empty() => return replies,
+        result => result.err().unwrap_or_else(unexpected_answer),
+    };
+    // A refusal concerns the first command. After a timeout, the others would each wait as long again.
+    let was_slow = began.elapsed() >= jobs[0].client.node().config.node.timing.request_timeout();
+    let count = if failure.outcome_unknown() || was_slow { jobs.len() } else { 1 };
+    vec![failure_reply(failure); count]
 }
 
 /// A batch may need more than its commands do: `GET` and `SET` work without a majority, but their program does not.

@@ -45,6 +45,8 @@ pub struct Connection {
     dispatcher: Dispatcher,
     background: Background,
     pacer: Pacer,
+    /// Whether the jobs in the pipeline are for transactional buckets.
+    is_forwarding: bool,
 }
 
 impl Connection {
@@ -59,7 +61,7 @@ impl Connection {
             subscriber: None,
             is_finishing: false,
         };
-        Connection { dispatcher, background, pacer: Pacer::default() }
+        Connection { dispatcher, background, pacer: Pacer::default(), is_forwarding: false }
     }
 
     /// Serves the client until it leaves or the node stops.
@@ -86,7 +88,13 @@ impl Connection {
             };
             self.restart_idle_timer();
             self.follow_subscriptions();
+            // A key may be reached both ways, as with `KV.GET`, and the two have different queues.
+            if self.is_forwarding != matches!(plan, Plan::Forward(_)) && !matches!(plan, Plan::Reply(_)) {
+                self.background.until(Pipeline::is_idle).await;
+                self.is_forwarding = !self.is_forwarding;
+            }
             match plan {
+                Plan::Forward(call) => self.start(Bytes::new(), Work::Forward(call), word_bytes),
                 Plan::Reply(reply) => self.reply_in_any_size(reply).await,
                 Plan::Step(name, step) => self.start(name, Work::Step(step), word_bytes),
                 Plan::Split(split) => self.start_split(split).await,

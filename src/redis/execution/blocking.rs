@@ -15,6 +15,7 @@ use kv_resp::Reply;
 use kv_wire::compat::ReplyError;
 use tokio::time::{sleep, sleep_until};
 
+use super::forward;
 use super::plan::{Plan, authorize, plan};
 use super::runner::run;
 use super::scripts::StagedScripts;
@@ -54,6 +55,10 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
     let keys = Vec::from_iter(names.into_iter().map(|name| client.key(name)));
     let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind(&call)), false);
     loop {
+        if client.is_transactional() {
+            let timeout = deadline.map(|deadline| deadline.saturating_duration_since(now()));
+            return Box::pin(forward::block(call, timeout, session, is_cancelled)).await;
+        }
         // A pop has an unknown outcome if its primary crashes. Unless a push was announced, read the keys first.
         let reads_first = !waiter.begin_attempt() && was_empty;
         let outcome = attempt(&call, &keys, &waiter, reads_first, session).await;
@@ -74,7 +79,7 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
             tokio::select! {
                 biased;
                 () = poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending }) => {
-                    return Err(CommandError::Coded("TRYAGAIN the connection is closing; nothing was popped".into()));
+                    return Err(CommandError::Coded(forward::CLOSING.into()));
                 }
                 () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => {
                     return Ok(failure.map_or(Reply::NullArray, Reply::Error));
@@ -119,12 +124,12 @@ async fn attempt(
     Ok(Outcome::Empty)
 }
 
-fn kind(call: &Call) -> Kind {
+pub fn kind(call: &Call) -> Kind {
     if call.command.name.starts_with("bz") { Kind::SortedSet } else { Kind::List }
 }
 
 /// The same command with only one of the `key_count` keys that it waits for.
-fn narrow(call: &Call, key: &Bytes, key_count: usize) -> Call {
+pub fn narrow(call: &Call, key: &Bytes, key_count: usize) -> Call {
     let words = match &call.words[..] {
         [name, timeout, _, rest @ ..] if call.command.name.ends_with("mpop") => {
             [&[name.clone(), timeout.clone(), "1".into(), key.clone()], &rest[key_count..]].concat()
@@ -151,6 +156,7 @@ async fn pop(call: Call, session: &mut Session) -> CommandResult {
             let mut replies = run(client, &client.key(name), std::iter::once(&step), Mode::Atomic).await?;
             Ok(replies.pop().ok_or_else(unexpected_answer)?)
         }
+        Plan::Forward(_) => Err(CommandError::Coded("TRYAGAIN the bucket has just become transactional".into())),
         Plan::Split(_) => unreachable!("no blocking command runs on each of its keys"),
     }
 }

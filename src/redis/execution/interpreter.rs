@@ -13,10 +13,10 @@ use super::join::Joiner;
 use super::one_key;
 use super::step::{Decomposed, Step, decompose};
 use crate::arguments::weight;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, transactions_advice};
 use crate::semantics::Entry;
 use crate::store::program::{Mode, Program, Script, ScriptCall, WireStep, encode_replies};
-use crate::table::{self, Access, Flag, Handler};
+use crate::table::{self, Access, Call, Flag, Handler};
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
 const WORK_BYTES_MAX: usize = 256 << 20;
@@ -145,17 +145,17 @@ impl Published {
     }
 }
 
-fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, published: &mut Published) -> CommandResult {
+pub const NOT_IN_SCRIPTS: &str = "This Redis command is not allowed from script";
+
+pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<Call> {
     let call = table::resolve(words.to_vec()).map_err(|error| match error {
         CommandError::Arity(_) => CommandError::other("Wrong number of args calling Redis command from script"),
         _ => CommandError::other("Unknown Redis command called from script"),
     })?;
-    if let [Flag::Publishes(kind)] = call.command.flags {
-        return published.add(*kind, words);
-    }
-    let not_allowed = CommandError::other("This Redis command is not allowed from script");
+    let not_allowed = CommandError::other(NOT_IN_SCRIPTS);
     match call.command.handler {
-        Handler::Stateless(function) => return function(&mut call.arguments(), entry.now_ms()),
+        Handler::Stateless(_) => return Ok(call),
+        _ if let [Flag::Publishes(_)] = call.command.flags => return Ok(call),
         // Redis 7.0 allows only two of the blocking commands.
         _ if call.command.has(Flag::Blocks) && !matches!(call.command.name, "blmpop" | "bzmpop") => {
             return Err(not_allowed);
@@ -163,11 +163,22 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, publish
         Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) | Handler::Task(_) => {}
         _ => return Err(not_allowed),
     }
-    if script.is_read_only && call.command.access != Access::Read {
+    if is_read_only && call.command.access != Access::Read {
         return Err(CommandError::other("Write commands are not allowed from read-only scripts."));
     }
+    Ok(call)
+}
+
+fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, published: &mut Published) -> CommandResult {
+    let call = resolve_in_script(words, script.is_read_only)?;
+    if let [Flag::Publishes(kind)] = call.command.flags {
+        return published.add(*kind, words);
+    }
     if call.keys().any(|key| script.key.as_ref() != Some(key)) {
-        return Err(CommandError::other("a script may access only KEYS[1], because keys live on different nodes"));
+        let advice = transactions_advice(b"BUCKET");
+        return Err(CommandError::other(format!(
+            "a script may access only KEYS[1], because keys live on different nodes; {advice}"
+        )));
     }
     match decompose(call)? {
         Decomposed::One(_, call) => call.apply(entry),
@@ -181,7 +192,8 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, publish
         Decomposed::Other(call) => match call.command.handler {
             // It has no valid keys, and says why.
             Handler::Multi(function) => one_key::apply(function, call.arguments(), entry),
-            _ => Err(not_allowed),
+            Handler::Stateless(function) => function(&mut call.arguments(), entry.now_ms()),
+            _ => Err(CommandError::other(NOT_IN_SCRIPTS)),
         },
     }
 }

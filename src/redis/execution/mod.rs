@@ -2,12 +2,15 @@
 //!
 //! The `dispatcher` authorizes a command and either queues it in a `transaction` or turns it into a `plan`. Most plans
 //! consist of `step`s. The `runner` picks the cheapest request that carries a key's steps, and the `interpreter`
-//! evaluates them, on this node or on the key's primary.
+//! evaluates them, on this node or on the key's primary. In a transactional bucket, `forward` sends whole commands to
+//! the `leader` instead.
 
 mod blocking;
 mod dispatcher;
+pub mod forward;
 mod interpreter;
 mod join;
+mod leader;
 mod many_keys;
 mod one_key;
 mod plan;
@@ -23,6 +26,7 @@ pub use blocking::run_blocking;
 pub use dispatcher::{Dispatch, Dispatcher, is_http};
 pub use interpreter::interpret;
 pub use join::Joiner;
+pub use leader::execute;
 pub use plan::Plan;
 pub use runner::run;
 pub use step::{Split, Step};

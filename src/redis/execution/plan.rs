@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_core::access::{Denied, Need, Right};
+use kv_core::request::Setting;
 use kv_resp::Reply;
 use rand::Rng;
 
@@ -12,12 +13,12 @@ use super::step::{Decomposed, Split, Step, decompose};
 use crate::arguments::Arguments;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, transactions_advice};
 use crate::semantics::Entry;
 use crate::session::Session;
 use crate::store::Client;
 use crate::store::program::{Script, ScriptCall};
-use crate::table::{Access, Call, Flag, Handler, Scripting, introspect};
+use crate::table::{self, Access, Call, Flag, Handler, Scripting, introspect};
 
 pub enum Plan {
     Reply(Reply),
@@ -26,6 +27,8 @@ pub enum Plan {
     /// One step on each of several keys.
     Split(Split),
     Task(Task),
+    /// The leader of the transactional bucket runs the command. A script is an `EVAL` or `EVAL_RO`.
+    Forward(Call),
 }
 
 impl From<CommandError> for Plan {
@@ -44,11 +47,21 @@ pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
     if caller.is_unrestricted() {
         return Ok(());
     }
+    check_keys(call, bucket, || session.client.setting(0), |need| caller.may(need))
+}
+
+/// Calls `may` with each permission that the call needs.
+pub fn check_keys<'a, E>(
+    call: &Call,
+    bucket: &[u8],
+    setting: impl FnOnce() -> Setting<'a> + Copy,
+    may: impl Fn(Need) -> Result<(), E>,
+) -> Result<(), E> {
     let rights: &[Right] = match call.command.access {
-        Access::Cluster(right) => return caller.may(Need::All(right)),
-        _ if call.keys().next().is_none() || call.command.has(Flag::AuthorizesKeys) => return caller.may(Need::Login),
+        Access::Cluster(right) => return may(Need::All(right)),
+        _ if call.keys().next().is_none() || call.command.has(Flag::AuthorizesKeys) => return may(Need::Login),
         Access::Read => &[Right::Read],
-        Access::Write if !has_reading_option(call, session) => &[Right::Write],
+        Access::Write if !has_reading_option(call, setting) => &[Right::Write],
         _ => &[Right::Write, Right::Read],
     };
     let (stores, moves) = (call.command.has(Flag::Stores), call.command.has(Flag::Moves));
@@ -59,22 +72,25 @@ pub fn authorize(call: &Call, session: &mut Session) -> Result<(), Denied> {
             1 if moves => &[Right::Write],
             _ => rights,
         };
-        rights.iter().try_for_each(|right| caller.may(Need::Key(*right, bucket, name)))
+        rights.iter().try_for_each(|right| may(Need::Key(*right, bucket, name)))
     })
 }
 
 /// Whether an option, such as `NX` in `SET`, makes a write depend on the stored value.
-fn has_reading_option(call: &Call, session: &Session) -> bool {
+fn has_reading_option<'a>(call: &Call, setting: impl FnOnce() -> Setting<'a>) -> bool {
     let has_options = call.words.len() as u64 > call.command.arity.unsigned_abs();
     let (Handler::Key(function), [_, key, rest @ ..], true) = (call.command.handler, &call.words[..], has_options)
     else {
         return false;
     };
-    let mut entry = Entry::hidden(key, session.client.setting(0));
+    let mut entry = Entry::hidden(key, setting());
     function(&mut Arguments::new(call.command.name, rest), &mut entry) == Err(CommandError::NotLoaded)
 }
 
 pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> CommandResult<Plan> {
+    if session.client.is_transactional() && runs_on_leader(&call, session)? {
+        return plan_forward(call, session, scripts);
+    }
     let call = match decompose(call)? {
         Decomposed::One(key, call) => return Ok(Plan::Step(key, Step::Command(call))),
         Decomposed::Many(split) => return Ok(Plan::Split(split)),
@@ -91,7 +107,13 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
             return Ok(Plan::Task(many_keys::task(function, call, session)));
         }
         Handler::Scripting(kind @ (Scripting::Eval | Scripting::EvalSha)) => {
-            return Ok(plan_script(scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())?, session));
+            let (script, 0 | 1) = scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())? else {
+                let advice = transactions_advice(&session.client.bucket);
+                return Err(CommandError::other(format!(
+                    "a script may have at most one key, because keys live on different nodes; {advice}"
+                )));
+            };
+            return Ok(plan_script(script, session));
         }
         Handler::Scripting(Scripting::Load) => Reply::text(scripts.load(arguments.bytes()?, session.node())?),
         Handler::Scripting(Scripting::Exists) => scripts.exists(arguments.rest(), session.node()),
@@ -104,6 +126,32 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Handler::Control(_) => Reply::OK,
         Handler::Key(_) | Handler::PerKey(..) => unreachable!("key commands always decompose"),
     }))
+}
+
+fn runs_on_leader(call: &Call, session: &Session) -> CommandResult<bool> {
+    Ok(match call.command.handler {
+        Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) => true,
+        Handler::Scripting(kind) => matches!(kind, Scripting::Eval | Scripting::EvalSha),
+        // The task does not run. Building it checks the arguments and the permissions.
+        Handler::Task(function) if call.command.atomic.is_some() => {
+            match function(&mut call.arguments(), session)?.scope {
+                Scope::Keys(keys) => keys.iter().all(|key| key.bucket == session.client.bucket),
+                _ => true,
+            }
+        }
+        _ => false,
+    })
+}
+
+fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) -> CommandResult<Plan> {
+    if let Handler::Scripting(kind) = call.command.handler {
+        let (script, _) = scripts.parse_eval(&call, kind == Scripting::EvalSha, session.node())?;
+        (call.words[0], call.words[1]) = (if script.is_read_only { "eval_ro" } else { "eval" }.into(), script.source);
+        call = table::resolve(call.words)?;
+    } else if call.command.name == "flushdb" {
+        session.caller().began(&format!("flushdb in database {}", session.database));
+    }
+    Ok(Plan::Forward(call))
 }
 
 fn plan_script(script: Script, session: &mut Session) -> Plan {

@@ -22,7 +22,7 @@ use super::step::Step;
 use super::watch::WatchedKeys;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};
-use crate::error::{CommandError, CommandResult, failure_reply};
+use crate::error::{CommandError, CommandResult, failure_reply, transactions_advice};
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::store::program::Mode;
@@ -95,6 +95,7 @@ impl Schedule {
                     self.pacer.pace(0).await;
                 }
             }
+            Plan::Forward(_) => unreachable!("the leader runs such a transaction"),
             Plan::Task(task) => {
                 let groups = match &task.scope {
                     Scope::Keys(keys) => keys.iter().filter_map(|key| self.open.remove_entry(key)).collect(),
@@ -131,6 +132,9 @@ impl Schedule {
         if watched.is_invalidated(self.client.now_ms()) || !watched.is_empty() && !self.run_watched(watched).await? {
             return Ok(None);
         }
+        if let Some(bucket) = self.bucket_of_several_keys() {
+            self.client.node().redis.non_atomic.record(bucket);
+        }
         // If the transaction is a single program, its failure is the failure of `EXEC`.
         let is_single = self.open.len() == 1 && !self.has_keyed_tasks;
         if let Some(only) = self.open.first_entry().filter(|group| is_single && group.get().steps.len() > 1) {
@@ -151,13 +155,25 @@ impl Schedule {
         Ok(Some(self.replies.into_iter().map(Joiner::finish).collect()))
     }
 
+    /// The bucket of the second key, if the transaction has one.
+    fn bucket_of_several_keys(&self) -> Option<&Bytes> {
+        let staged = self.stages.iter().flat_map(|stage| {
+            stage.groups.keys().chain(if let Scope::Keys(keys) = &stage.task.scope { &keys[..] } else { &[] })
+        });
+        let mut keys = self.open.keys().chain(staged);
+        let first = keys.next()?;
+        keys.find(|key| *key != first).map(|key| &key.bucket)
+    }
+
     /// Runs the only group, if there is one, on the condition that the watched key is unchanged.
     async fn run_watched(&mut self, watched: &WatchedKeys) -> CommandResult<bool> {
+        let bucket = self.client.bucket.clone();
         let unsupported = || {
-            aborted(&CommandError::other(
+            aborted(&CommandError::other(format!(
                 "WATCH cannot guard other keys, which live on different nodes; watch the one that is changed, and use \
-                 no other key in the transaction",
-            ))
+                 no other key in the transaction; {}",
+                transactions_advice(&bucket)
+            )))
         };
         if self.has_keyed_tasks || self.open.len() > 1 {
             return Err(unsupported());

@@ -48,32 +48,26 @@ pub struct StagedScripts {
 }
 
 impl StagedScripts {
-    /// Parses `EVAL` and its variants.
-    pub fn parse_eval(&mut self, call: &Call, by_digest: bool, node: &NodeHandle) -> CommandResult<Script> {
+    /// Parses `EVAL` and its variants. The script has only the first key, so this also returns their number.
+    pub fn parse_eval(&mut self, call: &Call, by_digest: bool, node: &NodeHandle) -> CommandResult<(Script, usize)> {
         let mut arguments = call.arguments();
         let script = arguments.bytes()?;
         if by_digest && script.len() != DIGEST_BYTES {
             return Err(NO_SCRIPT);
         }
-        let count = usize::try_from(arguments.integer()?)
-            .map_err(|_| CommandError::other("Number of keys can't be negative"))?;
-        let Some((keys, arguments)) = arguments.rest().split_at_checked(count) else {
-            return Err(CommandError::other("Number of keys can't be greater than number of args"));
-        };
+        let (keys, arguments) = split_keys(&mut arguments)?;
         let source = match by_digest {
             true => self.get(script, node).ok_or(NO_SCRIPT)?,
             false => self.load(script, node).map(|_| script.clone())?,
         };
-        if keys.len() > 1 {
-            return Err(CommandError::other("a script may have at most one key, because keys live on different nodes"));
-        }
+
         let (flags, is_read_command) =
             (lua::flags(&source).map_err(script_error)?, call.command.access == Access::Read);
         if is_read_command && flags.has_shebang && !flags.no_writes {
             return Err(CommandError::other("Can not execute a script with write flag using *_ro command."));
         }
         let is_read_only = is_read_command || flags.no_writes;
-        Ok(Script { source, key: keys.first().cloned(), arguments: arguments.to_vec(), is_read_only })
+        Ok((Script { source, key: keys.first().cloned(), arguments: arguments.to_vec(), is_read_only }, keys.len()))
     }
 
     /// Checks a new script's syntax. Returns the digest.
@@ -122,6 +116,16 @@ impl StagedScripts {
         let cached = node.scripts.get(digest).filter(|_| !self.is_flushed);
         cached.or_else(|| self.loaded.get(&digest.to_ascii_lowercase()).cloned())
     }
+}
+
+/// The keys and the other arguments, from `numkeys` on.
+pub fn split_keys<'a>(arguments: &mut Arguments<'a>) -> CommandResult<(&'a [Bytes], &'a [Bytes])> {
+    let count =
+        usize::try_from(arguments.integer()?).map_err(|_| CommandError::other("Number of keys can't be negative"))?;
+    arguments
+        .rest()
+        .split_at_checked(count)
+        .ok_or(CommandError::other("Number of keys can't be greater than number of args"))
 }
 
 fn script_error(reply: Reply) -> CommandError {

@@ -5,6 +5,7 @@
 
 use kv_resp::Reply;
 
+use super::forward::{Planned, run_transaction};
 use super::plan::{Plan, authorize, plan};
 use super::schedule::{Schedule, aborted};
 use super::scripts::{StagedScripts, prefetch};
@@ -17,6 +18,8 @@ use crate::table::{Access, Call, Flag, Handler};
 
 /// What a queued command occupies besides its arguments, including its place in the schedule.
 const CALL_OVERHEAD_BYTES: usize = 128;
+
+const TOO_LARGE: &str = "the transaction is too large (limits.message_bytes_max)";
 
 pub struct Transaction {
     /// `None` once a command has been rejected.
@@ -52,7 +55,7 @@ impl Transaction {
         if let Some(calls) = &mut self.calls {
             self.bytes += CALL_OVERHEAD_BYTES + memory(&call.words);
             if self.bytes > self.preview.client.limits().message_bytes_max as usize {
-                return Err(CommandError::other("the transaction is too large (limits.message_bytes_max)"));
+                return Err(CommandError::other(TOO_LARGE));
             }
             calls.push(call);
         }
@@ -64,21 +67,50 @@ impl Transaction {
             .calls
             .ok_or(CommandError::Coded("EXECABORT Transaction discarded because of previous errors.".into()))?;
         let (mut draft, mut scripts, mut pacer) = (session.clone(), StagedScripts::default(), Pacer::default());
-        let mut schedule = Schedule::new(session.client.clone());
+        let (mut planned, mut bytes) = (vec![], 0);
         for call in calls {
             pacer.pace(weight(&call.words)).await;
             // Permissions may have been revoked since the command was queued.
             authorize(&call, &mut draft)?;
             prefetch(&call, draft.node()).await;
             let access = call.command.access;
+            let publication = (matches!(call.command.flags, [Flag::Publishes(_)]) && draft.client.is_transactional())
+                .then(|| call.clone());
             let plan = match plan(call, &mut draft, &mut scripts) {
                 // A wrong password is only the reply of its `AUTH`.
                 Err(denied @ CommandError::Denied(_)) if access != Access::Open => return Err(denied),
+                // The leader publishes it in the order of the commits.
+                Ok(_) if let Some(call) = publication => Plan::Forward(call),
                 result => result.unwrap_or_else(Plan::from),
             };
-            schedule.add(plan, &draft.client).await.map_err(|error| aborted(&error))?;
+            bytes += match &plan {
+                Plan::Reply(reply) => reply.weight(),
+                Plan::Forward(call) => weight(&call.words),
+                _ => 0,
+            };
+            if bytes > session.client.reply_bytes_max() {
+                return Err(aborted(&if let Plan::Reply(_) = plan {
+                    CommandError::ReplyTooLarge
+                } else {
+                    CommandError::other(TOO_LARGE)
+                }));
+            }
+            planned.push(Planned { plan, client: draft.client.clone(), protocol: draft.protocol });
         }
-        let Some(replies) = schedule.run(&watched).await? else { return Ok(Reply::NullArray) };
+        let result = if watched.transactional_bucket().is_some() || planned.iter().any(Planned::is_transactional) {
+            run_transaction(planned, &watched, session).await
+        } else {
+            let mut schedule = Schedule::new(session.client.clone());
+            for Planned { plan, client, .. } in planned {
+                pacer.pace(0).await;
+                schedule.add(plan, &client).await.map_err(|error| aborted(&error))?;
+            }
+            schedule.run(&watched).await?.ok_or(Reply::NullArray)
+        };
+        let replies = match result {
+            Ok(replies) => replies,
+            Err(reply) => return Ok(reply),
+        };
         scripts.commit(draft.node()).await;
         *session = draft;
         Ok(Reply::Array(replies))

@@ -1,18 +1,22 @@
-//! `WATCH` records a key's version. `EXEC` sends it to the key's primary as the condition of its program.
+//! `WATCH` records a key's version. `EXEC` sends it to the key's primary as the condition of its program,
+//! or to the leader of a transactional bucket.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kv_core::key::Key;
-use kv_core::request::{Condition, Failure};
-use kv_resp::Reply;
+use kv_core::msgpack;
+use kv_core::request::{Condition, Failure, Kind};
+use kv_resp::{Protocol, Reply};
+use kv_transactions::state::WatchToken;
 
 use super::runner::run_program;
 use crate::error::{CommandError, CommandResult};
+use crate::store::group::{StepKind, put_words};
 use crate::store::program::Mode;
-use crate::store::{Client, Snapshot};
+use crate::store::{Client, Snapshot, unexpected_answer};
 
 /// A watched key's share of the map and of the allocator's bookkeeping.
 const KEY_OVERHEAD_BYTES: usize = 256;
@@ -20,6 +24,8 @@ const KEY_OVERHEAD_BYTES: usize = 256;
 #[derive(Default)]
 pub struct WatchedKeys {
     conditions: BTreeMap<Key, Condition>,
+    /// The keys of transactional buckets.
+    tokens: BTreeMap<Key, WatchToken>,
     /// Expiry changes a key without giving it a new version.
     first_expiry_ms: Option<u64>,
     bytes: usize,
@@ -29,7 +35,12 @@ pub struct WatchedKeys {
 
 impl WatchedKeys {
     pub async fn watch(&mut self, client: &Client, names: &[Bytes]) -> CommandResult {
-        let result = self.read_versions(&client.with_majority_reads(), names).await;
+        let client = &client.with_majority_reads();
+        let result = if client.is_transactional() {
+            self.read_tokens(client, names).await
+        } else {
+            self.read_versions(client, names).await
+        };
         self.is_incomplete |= result.is_err();
         result.map(|()| Reply::OK)
     }
@@ -41,15 +52,39 @@ impl WatchedKeys {
             let Snapshot { values, context, .. } = snapshot?;
             let Entry::Vacant(entry) = self.conditions.entry(key) else { continue };
             self.bytes += KEY_OVERHEAD_BYTES + entry.key().name.len() + context.as_ref().map_or(0, Bytes::len);
-            if self.bytes > client.limits().message_bytes_max as usize {
-                return Err(CommandError::other("too many watched keys (limits.message_bytes_max)"));
-            }
+            check_size(self.bytes, client)?;
             entry.insert(Condition::Unchanged { since: context.as_deref().map(Bytes::copy_from_slice) });
             self.first_expiry_ms = values.iter().filter_map(|value| value.expires_ms).chain(self.first_expiry_ms).min();
         }
         Ok(())
     }
 
+    async fn read_tokens(&mut self, client: &Client, names: &[Bytes]) -> CommandResult<()> {
+        let (keys, mut step) = (names.iter().map(|name| client.key(name.clone())), BytesMut::new());
+        keys.clone().try_for_each(|key| client.limits().object.check_key(&key))?;
+        put_words(&mut step, StepKind::Watch, Protocol::Resp2, names);
+        let reply = client.submit(step, Kind::Read, None).await?.replies.next().unwrap_or_default();
+        let tokens: Vec<WatchToken> = msgpack::decode(&reply).map_err(|_| unexpected_answer())?;
+        for (key, token) in keys.zip(tokens) {
+            let Entry::Vacant(entry) = self.tokens.entry(key) else { continue };
+            self.bytes += KEY_OVERHEAD_BYTES + entry.key().name.len();
+            check_size(self.bytes, client)?;
+            entry.insert(token);
+        }
+        Ok(())
+    }
+
+    pub fn transactional_bucket(&self) -> Option<&Bytes> {
+        self.tokens.keys().next().map(|key| &key.bucket)
+    }
+
+    /// The names and their tokens, unless a key of another bucket is watched.
+    pub fn tokens_in(&self, bucket: &Bytes) -> Option<Vec<(&Bytes, &WatchToken)>> {
+        let tokens = self.tokens.iter().map(|(key, token)| (key.bucket == *bucket).then_some((&key.name, token)));
+        self.conditions.is_empty().then(|| tokens.collect())?
+    }
+
+    /// Whether no key of an ordinary bucket is watched.
     pub fn is_empty(&self) -> bool {
         self.conditions.is_empty()
     }
@@ -69,4 +104,9 @@ impl WatchedKeys {
             self.conditions.iter().map(|(key, condition)| run_program(client, key, &[], Mode::Atomic, condition));
         stream::iter(checks).buffer_unordered(client.concurrency()).try_all(async |replies| replies.is_some()).await
     }
+}
+
+fn check_size(bytes: usize, client: &Client) -> CommandResult<()> {
+    let fits = bytes <= client.limits().message_bytes_max as usize;
+    fits.then_some(()).ok_or(CommandError::other("too many watched keys (limits.message_bytes_max)"))
 }

@@ -17,6 +17,7 @@ use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, Call, OrderedCall};
 use kv_node::watchdog::ProgressMonitor;
+use kv_transactions::{Slot, Transactions};
 use kv_wire::redis::{Constraints, Hold};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
@@ -88,6 +89,8 @@ pub struct Channel {
     /// The event loop that serves the connection.
     pub arbiter: usize,
     unsent: Mutex<Unsent>,
+    /// One for each transactional bucket that the connection has used.
+    slots: Mutex<Vec<Arc<Slot>>>,
 }
 
 #[derive(Default)]
@@ -100,7 +103,15 @@ struct Unsent {
 
 impl Channel {
     pub fn new(node: NodeHandle, shared: Arc<Shared>, arbiter: usize) -> Channel {
-        Channel { node, shared, arbiter, unsent: Mutex::default() }
+        Channel { node, shared, arbiter, unsent: Mutex::default(), slots: Mutex::default() }
+    }
+
+    pub(super) fn slot(&self, bucket: &[u8]) -> Result<Arc<Slot>, Failure> {
+        let (id, mut slots) = (self.node.ring.load().buckets.group(bucket).map(|spec| spec.id), lock(&self.slots));
+        match slots.iter().find(|slot| Some(slot.group().id()) == id) {
+            Some(slot) => Ok(slot.clone()),
+            None => Ok(slots.push_mut(Transactions::of(&self.node)?.group(bucket)?.slot().into()).clone()),
+        }
     }
 
     /// Sends a request with the next [`Channel::flush`], and sends it again while a node reports overload.

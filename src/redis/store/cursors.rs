@@ -27,6 +27,10 @@ pub struct ScanCursor {
 }
 
 impl ScanCursor {
+    pub fn of(Cursor { partition, after }: &Cursor) -> ScanCursor {
+        ScanCursor { partition: *partition, name_hash: after.as_deref().map_or(0, hash) }
+    }
+
     pub fn from_number(number: u64) -> ScanCursor {
         let excess_bits = if number >> CURSOR_BITS == 0 { 0 } else { LEGACY_CURSOR_BITS - CURSOR_BITS };
         ScanCursor { partition: Partition(number as u16), name_hash: number >> (PARTITION_BITS + excess_bits) }
@@ -56,9 +60,9 @@ struct Names {
 }
 
 impl CursorCache {
-    pub fn insert(&self, Cursor { partition, after }: &Cursor) -> ScanCursor {
-        let cursor = ScanCursor { partition: *partition, name_hash: after.as_deref().map_or(0, hash) };
-        if let Some(name) = after {
+    pub fn insert(&self, position: &Cursor) -> ScanCursor {
+        let cursor = ScanCursor::of(position);
+        if let Some(name) = &position.after {
             let mut names = self.lock();
             // The name may be a slice of a whole page.
             if names.by_cursor.insert(cursor, Bytes::copy_from_slice(name)).is_none() {

@@ -4,6 +4,7 @@ mod channel;
 mod client;
 mod collections;
 mod cursors;
+pub mod group;
 mod holds;
 pub mod program;
 

@@ -6,6 +6,7 @@ use kv_wire::redis::TopicKind;
 
 use crate::arguments::Arguments;
 use crate::commands::Task;
+use crate::commands::atomic::AtomicFunction;
 use crate::commands::multi::MultiFunction;
 use crate::error::CommandResult;
 use crate::semantics::Entry;
@@ -21,11 +22,13 @@ pub struct Command {
     pub arity: i64,
     pub access: Access,
     pub handler: Handler,
+    /// Takes the place of a [`Handler::Task`] in a transactional bucket.
+    pub atomic: Option<AtomicFunction>,
     /// The position of the first key (0 for none), of the last key (negative from the end), and the step between keys.
     pub key_positions: [i64; 3],
     pub flags: &'static [Flag],
     pub usage: &'static str,
-    /// How the command differs from Redis.
+    /// How the command differs from Redis in an ordinary bucket.
     pub note: &'static str,
 }
 
@@ -147,7 +150,7 @@ impl Command {
             Handler::PerKey(..) => [1, -1, 1],
             _ => [0, 0, 0],
         };
-        Command { name, arity, access, handler, key_positions, flags: &[], usage, note: "" }
+        Command { name, arity, access, handler, atomic: None, key_positions, flags: &[], usage, note: "" }
     }
 
     pub(super) const fn keys(self, first: i64, last: i64, step: i64) -> Command {
@@ -156,6 +159,10 @@ impl Command {
 
     pub(super) const fn flags(self, flags: &'static [Flag]) -> Command {
         Command { flags, ..self }
+    }
+
+    pub(super) const fn atomic(self, function: AtomicFunction) -> Command {
+        Command { atomic: Some(function), ..self }
     }
 
     pub(super) const fn note(self, note: &'static str) -> Command {

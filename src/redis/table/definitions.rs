@@ -8,7 +8,7 @@ use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
 use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
 use super::command::{Command, Control, Flag, Introspection, Join, Scripting};
 use crate::commands::cross_key::{self, Existing};
-use crate::commands::{connection, keyspace, lcs, server, siblings};
+use crate::commands::{atomic, connection, keyspace, lcs, server, siblings};
 use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
 use crate::semantics::{bits, keys, numbers, strings};
 
@@ -101,6 +101,7 @@ const SEVERAL_KEYS: &[Command] = &[
         .keys(1, -1, 2)
         .note("If one key fails, others may still be written."),
     Command::new("msetnx", -3, Update, "key value [key value ...]", Task(cross_key::msetnx))
+        .atomic(atomic::msetnx)
         .flags(&[Flag::SingleKeyForm("setnx")])
         .keys(1, -1, 2)
         .note("Replies `UNKNOWN` if it could set only some keys."),
@@ -109,27 +110,36 @@ const SEVERAL_KEYS: &[Command] = &[
     Command::new("del", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
     Command::new("unlink", -2, Write, "key [key ...]", PerKey("delex", Join::Sum)),
     Command::new("rename", 3, Write, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Replace)))
+        .atomic(|args, database| atomic::rename(args, database, Existing::Replace))
         .keys(1, 2, 1)
         .note("Both keys exist for a moment. Writes to the old key wait meanwhile."),
     Command::new("renamenx", 3, Update, "key newkey", Task(|args, s| cross_key::rename(args, s, Existing::Keep)))
+        .atomic(|args, database| atomic::rename(args, database, Existing::Keep))
         .keys(1, 2, 1)
         .note("Like `RENAME`."),
     Command::new("copy", -3, Update, "key newkey [DB database] [REPLACE]", Task(cross_key::copy))
+        .atomic(atomic::copy)
         .flags(&[Flag::AuthorizesKeys])
         .keys(1, 2, 1),
     Command::new("lcs", -3, Read, "key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]", Task(lcs::lcs))
+        .atomic(atomic::lcs)
         .keys(1, 2, 1)
         .note("The product of the two lengths is limited to about 16 million."),
 ];
 
 const ALL_KEYS: &[Command] = &[
     Command::new("scan", -2, Read, "cursor [MATCH pattern] [COUNT count] [TYPE type]", Task(keyspace::scan))
+        .atomic(atomic::scan)
         .note("Returns each key once, even during failures and rebalancing. Cursors work on every node."),
-    Command::new("keys", 2, Read, "pattern", Task(keyspace::keys)).note("Slow on a large database; prefer `SCAN`."),
-    Command::new("randomkey", 1, Read, "", Task(keyspace::randomkey)),
+    Command::new("keys", 2, Read, "pattern", Task(keyspace::keys))
+        .atomic(atomic::keys)
+        .note("Slow on a large database; prefer `SCAN`."),
+    Command::new("randomkey", 1, Read, "", Task(keyspace::randomkey)).atomic(atomic::randomkey),
     Command::new("dbsize", 1, Read, "", Task(keyspace::dbsize))
+        .atomic(atomic::dbsize)
         .note("Asks one primary per key, so it may lag behind writes."),
     Command::new("flushdb", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushdb))
+        .atomic(atomic::flushdb)
         .note("Deletes key by key; concurrent writes may survive."),
     Command::new("flushall", -1, Write, "[ASYNC | SYNC]", Task(keyspace::flushall))
         .note("Leaves buckets that are not Redis databases alone."),

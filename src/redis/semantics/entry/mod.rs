@@ -5,45 +5,13 @@ mod collection;
 use bytes::{Bytes, BytesMut};
 use kv_core::bucket::OnSiblings;
 use kv_core::collection::merge::Counter;
-use kv_core::collection::{Collection, Environment, PageError};
+use kv_core::collection::{Environment, PageError};
 use kv_core::request::{self, Change, Condition, Edit, Failure, KeyState, Lifetime, Setting};
 use kv_resp::Reply;
+pub use kv_transactions::state::{Record, Value};
 
 use crate::arguments::parse_integer;
 use crate::error::{CommandError, CommandResult};
-
-/// A value of one of Redis's data types.
-#[derive(Clone, Debug)]
-pub enum Value {
-    String(Bytes),
-    Collection(Collection),
-}
-
-impl Value {
-    pub fn type_name(&self) -> &'static str {
-        match self {
-            Value::String(_) => "string",
-            Value::Collection(collection) => collection.kind().name(),
-        }
-    }
-
-    /// The size that the limits apply to.
-    pub fn bytes(&self) -> usize {
-        match self {
-            Value::String(bytes) => bytes.len(),
-            Value::Collection(collection) => collection.bytes(),
-        }
-    }
-}
-
-#[derive(Clone, Debug)]
-pub struct Record {
-    pub value: Value,
-    /// Written through other APIs, such as an HTTP content type. In-place updates keep it.
-    pub metadata: Option<Bytes>,
-    /// Milliseconds since 1970.
-    pub expires_ms: Option<u64>,
-}
 
 /// An update that the store can also perform itself, without a program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,6 +95,21 @@ impl<'a> Entry<'a> {
         };
         let (environment, counter) = (state.environment().cloned(), state.counter().cloned());
         Ok(Entry { environment, counter, ..Entry::loaded(name, newest, siblings, setting) })
+    }
+
+    /// For a transactional bucket.
+    pub fn from_record(
+        name: &'a [u8],
+        record: Option<Record>,
+        setting: Setting<'a>,
+        environment: Environment,
+    ) -> Entry<'a> {
+        Entry { environment: Some(environment), ..Entry::loaded(name, record, 1, setting) }
+    }
+
+    /// What to store, if the entry was modified.
+    pub fn into_record(self) -> Option<Option<Record>> {
+        self.is_modified.then(|| if let State::Present(record) = self.state { Some(record) } else { None })
     }
 
     fn loaded(name: &'a [u8], newest: Option<Record>, count: u32, setting: Setting<'a>) -> Entry<'a> {
@@ -294,11 +277,5 @@ impl<'a> Entry<'a> {
             // a key that was created and deleted again.
             _ => Change::Put { value: Bytes::new(), metadata: None, lifetime: Lifetime::Ms(0) },
         }
-    }
-}
-
-impl Record {
-    fn string(bytes: Bytes, metadata: Option<Bytes>, expires_ms: Option<u64>) -> Record {
-        Record { value: Value::String(bytes), metadata, expires_ms }
     }
 }

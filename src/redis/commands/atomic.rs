@@ -1,0 +1,237 @@
+//! The commands over several or all keys, as the leader of a transactional bucket runs them. They share their parsing
+//! with the handlers for ordinary buckets, which need several requests for the same result.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_core::access::{Grants, Need, Right};
+use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
+use kv_core::collection::{self, Collection, Contents, Kind};
+use kv_core::id::Partition;
+use kv_core::listing::Cursor;
+use kv_resp::Reply;
+use kv_transactions::state::{Abort, Settings, StoredRecord, Transaction};
+
+use super::cross_key::{Existing, parse_copy};
+use super::keyspace::{ScanOptions, parse_flush};
+use super::lcs::{Comparison, NOT_STRINGS};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::glob::{self, Pattern};
+use crate::semantics::{Entry, Record, Value};
+use crate::store::{ScanCursor, bucket_of};
+
+/// Makes one `SCAN` of a sparse database return promptly.
+const SCAN_PAGES_MAX: usize = 1024;
+
+pub type AtomicFunction = fn(&mut Arguments, &mut Database) -> CommandResult;
+
+/// A transaction on behalf of one user.
+pub struct Database<'a> {
+    pub transaction: &'a mut Transaction,
+    pub settings: Arc<Settings>,
+    /// `None` if the user is unrestricted.
+    pub grants: Option<Grants>,
+    /// Once this is set, the whole step fails. A script cannot catch it.
+    pub abort: Option<Abort>,
+}
+
+impl Database<'_> {
+    pub fn could(&self, need: Need) -> bool {
+        self.grants.as_ref().is_none_or(|grants| grants.meet(need))
+    }
+
+    pub fn require(&self, need: Need) -> CommandResult<()> {
+        let denied = || CommandError::Coded(format!("NOPERM access denied: the user lacks {need}").into());
+        self.could(need).then_some(()).ok_or_else(denied)
+    }
+
+    fn require_key(&self, right: Right, name: &[u8]) -> CommandResult<()> {
+        self.require(Need::Key(right, &self.settings.bucket, name))
+    }
+
+    pub fn check_name(&self, name: &Bytes) -> CommandResult<()> {
+        let is_valid = (1..=self.settings.limits.key_bytes_max as usize).contains(&name.len());
+        if is_valid { Ok(()) } else { Ok(self.settings.limits.check_key(&self.transaction.key(name))?) }
+    }
+
+    pub fn access<T>(&mut self, access: impl FnOnce(&mut Transaction) -> Result<T, Abort>) -> CommandResult<T> {
+        self.abort.take().map_or_else(|| access(self.transaction), Err).map_err(|abort| {
+            self.abort = Some(abort);
+            CommandError::other("the transaction was aborted")
+        })
+    }
+
+    fn get(&mut self, name: &Bytes) -> CommandResult<Option<Record>> {
+        self.check_name(name)?;
+        self.access(|transaction| transaction.get(name))
+    }
+
+    /// Runs a single-key command.
+    pub fn with_entry(&mut self, name: &Bytes, command: impl FnOnce(&mut Entry) -> CommandResult) -> CommandResult {
+        let (record, environment) = (self.get(name)?, self.transaction.environment());
+        let mut entry = Entry::from_record(name, record, self.transaction.setting(&self.settings.limits), environment);
+        let result = command(&mut entry);
+        let (page_error, work, change) = (entry.page_error().cloned(), entry.work_bytes(), entry.into_record());
+        self.access(|transaction| {
+            page_error.map_or(allowance::spend(work / BYTES_PER_WORK_UNIT), Err)?;
+            change.map_or(Ok(()), |record| transaction.set(name, record))
+        })?;
+        result
+    }
+
+    /// Calls `visit` with some readable keys that match. Returns how many it tried, and where to continue.
+    fn list(
+        &mut self,
+        from: &Cursor,
+        pattern: &Pattern,
+        mut visit: impl FnMut(Bytes, StoredRecord),
+    ) -> CommandResult<(usize, Option<Cursor>)> {
+        let (found, next) = self.access(|transaction| transaction.list(from, pattern.prefix()))?;
+        let tried = found.len();
+        for (name, record) in found {
+            allowance::spend(pattern.cost(&name) / BYTES_PER_WORK_UNIT)?;
+            if self.could(Need::Key(Right::Read, &self.settings.bucket, &name)) && pattern.matches(&name) {
+                visit(name, record);
+            }
+        }
+        Ok((tried, next))
+    }
+
+    fn pattern(&self, text: &[u8]) -> CommandResult<Pattern> {
+        glob::check_length(text.len())?;
+        let pattern = Pattern::new(text);
+        self.settings.limits.check_prefix(&self.settings.bucket, pattern.prefix())?;
+        self.require(Need::Listing(&self.settings.bucket, pattern.prefix())).map(|()| pattern)
+    }
+}
+
+pub fn rename(arguments: &mut Arguments, database: &mut Database, existing: Existing) -> CommandResult {
+    let (source, destination) = (arguments.bytes()?, arguments.bytes()?);
+    database.require_key(Right::Read, source)?;
+    database.get(source)?.ok_or(CommandError::other("no such key"))?;
+    let is_moved = source != destination && (database.get(destination)?.is_none() || existing == Existing::Replace);
+    if is_moved {
+        database.access(|transaction| transaction.rename(source, destination))?;
+    }
+    Ok(if existing == Existing::Keep { Reply::Integer(is_moved.into()) } else { Reply::OK })
+}
+
+pub fn copy(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let (source, destination) = (arguments.bytes()?, arguments.bytes()?);
+    let (existing, number) =
+        parse_copy(arguments, |arguments| Ok(arguments.integer()?.try_into().unwrap_or(u32::MAX)))?;
+    if number.is_some_and(|number| bucket_of(number) != database.settings.bucket) {
+        return Err(CommandError::other("a script cannot copy to another database"));
+    }
+    database.require_key(Right::Read, source)?;
+    database.require_key(Right::Write, destination)?;
+    if existing == Existing::Keep {
+        database.require_key(Right::Read, destination)?;
+    }
+    if source == destination {
+        return Err(CommandError::other("source and destination objects are the same"));
+    }
+    let may_write = database.get(destination)?.is_none() || existing == Existing::Replace;
+    let Some(mut record) = database.get(source)?.filter(|_| may_write) else { return Ok(Reply::Integer(0)) };
+    if let Value::Collection(collection) = &mut record.value {
+        allowance::spend(collection.bytes())?;
+        *collection = Collection::from_contents(&Contents::of(collection)?);
+    }
+    database.access(|transaction| transaction.set(destination, Some(record))).map(|()| Reply::Integer(1))
+}
+
+pub fn msetnx(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let (pairs, _) = arguments.rest().as_chunks();
+    for [name, value] in pairs {
+        database.settings.limits.check_value(value, None)?;
+        if database.get(name)?.is_some() {
+            return Ok(Reply::Integer(0));
+        }
+    }
+    for [name, value] in pairs {
+        database.access(|transaction| transaction.set(name, Some(Record::string(value.clone(), None, None))))?;
+    }
+    Ok(Reply::Integer(1))
+}
+
+pub fn lcs(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let mut read = || match database.get(arguments.bytes()?)?.map(|record| record.value) {
+        None => Ok(Bytes::new()),
+        Some(Value::String(bytes)) => Ok(bytes),
+        Some(Value::Collection(_)) => Err(CommandError::other(NOT_STRINGS)),
+    };
+    let comparison = Comparison::new([read()?, read()?], arguments)?;
+    allowance::spend(comparison.cost())?;
+    Ok(comparison.reply())
+}
+
+/// A cursor whose name the leader does not remember repeats its partition.
+pub fn scan(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let ScanOptions { start, pattern, count, type_name } = ScanOptions::parse(arguments, database.settings.partitions)?;
+    let (pattern, mut names, mut tried) = (database.pattern(&pattern)?, vec![], 0);
+    let after = database.transaction.cursors.get(&start.to_number().to_be_bytes());
+    let mut next = Some(Cursor { partition: start.partition, after });
+    for _ in 0..SCAN_PAGES_MAX {
+        let Some(cursor) = next.take_if(|_| tried < count as usize) else { break };
+        let page = database.list(&cursor, &pattern, |name, record| {
+            let found = record.root().and_then(|root| collection::kind_of(root)).map_or("string", Kind::name);
+            if type_name.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found.as_bytes())) {
+                names.push(Reply::Bulk(name));
+            }
+        })?;
+        (tried, next) = (tried + page.0, page.1);
+    }
+    let number = next.as_ref().map_or(0, |next| ScanCursor::of(next).to_number());
+    if let Some(name) = next.and_then(|next| next.after) {
+        database.transaction.cursors.insert(&number.to_be_bytes(), &name);
+    }
+    Ok(Reply::Array(vec![Reply::text(number.to_string()), Reply::Array(names)]))
+}
+
+pub fn keys(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let (pattern, mut next) = (database.pattern(arguments.bytes()?)?, Some(Cursor::START));
+    let (mut names, mut bytes) = (vec![], 0);
+    while let Some(cursor) = next {
+        (_, next) = database.list(&cursor, &pattern, |name, _| bytes += names.push_mut(Reply::Bulk(name)).weight())?;
+        if bytes > database.settings.bytes_max {
+            return Err(CommandError::ReplyTooLarge);
+        }
+    }
+    Ok(Reply::Array(names))
+}
+
+pub fn randomkey(_: &mut Arguments, database: &mut Database) -> CommandResult {
+    const CANDIDATES: usize = 100;
+    let (pattern, mut names) = (database.pattern(b"*")?, vec![]);
+    let partition = Partition((database.transaction.random() % u64::from(database.settings.partitions)) as u16);
+    // The second pass wraps around.
+    for mut next in [Some(Cursor { partition, after: None }), Some(Cursor::START)] {
+        while let Some(cursor) =
+            next.filter(|next| names.is_empty() || next.after.is_some() && names.len() < CANDIDATES)
+        {
+            (_, next) = database.list(&cursor, &pattern, |name, _| names.push(name))?;
+        }
+    }
+    let index = (database.transaction.random() as usize).checked_rem(names.len());
+    Ok(Reply::maybe(index.map(|index| names.swap_remove(index))))
+}
+
+pub fn dbsize(_: &mut Arguments, database: &mut Database) -> CommandResult {
+    if database.could(Need::Bucket(Right::Read, &database.settings.bucket)) {
+        return Ok(Reply::count(database.access(Transaction::count)? as usize));
+    }
+    let (pattern, mut next, mut count) = (database.pattern(b"*")?, Some(Cursor::START), 0);
+    while let Some(cursor) = next {
+        (_, next) = database.list(&cursor, &pattern, |_, _| count += 1)?;
+    }
+    Ok(Reply::count(count))
+}
+
+pub fn flushdb(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    parse_flush(arguments)?;
+    for right in [Right::Write, Right::Read] {
+        database.require(Need::Bucket(right, &database.settings.bucket))?;
+    }
+    database.access(Transaction::flush).map(|()| Reply::OK)
+}

@@ -1,0 +1,171 @@
+//! Sends commands and transactions to the leader of a transactional bucket.
+
+use std::cell::Cell;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kv_core::request::{Failure, Kind};
+use kv_node::env::now;
+use kv_resp::{Protocol, Reply};
+use kv_transactions::Replies;
+use kv_transactions::state::Mode;
+use kv_transactions::state::strings::{self, Strings};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, sleep_until};
+
+use super::plan::{Plan, authorize};
+use super::schedule::aborted;
+use super::watch::WatchedKeys;
+use crate::arguments::weight;
+use crate::commands::Scope;
+use crate::error::{CommandError, CommandResult};
+use crate::session::Session;
+use crate::store::group::{RECEIVERS, StepKind, put_step, put_words};
+use crate::store::program::malformed;
+use crate::store::{Client, unexpected_answer};
+use crate::table::{Access, Call, Handler};
+
+/// How often the permissions of a blocked client are checked.
+const AUTHORIZATION_INTERVAL: Duration = Duration::from_millis(500);
+
+pub const CLOSING: &str = "TRYAGAIN the connection is closing; nothing was popped";
+
+/// Whether a replica other than the leader could run the command. Scripts may publish, and only the leader remembers
+/// the cursors of `SCAN`.
+pub fn is_plain_read(call: &Call) -> bool {
+    call.command.access == Access::Read
+        && !matches!(call.command.handler, Handler::Scripting(_))
+        && call.command.name != "scan"
+}
+
+/// Returns the replies of the first calls. The others had no effect.
+pub async fn run_commands(
+    client: &Client,
+    calls: impl Iterator<Item = (&Call, Protocol)> + Clone,
+) -> Result<Vec<Reply>, Failure> {
+    let mut steps = BytesMut::with_capacity(calls.clone().map(|(call, _)| weight(&call.words)).sum());
+    let kind = if calls.clone().all(|(call, _)| is_plain_read(call)) { Kind::Read } else { Kind::Write };
+    calls.for_each(|(call, protocol)| put_words(&mut steps, StepKind::Command, protocol, &call.words));
+    Ok(client.submit(steps, kind, None).await?.replies.map(Reply::Encoded).collect())
+}
+
+/// Runs a blocking command, which waits at the leader. See [`super::run_blocking`].
+pub async fn block(
+    call: Call,
+    timeout: Option<Duration>,
+    session: &mut Session,
+    is_cancelled: &Cell<bool>,
+) -> CommandResult {
+    let (client, mut step, (interrupt, interrupted)) = (session.client.clone(), BytesMut::new(), oneshot::channel());
+    put_words(&mut step, StepKind::Command, session.protocol, &call.words);
+    let (deadline, mut cause) =
+        (timeout.and_then(|timeout| now().checked_add(timeout)), CommandError::Coded(CLOSING.into()));
+    let watch = async {
+        let mode = loop {
+            tokio::select! {
+                biased;
+                () = poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending }) => break Mode::Cancel,
+                () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => break Mode::Run,
+                () = sleep(AUTHORIZATION_INTERVAL), if !client.caller.is_unrestricted() => {}
+            }
+            if let Err(denied) = authorize(&call, session) {
+                cause = denied.into();
+                break Mode::Cancel;
+            }
+        };
+        let _ = interrupt.send(mode);
+        pending().await
+    };
+    let interrupted = pin!(async { interrupted.await.unwrap_or(Mode::Cancel) });
+    let result = tokio::select! {
+        biased;
+        result = client.submit(step, Kind::Write, Some(interrupted)) => result,
+        never = watch => never,
+    };
+    result?.replies.next().map(Reply::Encoded).ok_or(cause)
+}
+
+/// A planned command of a transaction, with the session's state at that point.
+pub struct Planned {
+    pub plan: Plan,
+    pub client: Arc<Client>,
+    pub protocol: Protocol,
+}
+
+impl Planned {
+    pub fn is_transactional(&self) -> bool {
+        match &self.plan {
+            Plan::Forward(_) => true,
+            Plan::Task(task) if let Scope::Keys(keys) = &task.scope => {
+                keys.iter().any(|key| self.client.node().ring.load().buckets.group(&key.bucket).is_some())
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Runs `EXEC`. An error is its reply if the commands have not run, or may not have.
+pub async fn run_transaction(
+    planned: Vec<Planned>,
+    watched: &WatchedKeys,
+    session: &Session,
+) -> Result<Vec<Reply>, Reply> {
+    let refusal = || {
+        aborted(&CommandError::other(
+            "a transaction on a transactional bucket cannot use another database, another user or a KV.* key command",
+        ))
+    };
+    let forwarded =
+        || planned.iter().filter_map(|p| if let Plan::Forward(call) = &p.plan { Some((p, call)) } else { None });
+    let client = match (forwarded().next_back(), watched.transactional_bucket()) {
+        (Some((last, _)), _) => last.client.clone(),
+        (None, bucket) => {
+            Arc::new(Client { bucket: bucket.ok_or_else(refusal)?.clone(), ..Client::clone(&session.client) })
+        }
+    };
+    let is_allowed = |Planned { plan, client: own, .. }: &Planned| match plan {
+        Plan::Forward(_) => own.bucket == client.bucket && own.caller.name() == client.caller.name(),
+        Plan::Task(task) => task.scope.is_empty() || matches!(task.scope, Scope::AfterKeys),
+        plan => matches!(plan, Plan::Reply(_)),
+    };
+    let tokens = watched.tokens_in(&client.bucket).filter(|_| planned.iter().all(is_allowed)).ok_or_else(refusal)?;
+    if watched.is_invalidated(client.now_ms()) {
+        return Err(Reply::NullArray);
+    }
+    let kind =
+        if tokens.is_empty() && forwarded().all(|(_, call)| is_plain_read(call)) { Kind::Read } else { Kind::Write };
+    let (tokens, mut step) =
+        (rmp_serde::to_vec(&tokens).map_err(|error| CommandError::from(malformed(error)))?, BytesMut::new());
+    put_step(&mut step, StepKind::Exec, session.protocol, |out| {
+        strings::put(out, &tokens);
+        forwarded().for_each(|(planned, call)| put_words(out, StepKind::Command, planned.protocol, &call.words));
+    });
+    let Replies { mut replies, receivers, .. } = client.submit(step, kind, None).await.map_err(CommandError::from)?;
+    let mut parts = Strings(replies.next().unwrap_or_default());
+    let mut next = || parts.next().ok_or_else(|| CommandError::from(unexpected_answer()));
+    if let Some(reply) = Some(next()?).filter(|reply| !reply.is_empty()) {
+        return Err(Reply::Encoded(reply));
+    }
+    let mut replies = Vec::with_capacity(planned.len());
+    for Planned { plan, .. } in planned {
+        replies.push(match plan {
+            Plan::Reply(reply) => reply,
+            Plan::Task(task) => task.reply.await,
+            _ => with_receivers(next()?, &receivers),
+        });
+    }
+    Ok(replies)
+}
+
+fn with_receivers(reply: Bytes, receivers: &[u64]) -> Reply {
+    match reply.strip_prefix(&[RECEIVERS]).and_then(<[u8]>::first_chunk) {
+        Some(position) => {
+            Reply::count(receivers.get(u64::from_be_bytes(*position) as usize).map_or(0, |n| *n as usize))
+        }
+        None => Reply::Encoded(reply),
+    }
+}

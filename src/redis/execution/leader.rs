@@ -1,0 +1,235 @@
+//! Runs the [steps](crate::store::group) of a transactional bucket on its leader.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, pending, ready};
+use kv_core::access::{Need, Right};
+use kv_core::{allowance, msgpack};
+use kv_lua::{self as lua, Budget, Invocation};
+use kv_node::redis::broker;
+use kv_node::workers::Workers;
+use kv_resp::{Protocol, Reply};
+use kv_transactions::state::strings::{self, Strings};
+use kv_transactions::state::{Abort, Progress, Transaction, WatchToken};
+use kv_wire::redis::TopicKind;
+
+use super::blocking::{kind, narrow};
+use super::interpreter::{NOT_IN_SCRIPTS, resolve_in_script};
+use super::join::Joiner;
+use super::plan::check_keys;
+use super::schedule::aborted;
+use super::scripts::split_keys;
+use super::step::{Decomposed, KeyCall, decompose};
+use crate::commands::atomic::Database;
+use crate::commands::multi::Keyspace;
+use crate::commands::pubsub::check_size;
+use crate::error::{CommandError, CommandResult};
+use crate::store::group::{RECEIVERS, StepKind, parse_step};
+use crate::store::program::malformed;
+use crate::table::{self, Access, Call, Flag, Handler, Join};
+
+/// See [`kv_transactions::state::Execute`]. The context holds the user's grants, unless it is unrestricted.
+///
+/// # Errors
+/// If the transaction must be rolled back.
+pub fn execute(
+    context: &Bytes,
+    step: Bytes,
+    transaction: &mut Transaction,
+    out: &mut BytesMut,
+) -> Result<Progress, Abort> {
+    let grants = (!context.is_empty()).then(|| msgpack::decode(context).unwrap_or_default());
+    let database = Database { settings: transaction.settings.clone(), transaction, grants, abort: None };
+    let (mut step_run, mut progress) = (StepRun { database, budget: None }, Progress::Done);
+    match parse_step(step) {
+        Some((StepKind::Command, protocol, words)) => {
+            let reply = table::resolve(words.collect()).and_then(|call| step_run.alone(call, protocol, &mut progress));
+            reply.unwrap_or_else(Reply::from).encode(protocol, out);
+        }
+        Some((StepKind::Watch, _, names)) => {
+            let tokens: Vec<_> =
+                names.map(|name| step_run.database.transaction.watch(&name)).collect::<Result<_, _>>()?;
+            rmp_serde::encode::write(&mut out.writer(), &tokens).expect("encoding to memory succeeds");
+        }
+        Some((StepKind::Exec, protocol, parts)) => {
+            let start = out.len();
+            if let Err(reply) = step_run.exec(parts, out) {
+                out.truncate(start);
+                strings::put_with(out, |out| reply.encode(protocol, out));
+            }
+        }
+        None => Reply::from(CommandError::from(malformed("unknown step"))).encode(Protocol::Resp2, out),
+    }
+    step_run.database.abort.map_or(Ok(progress), Err)
+}
+
+struct StepRun<'a> {
+    database: Database<'a>,
+    /// The scripts of a transaction share it.
+    budget: Option<Budget>,
+}
+
+impl StepRun<'_> {
+    /// Only a command outside of a transaction or script can block.
+    fn alone(&mut self, call: Call, protocol: Protocol, progress: &mut Progress) -> CommandResult {
+        let Some((keys, _)) = call.blocking()? else { return self.command(call, protocol) };
+        let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.as_ref());
+        let call = ready_key.map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
+        match run(&mut self.database, call)? {
+            Reply::Null | Reply::NullArray => {
+                *progress = Progress::Blocked(keys, kind);
+                Ok(Reply::NullArray)
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// An error is the reply of an `EXEC` that had no effect.
+    fn exec(&mut self, mut parts: Strings, out: &mut BytesMut) -> Result<(), Reply> {
+        let watched =
+            msgpack::decode(&parts.next().unwrap_or_default()).map_err(|error| CommandError::from(malformed(error)));
+        let watched: Vec<(Bytes, WatchToken)> = watched?;
+        for (name, token) in watched {
+            if !self.database.access(|transaction| transaction.is_unchanged(&name, token))? {
+                return Err(Reply::NullArray);
+            }
+        }
+        let limit = out.len() + self.database.settings.bytes_max;
+        strings::put(out, b"");
+        for (_, protocol, words) in parts.filter_map(parse_step) {
+            let reply = table::resolve(words.collect()).and_then(|call| match call.command.flags {
+                [Flag::Publishes(kind)] => {
+                    let position = publish(&mut self.database, *kind, &call.words)? as u64;
+                    Ok(Reply::Encoded([&[RECEIVERS][..], &position.to_be_bytes()].concat().into()))
+                }
+                _ => self.command(call, protocol),
+            });
+            if let (Ok(Reply::Error(reason)), true) = (&reply, self.budget.as_ref().is_some_and(Budget::is_exceeded)) {
+                return Err(aborted(&CommandError::Coded(reason.clone())).into());
+            }
+            strings::put_with(out, |out| reply.unwrap_or_else(Reply::from).encode(protocol, out));
+            self.database.access(|_| if out.len() > limit { Err(Abort::TooLarge) } else { Ok(()) })?;
+        }
+        Ok(())
+    }
+
+    fn command(&mut self, call: Call, protocol: Protocol) -> CommandResult {
+        match call.command.handler {
+            Handler::Scripting(_) => self.script(&call, protocol),
+            _ => run(&mut self.database, call),
+        }
+    }
+
+    /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit has no effect.
+    fn script(&mut self, call: &Call, protocol: Protocol) -> CommandResult {
+        let (StepRun { database, budget }, mut arguments) = (self, call.arguments());
+        let (source, (keys, arguments)) = (arguments.bytes()?, split_keys(&mut arguments)?);
+        let invocation = Invocation { source, keys, arguments, protocol, seed: database.transaction.random() };
+        let time_max = database.settings.script_time_max;
+        let budget = budget
+            .get_or_insert_with(|| if allowance::is_limited() { Budget::brief() } else { Budget::timed(time_max) });
+        let (is_read_only, steps) = (call.command.access == Access::Read, budget.steps());
+        let mut redis_call =
+            |words: &[Bytes]| call_from_script(database, words, is_read_only).unwrap_or_else(Reply::from);
+        let (Ok(reply) | Err(reply)) = lua::execute(invocation, budget, &mut redis_call);
+        // On an event loop this aborts a script that needs more than the brief budget, and it runs again elsewhere.
+        let cost = if budget.is_exceeded() { usize::MAX } else { (steps - budget.steps()) / 4 };
+        database.access(|_| Ok(allowance::spend(cost)?))?;
+        if budget.is_exceeded() {
+            database.transaction.roll_back();
+        }
+        Ok(reply)
+    }
+}
+
+fn call_from_script(database: &mut Database, words: &[Bytes], is_read_only: bool) -> CommandResult {
+    let call = resolve_in_script(words, is_read_only)?;
+    if let [Flag::Publishes(kind)] = call.command.flags {
+        return publish(database, *kind, words).map(|_| Reply::Integer(0));
+    }
+    if database.grants.is_some() {
+        let setting = database.transaction.setting(&database.settings.limits);
+        check_keys(&call, &database.settings.bucket, || setting, |need| database.require(need))?;
+    }
+    run(database, call)
+}
+
+fn publish(database: &mut Database, kind: TopicKind, words: &[Bytes]) -> CommandResult<usize> {
+    database.require(broker::need(Right::Write, &words[1]))?;
+    check_size(&words[1], &words[2], &database.settings.limits)?;
+    database.access(|transaction| transaction.publish((kind, words[1].clone(), words[2].clone())))
+}
+
+fn run(database: &mut Database, call: Call) -> CommandResult {
+    let result = run_unchecked(database, call);
+    if let Err(CommandError::Page(error)) = &result {
+        database.abort.get_or_insert(error.clone().into());
+    }
+    result
+}
+
+fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
+    if let Handler::PerKey(_, join) = call.command.handler {
+        // No part may fail after another has written.
+        call.keys().try_for_each(|name| database.check_name(name))?;
+        let mut values = call.words.iter().step_by(2).skip(1).filter(|_| join == Join::Any);
+        values.try_for_each(|value| database.settings.limits.check_value(value, None))?;
+    }
+    match decompose(call)? {
+        Decomposed::One(name, call) => database.with_entry(&name, |entry| call.apply(entry)),
+        Decomposed::Many(split) => {
+            let (join, mut joiner, mut bytes) = (split.join, Joiner::new(split.join, split.len()), 0);
+            for (part, (name, call)) in split.enumerate() {
+                let reply = database.with_entry(&name, |entry| call.apply(entry)).unwrap_or_else(Reply::from);
+                bytes += if let Reply::Bulk(value) = &reply { value.len() } else { 0 };
+                if bytes > database.settings.bytes_max {
+                    return Err(CommandError::ReplyTooLarge);
+                }
+                // A user who may only delete must not learn whether the key existed.
+                let is_hidden =
+                    join == Join::Sum && !database.could(Need::Key(Right::Read, &database.settings.bucket, &name));
+                joiner.add(part, if is_hidden { Reply::Integer(1) } else { reply });
+            }
+            Ok(joiner.finish())
+        }
+        Decomposed::Other(call) => match (call.command.handler, call.command.atomic) {
+            (_, Some(function)) => function(&mut call.arguments(), database),
+            (Handler::Stateless(function), _) => function(&mut call.arguments(), database.transaction.now_ms()),
+            (Handler::Multi(function), _) => {
+                let keyspace = WholeBucket(RefCell::new(database));
+                function(call.arguments(), &keyspace).now_or_never().expect("this keyspace never waits")
+            }
+            _ => Err(CommandError::other(NOT_IN_SCRIPTS)),
+        },
+    }
+}
+
+struct WholeBucket<'a, 't>(RefCell<&'a mut Database<'t>>);
+
+impl Keyspace for WholeBucket<'_, '_> {
+    fn run(&self, name: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult> {
+        let result =
+            self.0.borrow_mut().with_entry(name, |entry| KeyCall::named(command.as_bytes(), arguments)?.apply(entry));
+        ready(result).boxed_local()
+    }
+
+    fn workers(&self) -> Option<&Workers> {
+        None
+    }
+
+    /// Time stands still during a transaction.
+    fn sleep(&self, _: Duration) -> LocalBoxFuture<'_, ()> {
+        pending().boxed_local()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.0.borrow().transaction.now_ms()
+    }
+
+    fn call_id(&self) -> i64 {
+        0
+    }
+}

@@ -1,0 +1,79 @@
+//! Requests to the leader of a transactional bucket.
+//!
+//! A step is two bytes, its [`StepKind`] and the client's protocol, followed by [`strings`]. The leader replies in that
+//! protocol, so the client's node only copies the reply.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use kv_core::request::{Answer, Edited, Failure, Kind};
+use kv_node::env::now;
+use kv_resp::Protocol;
+use kv_transactions::state::strings::{self, Strings};
+use kv_transactions::state::{Language, Request};
+use kv_transactions::{Interrupt, Replies, Submission};
+
+use super::client::Client;
+use super::program::malformed;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum StepKind {
+    /// The strings are the words.
+    Command,
+    /// The strings are names. Replies their tokens.
+    Watch,
+    /// The strings are the watched names with their tokens, and then command steps. Replies one string for each command
+    /// after an empty one, or else the only string is the reply of `EXEC`.
+    Exec,
+}
+
+/// Within the reply of an `Exec`, this byte and a position among the messages stand for the reply of `PUBLISH`.
+pub const RECEIVERS: u8 = 0;
+
+pub fn put_step(out: &mut BytesMut, kind: StepKind, protocol: Protocol, put_strings: impl FnOnce(&mut BytesMut)) {
+    strings::put_with(out, |out| {
+        out.put_slice(&[kind as u8, protocol as u8]);
+        put_strings(out);
+    });
+}
+
+pub fn put_words(out: &mut BytesMut, kind: StepKind, protocol: Protocol, words: &[Bytes]) {
+    put_step(out, kind, protocol, |out| words.iter().for_each(|word| strings::put(out, word)));
+}
+
+pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
+    let [kind, protocol] = bytes::Buf::try_get_u16(&mut step).ok()?.to_be_bytes();
+    let kind = *[StepKind::Command, StepKind::Watch, StepKind::Exec].get(usize::from(kind))?;
+    Some((kind, if protocol == Protocol::Resp3 as u8 { Protocol::Resp3 } else { Protocol::Resp2 }, Strings(step)))
+}
+
+impl Client {
+    #[inline]
+    pub fn is_transactional(&self) -> bool {
+        self.node().ring.load().buckets.group(&self.bucket).is_some()
+    }
+
+    /// Runs the first of `steps`, or more. A connection must have only one such request at a time.
+    pub async fn submit(
+        &self,
+        steps: BytesMut,
+        kind: Kind,
+        interrupt: Option<Interrupt<'_>>,
+    ) -> Result<Replies, Failure> {
+        let (slot, began, may_block) = (self.channel.slot(&self.bucket)?, now(), interrupt.is_some());
+        let grants = self.caller.grants().map(|grants| rmp_serde::to_vec(&grants)).transpose().map_err(malformed)?;
+        let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
+        let result = slot.submit(Submission { request, kind, options: &self.options, deadline: None, interrupt }).await;
+        let took = (!may_block).then(|| began.elapsed());
+        match &result {
+            Ok(Replies { replies, .. }) => {
+                let found = Ok(Answer::Edited(Edited { done: true, before: None, number: 0, context: None }));
+                let missed = Ok(Answer::Read { values: vec![], context: None, replicas: vec![] });
+                for reply in replies.clone() {
+                    let is_miss = kind == Kind::Read && matches!(&reply[..], b"$-1\r\n" | b"_\r\n");
+                    slot.group().record(kind, took, if is_miss { &missed } else { &found });
+                }
+            }
+            Err(failure) => slot.group().record(kind, took, &Err(failure.clone())),
+        }
+        result
+    }
+}
