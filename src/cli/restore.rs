@@ -161,7 +161,7 @@ impl Restore {
                 if error.exit() == Exit::QuorumNotMet && (self.data_only || has_source_store(client, manifest)) =>
             {
                 note(format_args!("note: restoring only keys: {error}"));
-                self.check_siblings(manifest, &client.ring().buckets.iter().cloned().collect(), interrupt).await?;
+                self.check_buckets(manifest, &client.ring().buckets.iter().cloned().collect(), interrupt).await?;
                 return Ok(report);
             }
             Err(error) => return Err(error),
@@ -173,9 +173,9 @@ impl Restore {
         };
         let plan = match self.data_only {
             true => buckets::Plan::default(),
-            false => current.plan(client, &manifest.buckets, policy, interrupt).await?,
+            false => current.plan(client, manifest, policy, interrupt).await?,
         };
-        self.check_siblings(manifest, &current.after(&plan), interrupt).await?;
+        self.check_buckets(manifest, &current.after(&plan), interrupt).await?;
         plan.apply(client, &current, &mut report, interrupt).await?;
         match metadata {
             Some(metadata) => {
@@ -187,13 +187,25 @@ impl Restore {
         Ok(report)
     }
 
-    async fn check_siblings(
+    async fn check_buckets(
         &self,
         manifest: &Manifest,
         buckets: &buckets::ByName,
         interrupt: &mut Interrupt,
     ) -> Result<(), CliError> {
-        if self.drop_siblings { Ok(()) } else { siblings::check(&self.folder, manifest, buckets, interrupt).await }
+        siblings::check_transactional(&self.folder, manifest, buckets, interrupt).await?;
+        if !self.drop_siblings {
+            siblings::check(&self.folder, manifest, buckets, interrupt).await?;
+        }
+        for name in &manifest.transactional_buckets {
+            if !buckets.get(name).is_some_and(|bucket| bucket.is_transactional()) {
+                note(format_args!(
+                    "warning: bucket {name} was transactional, but stays ordinary because it is not empty or keeps \
+                     its current properties; see docs/transactions.md to move it"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// `cluster` holds the connection options to repeat in suggested commands.

@@ -2,19 +2,23 @@
 //!
 //! [`Client::backup`] asks all nodes for a snapshot concurrently, and [`Backup::next_page`] merges the snapshots, which
 //! are all sorted in the same order. Each key appears once, with its context, siblings and tombstones. The client
-//! buffers one page per node. [`Client::merge`] restores an object.
+//! buffers one page per snapshot. [`Client::merge`] restores an object.
+//!
+//! Each transactional bucket adds a snapshot of its own, from one of its replicas.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::bucket::Conflict;
+use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Operation, Options, Request};
 use kv_core::ring::{Member, Ring};
 use kv_core::transfer::Objects;
 use kv_core::version::Object;
+use kv_wire::group::{BACKUP_START, backup_bucket, backup_cursor};
 use kv_wire::report::{BackupAnswer, BackupRequest, Inspect, Inspection, SnapshotReport};
 use tokio::time::{Instant, sleep};
 
@@ -34,6 +38,7 @@ pub struct Backup {
     sources: Vec<Source>,
     snapshots: Vec<SnapshotReport>,
     missing: Vec<(NodeId, String)>,
+    missing_buckets: Vec<(String, String)>,
     partitions: u32,
     /// Whether to include the copies that nodes hold for other nodes.
     strays: bool,
@@ -50,7 +55,7 @@ pub struct Copied {
     pub partitions_done: u32,
 }
 
-/// One node's snapshot.
+/// A snapshot of one node's ordinary buckets, or of one transactional bucket.
 struct Source {
     node: NodeId,
     snapshot: u64,
@@ -73,12 +78,20 @@ impl Client {
     /// A full backup skips unreachable members ([`Backup::missing`]) as long as it reaches a majority of each
     /// partition's primaries, which together have every write that a quorum acknowledged. A backup of named nodes needs
     /// no majority. Without one, it omits their copies of partitions that they do not own, because only the primaries
-    /// know whether those copies are obsolete.
+    /// know whether those copies are obsolete. It also omits the transactional buckets that those nodes cannot provide
+    /// ([`Backup::missing_buckets`]).
     ///
     /// # Errors
-    /// [`Failure::NotCovered`] if a full backup lacks such a majority, or the error of a named node that fails.
+    /// [`Failure::NotCovered`] if a full backup lacks such a majority, [`Failure::Unavailable`] if it lacks a
+    /// transactional bucket, or the error of a named node that fails.
     pub async fn backup(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
-        let ring = &self.ring().ring;
+        // The cached ring may lack a new transactional bucket.
+        let report = match self.inspect_any(Inspect::Ring).await? {
+            Inspection::Ring(fresh) if fresh.ring.epoch > self.ring().ring.epoch => fresh.into(),
+            _ => self.ring(),
+        };
+        let ring = &report.ring;
+        let transactional = Vec::from_iter(report.buckets.iter().filter(|(_, bucket)| bucket.is_transactional()));
         let is_wanted =
             |member: &&Member| member.node != NodeId(0) && (nodes.is_empty() || nodes.contains(&member.node));
         let members: Vec<NodeId> = ring.members().iter().filter(is_wanted).map(|member| member.node).collect();
@@ -99,22 +112,23 @@ impl Client {
         if let (Some((partition, needed, owners)), true, None) = (uncovered, nodes.is_empty(), &failure) {
             failure = Some(Failure::NotCovered { partition, needed, owners, missing: missing.clone() }.into());
         }
-        let source = |snapshot: &SnapshotReport| Source {
-            node: snapshot.node,
-            snapshot: snapshot.snapshot,
-            buffered: VecDeque::new(),
-            rest: Rest::After(None),
-        };
+        let source = |snapshot| Source::new(snapshot, (!transactional.is_empty()).then_some(BACKUP_START));
         let mut backup = Backup {
             client: self.clone(),
             sources: snapshots.iter().map(source).collect(),
             snapshots,
             missing,
+            missing_buckets: vec![],
             partitions: ring.partitions(),
             strays: uncovered.is_none(),
             kept: Instant::now(),
             unreadable: 0,
         };
+        for (name, _) in transactional {
+            if failure.is_none() {
+                failure = backup.add_transactional(ring, name, nodes.is_empty()).await.err();
+            }
+        }
         let Some(failure) = failure else { return Ok(backup) };
         backup.release().await;
         Err(failure)
@@ -153,10 +167,7 @@ impl Client {
         };
         let (asked, mut answers): (Vec<_>, _) = (requests.map(ask).collect(), vec![]);
         for (node, answer) in asked {
-            // The task neither panics nor is aborted.
-            if let Ok(answer) = answer.await {
-                answers.push((node, answer));
-            }
+            answers.push((node, answer.await.unwrap_or_else(|_| Err(Failure::ShuttingDown.into()))));
         }
         answers
     }
@@ -174,13 +185,20 @@ impl Client {
                 }
                 Err(error) => error,
             };
-            // Retrying `Take` could create a second snapshot, and would only delay skipping a node that is down.
-            if !error.retryable() || attempts >= ATTEMPTS || request == BackupRequest::Take {
+            // A retry could create a second snapshot, and would only delay skipping a node that is down.
+            if !error.retryable() || attempts >= ATTEMPTS || takes_snapshot(&request) {
                 return Err(error);
             }
             sleep(pause).await;
             pause *= 2;
         }
+    }
+}
+
+fn takes_snapshot(request: &BackupRequest) -> bool {
+    match request {
+        BackupRequest::Read { after: Some(cursor), .. } => backup_bucket(cursor).is_some(),
+        other => *other == BackupRequest::Take,
     }
 }
 
@@ -203,6 +221,11 @@ impl Backup {
     /// The members that were skipped, with the reasons. The other primaries cover their partitions.
     pub fn missing(&self) -> &[(NodeId, String)] {
         &self.missing
+    }
+
+    /// The transactional buckets that a backup of named nodes lacks, with the reasons.
+    pub fn missing_buckets(&self) -> &[(String, String)] {
+        &self.missing_buckets
     }
 
     /// The cluster's total number of partitions.
@@ -249,6 +272,36 @@ impl Backup {
         self.client.ask_all(std::mem::take(&mut self.sources).into_iter().map(release)).await;
     }
 
+    /// Takes a snapshot of a transactional bucket on the first node that can provide one.
+    async fn add_transactional(&mut self, ring: &Ring, bucket: &str, is_required: bool) -> Result<(), ClientError> {
+        let home = home_partition(bucket.as_bytes(), ring.partitions());
+        let mut candidates = self.snapshots.clone();
+        // During a rebalance, the replicas may differ from the primaries.
+        candidates.sort_by_key(|taken| ring.owners(home).position(|it| it.node == taken.node).unwrap_or(usize::MAX));
+        let mut refusals = vec![];
+        for SnapshotReport { node, snapshot, .. } in candidates {
+            self.keep().await?;
+            let take = BackupRequest::Read { snapshot, after: Some(backup_cursor(bucket)), strays: false };
+            let reason = match self.client.ask_for_backup(node, take).await {
+                Ok(BackupAnswer::Taken(taken)) => {
+                    self.sources.push(Source::new(&taken, Some(BACKUP_START)));
+                    return Ok(());
+                }
+                Ok(_) => "unexpected response to a backup request".into(),
+                Err(ClientError::Failure(Failure::Unavailable { reason, .. })) => reason,
+                Err(error) => error.to_string(),
+            };
+            refusals.push((node, reason));
+        }
+        let (node, reason) = refusals.into_iter().next().unwrap_or((NodeId(0), "no node responded".into()));
+        if is_required {
+            let reason = format!("no replica can back up the transactional bucket '{bucket}': {reason}");
+            return Err(Failure::Unavailable { node, reason }.into());
+        }
+        self.missing_buckets.push((bucket.into(), reason));
+        Ok(())
+    }
+
     async fn keep(&mut self) -> Result<(), ClientError> {
         if self.kept.elapsed() < KEEP_EVERY {
             return Ok(());
@@ -270,18 +323,21 @@ impl Backup {
             }
             _ => None,
         };
-        for (node, answer) in self.client.ask_all(self.sources.iter().filter_map(request)).await {
+        let answers = self.client.ask_all(self.sources.iter().filter_map(request)).await;
+        for (source, (_, answer)) in self.sources.iter_mut().filter(|source| request(source).is_some()).zip(answers) {
             let BackupAnswer::Page(page) = answer? else { continue };
             self.unreadable += page.unreadable.len() as u64;
-            if let Some(source) = self.sources.iter_mut().find(|source| source.node == node) {
-                source.add(page, self.partitions);
-            }
+            source.add(page, self.partitions);
         }
         Ok(())
     }
 }
 
 impl Source {
+    fn new(taken: &SnapshotReport, start: Option<Bytes>) -> Source {
+        Source { node: taken.node, snapshot: taken.snapshot, buffered: VecDeque::new(), rest: Rest::After(start) }
+    }
+
     fn add(&mut self, page: Objects, partitions: u32) {
         let stored = |key: &Key| key.stored(key.token().partition(partitions));
         self.buffered.extend(page.objects.into_iter().map(|(key, object)| (stored(&key), key, object)));

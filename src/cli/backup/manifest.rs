@@ -32,6 +32,9 @@ pub struct Manifest {
     pub missing: Vec<NodeId>,
     /// Buckets that had their own properties.
     pub buckets: BTreeMap<String, Bucket>,
+    /// Those of `buckets` that had `transactions = true`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transactional_buckets: Vec<String>,
     /// Number of keys, including tombstones.
     pub keys: u64,
     /// Size of the `objects` file.
@@ -78,6 +81,7 @@ impl Manifest {
             epoch: snapshot.epoch.to_string(),
             taken_ms: snapshot.taken_ms,
         };
+        let transactional = buckets.iter().filter(|(_, bucket)| bucket.is_transactional());
         Manifest {
             format: FORMAT_WITHOUT_COLLECTIONS,
             version: env!("CARGO_PKG_VERSION").into(),
@@ -87,7 +91,8 @@ impl Manifest {
             partitions: backup.partitions(),
             nodes: snapshots.iter().map(part).collect(),
             missing: backup.missing().iter().map(|(node, _)| *node).collect(),
-            buckets: buckets.iter().cloned().collect(),
+            buckets: buckets.iter().map(|(name, bucket)| (name.clone(), bucket.with_transactions(false))).collect(),
+            transactional_buckets: transactional.map(|(name, _)| name.clone()).collect(),
             keys: 0,
             bytes: 0,
             checksum: String::new(),

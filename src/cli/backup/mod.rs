@@ -86,6 +86,9 @@ impl Backup {
         for (node, reason) in backup.missing() {
             note(format_args!("note: node {node} is skipped; other primaries cover its partitions: {reason}"));
         }
+        for (bucket, reason) in backup.missing_buckets() {
+            note(format_args!("warning: this backup will not include the transactional bucket {bucket}: {reason}"));
+        }
         let manifest = Manifest::begin(&backup, &client.ring().cluster, &buckets);
         let mut progress = Progress::of_partitions();
         let copied = tokio::select! {

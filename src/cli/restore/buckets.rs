@@ -2,6 +2,7 @@
 //!
 //! The backup's properties replace those that a new cluster got from its configuration file, but not those set later.
 //! They are adjusted where the cluster cannot provide them, or where they would lose data that it already has.
+//! A transactional bucket never becomes ordinary.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ use percent_encoding::percent_decode_str;
 
 use super::siblings::has_siblings;
 use super::{Policy, Report, propagation};
+use crate::backup::Manifest;
 use crate::backup::tree::{BATCH, Tree, child};
 use crate::exit::CliError;
 use crate::interrupt::Interrupt;
@@ -67,10 +69,11 @@ impl CurrentBuckets {
     pub(super) async fn plan(
         &self,
         client: &Client,
-        backup: &ByName,
+        manifest: &Manifest,
         policy: Policy,
         interrupt: &mut Interrupt,
     ) -> Result<Plan, CliError> {
+        let backup = &self.with_possible_modes(client, manifest).await?;
         let plan = self.plan_for(backup, policy, |_| Contents::Nothing);
         if plan.changes == self.plan_for(backup, policy, |_| Contents::Siblings).changes {
             return Ok(plan);
@@ -82,6 +85,15 @@ impl CurrentBuckets {
         Ok(self.plan_for(backup, policy, |name| contents.get(name).copied().unwrap_or_default()))
     }
 
+    /// The backup's buckets, which are transactional only where no existing key prevents it.
+    async fn with_possible_modes(&self, client: &Client, manifest: &Manifest) -> Result<ByName, CliError> {
+        let mut buckets = manifest.buckets.clone();
+        for (name, bucket) in buckets.iter_mut().filter(|(name, _)| manifest.transactional_buckets.contains(name)) {
+            *bucket = bucket.with_transactions(self.get(name).is_transactional() || is_empty(client, name).await?);
+        }
+        Ok(buckets)
+    }
+
     /// The properties of all buckets once `plan` is applied.
     pub fn after(&self, plan: &Plan) -> ByName {
         let current = self.records.iter().map(|(name, record)| (name.clone(), record.properties.clone()));
@@ -89,8 +101,8 @@ impl CurrentBuckets {
     }
 
     fn get(&self, name: &str) -> Bucket {
-        let record = self.records.get(name).or_else(|| self.records.get(DEFAULT_BUCKET));
-        record.map(|record| record.properties.clone()).unwrap_or_default()
+        let inherited = || self.records.get(DEFAULT_BUCKET).map(|record| record.properties.with_transactions(false));
+        self.records.get(name).map(|record| record.properties.clone()).or_else(inherited).unwrap_or_default()
     }
 
     fn plan_for(&self, backup: &ByName, policy: Policy, contents: impl Fn(&str) -> Contents) -> Plan {
@@ -113,6 +125,7 @@ impl CurrentBuckets {
                 let reason = match property {
                     "conflict" => "it already has siblings",
                     "n" => "n cannot exceed the replication factor, be raised, or be lowered on existing keys",
+                    "pr" | "pw" | "collections" if self.get(name).is_transactional() => "it is transactional",
                     _ => "it must fit n",
                 };
                 plan.adjustments.push(format!("bucket {name} gets {property}={fitted}, not {wanted}: {reason}"));
@@ -172,7 +185,8 @@ impl Plan {
             .any(|bucket| bucket.collections == CollectionMode::Merge);
         for (name, bucket) in self.changes {
             interrupt.check().await?;
-            let properties = if uses_merge { all_properties(&bucket) } else { properties(&bucket).into() };
+            let mut properties = if uses_merge { all_properties(&bucket) } else { properties(&bucket).into() };
+            properties.extend(bucket.is_transactional().then(|| ("transactions", "true".into())));
             let properties = properties.into_iter().map(|(property, value)| (property.to_string(), value)).collect();
             let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
             let TreeAnswer::BucketSet { epoch, .. } = client.tree(set).await? else {
@@ -189,8 +203,20 @@ impl Plan {
     }
 }
 
+async fn is_empty(client: &Client, bucket: &str) -> Result<bool, CliError> {
+    let mut keys = client.keys(bucket);
+    while let Some(page) = keys.next_page().await? {
+        if !page.items.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// The properties closest to `wanted` that are valid and safe for a bucket that now has `current`.
 fn fit(wanted: &Bucket, current: &Bucket, replication: u8, contents: Contents) -> Bucket {
+    let is_transactional = wanted.is_transactional() || current.is_transactional();
+    let wanted = wanted.with_transactions(false);
     let mut n = wanted.n.filter(|n| *n <= replication);
     let (from, to) = (current.n.unwrap_or(replication), n.unwrap_or(replication));
     if to > from || (to < from && contents > Contents::Nothing) {
@@ -205,7 +231,8 @@ fn fit(wanted: &Bucket, current: &Bucket, replication: u8, contents: Contents) -
     let ((r, pr), (w, pw)) = (quorums(wanted.r, wanted.pr), quorums(wanted.w, wanted.pw));
     let keeps_siblings = contents == Contents::Siblings && current.conflict == Conflict::Siblings;
     let conflict = if keeps_siblings { Conflict::Siblings } else { wanted.conflict };
-    Bucket { n, r, pr, w, pw, conflict, ..wanted.clone() }
+    let collections = if is_transactional { CollectionMode::Atomic } else { wanted.collections };
+    Bucket { n, r, pr, w, pw, conflict, collections, ..wanted }.with_transactions(is_transactional)
 }
 
 #[cfg(test)]
@@ -229,6 +256,11 @@ mod tests {
         assert_eq!(fit(&lww(Some(1)), &plain, 3, Contents::Nothing), lww(Some(1)));
         assert_eq!(fit(&lww(Some(1)), &plain, 3, Contents::Keys), lww(None));
         assert_eq!(fit(&lww(Some(1)), &plain, 3, Contents::Siblings), plain);
+
+        let transactional = plain.with_transactions(true);
+        let merging = Bucket { collections: CollectionMode::Merge, ..plain.clone() };
+        assert_eq!(fit(&transactional, &merging, 3, Contents::Nothing), transactional);
+        assert_eq!(fit(&merging, &transactional, 3, Contents::Nothing), transactional);
     }
 
     #[test]

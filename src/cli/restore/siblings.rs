@@ -21,8 +21,7 @@ use crate::name::Name;
 /// The most buckets to name in the error.
 const NAMED_MAX: usize = 10;
 
-/// Fails if the backup has siblings that a cluster with the buckets `target` would discard. Reads the objects only if
-/// the properties allow that.
+/// Fails if the backup has siblings that a cluster with the buckets `target` would discard.
 pub async fn check(
     path: &Path,
     manifest: &Manifest,
@@ -32,19 +31,7 @@ pub async fn check(
     let (before, after) = (Buckets::new(&manifest.buckets), Buckets::new(target));
     let discards =
         |name: &[u8]| before.get(name).conflict != Conflict::Lww && after.get(name).conflict == Conflict::Lww;
-    if !manifest.buckets.keys().chain(target.keys()).any(|name| discards(name.as_bytes())) {
-        return Ok(());
-    }
-    let (mut reader, mut affected) = (folder::open(path)?.1, BTreeSet::new());
-    while let Some(chunk) = reader.next().map_err(|error| CliError::file(path, error))? {
-        interrupt.check().await?;
-        let Chunk::Intact(objects, _) = chunk else { continue };
-        for (key, object) in objects {
-            if affected.len() < NAMED_MAX && discards(&key.bucket) && has_siblings(&object.0) {
-                affected.insert(Name::from(&key.bucket[..]).argument());
-            }
-        }
-    }
+    let affected = find(path, manifest, target, discards, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
     }
@@ -54,6 +41,51 @@ pub async fn check(
          To keep only the newest value of each key, add --drop-siblings.",
         Vec::from_iter(affected).join(", ")
     )))
+}
+
+/// Fails if the backup has siblings for a bucket that is transactional in `target`.
+pub async fn check_transactional(
+    path: &Path,
+    manifest: &Manifest,
+    target: &ByName,
+    interrupt: &mut Interrupt,
+) -> Result<(), CliError> {
+    let after = Buckets::new(target);
+    let was_ordinary = |name: &[u8]| manifest.transactional_buckets.iter().all(|other| other.as_bytes() != name);
+    let refuses = |name: &[u8]| after.get(name).is_transactional() && was_ordinary(name);
+    let affected = find(path, manifest, target, refuses, interrupt).await?;
+    if affected.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "nothing was restored: the backup has siblings, which these transactional buckets cannot store: {}\nRun \
+         `kv-cli bucket set BUCKET transactions=false` and restore again, or use `kv-cli export --backup`.",
+        Vec::from_iter(affected).join(", ")
+    )))
+}
+
+/// The selected buckets that have siblings in the backup. Reads the objects only if any bucket is selected.
+async fn find(
+    path: &Path,
+    manifest: &Manifest,
+    target: &ByName,
+    is_selected: impl Fn(&[u8]) -> bool,
+    interrupt: &mut Interrupt,
+) -> Result<BTreeSet<String>, CliError> {
+    if !manifest.buckets.keys().chain(target.keys()).any(|name| is_selected(name.as_bytes())) {
+        return Ok(BTreeSet::new());
+    }
+    let (mut reader, mut affected) = (folder::open(path)?.1, BTreeSet::new());
+    while let Some(chunk) = reader.next().map_err(|error| CliError::file(path, error))? {
+        interrupt.check().await?;
+        let Chunk::Intact(objects, _) = chunk else { continue };
+        for (key, object) in objects {
+            if affected.len() < NAMED_MAX && is_selected(&key.bucket) && has_siblings(&object.0) {
+                affected.insert(Name::from(&key.bucket[..]).argument());
+            }
+        }
+    }
+    Ok(affected)
 }
 
 /// Whether an encoded object has several values that have not expired.
