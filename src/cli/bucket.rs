@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kv_client::Client;
-use kv_coordination::registry::all_properties;
+use kv_coordination::registry;
 use kv_core::bucket::Bucket as Properties;
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
@@ -46,8 +46,17 @@ Examples:
   kv-cli bucket list --json";
 
 /// Properties to hide on a narrow terminal, least important first.
-const OPTIONAL: [&str; 8] =
-    ["resp_siblings", "basic_quorum", "notfound_ok", "blind_write", "pw", "pr", "sloppy", "collections"];
+const OPTIONAL: [&str; 9] = [
+    "resp_siblings",
+    "basic_quorum",
+    "notfound_ok",
+    "blind_write",
+    "pw",
+    "pr",
+    "sloppy",
+    "collections",
+    "transactions",
+];
 
 /// List the buckets that have their own properties
 #[derive(Args, Debug)]
@@ -60,7 +69,7 @@ impl List {
         let report = read(&client).await?;
         if output.is_json() {
             let buckets: serde_json::Map<_, _> =
-                report.buckets.iter().map(|(name, bucket)| (name.clone(), json!(bucket))).collect();
+                report.buckets.iter().map(|(name, bucket)| (name.clone(), as_json(bucket))).collect();
             let epoch = report.epoch.to_string();
             output.json(&json!({ "epoch": epoch, "replication": report.replication, "buckets": buckets }));
             return Ok(Exit::Done);
@@ -102,7 +111,8 @@ impl Get {
         let report = read(&client).await?;
         let named = |wanted: &str| report.buckets.iter().find(|(name, _)| name == wanted).map(|(_, bucket)| bucket);
         let own = self.name.as_text().and_then(named);
-        let bucket = own.or_else(|| named(DEFAULT_BUCKET)).cloned().unwrap_or_default();
+        let inherited = || named(DEFAULT_BUCKET).map(|default| default.with_transactions(false));
+        let bucket = own.cloned().or_else(inherited).unwrap_or_default();
         if own.is_none() && !output.is_json() {
             output.line(format_args!("bucket {} has no properties of its own; it uses those of default", self.name));
         }
@@ -124,6 +134,8 @@ Properties:
   resp_siblings  what Redis commands do with siblings: error, or newest (use the newest value)
   collections    how new hashes, sets, sorted sets and counters treat concurrent writes: atomic (writes need a
                  majority) or merge (CRDTs, which stay writable in a partition)
+  transactions   whether MULTI and Lua scripts are atomic over any keys: true or false. Never inherited, and
+                 replaces pr and pw. To change it, the bucket must be empty and all nodes must be up
 
 The update is atomic, and other properties keep their values. A bucket without its own properties starts with those of \
 the bucket `default`.
@@ -132,6 +144,7 @@ Examples:
   kv-cli bucket set carts r=one w=all
   kv-cli bucket set accounts pr=quorum pw=quorum sloppy=false
   kv-cli bucket set carts collections=merge
+  kv-cli bucket set db2 transactions=true
   kv-cli bucket set cache n=1 conflict=lww";
 
 /// Set a bucket's properties
@@ -153,7 +166,8 @@ impl Set {
                 "properties can be set only on buckets with UTF-8 names; other buckets use the properties of default";
             return Err(CliError::Usage(reason.into()));
         };
-        let sets_mode = self.properties.iter().any(|(property, _)| property == "collections");
+        let sets_mode =
+            self.properties.iter().any(|(property, _)| property == "collections" || property == "transactions");
         let set = TreeRequest::SetBucket { bucket, properties: self.properties };
         let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(set).await? else {
             return Err(CliError::unexpected_response());
@@ -190,6 +204,18 @@ async fn read(client: &Client) -> Result<BucketsReport, CliError> {
     }
 }
 
+fn all_properties(bucket: &Properties) -> Vec<(&'static str, String)> {
+    let mut all = registry::all_properties(bucket);
+    all.push(("transactions", bucket.is_transactional().to_string()));
+    all
+}
+
+pub fn as_json(bucket: &Properties) -> serde_json::Value {
+    let mut shown = json!(bucket.with_transactions(false));
+    shown["transactions"] = bucket.is_transactional().into();
+    shown
+}
+
 struct Row {
     name: &'static str,
     value: String,
@@ -209,8 +235,8 @@ fn rows(bucket: &Properties, replication: u8) -> impl Iterator<Item = Row> {
 fn print(name: &Name, own: bool, bucket: &Properties, replication: u8, epoch: Epoch, output: &mut Output) {
     if output.is_json() {
         let set: Vec<_> = rows(bucket, replication).filter(|row| own && row.is_set).map(|row| row.name).collect();
-        let epoch = epoch.to_string();
-        output.json(&json!({ "bucket": name.as_json(), "own": own, "epoch": epoch, "properties": bucket, "set": set }));
+        let (epoch, shown) = (epoch.to_string(), as_json(bucket));
+        output.json(&json!({ "bucket": name.as_json(), "own": own, "epoch": epoch, "properties": shown, "set": set }));
         return;
     }
     output.line(format_args!("bucket {name}, ring epoch {epoch}"));

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
+use crate::groups::transactional;
 use crate::name::Name;
 use crate::options::{KeyOptions, WriteQuorum, keyed};
 use crate::output::Output;
@@ -136,6 +137,8 @@ impl Delete {
     }
 
     async fn write(&self, client: &Client, key: &Name, context: Option<&Context>) -> Result<Written, ClientError> {
+        // A transactional bucket would refuse the context of the read after a concurrent write.
+        let context = context.filter(|_| self.context.is_some() || transactional(client, &self.keyed.bucket).is_none());
         let mut delete = keyed!(client.delete(key), self.keyed).context(context);
         if let Some(w) = self.w_position.or(self.quorum.w) {
             delete = delete.w(w);

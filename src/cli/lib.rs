@@ -18,6 +18,7 @@ mod exit;
 mod export;
 mod export_format;
 mod export_source;
+mod groups;
 mod hints;
 mod import;
 mod in_flight;

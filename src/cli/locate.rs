@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use kv_common::groups::relocate;
 use kv_core::key::Key;
 use kv_wire::report::{HeldReport, Inspect, Inspection, LocateReport, Phase, ReplicaReport, Role};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
+use crate::groups::transactional;
 use crate::name::Name;
 use crate::output::Output;
 use crate::table::{Table, bytes, list};
@@ -21,6 +23,8 @@ draining (a former primary, which hands off and deletes its data).
 VALUES lists the stored size of each sibling, which for a Redis collection includes its indexes. \
 Replicas with the same VERSION have identical objects. HINT FOR lists the primaries for which the node stores the key \
 as a hint. The exit code is 1 if no node has the key.
+
+All keys of a transactional bucket have the same replicas, which are listed without versions.
 
 Examples:
   kv-cli locate foo
@@ -42,19 +46,44 @@ impl Locate {
         let client = connection.connect(None).await?;
         let key = Key::new(self.bucket.clone(), self.key.clone());
         let shown = client.inspect_any(Inspect::Locate(key)).await?;
-        let Inspection::Located(report) = shown else {
+        let Inspection::Located(mut report) = shown else {
             return Err(CliError::unexpected_response());
         };
-        let is_held = report.replicas.iter().any(|replica| matches!(replica.holds, Ok(Some(_))));
+        let transactional = transactional(&client, &self.bucket);
+        let is_held = match &transactional {
+            Some(bucket) => {
+                relocate(&mut report, &client.ring().ring, self.bucket.as_ref(), bucket);
+                let read = || client.get(&self.key).bucket(&self.bucket);
+                let read = match read().without_elements().await {
+                    Err(error) if error.retryable() => read().r(1).without_elements().await,
+                    other => other,
+                };
+                !read?.values.is_empty()
+            }
+            None => report.replicas.iter().any(|replica| matches!(replica.holds, Ok(Some(_)))),
+        };
         if output.is_json() {
             let mut document = json!(report);
             document["epoch"] = json!(report.epoch.to_string());
             document["since"] = json!(report.since.to_string());
+            document["transactions"] = transactional.is_some().into();
             output.json(&document);
+        } else if transactional.is_some() {
+            self.print_transactional(&report, is_held, &connection.as_arguments(None), output);
         } else {
             self.print(&report, &connection.as_arguments(None), output);
         }
         Ok(if is_held { Exit::Done } else { Exit::NotFound })
+    }
+
+    fn print_transactional(&self, report: &LocateReport, is_held: bool, cluster: &str, output: &mut Output) {
+        let (Locate { key, bucket }, LocateReport { partition, epoch, .. }) = (self, report);
+        let state = if is_held { "exists" } else { "not found" };
+        let nodes = list(&Vec::from_iter(report.replicas.iter().map(|replica| replica.node)));
+        output.line(format_args!("{bucket}/{key}: {state}, partition {partition}, ring epoch {epoch}"));
+        output.line("");
+        output.line(format_args!("The bucket is transactional: all its keys are on node {nodes}."));
+        output.line(format_args!("`kv-cli{cluster} status` shows its leader and lag."));
     }
 
     fn print(&self, report: &LocateReport, cluster: &str, output: &mut Output) {

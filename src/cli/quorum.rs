@@ -58,6 +58,13 @@ impl QuorumRequest<'_> {
         let buckets = Buckets::new(report.buckets.iter().map(|(name, bucket)| (name, bucket)));
         let bucket = buckets.get(options.bucket.as_ref());
         let n = options.n.or(bucket.n).map_or(ring.replication, |n| n.min(ring.replication));
+        if bucket.is_transactional() {
+            let weaker = match kind {
+                Kind::Read => Some("accept a possibly stale value with --r 1".into()),
+                Kind::Write => (got > n / 2).then(|| format!("accept a weaker guarantee with --w {got}")),
+            };
+            return Vec::from_iter(weaker);
+        }
         let (flag, replicas, primaries) = match kind {
             Kind::Read => ('r', bucket.r, bucket.pr),
             Kind::Write => ('w', bucket.w, bucket.pw),

@@ -11,6 +11,7 @@ use kv_core::id::{NodeId, Partition};
 use kv_core::ring::Ring as Owners;
 use serde_json::json;
 
+use crate::bucket;
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
 use crate::name::Name;
@@ -59,7 +60,8 @@ impl Ring {
         let (report, cluster) = (connection.connect(None).await?.ring(), connection.as_arguments(None));
         let ring = &report.ring;
         if output.is_json() {
-            let buckets: BTreeMap<_, _> = report.buckets.iter().map(|(name, bucket)| (name, bucket)).collect();
+            let buckets: BTreeMap<_, _> =
+                report.buckets.iter().map(|(name, bucket)| (name, bucket::as_json(bucket))).collect();
             output.json(&json!({
                 "cluster": report.cluster,
                 "epoch": ring.epoch.to_string(),
@@ -146,7 +148,13 @@ fn buckets(buckets: &[(String, Bucket)], replication: u8) -> Table {
         .optional([("PR", 3), ("PW", 2), ("SLOPPY", 4)])
         .required(["CONFLICT"])
         .optional([("BLIND WRITE", 1)]);
+    let has_transactions = buckets.iter().any(|(_, bucket)| bucket.is_transactional());
+    if has_transactions {
+        table.add_column("TRANSACTIONS", None);
+    }
     for (name, bucket) in buckets {
+        let transactions = has_transactions.then(|| bucket.is_transactional().to_string());
+        let bucket = bucket.with_transactions(false);
         let n = bucket.n.unwrap_or(replication).to_string();
         let sizes = [bucket.r, bucket.w, bucket.pr, bucket.pw].map(|size| size.to_string());
         let words = [format!("{:?}", bucket.conflict), format!("{:?}", bucket.blind_write)].map(|w| w.to_lowercase());
@@ -155,7 +163,8 @@ fn buckets(buckets: &[(String, Bucket)], replication: u8) -> Table {
                 .into_iter()
                 .chain(sizes)
                 .chain([bucket.sloppy.to_string()])
-                .chain(words),
+                .chain(words)
+                .chain(transactions),
         );
     }
     table

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
+use crate::groups;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
@@ -19,6 +20,9 @@ const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
 CANNOT REACH lists the peers that the node has no connection to. HINTS counts the writes it stores for primaries that \
 are down. Nodes with both tls and insecure = true also list their unencrypted and anonymous clients.
+
+For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the number of committed log entries that \
+the slowest one lacks.
 
 Examples:
   kv-cli status
@@ -33,7 +37,7 @@ impl Status {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
         let ring = client.ring();
-        let reports = ask_all(&client, Inspect::Status).await?;
+        let (reports, groups) = tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client))?;
         let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
         let doors = Listeners::ask(&client, up).await;
         let without_majority = without_majority(&ring.ring, &reports);
@@ -41,7 +45,7 @@ impl Status {
             let nodes: Vec<_> = reports.iter().map(|(member, response)| as_json(member, response, &doors)).collect();
             output.json(&json!({
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
-                "partitions_without_majority": without_majority,
+                "partitions_without_majority": without_majority, "transactional_buckets": groups,
             }));
             return Ok(Exit::Done);
         }
@@ -64,6 +68,7 @@ impl Status {
             }
         }
         output.table(&table);
+        groups::print(&groups, output);
         for (node, trouble) in troubles(&reports) {
             output.line("");
             output.line(format_args!("* Node {node}: {trouble}"));

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
+use crate::groups::transactional;
 use crate::json;
 use crate::name::Name;
 use crate::options::{KeyOptions, WriteQuorum, duration, keyed, path};
@@ -71,17 +72,21 @@ impl Write {
         let start = Instant::now();
         let value = self.value()?;
         let client = connection.connect(self.servers.as_deref()).await?;
+        // A transactional bucket would refuse the context of the read after a concurrent write.
+        let overwrites = !self.sibling && transactional(&client, &self.keyed.bucket).is_some();
         let context = match (&self.context, self.sibling) {
             (Some(context), _) => Some(context.clone()),
             (None, true) => None,
             (None, false) => {
                 let read = read_first::read_current(&client, &self.key, &self.keyed.bucket).await?;
-                read.and_then(|read| read.context)
+                read.and_then(|read| read.context).filter(|_| !overwrites)
             }
         };
         let mut put = keyed!(client.put(&self.key, value), self.keyed);
         if let Some(context) = &context {
             put = put.context(context);
+        } else if overwrites {
+            put = put.blind(BlindWrite::Supersede);
         }
         if self.sibling {
             put = put.blind(BlindWrite::Sibling);

@@ -1,5 +1,6 @@
 //! What `kv-cli` shares with the server and its APIs, and what needs no node.
 
 pub mod advice;
+pub mod groups;
 pub mod json;
 pub mod signals;

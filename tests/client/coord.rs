@@ -182,6 +182,7 @@ async fn buckets_are_listed_set_and_shown() {
             ["blind_write", "supersede", "default"],
             ["resp_siblings", "error", "default"],
             ["collections", "atomic", "default"],
+            ["transactions", "false", "default"],
         ]
     );
     let list = cli(&cluster, &["bucket", "list"]).await;

@@ -7,9 +7,11 @@
 use std::time::{Duration, Instant};
 
 use kv_client::{BlindWrite, Client, ClientError, Failure};
+use kv_core::bucket::Conflict;
 use tokio::time::sleep;
 
 use super::entry::{Data, Entry, Value, now_ms};
+use crate::groups::transactional;
 
 const ATTEMPTS: u32 = 6;
 /// Delay before the first retry. It doubles with each attempt.
@@ -62,6 +64,12 @@ async fn replace(client: &Client, entry: &Entry, skip_existing: &mut bool) -> Re
     if *skip_existing && !held.values.is_empty() {
         return Ok(Outcome::Skipped);
     }
+    let transactional = transactional(client, &key.bucket);
+    if values.len() > 1 && transactional.as_ref().is_some_and(|bucket| bucket.conflict != Conflict::Lww) {
+        let reason = "a transactional bucket cannot store siblings; keep one value, or set conflict=lww for the newest";
+        return Err(Failure::Invalid(reason.into()).into());
+    }
+    let context = held.context.filter(|_| transactional.is_none());
     // A retry may find the values of this attempt and must not skip them.
     *skip_existing = false;
     // Without a context, a single value overwrites and several values become siblings.
@@ -71,7 +79,7 @@ async fn replace(client: &Client, entry: &Entry, skip_existing: &mut bool) -> Re
     for Value { data, expires_ms } in values.iter().rev() {
         let Data::String { bytes, metadata } = data else { continue };
         let mut put = client.put(&key.name, bytes.clone()).bucket(&key.bucket);
-        put = put.metadata(metadata.clone()).context(&held.context).blind(blind);
+        put = put.metadata(metadata.clone()).context(&context).blind(blind);
         if let Some(expires_ms) = expires_ms {
             match expires_ms.checked_sub(now_ms()).filter(|left| *left > 0) {
                 Some(left) => put = put.ttl(Duration::from_millis(left)),

@@ -1,0 +1,64 @@
+//! Transactional buckets and the state of their Raft groups.
+
+use kv_client::{Client, ClientError};
+use kv_common::groups::advise;
+use kv_core::bucket::Bucket;
+use kv_wire::group::GroupReport;
+use kv_wire::report::{Inspect, Inspection};
+
+use crate::name::Name;
+use crate::output::Output;
+use crate::status::ask_all;
+use crate::table::{Table, bytes};
+
+/// The properties of a bucket, if it is transactional.
+pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<Bucket> {
+    let ring = client.ring();
+    let (_, bucket) = ring.buckets.iter().find(|(other, _)| other.as_bytes() == name.as_ref())?;
+    bucket.is_transactional().then(|| bucket.clone())
+}
+
+/// One report for each transactional bucket.
+pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
+    let ring = client.ring();
+    let buckets = ring.buckets.iter().filter(|(_, bucket)| bucket.is_transactional());
+    let mut groups =
+        Vec::from_iter(buckets.map(|(name, _)| GroupReport { bucket: name.clone(), ..Default::default() }));
+    if groups.is_empty() {
+        return Ok(groups);
+    }
+    for (member, response) in ask_all(client, Inspect::Stats).await? {
+        let Ok(Inspection::Stats(stats)) = response else { continue };
+        for report in GroupReport::from_counters(member.node, &stats.counters) {
+            // A deposed leader may still report an earlier term.
+            if let Some(known) = groups.iter_mut().find(|it| it.bucket == report.bucket && it.term <= report.term) {
+                *known = report;
+            }
+        }
+    }
+    Ok(groups)
+}
+
+pub fn print(groups: &[GroupReport], output: &mut Output) {
+    if groups.is_empty() {
+        return;
+    }
+    let mut table = Table::new(["TRANSACTIONAL BUCKET", "LEADER", "VOTERS", "LAG", "KEYS"]).optional([("DATA", 1)]);
+    for group in groups {
+        let name = Name::from(group.bucket.as_str()).to_string();
+        let GroupReport { voters, replicas, lag, keys, .. } = group;
+        match group.leader {
+            Some(leader) => {
+                let cells = [name, leader.to_string(), format!("{voters} of {replicas}")];
+                let sizes = [lag.to_string(), keys.to_string(), bytes(group.bytes)];
+                table.row_with_alert(voters < replicas, cells.into_iter().chain(sizes));
+            }
+            None => table.row_with_alert(true, [name, "none".into()]),
+        }
+    }
+    output.line("");
+    output.table(&table);
+    for advice in groups.iter().filter_map(|group| advise(group, "")) {
+        output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+    }
+}
