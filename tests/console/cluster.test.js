@@ -151,3 +151,15 @@ test("the page says that its data is stale while its own node hangs or is dead",
   nodes.run(1);
   await stale.waitFor({ state: "hidden" });
 });
+
+test("the overview shows a transactional bucket and its missing voter", async (t) => {
+  const own = await Nodes.start();
+  t.after(() => own.stop());
+  await own.cli("bucket", "set", "jobs", "transactions=true");
+  const page = await open(t, browser, own.url("/ui"));
+  await page.getByRole("cell", { name: "3 of 3" }).waitFor();
+  assert.match((await rows(page, "Transactional buckets"))[0].join(" "), /^jobs Node \d/);
+  await own.kill(3);
+  await page.getByText("Transactional bucket jobs has only 2 of 3 voters.").waitFor();
+  await page.close();
+});

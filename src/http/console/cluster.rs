@@ -1,8 +1,10 @@
 //! The reports of `kv-cli`, as the JSON of its `--json`.
 
 use actix_web::{HttpResponse, web};
+use kv_common::groups::relocate;
 use kv_core::access::{Need, Right};
 use kv_node::NodeHandle;
+use kv_wire::group::GroupReport;
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::sample::{LATENCY_BOUNDS_US, Sample};
 use serde::Serialize;
@@ -53,6 +55,7 @@ pub async fn cluster(
 struct Nodes {
     latency_bounds_us: &'static [u64],
     nodes: Vec<Sample>,
+    transactional_buckets: Vec<GroupReport>,
     problems: Vec<Problem>,
 }
 
@@ -61,9 +64,16 @@ pub async fn nodes(
     Authenticated(caller): Authenticated,
 ) -> Result<HttpResponse, HttpError> {
     let node = backend.with_node(NodeHandle::clone)?;
-    let (nodes, options) = (node.samples(&caller).await?, problems::cli_options(&node));
-    let problems = nodes.iter().flat_map(|sample| problems::of_node(sample, &options)).collect();
-    Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, problems }))
+    caller.may(Need::All(Right::Watch))?;
+    let (nodes, transactional_buckets) = tokio::join!(node.samples(&caller), node.group_reports());
+    let (nodes, options) = (nodes?, problems::cli_options(&node));
+    let problems = nodes
+        .iter()
+        .flat_map(|sample| problems::of_node(sample, &options))
+        .chain(transactional_buckets.iter().filter_map(|group| problems::of_group(group, &options)))
+        .chain(problems::of_non_atomic_transactions(&node, &options))
+        .collect();
+    Ok(HttpResponse::Ok().json(Nodes { latency_bounds_us: &LATENCY_BOUNDS_US, nodes, transactional_buckets, problems }))
 }
 
 pub async fn ring(
@@ -84,10 +94,16 @@ pub async fn locate(
 ) -> Result<HttpResponse, HttpError> {
     let (node, key) = (backend.with_node(NodeHandle::clone)?, query.key()?);
     node.config.node.limits.object.check_key(&key)?;
-    let Inspection::Located(report) = node.show(&caller, Inspect::Locate(key)).await? else {
+    let Inspection::Located(mut report) = node.show(&caller, Inspect::Locate(key.clone())).await? else {
         return Err(unexpected_answer());
     };
+    let view = node.ring.load();
+    let bucket = view.buckets.get(&key.bucket);
+    if bucket.is_transactional() {
+        relocate(&mut report, &view.ring, &key.bucket, bucket);
+    }
     let mut document = json!(report);
+    document["transactions"] = bucket.is_transactional().into();
     document["epoch"] = report.epoch.to_string().into();
     document["since"] = report.since.to_string().into();
     Ok(HttpResponse::Ok().json(document))

@@ -109,7 +109,21 @@ fn nodes() -> Value {
     let buckets = || described(array(integer()), "Requests since the node started, for each latency bound");
     let traffic = object([("reads", buckets()), ("writes", buckets()), ("errors", integer())]);
     let node = object([("status", status), ("traffic", traffic)]);
-    object([("latency_bounds_us", array(integer())), ("nodes", array(node)), ("problems", problems())])
+    let group = object([
+        ("bucket", string()),
+        ("leader", nullable(integer())),
+        ("voters", integer()),
+        ("replicas", integer()),
+        ("lag", integer()),
+        ("keys", integer()),
+        ("bytes", integer()),
+    ]);
+    object([
+        ("latency_bounds_us", array(integer())),
+        ("nodes", array(node)),
+        ("transactional_buckets", array(group)),
+        ("problems", problems()),
+    ])
 }
 
 fn problems() -> Value {
@@ -136,7 +150,7 @@ fn location() -> Value {
         ("holds", json!({ "oneOf": [object([("Ok", nullable(held))]), object([("Err", string())])] })),
         ("hints", array(integer())),
     ]);
-    object([("token", string()), ("partition", integer()), ("replicas", array(replica))])
+    object([("token", string()), ("partition", integer()), ("replicas", array(replica)), ("transactions", boolean())])
 }
 
 fn buckets() -> Value {

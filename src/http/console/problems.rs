@@ -1,8 +1,10 @@
 //! What the overview lists first: everything that `kv-cli cluster status` and `kv-cli status` would point out.
 
-use kv_common::advice::format::{expiry, quoted};
+use kv_common::advice::format::{count, expiry, quoted};
 use kv_common::advice::{Advice, advise, primaries_per_partition};
+use kv_common::groups;
 use kv_node::NodeHandle;
+use kv_wire::group::GroupReport;
 use kv_wire::report::{ClusterReport, Finding};
 use kv_wire::sample::Sample;
 use serde::Serialize;
@@ -71,6 +73,25 @@ pub fn of_node(sample: &Sample, options: &str) -> impl Iterator<Item = Problem> 
         Problem::new(Severity::Warning, summary, detail, "kv-cli certs --config cluster.toml --renew".into())
     });
     read_only.into_iter().chain(certificate)
+}
+
+pub fn of_group(group: &GroupReport, options: &str) -> Option<Problem> {
+    let Advice { summary, details, commands } = groups::advise(group, options)?;
+    let severity = if group.leader.is_some() { Severity::Warning } else { Severity::Critical };
+    Some(Problem { severity, summary, details, commands })
+}
+
+/// Covers only this node's clients, because the released `Sample` cannot carry the counts of other nodes.
+pub fn of_non_atomic_transactions(node: &NodeHandle, options: &str) -> Vec<Problem> {
+    let (id, mut counts) = (node.config.node.id, node.redis.non_atomic.counts());
+    counts.retain(|bucket, _| node.ring.load().buckets.group(bucket).is_none());
+    Vec::from_iter(counts.iter().map(|(bucket, number)| {
+        let (bucket, transactions) = (bucket.escape_ascii(), count(number, "transaction"));
+        let summary = format!("Node {id} ran {transactions} over several keys of bucket {bucket}.");
+        let detail = "MULTI is atomic only per key there. If the application needs more, empty the bucket and run:";
+        let command = format!("kv-cli{options} bucket set {bucket} transactions=true");
+        Problem::new(Severity::Notice, summary, detail, command)
+    }))
 }
 
 fn severity(finding: &Finding) -> Severity {

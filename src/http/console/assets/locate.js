@@ -10,7 +10,12 @@ const FALLBACKS_SHOWN = 3;
  * @param {KeyLocation} location
  * @param {(node: number) => string} colorOf
  */
-export function replicaTable({ replicas }, colorOf) {
+export function replicaTable({ replicas, transactions }, colorOf) {
+  if (transactions) {
+    const rows = replicas.map(({ node }) => [h("strong", {}, swatch(colorOf(node)), `Node ${node}`)]);
+    const note = "The bucket is transactional: all its keys are on these nodes. The overview shows its leader and lag.";
+    return [table("Replicas", [["Node"]], rows), hint(note)];
+  }
   const early = replicas.filter((replica) => replica.role === "fallback").slice(0, FALLBACKS_SHOWN);
   const shown = replicas.filter((replica) => replica.role !== "fallback" || early.includes(replica) || held(replica));
   // A causal context is too long to compare by eye, so equal ones share a letter.

@@ -23,6 +23,7 @@ export class Overview {
   });
   #rebalance = h("div");
   #nodes = h("section");
+  #groups = h("section");
   #charts = [
     new Chart("Requests per second", rounded, [
       { metric: "reads", label: "reads", color: BLUE },
@@ -50,6 +51,7 @@ export class Overview {
     h("section", { class: "problems", "aria-label": "Problems" }, this.#problems, this.#more),
     this.#rebalance,
     this.#nodes,
+    this.#groups,
     this.#activity,
   );
 
@@ -73,6 +75,9 @@ export class Overview {
     problems.sort((a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity));
     this.#more.hidden = problems.length <= PROBLEMS_SHOWN;
     this.#activity.hidden = !samples;
+    const groups = samples?.transactional_buckets ?? [];
+    this.#groups.hidden = !groups.length;
+    patch(this.#groups, ...(groups.length ? groupTable(groups) : []));
     patch(this.#more, this.#showsAllProblems ? "Show fewer problems" : `Show all ${problems.length} problems`);
     patch(this.#rebalance, report?.change && rebalanceProgress(report.change));
     if (!report) {
@@ -159,6 +164,24 @@ function nodeTable(cluster, report) {
         ["Uptime", "number"],
         ["Version"],
       ],
+      rows,
+    ),
+  ];
+}
+
+/** @param {Group[]} groups */
+function groupTable(groups) {
+  const rows = groups.map((group) => {
+    const name = h("strong", {}, group.bucket);
+    if (group.leader === null) return [name, badge("critical", "none"), "–", "–", "–", "–"];
+    const voters = `${group.voters} of ${group.replicas}`;
+    return [name, `Node ${group.leader}`, voters, whole(group.lag), whole(group.keys), bytes(group.bytes)];
+  });
+  return [
+    h("h2", {}, "Transactional buckets"),
+    table(
+      "Transactional buckets",
+      [["Bucket"], ["Leader"], ["Voters", "number"], ["Lag", "number"], ["Keys", "number"], ["Data", "number"]],
       rows,
     ),
   ];

@@ -59,9 +59,20 @@ interface Sample {
   traffic: { reads: number[]; writes: number[]; errors: number };
 }
 
+interface Group {
+  bucket: string;
+  leader: number | null;
+  voters: number;
+  replicas: number;
+  lag: number;
+  keys: number;
+  bytes: number;
+}
+
 interface Samples {
   latency_bounds_us: number[];
   nodes: Sample[];
+  transactional_buckets?: Group[];
   problems: Problem[];
 }
 
@@ -88,6 +99,7 @@ interface KeyLocation {
   token: string;
   partition: number;
   replicas: Replica[];
+  transactions?: boolean;
 }
 
 interface BucketList {
