@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_core::access::Need;
 use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
 use kv_core::request::Failure;
+use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::env::Moment;
 use kv_wire::list::ListRequest;
@@ -87,6 +88,12 @@ impl NameSource for BucketNames {
             return Ok(None);
         }
         let page = self.backend.list(&self.caller, &self.request, self.until).await?;
+        let mut buckets = Vec::from_iter(page.keys.iter().map(|key| bucket_prefix(&key.name).slice(2..)));
+        if self.request.cursor.is_none() {
+            // The pages omit transactional buckets. One without a leader may have keys.
+            let groups = self.backend.with_node(NodeHandle::clone)?.group_reports().await.into_iter();
+            buckets.extend(groups.filter(|it| it.keys > 0 || it.leader.is_none()).map(|it| Bytes::from(it.bucket)));
+        }
         let decode =
             |next: Bytes| Cursor::decode(&next, page.partitions).map_err(|bad| Failure::Invalid(bad.to_string()));
         let mut next = page.next.map(decode).transpose()?;
@@ -98,8 +105,7 @@ impl NameSource for BucketNames {
         self.ended = next.is_none();
         self.request.cursor = next.map(|next| next.encode());
         let mut found = vec![];
-        for key in page.keys {
-            let bucket = bucket_prefix(&key.name).slice(2..);
+        for bucket in buckets {
             let (kind, name) = type_and_name(&bucket);
             let is_listed = self.kind.as_ref().is_none_or(|listed| kind == *listed);
             if is_listed && !self.seen.contains(&bucket) && self.caller.could(Need::Listing(&bucket, &[])) {

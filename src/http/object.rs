@@ -116,7 +116,8 @@ impl<'r> ObjectRequest<'r> {
             if found.values.is_empty() {
                 return Err(found.not_found());
             }
-            seen = found.context;
+            // A transactional bucket would refuse this context after a concurrent write.
+            seen = found.context.filter(|_| !self.bucket.is_transactional());
         }
         let context = context(self.headers, &VCLOCK)?.or(seen);
         self.backend.execute(self.caller, Operation::Delete { key, context }, options).await?;
@@ -152,10 +153,12 @@ impl<'r> ObjectRequest<'r> {
     /// Reads the key, evaluates the preconditions and applies `change` with a compare-and-set. Retries on contention.
     async fn change_if(&self, key: &Key, change: Change, options: Options) -> Result<Option<Bytes>, HttpError> {
         // Use the quorums of an ordinary write. An edit needs a majority in any case.
-        let (w, pw) = (options.w.or(Some(self.bucket.w)), options.pw.or(Some(self.bucket.pw)));
+        let (w, pw) = (options.w.or(Some(self.bucket.w)), options.pw.or(Some(self.bucket.with_transactions(false).pw)));
         let options = Options { w, pw, ..options };
         let majority = Some(QuorumSize::Quorum);
-        let read = Options { r: majority, strict: true, timeout_ms: options.timeout_ms, ..Options::default() };
+        // The leader of a transactional bucket needs no lease.
+        let strict = !self.bucket.is_transactional();
+        let read = Options { r: majority, strict, timeout_ms: options.timeout_ms, ..Options::default() };
         for _ in 0..ATTEMPTS_MAX {
             let found = self.fetch(key.clone(), read.clone()).await?;
             self.check(&found)?;

@@ -31,6 +31,7 @@ const RIAK_ROOT: &str = "/riak";
 /// Either of these two can select last-write-wins, so both are also stored as given.
 const ALLOW_MULT: &str = "allow_mult";
 const LAST_WRITE_WINS: &str = "last_write_wins";
+const TRANSACTIONS: &str = "transactions";
 const DATATYPE: &str = "datatype";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts of a contended update of the Riak-only properties.
@@ -64,6 +65,7 @@ pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> Result<Va
 /// The properties of the bucket type whose own are stored under `name`.
 pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> Result<Value, HttpError> {
     let mut properties = get(backend, caller, DEFAULT_BUCKET.as_bytes()).await?;
+    properties[TRANSACTIONS] = false.into();
     if let Some(data_type) = data_type(backend, &[name, b"/"].concat()).await? {
         properties[DATATYPE] = data_type;
     }
@@ -131,7 +133,7 @@ async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> Result<(), HttpEr
     Ok(())
 }
 
-/// Restores the properties of the `default` bucket.
+/// Restores the properties of the `default` bucket. `transactions` stays as it is.
 async fn reset(backend: &Backend, bucket: &[u8]) -> Result<(), HttpError> {
     let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
     let (default, has_fewer) = backend.with_node(|node| {
@@ -190,6 +192,7 @@ async fn wait_for_epoch(backend: &Backend, epoch: Epoch) -> Result<(), HttpError
 /// The properties that KV implements.
 fn implemented(name: &[u8], bucket: &Bucket, n: u8, riak_only: &Map<String, Value>) -> Map<String, Value> {
     let (_, name) = type_and_name(name);
+    let (is_transactional, bucket) = (bucket.is_transactional(), bucket.with_transactions(false));
     let siblings = bucket.conflict == Conflict::Siblings;
     let implemented = json!({
         "name": String::from_utf8_lossy(name),
@@ -200,6 +203,7 @@ fn implemented(name: &[u8], bucket: &Bucket, n: u8, riak_only: &Map<String, Valu
         "pw": bucket.pw,
         "notfound_ok": bucket.notfound_ok,
         "basic_quorum": bucket.basic_quorum,
+        TRANSACTIONS: is_transactional,
         ALLOW_MULT: siblings,
         LAST_WRITE_WINS: !siblings && flag_of(riak_only, LAST_WRITE_WINS) != Some(false),
     });
@@ -249,7 +253,9 @@ fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool)
             "n_val" => set("n", value.to_string()),
             "r" | "pr" | "pw" => set(name, size()?.to_string()),
             "w" => w = Some(size()?),
-            "notfound_ok" | "basic_quorum" => set(name, flag()?.to_string()),
+            // Clients send back the properties that they have read.
+            TRANSACTIONS if flag()? == present.is_transactional() => {}
+            "notfound_ok" | "basic_quorum" | TRANSACTIONS => set(name, flag()?.to_string()),
             DATATYPE if !value.as_str().is_some_and(is_data_type) => return Err(wrong("counter, set or map")),
             DATATYPE => {
                 set("collections", "merge".into());

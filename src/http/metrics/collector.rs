@@ -4,6 +4,7 @@ use std::fmt;
 
 use kv_core::request::Kind;
 use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
+use kv_wire::group::GroupReport;
 use kv_wire::report::HintReport;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
@@ -11,6 +12,7 @@ use prometheus_client::metrics::MetricType;
 
 use super::gauges::GAUGES;
 use super::snapshot::Snapshot;
+use crate::target::escape;
 
 /// Histogram bucket bounds of latencies.
 const BOUNDS_US: [u64; 16] = [
@@ -75,6 +77,36 @@ impl Snapshot {
         Ok(())
     }
 
+    /// The metrics with a `bucket` label, which is percent-encoded.
+    fn by_bucket(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let known = self.groups.iter().map(|group| (group, group.leader.is_some().into())).collect();
+        let led = |value: fn(&GroupReport) -> u64| -> Vec<(&GroupReport, u64)> {
+            self.groups.iter().filter(|group| group.leader.is_some()).map(|group| (group, value(group))).collect()
+        };
+        for (name, help, values) in [
+            ("leader_known", "Whether a transactional bucket has a leader that this node reaches.", known),
+            ("term", "Raft term of a transactional bucket.", led(|group| group.term)),
+            ("voters", "Healthy voters of a transactional bucket.", led(|group| group.voters)),
+            ("replicas", "Voters that a transactional bucket should have.", led(|group| group.replicas)),
+            ("lag_entries", "Committed log entries that the slowest replica lacks.", led(|group| group.lag)),
+            ("keys", "Keys in a transactional bucket.", led(|group| group.keys)),
+            ("bytes", "Size of a transactional bucket's keys and values.", led(|group| group.bytes)),
+            ("log_bytes", "Size of the leader's Raft log.", led(|group| group.log_bytes)),
+        ] {
+            let name = format!("kv_transactional_{name}");
+            let mut family = encoder.encode_descriptor(&name, help, None, MetricType::Gauge)?;
+            for (group, value) in values {
+                encode_gauge(family.encode_family(&[("bucket", escape(group.bucket.as_bytes()))])?, value as f64)?;
+            }
+        }
+        let help = "Transactions over several keys of an ordinary bucket, which are atomic only per key.";
+        let mut family = encoder.encode_descriptor("kv_non_atomic_transactions", help, None, MetricType::Counter)?;
+        for (bucket, count) in &self.non_atomic {
+            family.encode_family(&[("bucket", escape(bucket))])?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
+        }
+        Ok(())
+    }
+
     /// The gauges with a `node` label.
     fn by_node(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let peers = |value: fn(bool) -> f64| -> Vec<(String, f64)> {
@@ -135,6 +167,7 @@ impl Collector for Snapshot {
             }
         }
         self.by_node(&mut encoder)?;
+        self.by_bucket(&mut encoder)?;
         self.requests(&mut encoder)?;
         self.latencies(&mut encoder)?;
         self.sizes(&mut encoder)

@@ -1,12 +1,15 @@
 //! Gathers the inputs of one scrape.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kv_core::id::NodeId;
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::lister::keyspace::{self, Keyspace};
 use kv_node::stats::Stats;
+use kv_wire::group::GroupReport;
 use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
 
 use crate::backend::Backend;
@@ -28,6 +31,8 @@ pub struct Snapshot {
     pub cluster: ClusterReport,
     pub hints: HintsReport,
     pub keyspace: Keyspace,
+    pub groups: Vec<GroupReport>,
+    pub non_atomic: BTreeMap<Bytes, u64>,
 }
 
 impl Snapshot {
@@ -40,7 +45,8 @@ impl Snapshot {
         let show = |what| node.show(caller, what);
         match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
             (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
-                let (cluster, hints, keyspace) = (*cluster, *hints, node.keyspace(keyspace::RECENT).await);
+                let (cluster, hints) = (*cluster, *hints);
+                let (keyspace, groups) = tokio::join!(node.keyspace(keyspace::RECENT), node.group_reports());
                 let is_up = |node| cluster.members.iter().any(|member| member.node == node && member.up);
                 let without_majority = node.ring.load().ring.partitions_without_majority(is_up);
                 let are_certificates_valid = backend.certificate_problems().is_empty();
@@ -55,6 +61,8 @@ impl Snapshot {
                     cluster,
                     hints,
                     keyspace,
+                    groups,
+                    non_atomic: node.redis.non_atomic.counts(),
                 })
             }
             _ => Err(HttpError::stopping()),
