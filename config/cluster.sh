@@ -32,6 +32,15 @@ stop() {
     done
 }
 
+# Prints the URL of Redis database 1 if it is transactional, which depends on the data and not only on cluster.toml.
+announce() {
+    redis=$(sed -n '/^\[resp\]/,/^\[/s/^listen = "\([^"]*\)".*/\1/p' "$config/node1.toml")
+    if [ -n "$redis" ] && "$(dirname "$server")/kv-cli" --config "$config/cluster.toml" bucket get db1 2>/dev/null |
+        grep -q '^transactions  *true'; then
+        say 0 cluster "Transactional Redis database, for job queues: redis://$redis/1"
+    fi
+}
+
 # Runs a node until it exits, and stops the others if it failed.
 node() {
     name=$1 colour=$2
@@ -43,6 +52,7 @@ node() {
         echo "$status" >"$run/$name.ended"
     } | while IFS= read -r line; do
         say "$colour" "$name" "$line"
+        case "$name $line" in "node1 "*'ready: `kv-cli'*) announce </dev/null & ;; esac
     done
     status=$(cat "$run/$name.ended")
     # Status 0 is a graceful stop: Ctrl-C can reach a node before this script has run its trap.

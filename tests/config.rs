@@ -32,7 +32,8 @@ fn load(file: &str) -> Config {
 fn the_local_cluster_is_the_default_one() {
     let mut folders = Vec::new();
     let coordination = CoordinationConfig { bootstrap: true, ..CoordinationConfig::default() };
-    let default = ClusterConfig { coordination, ..ClusterConfig::default() };
+    let mut default = ClusterConfig { coordination, ..ClusterConfig::default() };
+    default.buckets.insert("db1".into(), default.bucket(b"db1").with_transactions(true));
     for (id, file) in [(1, "node1.toml"), (2, "node2.toml"), (3, "node3.toml")] {
         let Config { cluster, node } = load(file);
         assert_eq!(cluster, default);
@@ -56,7 +57,7 @@ fn check_prints_ok_and_a_summary() {
          create the cluster if none exists. A node that is down for 30m is removed automatically. By default n=3 r=2 \
          w=2 pr=0 pw=0: a write is acknowledged when 2 of 3 replicas have stored it, and a read when 2 have answered; \
          there are no spare nodes to act as fallbacks; a read sees every write acknowledged before it (r + w > n); \
-         concurrent writes with a causal context are kept as siblings.\n"
+         concurrent writes with a causal context are kept as siblings. One other bucket has its own properties.\n"
     );
 }
 

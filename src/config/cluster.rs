@@ -76,6 +76,9 @@ impl ClusterConfig {
     }
 
     /// A bucket's properties: its own, else those of `default`, else the built-in ones.
+    ///
+    /// `transactions` is not inherited, so it applies only if `buckets` has `name`. [`kv_core::bucket::Buckets`]
+    /// resolves that too.
     pub fn bucket(&self, name: &[u8]) -> &Bucket {
         static BUILT_IN: LazyLock<Bucket> = LazyLock::new(Bucket::default);
         let own = std::str::from_utf8(name).ok().and_then(|name| self.buckets.get(name));

@@ -133,6 +133,12 @@ fn coordination(cluster: &ClusterConfig) -> String {
 
 fn guarantees(bucket: &Bucket, replication: u8, nodes: usize) -> String {
     let n = bucket.n.unwrap_or(replication);
+    if bucket.is_transactional() {
+        return format!(
+            "The default bucket is transactional: one Raft log orders its writes, which need {} of {n} replicas.",
+            bucket.w.of(n).max(n / 2 + 1)
+        );
+    }
     let (r, w, pr, pw) = (bucket.r.of(n), bucket.w.of(n), bucket.pr.of(n), bucket.pw.of(n));
     let fallbacks = bucket.sloppy && nodes > usize::from(n);
     let recency = if pr + pw > n {

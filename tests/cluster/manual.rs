@@ -116,7 +116,8 @@ impl Demo {
         let file = |name: &str, text: String| fs::write(folder.path().join("try").join(name), text).unwrap();
         let listed: String =
             nodes.iter().zip(1..).map(|(node, id)| format!("{{ id = {id}, address = \"{}\" }}, ", node[0])).collect();
-        file("cluster.toml", format!("name = \"demo\"\nnodes = [{listed}]\ncoordination = {{ bootstrap = true }}\n"));
+        let settings = "coordination = { bootstrap = true }\nbuckets.db1 = { transactions = true }\n";
+        file("cluster.toml", format!("name = \"demo\"\nnodes = [{listed}]\n{settings}"));
         for (node, id) in nodes.iter().zip(1..) {
             let [listen, http, resp] = node else { unreachable!() };
             let place =
@@ -133,6 +134,7 @@ impl Demo {
             fs::read_to_string(&stdout).unwrap().contains("Ctrl-C stops them").then_some(())
         })
         .await;
+        assert!(fs::read_to_string(&stdout).unwrap().contains(&format!("redis://{}/1", nodes[0][2])));
         let client = Client::connect(demo.servers.split(',')).await.unwrap();
         for id in 1..=3 {
             until("each node has its lease", async || {

@@ -17,6 +17,7 @@ use crate::health;
 
 /// The default native, HTTP and Redis ports of node 1. Nodes 2 and 3 use the following ports.
 const PORTS: [u16; 3] = [8000, 8098, 6380];
+const BUCKETS: &str = "buckets.db1 = { transactions = true }\n";
 const NODES: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of log lines shown for a node that fails to start.
@@ -190,7 +191,7 @@ fn write_files(folder: &Path, addresses: Addresses) -> io::Result<Addresses> {
     let nodes: String = nodes.collect();
     fs::write(
         folder.join("cluster.toml"),
-        format!("name = \"demo\"\nnodes = [\n{nodes}]\ncoordination = {{ bootstrap = true }}\n"),
+        format!("name = \"demo\"\nnodes = [\n{nodes}]\ncoordination = {{ bootstrap = true }}\n{BUCKETS}"),
     )?;
     for (node, id) in addresses.iter().zip(1..) {
         let [listen, http, resp] = &node[..] else { unreachable!("three ports each") };
@@ -208,10 +209,17 @@ fn welcome(folder: &Path, addresses: &Addresses, retention: &str) -> String {
     let is_usual = own[0].ends_with(&format!(":{}", PORTS[0]));
     let servers = if is_usual { String::new() } else { format!("  export KV_SERVERS={}\n", own.join(",")) };
     let (http, redis) = (&addresses[0][1], addresses[0][2].rsplit(':').next().unwrap_or_default());
+    // A resumed demo may not have this bucket.
+    let transactional = match health::ask(http, "/buckets/db1/props") {
+        Ok((true, properties)) if properties.contains("\"transactions\":true") => {
+            format!("Transactional Redis database, for job queues: redis://{}/1\n", addresses[0][2])
+        }
+        _ => String::new(),
+    };
     format!(
         "Three nodes are ready at {}. In another terminal:\n\n{servers}  kv-cli set foo bar\n  kv-cli get foo\n  \
-         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nWeb console: http://{http}/ui\n\n\
-         Ctrl-C stops them. Their data and logs are in {}, which {retention}.\n",
+         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nWeb console: http://{http}/ui\n\
+         {transactional}\nCtrl-C stops them. Their data and logs are in {}, which {retention}.\n",
         own.join(", "),
         folder.display(),
     )
