@@ -31,6 +31,9 @@ use super::view::{SharedRing, SharedUsers};
 const ALARM_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a starting node waits for the current users before it enforces the last known ones.
 const USERS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a voter that has left the ring waits for its successor.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+const DEMOTION_POLL: Duration = Duration::from_millis(50);
 
 pub struct ClusterConnection {
     pub ring: SharedRing,
@@ -237,7 +240,30 @@ impl Listener for ViewListeners {
         self.presence.send_replace(Some(Arc::new(Presence::of(view))));
     }
 
+    fn left(&self, view: &View) {
+        self.nookeeper.iter().for_each(|nookeeper| nookeeper.set_roster(view.roster()));
+    }
+
     fn refused(&self, verdict: &Verdict) {
-        end_with(&self.end, verdict.clone().into());
+        let (end, ending) = (self.end.clone(), Ending::from(verdict.clone()));
+        let Some(nookeeper) = self.nookeeper.clone().filter(|_| matches!(verdict, Verdict::Left { .. })) else {
+            return end_with(&end, ending);
+        };
+        // If a majority of the voters left together and stopped at once, their successors could never be promoted.
+        actix_rt::spawn(async move {
+            let demoted = async {
+                while let status = nookeeper.status()
+                    && (status.changing || status.voters.contains_key(&status.own))
+                {
+                    sleep(DEMOTION_POLL).await;
+                }
+            };
+            if timeout(DEMOTION_TIMEOUT, demoted).await.is_err() {
+                log::warn!(
+                    "this node has left but is still a voter; start it again if the coordination service loses its majority"
+                );
+            }
+            end_with(&end, ending);
+        });
     }
 }

@@ -55,6 +55,10 @@ pub trait Listener: Send + Sync {
     /// Called after each read of the registry. The ring in `view` is already published.
     fn seen(&self, view: &Arc<View>);
 
+    /// Called before `refused` with the view in which this store has left the ring.
+    #[doc(hidden)]
+    fn left(&self, _view: &View) {}
+
     /// The registry rejected this store. The watcher has stopped, and the node must stop too.
     fn refused(&self, verdict: &Verdict);
 }

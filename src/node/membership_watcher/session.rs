@@ -195,7 +195,11 @@ impl Watcher {
         let start = Start { store: admitted.store, ..self.parts.joiner.start };
         loop {
             let view = Arc::new(self.reader.read(session).await?);
-            registry::judge(view.stores.get(&start.store), start).map_err(Error::from)?;
+            let verdict = registry::judge(view.stores.get(&start.store), start);
+            if let Err(registry::Verdict::Left { .. }) = verdict {
+                self.parts.listener.left(&view);
+            }
+            verdict.map_err(Error::from)?;
             // Publish the users first, because a node starts serving with its first ring.
             self.publish_users(session).await?;
             let (parts, epoch) = (&self.parts, view.ring.epoch);
