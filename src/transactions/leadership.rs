@@ -121,8 +121,12 @@ impl Leadership {
         leader.is_serving.send_if_modified(|serves| std::mem::replace(serves, is_serving) != is_serving);
         self.group.set_leader(is_connected.then(|| (leader.clone(), self.describe(&situation, is_serving))));
 
-        let is_unfit = others_suffice && !with_room.contains(&replica.id);
-        let change = if is_unfit { Some(Change::HandOver(with_room)) } else { situation.next_change() };
+        let can_lead = |id: &ReplicaId| {
+            self.status(*id).is_some_and(|status| status.is_healthy() && !(others_suffice && status.is_full))
+        };
+        let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
+        let is_unfit = !can_lead(&replica.id) && !successors.is_empty();
+        let change = if is_unfit { Some(Change::HandOver(successors)) } else { situation.next_change() };
         self.resize_cache();
         replica.purge(members(&situation).filter_map(|id| self.needed_by(id)).min().unwrap_or(applied)).await;
         if let Some(change) = change.filter(|_| !self.change.is_running()) {

@@ -11,6 +11,7 @@ use kv_node::NodeHandle;
 use kv_node::lister::keyspace;
 use kv_node::stats::{Counter, Outcome};
 use kv_resp::Reply;
+use kv_wire::group::GroupReport;
 
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, weight};
@@ -67,13 +68,30 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     // A client that names the section expects it to include its earlier commands.
     let (scope, age_max) =
         if is_named("Keyspace") { (Scope::AfterKeys, Duration::ZERO) } else { (Scope::Keys(vec![]), keyspace::RECENT) };
-    let client = is_shown("Keyspace")?.then(|| session.client.clone());
+    let has_groups = !session.node().ring.load().buckets.groups().is_empty();
+    let (client, shows_groups, shows_keyspace) =
+        (session.client.clone(), is_shown("Transactions")? && has_groups, is_shown("Keyspace")?);
     Ok(Task::new(scope, async move {
-        if let Some(client) = client {
+        if shows_groups {
+            shown.push(transactions_section(client.node()).await);
+        }
+        if shows_keyspace {
             shown.push(keyspace_section(client.node(), age_max).await);
         }
         Ok(Reply::Text(shown.join("\r\n")))
     }))
+}
+
+async fn transactions_section(node: &NodeHandle) -> String {
+    let reports = node.group_reports().await;
+    let lines = (0..node.config.node.resp.databases).filter_map(|database| {
+        let bucket = bucket_of(database);
+        let GroupReport { leader, term, voters, lag, keys, .. } =
+            reports.iter().find(|report| report.bucket == bucket)?;
+        let leader = leader.unwrap_or_default();
+        Some(format!("db{database}:leader={leader},term={term},voters={voters},lag={lag},keys={keys}\r\n"))
+    });
+    format!("# Transactions\r\n{}", String::from_iter(lines))
 }
 
 async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {

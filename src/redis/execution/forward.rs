@@ -27,19 +27,16 @@ use crate::session::Session;
 use crate::store::group::{RECEIVERS, StepKind, put_step, put_words};
 use crate::store::program::malformed;
 use crate::store::{Client, unexpected_answer};
-use crate::table::{Access, Call, Handler};
+use crate::table::{Access, Call};
 
 /// How often the permissions of a blocked client are checked.
 const AUTHORIZATION_INTERVAL: Duration = Duration::from_millis(500);
 
 pub const CLOSING: &str = "TRYAGAIN the connection is closing; nothing was popped";
 
-/// Whether a replica other than the leader could run the command. Scripts may publish, and only the leader remembers
-/// the cursors of `SCAN`.
+/// Whether a replica other than the leader could run the command. Only the leader remembers the cursors of `SCAN`.
 pub fn is_plain_read(call: &Call) -> bool {
-    call.command.access == Access::Read
-        && !matches!(call.command.handler, Handler::Scripting(_))
-        && call.command.name != "scan"
+    call.command.access == Access::Read && call.command.name != "scan"
 }
 
 /// Returns the replies of the first calls. The others had no effect.

@@ -145,6 +145,7 @@ impl Published {
     }
 }
 
+pub const READ_ONLY_SCRIPT: &str = "Write commands are not allowed from read-only scripts.";
 pub const NOT_IN_SCRIPTS: &str = "This Redis command is not allowed from script";
 
 pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<Call> {
@@ -164,7 +165,7 @@ pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<C
         _ => return Err(not_allowed),
     }
     if is_read_only && call.command.access != Access::Read {
-        return Err(CommandError::other("Write commands are not allowed from read-only scripts."));
+        return Err(CommandError::other(READ_ONLY_SCRIPT));
     }
     Ok(call)
 }

@@ -17,7 +17,7 @@ use kv_transactions::state::{Abort, Progress, Transaction, WatchToken};
 use kv_wire::redis::TopicKind;
 
 use super::blocking::{kind, narrow};
-use super::interpreter::{NOT_IN_SCRIPTS, resolve_in_script};
+use super::interpreter::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script};
 use super::join::Joiner;
 use super::plan::check_keys;
 use super::schedule::aborted;
@@ -148,6 +148,9 @@ impl StepRun<'_> {
 fn call_from_script(database: &mut Database, words: &[Bytes], is_read_only: bool) -> CommandResult {
     let call = resolve_in_script(words, is_read_only)?;
     if let [Flag::Publishes(kind)] = call.command.flags {
+        if is_read_only {
+            return Err(CommandError::other(READ_ONLY_SCRIPT));
+        }
         return publish(database, *kind, words).map(|_| Reply::Integer(0));
     }
     if database.grants.is_some() {

@@ -1,1 +1,188 @@
-//! Tests.
+//! Runs a leader's executor and a follower's layers against a sequential model.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kv_core::allowance;
+use kv_core::collection::PageResult;
+use kv_core::id::{NodeId, StoreId};
+use kv_core::listing::Cursor;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
+use super::strings::Strings;
+use super::*;
+
+#[derive(Clone, Default)]
+struct Disk(Arc<Mutex<BTreeMap<Bytes, Bytes>>>);
+
+impl Checkpointed for Disk {
+    fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        Ok(self.0.lock().unwrap().get(key).cloned())
+    }
+
+    fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Pairs> {
+        let map = self.0.lock().unwrap();
+        let found =
+            map.range(Bytes::copy_from_slice(prefix.max(after))..).take_while(|(key, _)| key.starts_with(prefix));
+        Ok(found.filter(|(key, _)| *key > after).take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+}
+
+impl Requester for () {
+    fn is_closed(&self) -> bool {
+        false
+    }
+}
+
+/// Runs commands that are separated by commas.
+fn execute(_: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut BytesMut) -> Result<Progress, Abort> {
+    for command in str::from_utf8(&step).unwrap().split(',') {
+        let name = |word: &str| step.slice_ref(word.as_bytes());
+        match Vec::from_iter(command.split(' '))[..] {
+            ["set", key, expires] => {
+                transaction.set(&name(key), Some(Record::string("v".into(), None, expires.parse().ok())))?
+            }
+            ["take", key] => {
+                if transaction.get(&name(key))?.is_some() {
+                    out.extend_from_slice(b"taken");
+                    transaction.set(&name(key), None)?;
+                }
+            }
+            ["flush"] => transaction.flush()?,
+            ["list"] => {
+                let mut next = Some(Cursor::START);
+                while let Some(cursor) = next {
+                    let found;
+                    (found, next) = transaction.list(&cursor, b"")?;
+                    found.iter().for_each(|(name, _)| out.extend_from_slice(name));
+                }
+            }
+            _ => return Err(Abort::TooLarge),
+        }
+    }
+    Ok(Progress::Done)
+}
+
+fn settings() -> Arc<Settings> {
+    Arc::new(Settings {
+        bucket: "bucket".into(),
+        group: 1,
+        node: NodeId(1),
+        partitions: 1,
+        limits: Default::default(),
+        bytes_max: 1 << 20,
+        script_time_max: Duration::ZERO,
+        redis: execute,
+        interpret: |_, _, _| unreachable!(),
+    })
+}
+
+fn layers(disk: &Disk) -> Arc<SharedLayers> {
+    SharedLayers::new(Layers::new(Header::default(), Box::new(disk.clone())))
+}
+
+fn job(step: &str, sequence: u64, retry: u32) -> Job<()> {
+    let mut steps = BytesMut::new();
+    strings::put(&mut steps, step.as_bytes());
+    let (attempt, request) =
+        (Attempt { start: 1, sequence, retry }, Request::new(Language::Redis, Bytes::new(), steps.freeze()));
+    Job { origin: StoreId(1), request: Request { attempt, ..request }, requester: () }
+}
+
+fn replies(finished: Vec<Finished<()>>) -> Vec<Bytes> {
+    let reply = |finished: Finished<()>| match finished.outcome {
+        Outcome::Replies(replies) => Strings(replies).next().unwrap(),
+        Outcome::Failed(_) => "failed".into(),
+    };
+    finished.into_iter().map(reply).collect()
+}
+
+fn run(executor: &mut Executor<()>, jobs: impl IntoIterator<Item = Job<()>>) -> (Option<Batch>, Vec<Bytes>) {
+    jobs.into_iter().for_each(|job| executor.push(job));
+    executor.run(Input::default());
+    let (batch, finished) = executor.seal();
+    (batch, replies(finished))
+}
+
+#[test]
+fn all_layers_together_behave_like_one_map() {
+    let (disk, mut rng, mut model) = (Disk::default(), SmallRng::seed_from_u64(1), BTreeMap::<String, u64>::new());
+    let (leader, follower) = (layers(&disk), layers(&Disk::default()));
+    leader.lock().resize_cache(10_000);
+    let (mut executor, mut proposed, mut frozen, mut expected) =
+        (Executor::new(1, settings(), leader.clone(), 0), None, None, vec![]);
+    for now_ms in 1..1500 {
+        model.retain(|_, expires_ms| *expires_ms > now_ms);
+        let (mut draft, mut commands, mut reply) = (model.clone(), vec![], String::new());
+        for _ in 0..rng.random_range(1..25) {
+            let (key, expires_ms) =
+                (format!("{:03}", rng.random_range(0..300)), (now_ms / 20 + rng.random_range(1..4)) * 20);
+            commands.push(match rng.random_range(0..1000) {
+                0 => (draft.clear(), "flush".into()).1,
+                1..10 => (reply.extend(draft.keys().cloned()), "list".into()).1,
+                10..300 => (reply.extend(draft.remove(&key).map(|_| "taken")), format!("take {key}")).1,
+                300..500 => (draft.insert(key.clone(), u64::MAX), format!("set {key} never")).1,
+                _ => (draft.insert(key.clone(), expires_ms), format!("set {key} {expires_ms}")).1,
+            });
+        }
+        match rng.random_ratio(1, 10) {
+            true => reply = commands.push_mut("failed".into()).clone(),
+            false => model = draft,
+        }
+        expected.push(reply);
+        executor.push(job(&commands.join(","), now_ms, 0));
+        let input = Input { now_ms, is_disk_full: false };
+        allowance::within(rng.random_range(1..5000), || executor.run(input));
+        executor.run(input);
+        assert_eq!(leader.lock().speculation.header.totals.keys, model.len() as u64, "at {now_ms}");
+        if rng.random_ratio(1, 3) {
+            for layers in [&leader, &follower] {
+                assert!(proposed.iter().all(|batch| layers.lock().apply(1, batch)));
+            }
+            let (batch, finished) = executor.seal();
+            assert_eq!(replies(finished), std::mem::take(&mut expected), "at {now_ms}");
+            proposed = batch;
+        }
+        if rng.random_ratio(1, 10) {
+            let changes: Pairs = frozen.take().unwrap_or_default();
+            leader.lock().refresh_cache(&changes);
+            disk.0.lock().unwrap().extend(changes);
+            disk.0.lock().unwrap().retain(|_, value| !value.is_empty());
+            frozen = Some(Vec::from_iter(Arc::unwrap_or_clone(leader.lock().freeze())));
+            let list = |layers| read_committed(&job("list", 0, 0).request, settings(), layers, now_ms);
+            assert_eq!(list(&leader), list(&follower));
+        }
+    }
+    assert_eq!(executor.damage, None);
+}
+
+#[test]
+fn a_resent_request_gets_its_recorded_replies_from_the_next_leader() {
+    let (old, new) = (layers(&Disk::default()), layers(&Disk::default()));
+    let (batch, _) = run(&mut Executor::new(1, settings(), old, 0), [job("set a never", 1, 0), job("take a", 2, 0)]);
+    assert!(new.lock().apply(1, &batch.unwrap()));
+    assert_eq!(run(&mut Executor::new(2, settings(), new, 0), [job("take a", 2, 1)]), (None, vec!["taken".into()]));
+}
+
+#[test]
+fn a_delayed_copy_of_a_request_without_an_effect_does_not_run() {
+    let mut executor = Executor::new(1, settings(), layers(&Disk::default()), 0);
+    let jobs = [job("take a", 1, 1), job("set a never", 2, 0), job("take a", 1, 0), job("list", 3, 0)];
+    assert_eq!(run(&mut executor, jobs).1, ["", "", "a"]);
+}
+
+#[test]
+fn a_batch_applies_only_in_its_term_and_on_its_predecessor() {
+    let (leader, follower) = (layers(&Disk::default()), layers(&Disk::default()));
+    let mut executor = Executor::new(1, settings(), leader.clone(), 0);
+    let [first, second] = [1, 2].map(|sequence| {
+        let batch = run(&mut executor, [job("set a never", sequence, 0)]).0.unwrap();
+        assert!(leader.lock().apply(1, &batch));
+        batch
+    });
+    let attempts = [(1, &second), (2, &first), (1, &first), (1, &first), (1, &second)];
+    assert_eq!(attempts.map(|(term, batch)| follower.lock().apply(term, batch)), [false, false, true, false, true]);
+}
