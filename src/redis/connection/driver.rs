@@ -60,6 +60,7 @@ impl Connection {
             idle_timer: None,
             subscriber: None,
             is_finishing: false,
+            is_stopping: false,
         };
         Connection { dispatcher, background, pacer: Pacer::default(), is_forwarding: false }
     }
@@ -80,7 +81,10 @@ impl Connection {
                     self.background.until(Pipeline::is_idle).await;
                     self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await
                 }
-                Dispatch::Blocking(call) => Plan::Reply(Box::pin(self.block(call)).await),
+                Dispatch::Blocking(call) => match Box::pin(self.block(call)).await {
+                    Some(reply) => Plan::Reply(reply),
+                    None => continue,
+                },
                 Dispatch::Subscription(call) => match Box::pin(self.change_subscriptions(call)).await {
                     Some(reply) => Plan::Reply(reply),
                     None => continue,
@@ -139,8 +143,9 @@ impl Connection {
         None
     }
 
-    /// Runs a blocking command. It keeps reading meanwhile, to notice when the client leaves.
-    async fn block(&mut self, call: Call) -> Reply {
+    /// Runs a blocking command. It keeps reading meanwhile, to notice when the client leaves. Such a client gets
+    /// no error, as in Redis: libraries close the connection to end a wait.
+    async fn block(&mut self, call: Call) -> Option<Reply> {
         self.background.until(Pipeline::is_idle).await;
         let (background, is_cancelled) = (&mut self.background, Cell::new(false));
         let buffer_bytes_max = self.dispatcher.session.client.reply_bytes_max() / 2;
@@ -158,7 +163,7 @@ impl Connection {
         };
         // Further buffered pops would consume elements for a client that is gone.
         self.dispatcher.is_closing |= result.is_err() && is_cancelled.get();
-        result.unwrap_or_else(Reply::from)
+        (!self.dispatcher.is_closing || self.background.is_stopping).then(|| result.unwrap_or_else(Reply::from))
     }
 
     /// Returns the command's reply, unless that consists of confirmations.
@@ -265,12 +270,16 @@ struct Background {
     subscriber: Option<(Arc<Mailbox>, protocol::Protocol)>,
     /// The main loop has ended.
     is_finishing: bool,
+    /// The input was closed because the node is stopping.
+    is_stopping: bool,
 }
 
 impl Background {
     /// Returns whether all available replies have been sent.
     fn poll(&mut self, cx: &mut Context) -> bool {
-        self.socket.is_input_closed = self.socket.is_input_closed || self.stop.poll_unpin(cx).is_ready();
+        if !self.socket.is_input_closed && self.stop.poll_unpin(cx).is_ready() {
+            (self.socket.is_input_closed, self.is_stopping) = (true, true);
+        }
         if self.idle_timer.take_if(|timer| timer.poll_unpin(cx).is_ready()).is_some() {
             self.socket.fail(io::Error::new(io::ErrorKind::TimedOut, "idle (limits.idle_timeout_ms)"));
         }

@@ -56,6 +56,8 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
     let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind(&call)), false);
     loop {
         if client.is_transactional() {
+            // This only counts the client as blocked. It waits at the leader.
+            waiter.on_empty();
             let timeout = deadline.map(|deadline| deadline.saturating_duration_since(now()));
             return Box::pin(forward::block(call, timeout, session, is_cancelled)).await;
         }
