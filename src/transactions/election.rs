@@ -10,30 +10,42 @@ use kv_node::env::now;
 use tokio::time::sleep;
 
 use crate::group::Group;
+use crate::host::lock;
 use crate::membership::is_majority;
 use crate::raft::Replica;
 
 /// The delay for each voter that comes earlier in the preference list. It makes split votes rare.
 const STAGGER: Duration = Duration::from_millis(60);
-/// The least time that an election gets. It doubles with each failure, for slow disks and links.
+/// The time between pre-votes. An election gets twice as much, and again after each failure, for slow disks and links.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
-const DOUBLINGS_MAX: u32 = 5;
+const DOUBLINGS_MAX: u64 = 4;
 
 /// Runs until the group has a leader, or this replica cannot become one.
 pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
-    let (host, first_term) = (&group.host, replica.term());
+    let (host, heard) = (&group.host, lock(&group.local).heard);
+    let first_term = heard
+        .filter(|(route, _)| route.generation == replica.generation)
+        .map_or(replica.term(), |(route, _)| route.term)
+        .min(replica.term());
+    let (mut term, mut round_trip) = (first_term, Duration::ZERO);
     loop {
+        // An election has begun, on this voter or another.
+        while std::mem::replace(&mut term, replica.term()) != term {
+            let time = 2 * round_trip + ELECTION_TIME * (1 << (term - first_term).min(DOUBLINGS_MAX));
+            sleep(time + time * (host.random() % 100) as u32 / 100).await;
+        }
         let targets = host.targets();
         let earlier =
             targets.iter().take_while(|store| **store != host.store()).filter(|store| host.is_reachable(**store));
         let rank = if group.is_damaged() { targets.len() } else { earlier.count() };
-        let (term, began) = (replica.term(), now());
+
         sleep(STAGGER * rank as u32).await;
         let is_needed = || group.live_leader(&replica).is_none() && replica.elected_term().is_none();
         if !is_needed() || replica.storage.is_stalled() || !replica.membership().voter_ids().any(|id| id == replica.id)
         {
             return;
         }
+        let began = now();
         if could_win(&group, &replica).await
             && is_needed()
             && replica.term() == term
@@ -41,9 +53,8 @@ pub async fn campaign(group: Arc<Group>, replica: Arc<Replica>) {
         {
             return;
         }
-        let doublings = (replica.term() - first_term).min(DOUBLINGS_MAX.into());
-        let time = began.elapsed() + ELECTION_TIME * (1 << doublings);
-        sleep(time + time * (host.random() % 100) as u32 / 100).await;
+        round_trip = began.elapsed();
+        sleep(ELECTION_TIME).await;
     }
 }
 

@@ -95,6 +95,11 @@ impl Host {
         self.services.is_reachable(self.arbiter, store)
     }
 
+    /// Nothing more joins a message of log entries or snapshot data that has this size.
+    pub fn chunk_bytes(&self) -> usize {
+        (self.node().config.node.limits.message_bytes_max as usize / 8).min(1 << 20)
+    }
+
     pub fn random(&self) -> u64 {
         self.node().env.rng(!self.shared.draws.fetch_add(1, Ordering::Relaxed), Purpose::Pick).next_u64()
     }

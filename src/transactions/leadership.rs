@@ -1,6 +1,6 @@
 //! What a leader does besides serving requests: heartbeats, membership changes, log truncation and handover.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,6 +40,8 @@ pub struct Leadership {
     leader: Option<(Arc<Leader>, Task)>,
     /// The last response of each peer.
     statuses: Rc<RefCell<BTreeMap<StoreId, Option<ReplicaStatus>>>>,
+    /// Whether the next tick has something to act on, such as a changed status.
+    has_news: Rc<Cell<bool>>,
     heartbeats: BTreeMap<StoreId, Task>,
     heartbeat_at: Moment,
     changed_at: Moment,
@@ -54,7 +56,7 @@ impl Leadership {
         log::info!("bucket {}: this node is the leader of term {term}", group.host.name());
         let route = Route { generation: replica.generation, term, leader: replica.id.store };
         let cache = Share::new(&group.host, |all| &all.caches);
-        let (leader, statuses, heartbeats, change, earlier_applied) = Default::default();
+        let (leader, statuses, has_news, heartbeats, change, earlier_applied) = Default::default();
         let (heartbeat_at, changed_at) = (now(), now());
         Leadership {
             group,
@@ -62,6 +64,7 @@ impl Leadership {
             route,
             leader,
             statuses,
+            has_news,
             heartbeats,
             heartbeat_at,
             changed_at,
@@ -81,12 +84,20 @@ impl Leadership {
     }
 
     pub async fn tick(&mut self) {
+        let applied = self.replica.machine.applied().index();
+        let is_due = now() >= self.heartbeat_at || self.changed_at.elapsed() < SETTLING_TIME;
+        let is_idle = !self.has_news.take() && self.earlier_applied == applied && !self.is_starting();
+        if is_due || !is_idle || !self.statuses.borrow().keys().all(|store| self.group.host.is_reachable(*store)) {
+            self.update(applied, is_due).await;
+        }
+    }
+
+    async fn update(&mut self, applied: Option<u64>, is_due: bool) {
         let (replica, situation) = (self.replica.clone(), self.situation());
         let is_connected = !replica.storage.is_stalled()
             && (is_majority(&situation.voters, |id| self.group.host.is_reachable(id.store))
                 || mutant!(ReadByDeposedLeader));
-        let applied = replica.machine.applied().index();
-        let is_due = now() >= self.heartbeat_at || self.changed_at.elapsed() < SETTLING_TIME;
+
         if is_due && is_connected {
             self.send_heartbeats(&situation);
         }
@@ -127,6 +138,8 @@ impl Leadership {
         let successors = Voters::from_iter(situation.voters.last().into_iter().flatten().copied().filter(can_lead));
         let is_unfit = !can_lead(&replica.id) && !successors.is_empty();
         let change = if is_unfit { Some(Change::HandOver(successors)) } else { situation.next_change() };
+        self.has_news
+            .set(change.is_some() || !is_serving || !members(&situation).all(|id| replica.matched(id) >= applied));
         self.resize_cache();
         replica.purge(members(&situation).filter_map(|id| self.needed_by(id)).min().unwrap_or(applied)).await;
         if let Some(change) = change.filter(|_| !self.change.is_running()) {
@@ -175,9 +188,13 @@ impl Leadership {
                 let heartbeat = Message::Status(Some(Heartbeat { route: self.route, purged, reverted }));
                 let (response, statuses) =
                     (self.group.host.call(store, heartbeat, STATUS_TIMEOUT), self.statuses.clone());
+                let has_news = self.has_news.clone();
                 Task::spawn(async move {
                     let status = response.await.and_then(Response::into_status).and_then(|status| status.replica);
-                    statuses.borrow_mut().insert(store, status.map(without_voters));
+                    let status = status.map(without_voters);
+                    if statuses.borrow_mut().insert(store, status.clone()) != Some(status) {
+                        has_news.set(true);
+                    }
                 })
             });
         }
@@ -257,14 +274,16 @@ impl Leadership {
         self.group.set_leader(None);
         let hand_over = async {
             let mut has_asked = false;
-            while replica.elected_term() == Some(self.route.term) {
+            while replica.elected_term() == Some(self.route.term) && successors.iter().any(is_fit) {
                 let is_idle = leader.is_drained.load(Ordering::Relaxed) || replica.storage.is_stalled();
                 let successor = successors.iter().find(|id| replica.matched(**id) == replica.log.last().index());
                 if let Some(successor) = successor.filter(|_| is_idle && !has_asked) {
                     let host = &self.group.host;
                     log::info!("bucket {}: handing over to node {}", host.name(), host.node_of(successor.store));
                     has_asked = true;
-                    replica.network.call(*successor, RaftMessage::TakeOver(self.route.term)).await;
+                    if replica.network.call(*successor, RaftMessage::TakeOver(self.route.term)).await.is_none() {
+                        return;
+                    }
                 }
                 sleep(HANDOVER_POLL).await;
             }

@@ -113,7 +113,7 @@ pub struct Status {
     pub leading: Option<Leading>,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReplicaStatus {
     pub id: ReplicaId,
     pub generation: u32,

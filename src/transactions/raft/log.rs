@@ -23,8 +23,6 @@ use crate::host::lock;
 
 /// The durable entries that stay in memory for slower followers.
 const TAIL_BYTES_MAX: usize = 1 << 20;
-/// No further entry joins a message of this size.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Bounds {
@@ -166,7 +164,7 @@ impl RaftLogReader<Types> for Arc<Log> {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> RaftResult<Vec<Entry>> {
         let vote = lock(&self.state).vote;
-        let entries = self.entries(start..end, MESSAGE_BYTES_MAX).await?;
+        let entries = self.entries(start..end, self.storage.host.chunk_bytes()).await?;
         // The replication of a deposed leader ends with a delay, and its log may have been rewritten by then.
         let is_leader = lock(&self.state).vote == vote && vote.leader_id.voted_for() == Some(self.own);
         let is_whole = entries.first().is_some_and(|first| first.log_id.index == start);

@@ -17,8 +17,6 @@ use crate::host::lock;
 use crate::message::Response;
 use crate::state::{Pairs, StoredRecord, describe_damage, keys};
 
-const CHUNK_BYTES: usize = 512 << 10;
-
 /// The state at a checkpoint, in a snapshot of the engine.
 pub struct Snapshot {
     pub checkpoint: Checkpoint,
@@ -41,10 +39,10 @@ impl Snapshot {
     }
 
     /// The entries that follow `after`, and the digest of the records among them.
-    fn chunk(&self, mut after: Bytes) -> PageResult<(Pairs, u64)> {
+    fn chunk(&self, mut after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
         let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
         let (mut chunk, mut bytes, mut digest) = (vec![], 0, 0);
-        while bytes < CHUNK_BYTES {
+        while bytes < bytes_max {
             let pairs = self.map.pairs(b"", &after, SCAN_STEP)?;
             if pairs.is_empty() {
                 break;
@@ -55,7 +53,7 @@ impl Snapshot {
                 }
                 (bytes, after) = (bytes + key.len() + value.len(), key.clone());
                 chunk.push((key, value));
-                if bytes >= CHUNK_BYTES {
+                if bytes >= bytes_max {
                     break;
                 }
             }
@@ -90,8 +88,9 @@ impl Reader {
 
     async fn read(&mut self) -> PageResult<Option<Pairs>> {
         tokio::time::sleep(self.pace.wait(self.began.elapsed())).await;
-        let (snapshot, after) = (self.snapshot.clone(), self.after.clone());
-        let (chunk, digest) = self.machine.storage.host.blocking(move || snapshot.chunk(after)).await?;
+        let (snapshot, after, bytes_max) =
+            (self.snapshot.clone(), self.after.clone(), self.machine.storage.host.chunk_bytes());
+        let (chunk, digest) = self.machine.storage.host.blocking(move || snapshot.chunk(after, bytes_max)).await?;
         self.digest ^= digest;
         match chunk.last() {
             Some((last, _)) => self.after = last.clone(),

@@ -62,6 +62,8 @@ pub fn seal(value: &impl Serialize) -> Bytes {
     rmp_serde::encode::write(&mut out, value).expect("encoding to memory succeeds");
     let (mut checksum, body) = out.split_at_mut(size_of::<u64>());
     checksum.put_u64(xxh3_64(body));
+    // The engine keeps the allocation until it flushes.
+    out.shrink_to_fit();
     out.into()
 }
 

@@ -1,15 +1,59 @@
 //! A map that is limited in bytes, and evicts roughly the least recently used entries.
 
+use std::borrow::Borrow;
+use std::hash::{Hash, Hasher};
+
 use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::HashSet;
+use kv_core::blob;
 
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// A key and its value in one allocation, so that a hit reads one place in the heap. Compared by key.
+struct Entry {
+    bytes: Bytes,
+    key_bytes: usize,
+}
+
+impl Entry {
+    fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_bytes]
+    }
+
+    fn value(&self) -> Bytes {
+        self.bytes.slice(self.key_bytes..)
+    }
+
+    fn weight(&self) -> usize {
+        ENTRY_OVERHEAD_BYTES + self.bytes.len()
+    }
+}
+
+impl Borrow<[u8]> for Entry {
+    fn borrow(&self) -> &[u8] {
+        self.key()
+    }
+}
+
+impl Hash for Entry {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.key().hash(hasher);
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Entry) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Entry {}
 
 /// When the young half is full, it replaces the old half. A hit in the old half moves the entry back.
 #[derive(Default)]
 pub struct Cache {
-    young: HashMap<Box<[u8]>, Bytes>,
-    old: HashMap<Box<[u8]>, Bytes>,
+    young: HashSet<Entry>,
+    old: HashSet<Entry>,
     young_bytes: usize,
     bytes_max: usize,
 }
@@ -27,9 +71,10 @@ impl Cache {
     }
 
     pub fn get(&mut self, key: &[u8]) -> Option<Bytes> {
-        self.young.get(key).cloned().or_else(|| {
-            let (key, value) = self.old.remove_entry(key)?;
-            self.add(key, value.clone());
+        self.young.get(key).map(Entry::value).or_else(|| {
+            let entry = self.old.take(key)?;
+            let value = entry.value();
+            self.add(entry);
             Some(value)
         })
     }
@@ -37,14 +82,17 @@ impl Cache {
     /// Copies the value, which may be a slice of a log entry or of an engine block.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {
         if self.bytes_max > 0 {
-            self.add(key.into(), Bytes::copy_from_slice(value));
+            let bytes = blob::compact(key.len() + value.len(), |room| {
+                room[..key.len()].copy_from_slice(key);
+                room[key.len()..].copy_from_slice(value);
+            });
+            self.add(Entry { bytes, key_bytes: key.len() });
         }
     }
 
-    fn add(&mut self, key: Box<[u8]>, value: Bytes) {
-        let overhead = ENTRY_OVERHEAD_BYTES + key.len();
-        self.young_bytes += overhead + value.len();
-        self.young_bytes -= self.young.insert(key, value).map_or(0, |replaced| overhead + replaced.len());
+    fn add(&mut self, entry: Entry) {
+        self.young_bytes += entry.weight();
+        self.young_bytes -= self.young.replace(entry).as_ref().map_or(0, Entry::weight);
         if self.young_bytes > self.bytes_max / 2 {
             (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
         }

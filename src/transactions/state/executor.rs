@@ -22,11 +22,6 @@ use super::transaction::{Abort, Input, Progress, Publication, Settings, Transact
 use super::waiters::{Ticket, Waiters};
 use super::{keys, native};
 
-/// No step starts once the changes and replies of a batch have this size.
-const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Expiry leaves the rest of a batch to requests.
-const EXPIRY_BYTES_MAX: usize = BATCH_BYTES_MAX / 4;
-
 /// Where the outcome of a request goes.
 pub trait Requester {
     /// Whether the outcome can no longer be delivered.
@@ -100,7 +95,8 @@ impl<R: Requester> Executor<R> {
 
     pub fn expiry_due_ms(&self) -> Option<u64> {
         let layers = self.transaction.layers.lock();
-        let may_expire = self.expired_until.is_some() && layers.open_bytes() + self.reply_bytes < EXPIRY_BYTES_MAX;
+        let may_expire =
+            self.expired_until.is_some() && layers.open_bytes() + self.reply_bytes < self.expiry_bytes_max();
         layers.speculation.header.expiry_due_ms().filter(|_| may_expire)
     }
 
@@ -138,13 +134,19 @@ impl<R: Requester> Executor<R> {
     }
 
     fn has_room(&self) -> bool {
-        self.transaction.layers.lock().open_bytes() + self.reply_bytes + self.replies.len() < BATCH_BYTES_MAX
+        self.transaction.layers.lock().open_bytes() + self.reply_bytes + self.replies.len()
+            < self.transaction.settings.batch_bytes_max()
+    }
+
+    /// Expiry leaves the rest of a batch to requests.
+    fn expiry_bytes_max(&self) -> usize {
+        self.transaction.settings.batch_bytes_max() / 4
     }
 
     fn expire(&mut self, input: Input) {
         let now_ms = input.now_ms.max(self.transaction.now_ms());
         while self.transaction.header.expiry_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
-            && self.transaction.layers.lock().open_bytes() < EXPIRY_BYTES_MAX
+            && self.transaction.layers.lock().open_bytes() < self.expiry_bytes_max()
             && let Some(after) = self.expired_until.clone()
         {
             match self.transact(input, |transaction, _| transaction.expire(after)) {
@@ -313,7 +315,9 @@ pub fn read_committed(
     let mut transaction = Transaction::new(settings, layers.clone(), now_ms ^ request.attempt.sequence << 32);
     transaction.header = layers.lock().header();
     let (mut steps, mut replies, mut result) = (Strings(request.steps.clone()), BytesMut::new(), Ok(()));
-    while let Some(step) = steps.next().filter(|_| result.is_ok() && replies.len() < BATCH_BYTES_MAX) {
+    while let Some(step) =
+        steps.next().filter(|_| result.is_ok() && replies.len() < transaction.settings.batch_bytes_max())
+    {
         transaction.begin(Input { now_ms, is_disk_full: false });
         result = run_step(request, step, &mut transaction, &mut replies).map(drop);
         transaction.roll_back();

@@ -83,6 +83,13 @@ pub struct Settings {
     pub interpret: Interpret,
 }
 
+impl Settings {
+    /// No step starts once the changes and replies of a batch have this size, so that every entry fits in a message.
+    pub(super) fn batch_bytes_max(&self) -> usize {
+        (self.bytes_max / 4).min(4 << 20)
+    }
+}
+
 /// What execution needs to know about the world.
 #[derive(Clone, Copy, Default)]
 pub struct Input {
@@ -289,11 +296,11 @@ impl Transaction {
         let (pairs, end) = self.scan(&keys::section(namespace, keys::EXPIRY), &from)?;
         self.header.next_expiry_ms = end.as_ref().map_or(u64::MAX, |end| keys::parse_expiry(end).0);
         for (at_ms, name) in pairs.iter().map(|(key, _)| keys::parse_expiry(key)) {
-            if at_ms > time_ms {
+            if at_ms > time_ms || self.bytes > self.settings.batch_bytes_max() {
                 self.header.next_expiry_ms = at_ms;
-                break;
+                return Ok(from);
             }
-            self.load(&name)?;
+            self.stored(&name)?;
         }
         Ok(end.filter(|_| self.header.next_expiry_ms <= time_ms).unwrap_or(from))
     }
@@ -358,6 +365,10 @@ impl Transaction {
     }
 
     fn encode_all(&mut self) -> Result<(), Abort> {
+        if !self.decoded.iter().any(|key| key.is_changed) {
+            self.decoded.clear();
+            return Ok(());
+        }
         let mut decoded = std::mem::take(&mut self.decoded);
         let result = decoded.drain(..).try_for_each(|key| self.encode(key));
         self.decoded = decoded;
