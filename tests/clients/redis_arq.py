@@ -22,9 +22,9 @@ async def produce(worker):
     pool = await arq.create_pool(settings)
 
     async def enqueue(job):
-        # arq enqueues under WATCH, which a change of leader aborts. It then returns None, and the caller must repeat.
-        while not (handle := await pool.enqueue_job("double", job, _defer_by=None if job % 10 else POLL_S)):
-            print(f"enqueue_job returned None for job {job}")
+        # arq enqueues under WATCH. If that aborts, it drops the job and returns None.
+        handle = await pool.enqueue_job("double", job, _defer_by=None if job % 10 else POLL_S)
+        assert handle, f"job {job} was dropped"
         return handle
 
     for batch in worker.batches():

@@ -4,6 +4,7 @@
 //! - [`differential`] compares replies with those of `redis-server`.
 //! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
+//! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
@@ -18,6 +19,7 @@
 //! | `KV_ELEMENTS` | elements per collection in [`large`] and [`slow_links`] |
 //! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
 //! | `KV_JOBS` | jobs per queue test; from 10,000, [`job_queues`] kills five leaders and limits failover times |
+//! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
 //!
@@ -55,6 +57,9 @@ mod redis_model;
 #[path = "../support/skip.rs"]
 mod skip;
 #[allow(dead_code, reason = "shared with other test targets")]
+#[path = "../chaos/disk.rs"]
+mod small_disk;
+#[allow(dead_code, reason = "shared with other test targets")]
 #[path = "../support/story.rs"]
 mod story;
 #[path = "../support/wait.rs"]
@@ -77,6 +82,8 @@ mod replication;
 mod scripting;
 mod servers;
 mod slow_links;
+mod transactional;
+mod transactional_faults;
 
 fn seed() -> u64 {
     numbers::number("KV_SEED").unwrap_or(1)

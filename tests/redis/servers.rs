@@ -60,7 +60,12 @@ impl Nodes {
 
     /// Starts three replicas and the [`GATEWAY`], and waits until the transactional `databases` are healthy.
     pub async fn start_transactional(databases: &[u32]) -> Nodes {
-        let mut nodes = Nodes::prepare(GATEWAY, "");
+        Nodes::prepare(GATEWAY, "").run_transactional(databases).await
+    }
+
+    /// Like [`Nodes::start_transactional`], for four prepared nodes.
+    pub async fn run_transactional(self, databases: &[u32]) -> Nodes {
+        let mut nodes = self;
         let (path, entry) = (nodes.cluster.path("cluster.toml"), format!("id = {GATEWAY}\n"));
         let mut config = fs::read_to_string(&path).unwrap().replace(&entry, &format!("{entry}weight = 0\n"));
         for database in databases {
