@@ -87,7 +87,7 @@ impl Shape {
         if self.has_transactions {
             // The bucket uses one partition, and the others only slow down a run.
             config.cluster.partitions = 8;
-            let bucket = Bucket::default();
+            let bucket = Bucket::default().with_transactions(true);
             config.cluster.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
         }
         let coordination = &mut config.cluster.coordination;

@@ -23,7 +23,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
-const RECORDED: [(Mutant, &[u64]); 52] = [
+const RECORDED: [(Mutant, &[u64]); 57] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -77,8 +77,21 @@ const RECORDED: [(Mutant, &[u64]); 52] = [
     (Mutant::RemoveUnseenAdds, &[0, 1]),
     (Mutant::RepeatIncrements, &[0, 8]),
     (Mutant::ReviveRemovedElements, &[0, 1]),
+    (Mutant::ReplyBeforeCommit, &[0, 1, 2, 3]),
+    (Mutant::ApplyOnWrongBase, &[2, 3, 7, 11]),
+    (Mutant::RunForwardedTwice, &[0, 3, 4, 5, 6]),
+    (Mutant::ReadByDeposedLeader, &[1, 3, 4, 5, 7]),
+    (Mutant::CheckpointAheadOfLog, &[2, 4, 6, 9, 10]),
     // Few seeds catch this mutant. The known one is listed twice so that only `make sim` runs it.
     (Mutant::ConfirmUsersUnsaved, &[1, 1]),
+];
+
+const TRANSACTIONS: [Mutant; 5] = [
+    Mutant::ReplyBeforeCommit,
+    Mutant::ApplyOnWrongBase,
+    Mutant::RunForwardedTwice,
+    Mutant::ReadByDeposedLeader,
+    Mutant::CheckpointAheadOfLog,
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -94,6 +107,9 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     if Mutant::MERGING.contains(&mutant) {
         return Plan::merging_for(mutant, seed);
+    }
+    if TRANSACTIONS.contains(&mutant) {
+        return Plan::transaction_failovers(seed);
     }
     if Mutant::ACCESS.contains(&mutant) {
         return locked_plan(mutant, seed);
@@ -481,6 +497,7 @@ fn every_mutant_is_found() {
         .chain(Mutant::EXPIRY)
         .chain(Mutant::COLLECTIONS)
         .chain(Mutant::MERGING)
+        .chain(TRANSACTIONS)
         .chain(others)
         .filter(is_wanted)
     {

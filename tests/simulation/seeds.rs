@@ -82,14 +82,12 @@ fn seeds_pass_with_merging_in_partitions() {
 
 /// A transactional bucket is strictly serializable under every fault and ring changes.
 #[test]
-#[ignore = "needs transactional buckets"]
 fn seeds_pass_with_transactions() {
     pass(Plan::transactions, "seeds_pass_with_transactions");
 }
 
 /// A transactional bucket is strictly serializable while its leader keeps changing.
 #[test]
-#[ignore = "needs transactional buckets"]
 fn seeds_pass_with_transaction_failovers() {
     pass(Plan::transaction_failovers, "seeds_pass_with_transaction_failovers");
 }
