@@ -40,8 +40,8 @@ pub mod bucket {
 #[doc(hidden)]
 pub mod collection {
     pub use kv_core::collection::{
-        Collection, Contents, End, Environment, Kind, MARKER, Member, ORDERED_LEN_MAX, PageError, PageResult,
-        PageSource, Reservation, ScoredMember, WRONG_TYPE, check_metadata, is_marker, kind_of, paged_value,
+        Collection, Contents, ContentsKind as Kind, End, Environment, MARKER, Member, ORDERED_LEN_MAX, PageError,
+        PageResult, PageSource, Reservation, ScoredMember, WRONG_TYPE, check_metadata, is_marker, kind_of, paged_value,
         replace_value, value_of, wrong_type,
     };
     pub use kv_wire::compat::is_wrong_type;

@@ -1,13 +1,9 @@
 //! All elements of a collection, independent of how it is stored.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::patch::Attachments;
-use super::{Collection, End, Kind, PageError, PageResult, PageSource};
-use crate::key::Key;
+use super::{Collection, End, Kind, PageError, PageResult, WRONG_TYPE};
 use crate::msgpack;
 
 /// Nodes and clients exchange this, so variant names must not change.
@@ -18,6 +14,28 @@ pub enum Contents {
     /// Lowest score first.
     SortedSet(Vec<(Bytes, f64)>),
     List(Vec<Bytes>),
+}
+
+/// The types that [`Contents`] can hold. This is the `Kind` of the public API, which cannot gain variants.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum ContentsKind {
+    Hash = 1,
+    Set = 2,
+    SortedSet = 3,
+    List = 4,
+}
+
+impl ContentsKind {
+    /// The reply of `TYPE`.
+    pub fn name(self) -> &'static str {
+        Kind::from(self).name()
+    }
+}
+
+impl From<ContentsKind> for Kind {
+    fn from(kind: ContentsKind) -> Kind {
+        Kind::ALL[kind as usize - 1]
+    }
 }
 
 impl Contents {
@@ -33,6 +51,7 @@ impl Contents {
                 Contents::SortedSet(collection.by_rank(all, false)?.iter().map(|(m, s)| (copy(m), *s)).collect())
             }
             Kind::List => Contents::List(collection.elements(all, End::Front)?),
+            Kind::Stream => return Err(PageError::Unreadable(WRONG_TYPE.into())),
         })
     }
 
@@ -45,16 +64,15 @@ impl Contents {
 
     /// From a value that has all its pages attached, as in a backup.
     pub fn from_whole(value: &Bytes) -> PageResult<Contents> {
-        let pages: Arc<dyn PageSource> = Arc::new(Attachments::of(value)?);
-        Contents::with_reserved(&Collection::decode(value, || Some((pages, Key::bare(""))))?)
+        Contents::with_reserved(&Collection::from_whole(value)?)
     }
 
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ContentsKind {
         match self {
-            Contents::Hash(_) => Kind::Hash,
-            Contents::Set(_) => Kind::Set,
-            Contents::SortedSet(_) => Kind::SortedSet,
-            Contents::List(_) => Kind::List,
+            Contents::Hash(_) => ContentsKind::Hash,
+            Contents::Set(_) => ContentsKind::Set,
+            Contents::SortedSet(_) => ContentsKind::SortedSet,
+            Contents::List(_) => ContentsKind::List,
         }
     }
 

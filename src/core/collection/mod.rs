@@ -1,4 +1,4 @@
-//! Hashes, sets, sorted sets and lists, stored so that the cost of a change does not grow with the collection.
+//! Hashes, sets, sorted sets, lists and streams, stored so that the cost of a change does not grow with the collection.
 //!
 //! A collection is the value of one sibling, so it is versioned, merged, repaired and reaped like a string. Its
 //! elements are in a counted B+tree (`tree`). The tree's root is part of the value; all other *pages* are separate
@@ -19,12 +19,15 @@
 //! Only Redis commands write *atomic* collections, and a merge keeps only the newest command, so an object has at most
 //! one. It may also have one [mergeable](merge) value, but only one of the two has pages.
 
+mod any_contents;
 mod contents;
 pub mod diff;
+mod field_expiry;
 pub mod merge;
 mod page;
 pub mod patch;
 mod root;
+pub mod stream;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -33,8 +36,10 @@ mod typed;
 use std::fmt;
 use std::sync::Arc;
 
+pub use any_contents::{AnyContents, ConsumerContents, GroupContents, StreamContents};
 use bytes::Bytes;
-pub use contents::Contents;
+pub use contents::{Contents, ContentsKind};
+pub use field_expiry::first_field_expiry;
 pub use root::is_reduction;
 pub use root::{Collection, Reservation};
 use serde::{Deserialize, Serialize};
@@ -57,10 +62,11 @@ pub enum Kind {
     Set = 2,
     SortedSet = 3,
     List = 4,
+    Stream = 5,
 }
 
 impl Kind {
-    const ALL: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
+    const ALL: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
 
     /// The reply of `TYPE`.
     pub fn name(self) -> &'static str {
@@ -69,6 +75,7 @@ impl Kind {
             Kind::Set => "set",
             Kind::SortedSet => "zset",
             Kind::List => "list",
+            Kind::Stream => "stream",
         }
     }
 }
@@ -113,7 +120,10 @@ pub struct Environment {
     pub pages: Arc<dyn PageSource>,
     /// Whether every member of the cluster supports collections.
     pub may_create: bool,
+    /// Likewise for streams and field TTLs.
+    pub may_extend: bool,
     /// The size limit that lets a whole collection, with both trees of a sorted set, fit in one message.
+    /// `usize::MAX` if no limit applies, not even `object_bytes_max`.
     pub bytes_max: usize,
     /// For commands that choose random elements.
     pub seed: u64,

@@ -27,6 +27,21 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+pub fn join_numbers(numbers: &[u64], rest: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(size_of_val(numbers) + rest.len());
+    numbers.iter().for_each(|number| put_number(&mut out, *number));
+    out.extend_from_slice(rest);
+    out
+}
+
+pub fn split_numbers<const N: usize>(bytes: &[u8]) -> PageResult<([u64; N], &[u8])> {
+    let (mut reader, mut numbers) = (Reader(bytes), [0; N]);
+    for number in &mut numbers {
+        *number = reader.number()?;
+    }
+    Ok((numbers, reader.0))
+}
+
 /// Reads LEB128 numbers and length-prefixed strings.
 #[derive(Clone, Copy)]
 pub struct Reader<'a>(pub &'a [u8]);

@@ -7,14 +7,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::merge::{self, Tracker, without_entries};
-use super::page::{Item, Reader, put_number, put_string};
+use super::page::{Item, Reader, join_numbers, put_number, put_string, split_numbers};
+use super::patch::Attachments;
 use super::tree::{Place, Tree};
 use super::typed::End;
-use super::{Kind, PageError, PageResult, PageSource};
+use super::{AnyContents, Kind, PageError, PageResult, PageSource};
 use crate::key::Key;
 
 /// Set in the byte of the kind if any tree has pages besides its root.
 pub(super) const PAGED: u8 = 0x80;
+
+/// Takes the place of the kind in a hash that has field TTLs.
+pub(super) const EXPIRING_HASH: u8 = 6;
 
 /// An element that is being moved to another key. It is invisible, and returns unless the move is confirmed in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,18 +36,20 @@ pub struct Reservation {
 pub(super) enum Index {
     /// By the hash of the field or member, or by position in a list.
     Elements,
-    /// The members of a sorted set by score.
-    Scores,
+    /// The members of a sorted set by score, the consumer groups of a stream, or the field TTLs of a hash.
+    Second,
 }
 
 /// Cloning is cheap. After an error the collection must be dropped.
 #[derive(Clone)]
 pub struct Collection {
     kind: Kind,
-    /// The last number given to a page slot or to a field of a hash.
+    /// The last number given to a page slot, a field of a hash, a consumer group or a consumer.
     pub(super) serial: u64,
     pub(super) reservations: Vec<Reservation>,
-    trees: Vec<Tree>,
+    pub(super) trees: Vec<Tree>,
+    /// A few numbers in the root of an [extended](Collection::is_extended) collection.
+    summary: Bytes,
     /// `None` if all pages are in memory.
     source: Option<Arc<(Arc<dyn PageSource>, Key)>>,
     pub(super) is_modified: bool,
@@ -56,6 +62,7 @@ pub(super) struct Parts<'a> {
     kind: Kind,
     serial: u64,
     reservations: &'a [u8],
+    pub summary: &'a [u8],
     /// The root page of each tree.
     pub trees: Vec<&'a [u8]>,
     pub attachments: &'a [u8],
@@ -63,7 +70,7 @@ pub(super) struct Parts<'a> {
 
 pub(super) fn kind_of(value: &[u8]) -> Option<Kind> {
     let code = value.first()? & !PAGED;
-    Kind::ALL.into_iter().find(|kind| *kind as u8 == code)
+    Kind::ALL.into_iter().find(|kind| *kind as u8 == code).or((code == EXPIRING_HASH).then_some(Kind::Hash))
 }
 
 pub(super) fn is_paged(value: &[u8]) -> bool {
@@ -71,7 +78,7 @@ pub(super) fn is_paged(value: &[u8]) -> bool {
 }
 
 fn tree_count(kind: Kind) -> usize {
-    if kind == Kind::SortedSet { 2 } else { 1 }
+    if matches!(kind, Kind::SortedSet | Kind::Stream) { 2 } else { 1 }
 }
 
 impl<'a> Parts<'a> {
@@ -79,15 +86,26 @@ impl<'a> Parts<'a> {
         let value = merge::body_of(value)?;
         let (kind, mut reader) = (kind_of(value).ok_or(PageError::Corrupt)?, Reader(&value[1..]));
         let (serial, reservations) = (reader.number()?, reader.string()?);
-        let trees = (0..tree_count(kind)).map(|_| reader.string()).collect::<PageResult<_>>()?;
-        Ok(Parts { kind, serial, reservations, trees, attachments: reader.0 })
+        let is_extended = value[0] & !PAGED >= Kind::Stream as u8;
+        let (summary, count) = if is_extended { (reader.string()?, 2) } else { (&[][..], tree_count(kind)) };
+        let trees = (0..count).map(|_| reader.string()).collect::<PageResult<_>>()?;
+        Ok(Parts { kind, serial, reservations, summary, trees, attachments: reader.0 })
     }
 }
 
 impl Collection {
     pub fn new(kind: Kind) -> Collection {
         let trees = vec![Tree::default(); tree_count(kind)];
-        Collection { kind, serial: 0, reservations: vec![], trees, source: None, is_modified: false, tracker: None }
+        Collection {
+            kind,
+            serial: 0,
+            reservations: vec![],
+            trees,
+            summary: Bytes::new(),
+            source: None,
+            is_modified: false,
+            tracker: None,
+        }
     }
 
     /// From the sorted items of each tree. Unless `may_page` is set, the roots hold all of them.
@@ -105,7 +123,7 @@ impl Collection {
 
     /// Ignores attached pages. `source` is called only if the collection has pages.
     pub fn decode(value: &Bytes, source: impl FnOnce() -> Option<(Arc<dyn PageSource>, Key)>) -> PageResult<Self> {
-        let Parts { kind, serial, reservations: encoded, trees, .. } = Parts::of(value)?;
+        let Parts { kind, serial, reservations: encoded, summary, trees, .. } = Parts::of(value)?;
         let (mut reader, mut reservations) = (Reader(encoded), vec![]);
         while !reader.is_empty() {
             let (id, deadline_ms) = (reader.number()?, reader.number()?);
@@ -115,7 +133,39 @@ impl Collection {
         let trees = trees.into_iter().map(|root| Tree::decode(value.slice_ref(root))).collect::<PageResult<_>>()?;
         let source = is_paged(value).then(source).flatten().map(Arc::new);
         let tracker = merge::is_mergeable(value).then(|| Tracker::decode(value)).transpose()?;
-        Ok(Collection { kind, serial, reservations, trees, source, is_modified: false, tracker })
+        let summary = value.slice_ref(summary);
+        Ok(Collection { kind, serial, reservations, trees, summary, source, is_modified: false, tracker })
+    }
+
+    /// From a value that has all its pages attached, as in a backup.
+    pub fn from_whole(value: &Bytes) -> PageResult<Collection> {
+        let pages: Arc<dyn PageSource> = Arc::new(Attachments::of(value)?);
+        Collection::decode(value, || Some((pages, Key::bare(""))))
+    }
+
+    /// An atomic copy that needs none of the stored pages. Reserved elements are visible in it.
+    pub fn detached(&self) -> PageResult<Collection> {
+        let copy = AnyContents::of(self, 0)?.to_collection()?;
+        Ok(Collection { summary: self.summary.clone(), ..copy })
+    }
+
+    /// Whether the collection may refer to stored pages.
+    pub fn has_source(&self) -> bool {
+        self.source.is_some()
+    }
+
+    /// Whether this is a stream or has field TTLs, which releases before 0.1.3 cannot decode.
+    pub fn is_extended(&self) -> bool {
+        self.trees.len() > 1 && self.kind != Kind::SortedSet
+    }
+
+    /// All zero until it is set.
+    pub(super) fn summary<const N: usize>(&self) -> [u64; N] {
+        split_numbers(&self.summary).map_or([0; N], |(numbers, _)| numbers)
+    }
+
+    pub(super) fn set_summary(&mut self, numbers: &[u64]) {
+        (self.summary, self.is_modified) = (join_numbers(numbers, &[]).into(), true);
     }
 
     /// The root, with the pages that have changed since the collection was decoded.
@@ -136,9 +186,13 @@ impl Collection {
         }
         let parts = roots.iter().chain([&reservations]).chain(attachments.iter().map(|(_, page)| page));
         let mut out = Vec::with_capacity(parts.map(|part| part.len() + 2 * size_of::<u64>()).sum());
-        out.push(self.kind as u8 | if self.is_paged() { PAGED } else { 0 });
+        let code = if self.has_expiring_fields() { EXPIRING_HASH } else { self.kind as u8 };
+        out.push(code | if self.is_paged() { PAGED } else { 0 });
         put_number(&mut out, serial);
         put_string(&mut out, &reservations);
+        if self.is_extended() {
+            put_string(&mut out, &self.summary);
+        }
         roots.iter().for_each(|root| put_string(&mut out, root));
         for (slot, page) in attachments {
             put_number(&mut out, slot);
@@ -163,13 +217,17 @@ impl Collection {
         self.len() == 0
     }
 
-    /// Whether nothing is left to store, not even a reservation.
+    /// Whether nothing is left to store, not even a reservation. An empty stream still exists.
     pub fn is_vacant(&self) -> bool {
-        self.is_empty() && self.reservations.is_empty()
+        self.is_empty() && self.reservations.is_empty() && self.kind != Kind::Stream
     }
 
     /// The size that the limit applies to: each element once, with a few bytes of overhead.
     pub fn bytes(&self) -> usize {
+        if self.is_extended() {
+            // Each tree has the whole limit, so that a full stream can still be consumed.
+            return self.trees[0].bytes().max(self.trees[1].bytes());
+        }
         self.trees[0].bytes() + self.reservations.iter().map(|reservation| reservation.element.len()).sum::<usize>()
     }
 
@@ -223,6 +281,26 @@ impl Collection {
         })
     }
 
+    pub(super) fn decode_items<'a, T>(
+        &'a self,
+        index: Index,
+        positions: Range<usize>,
+        decode: impl Fn(Item<'a>) -> PageResult<T>,
+    ) -> PageResult<Vec<T>> {
+        let mut items = vec![];
+        self.scan(index, positions, false, |item| {
+            items.push(item);
+            ControlFlow::Continue(())
+        })?;
+        items.into_iter().map(decode).collect()
+    }
+
+    pub(super) fn remove_key(&mut self, index: Index, key: &[u8]) -> PageResult<()> {
+        let (position, found) = self.search(index, key)?;
+        let end = position + usize::from(found.is_some());
+        self.remove(index, position..end)
+    }
+
     pub(super) fn put(&mut self, index: Index, place: Place, key: &[u8], value: &[u8]) -> PageResult<()> {
         self.is_modified = true;
         self.trees[index as usize].put(&loader(&self.source), place, Item { key, value })
@@ -246,7 +324,8 @@ impl Collection {
 pub fn is_reduction(old: &Bytes, new: &Bytes) -> bool {
     let size = |value| {
         let collection = Collection::decode(value, || None).ok()?;
-        Some((collection.len() + collection.reservations.len(), collection.bytes()))
+        let items = collection.trees.iter().map(Tree::len).sum::<usize>();
+        Some((items + collection.reservations.len(), collection.bytes()))
     };
     let trees = |value| Parts::of(value).map(|parts| parts.trees);
     size(old).zip(size(new)).is_some_and(|(old_size, new_size)| {

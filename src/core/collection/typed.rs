@@ -114,6 +114,8 @@ impl Collection {
         let (position, Some(value)) = self.search(Index::Elements, &member_key(name))? else { return Ok(false) };
         if self.kind() == Kind::SortedSet {
             self.remove_score(decode_score(value), name)?;
+        } else if self.has_expiring_fields() {
+            self.set_field_expiry(name, None)?;
         }
         self.remove(Index::Elements, position..position + 1).map(|()| true)
     }
@@ -219,29 +221,27 @@ impl Collection {
             Some(old) => self.remove_score(old, member)?,
             None => {}
         }
-        self.put(Index::Scores, Place::Sorted, &score_key(score, member), &[])
+        self.put(Index::Second, Place::Sorted, &score_key(score, member), &[])
     }
 
     fn remove_score(&mut self, score: f64, member: &[u8]) -> PageResult<()> {
-        let (rank, found) = self.search(Index::Scores, &score_key(score, member))?;
-        let end = rank + usize::from(found.is_some());
-        self.remove(Index::Scores, rank..end)
+        self.remove_key(Index::Second, &score_key(score, member))
     }
 
     /// The number of members that sort before this score and member.
     pub fn rank_of(&self, score: f64, member: &[u8]) -> PageResult<usize> {
-        Ok(self.search(Index::Scores, &score_key(score, member))?.0)
+        Ok(self.search(Index::Second, &score_key(score, member))?.0)
     }
 
     /// The number of members with a score of at most `score`.
     pub fn rank_after(&self, score: f64) -> PageResult<usize> {
         let next = u64::from_be_bytes(encode_score(score)).saturating_add(1);
-        Ok(self.search(Index::Scores, &next.to_be_bytes())?.0)
+        Ok(self.search(Index::Second, &next.to_be_bytes())?.0)
     }
 
     pub fn by_rank(&self, ranks: Range<usize>, is_reverse: bool) -> PageResult<Vec<ScoredMember<'_>>> {
         let mut members = Vec::with_capacity(ranks.len().min(self.len()));
-        self.scan(Index::Scores, ranks, is_reverse, |Item { key, .. }| {
+        self.scan(Index::Second, ranks, is_reverse, |Item { key, .. }| {
             members.push((key.get(SCORE_BYTES..).unwrap_or_default(), decode_score(key)));
             Continue(())
         })?;
@@ -255,7 +255,7 @@ impl Collection {
                 self.remove(Index::Elements, position..position + 1)?;
             }
         }
-        self.remove(Index::Scores, ranks)
+        self.remove(Index::Second, ranks)
     }
 }
 
@@ -313,7 +313,7 @@ impl Collection {
 impl Collection {
     /// Of repeated fields or members, the last one counts.
     pub fn from_contents(contents: &Contents) -> Collection {
-        let mut collection = Collection::new(contents.kind());
+        let mut collection = Collection::new(contents.kind().into());
         let mut items: Vec<(Vec<u8>, Vec<u8>)> = match contents {
             Contents::List(elements) => {
                 collection.replace_tree(Index::Elements, elements.iter().map(|value| Item { key: &[], value }));
@@ -337,7 +337,7 @@ impl Collection {
         collection.replace_tree(Index::Elements, items.iter().map(|(key, value)| Item { key, value }));
         if collection.kind() == Kind::SortedSet {
             let keys = score_keys(items.iter().map(|(key, value)| Item { key, value }));
-            collection.replace_tree(Index::Scores, keys.iter().map(|key| Item { key, value: &[] }));
+            collection.replace_tree(Index::Second, keys.iter().map(|key| Item { key, value: &[] }));
         }
         collection
     }

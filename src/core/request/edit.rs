@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Failure, Operation, Value};
 use crate::bucket::OnSiblings;
 use crate::collection::merge::{self, Counter};
-use crate::collection::{self, Collection, Environment, Kind, PageError};
+use crate::collection::{self, Collection, ContentsKind, Environment, Kind, PageError};
 use crate::key::Key;
 use crate::limits::Limits;
 use crate::mutant;
@@ -199,7 +199,7 @@ impl KeyState {
         self.environment()?.writer
     }
 
-    /// Replaces the value. `wakes_waiters` says that the collection was absent or empty at some point.
+    /// Replaces the value. `wakes_waiters` says that a blocked command may now have a result.
     pub fn set_collection(&mut self, collection: Collection, expires_ms: Option<u64>, wakes_waiters: bool) {
         // The first byte of an encoding is all that errors need.
         (self.value, self.metadata) = (Some(vec![collection.kind() as u8].into()), Some(collection::MARKER.into()));
@@ -209,10 +209,21 @@ impl KeyState {
     }
 
     /// The type of the value, if clients that are blocked on it should try again once it is written.
-    pub fn kind_to_wake(&self) -> Option<Kind> {
+    pub fn kind_to_wake(&self) -> Option<ContentsKind> {
+        [ContentsKind::List, ContentsKind::SortedSet]
+            .into_iter()
+            .find(|kind| self.any_kind_to_wake() == Some((*kind).into()))
+    }
+
+    /// Likewise, including streams.
+    #[doc(hidden)]
+    pub fn any_kind_to_wake(&self) -> Option<Kind> {
         let CollectionState { changed, wakes_waiters, .. } = &self.collections;
-        let kind = changed.as_ref().filter(|collection| *wakes_waiters && !collection.is_empty())?.kind();
-        matches!(kind, Kind::List | Kind::SortedSet).then_some(kind)
+        let collection = changed.as_ref().filter(|_| *wakes_waiters)?;
+        match collection.kind() {
+            kind @ (Kind::List | Kind::SortedSet) if !collection.is_empty() => Some(kind),
+            kind => (kind == Kind::Stream).then_some(kind),
+        }
     }
 
     fn is_collection(&self) -> bool {

@@ -55,6 +55,7 @@ impl RedisState {
             node,
             pages: self.pages.clone(),
             may_create: self.gate.is_enabled(),
+            may_extend: self.gate.is_enabled() && self.older_peers.is_empty(),
             bytes_max,
             seed,
             writer: None,

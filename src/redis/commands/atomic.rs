@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_core::access::{Grants, Need, Right};
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
-use kv_core::collection::{self, Collection, Contents, Kind};
+use kv_core::collection::{self, Kind};
 use kv_core::id::Partition;
 use kv_core::listing::Cursor;
 use kv_resp::Reply;
@@ -136,7 +136,7 @@ pub fn copy(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     let Some(mut record) = database.get(source)?.filter(|_| may_write) else { return Ok(Reply::Integer(0)) };
     if let Value::Collection(collection) = &mut record.value {
         allowance::spend(collection.bytes())?;
-        *collection = Collection::from_contents(&Contents::of(collection)?);
+        *collection = collection.detached()?;
     }
     database.access(|transaction| transaction.set(destination, Some(record))).map(|()| Reply::Integer(1))
 }

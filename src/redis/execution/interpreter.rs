@@ -223,8 +223,15 @@ mod tests {
 
     fn state_of(values: Vec<Value>) -> KeyState {
         let pages = std::sync::Arc::new(NoPages);
-        let environment =
-            Environment { node: NodeId(1), pages, may_create: true, bytes_max: usize::MAX, seed: 0, writer: None };
+        let environment = Environment {
+            node: NodeId(1),
+            pages,
+            may_create: true,
+            may_extend: true,
+            bytes_max: 64 << 20,
+            seed: 0,
+            writer: None,
+        };
         KeyState::new(Key::bare("k"), values, None).with_environment(environment)
     }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kv_core::allowance;
-use kv_core::collection::{Contents, End, Kind, Reservation};
+use kv_core::collection::{AnyContents, Contents, End, Kind, Reservation};
 use kv_resp::Reply;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -21,7 +21,7 @@ const RESTORE_COST_PER_BYTE: usize = 8;
 
 /// A collection apart from its key.
 pub struct Dump {
-    /// Encoded [`Contents`].
+    /// Encoded [`AnyContents`].
     pub contents: Bytes,
     pub expires_ms: Option<u64>,
 }
@@ -54,7 +54,10 @@ pub fn dump(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let expires_ms = entry.record()?.and_then(|record| record.expires_ms).unwrap_or(0);
     entry.charge(DUMP_WORK_BYTES * len);
     entry.read(kind, |collection| {
-        let contents = if with_reserved { Contents::with_reserved(collection)? } else { Contents::of(collection)? };
+        let contents = match with_reserved || collection.is_extended() {
+            true => AnyContents::of(collection, 0)?,
+            false => AnyContents::Plain(Contents::of(collection)?),
+        };
         Ok(Reply::Array(vec![Reply::Bulk(contents.encode()), Reply::count(expires_ms as usize)]))
     })
 }
@@ -75,7 +78,7 @@ pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         return Ok(Reply::Integer(0));
     }
     allowance::spend(RESTORE_COST_PER_BYTE * contents.len())?;
-    let contents = Contents::decode(contents).map_err(|_| CommandError::other("the contents are malformed"))?;
+    let contents = AnyContents::decode(contents).map_err(|_| CommandError::other("the contents are malformed"))?;
     entry.set_contents(&contents, Some(expires_ms).filter(|at| *at > 0))?;
     Ok(Reply::Integer(1))
 }
@@ -83,6 +86,7 @@ pub fn restore(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 fn has_checksum(entry: &mut Entry, checksum: &Bytes) -> CommandResult<bool> {
     let contents = match entry.any_collection() {
         Ok(None) | Err(CommandError::WrongType) => return Ok(false),
+        Ok(Some(stored)) if stored.is_extended() => return Ok(false),
         Ok(Some(stored)) => Contents::of(stored)?,
         Err(error) => return Err(error),
     };

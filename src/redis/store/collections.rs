@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Right;
-use kv_core::collection::{Contents, is_marker, merge};
+use kv_core::collection::{AnyContents, Contents, is_marker, merge};
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
@@ -87,9 +87,10 @@ impl Client {
             Ok(None) => return Ok(None),
             Ok(Some(collection)) => {
                 let cost = if collection.is_paged() { usize::MAX } else { collection.bytes() };
-                let read = move || Contents::with_reserved(&collection).map(|contents| contents.encode());
+                let (now_ms, expires_ms) = (self.now_ms(), collection.own_expiry(state.expires_ms()));
+                let read = move || AnyContents::of(&collection, now_ms).map(|contents| contents.encode());
                 if let Ok(contents) = self.workers().compute(cost, read).await {
-                    return Ok(Some(Dump { contents, expires_ms: state.expires_ms() }));
+                    return Ok(Some(Dump { contents, expires_ms }));
                 }
             }
             Err(failure) if compat::page_error(&failure).is_some() => {}

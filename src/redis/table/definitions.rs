@@ -28,6 +28,7 @@ pub static GROUPS: &[(&str, &[Command])] = &[
     ("scripting", SCRIPTING),
     ("connection", CONNECTION),
     ("server", SERVER),
+    ("failover", super::topology::COMMANDS),
     ("kv", KV),
 ];
 

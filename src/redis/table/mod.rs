@@ -7,6 +7,7 @@ mod hints;
 mod introspection;
 mod lookup;
 mod pubsub;
+mod topology;
 
 pub use command::{Access, Command, Control, Flag, Handler, Join, Scripting};
 pub use introspection::introspect;

@@ -199,7 +199,7 @@ impl Transaction {
 
     pub fn environment(&mut self) -> Environment {
         let (node, bytes_max, pages) = (self.settings.node, self.settings.bytes_max, self.layers.clone());
-        Environment { node, pages, may_create: true, bytes_max, seed: self.random(), writer: None }
+        Environment { node, pages, may_create: true, may_extend: true, bytes_max, seed: self.random(), writer: None }
     }
 
     pub fn key(&self, name: &Bytes) -> Key {

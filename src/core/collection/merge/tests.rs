@@ -85,8 +85,15 @@ impl Replica {
         };
         let stamp = Stamp::after(from_wall_us(now_ms * 1000).max(context.time), self.record.next_dot(&mut self.life));
         let writer = Some(Writer { stamp, creates: true });
-        let environment =
-            Environment { node: NodeId(1), pages: pages.clone(), may_create: true, bytes_max: 0, seed: 0, writer };
+        let environment = Environment {
+            node: NodeId(1),
+            pages: pages.clone(),
+            may_create: true,
+            may_extend: true,
+            bytes_max: 0,
+            seed: 0,
+            writer,
+        };
         let values = Value::all(self.object(), now_ms);
         let counter = Counter::of(self.object(), now_ms).filter(|_| !values.is_empty());
         let mut state = KeyState::new(key.clone(), values, None).with_environment(environment);

@@ -118,7 +118,7 @@ impl Collection {
     /// Turns a new collection into a mergeable one whose elements `stamp` has written. A list stays atomic.
     pub fn into_mergeable(mut self, stamp: Stamp) -> PageResult<Collection> {
         let (kind, mut tracker) = (self.kind(), Tracker::new(stamp));
-        if kind == Kind::List {
+        if kind == Kind::List || self.is_extended() {
             return Ok(self);
         }
         let mut items = Vec::with_capacity(self.len());
@@ -169,7 +169,7 @@ impl Collection {
             _ if unseen.is_empty() => return self.remove_member(name),
             Kind::Hash => self.set_field(name, &entry::text(&unseen)).map(drop)?,
             Kind::SortedSet => self.set_score(name, decode_score(&entry::encoded_score(&unseen)))?,
-            Kind::Set | Kind::List => {}
+            Kind::Set | Kind::List | Kind::Stream => {}
         }
         let plain = self.member(name)?.unwrap_or_default().to_vec();
         self.put_entries(&key, &plain, |_| unseen).map(|()| false)

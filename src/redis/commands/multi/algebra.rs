@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use kv_core::allowance::BYTES_PER_WORK_UNIT;
-use kv_core::collection::{Contents, Kind, ORDERED_LEN_MAX};
+use kv_core::collection::{AnyContents, Contents, Kind, ORDERED_LEN_MAX};
 use kv_resp::Reply;
 
 use super::keyspace::{Keyspace, compute};
@@ -231,9 +231,9 @@ async fn read_sources(keyspace: &dyn Keyspace, keys: &[Bytes], kind: Kind) -> Co
 }
 
 fn decode(contents: &[u8], kind: Kind) -> CommandResult<Members> {
-    match Contents::decode(contents).map_err(|_| unexpected_answer())? {
-        Contents::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).collect()),
-        Contents::SortedSet(members) if kind == Kind::SortedSet => Ok(members),
+    match AnyContents::decode(contents).map_err(|_| unexpected_answer())? {
+        AnyContents::Plain(Contents::Set(members)) => Ok(members.into_iter().map(|member| (member, 1.0)).collect()),
+        AnyContents::Plain(Contents::SortedSet(members)) if kind == Kind::SortedSet => Ok(members),
         _ => Err(CommandError::WrongType),
     }
 }

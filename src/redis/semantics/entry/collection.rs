@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use kv_core::collection::{Collection, Contents, Kind, PageError, PageResult};
+use kv_core::collection::{AnyContents, Collection, Contents, Kind, PageError, PageResult};
 use kv_core::request::Failure;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -31,7 +31,13 @@ impl Entry<'_> {
     /// Runs a command that only reads. It sees the elements of overdue moves, which the next write puts back.
     pub fn read(&mut self, kind: Kind, command: impl FnOnce(&Collection) -> CommandResult) -> CommandResult {
         let reply = match self.any_collection()? {
-            Some(stored) if stored.kind() == kind && !stored.has_overdue(self.now_ms()) => command(stored)?,
+            Some(stored)
+                if stored.kind() == kind
+                    && !stored.has_overdue(self.now_ms())
+                    && !stored.has_expired_fields(self.now_ms()) =>
+            {
+                command(stored)?
+            }
             _ => command(&self.draft(kind)?)?,
         };
         self.charge(reply.weight());
@@ -48,6 +54,7 @@ impl Entry<'_> {
             if !self.exists()? {
                 self.check_may_create()?;
             }
+            self.check_supported(&draft)?;
             if draft.bytes() > bytes {
                 self.check_size(kind, draft.bytes(), "")?;
             }
@@ -57,30 +64,39 @@ impl Entry<'_> {
     }
 
     /// Replaces a value of any type, and its expiry.
-    pub fn set_contents(&mut self, contents: &Contents, expires_ms: Option<u64>) -> CommandResult<()> {
-        if contents.is_empty() {
+    pub fn set_contents(&mut self, contents: &AnyContents, expires_ms: Option<u64>) -> CommandResult<()> {
+        if matches!(contents, AnyContents::Plain(contents) if contents.is_empty()) {
             return self.remove().map(drop);
         }
         self.check_may_create()?;
         let kind = contents.kind();
         match contents {
-            Contents::Hash(fields) => {
+            AnyContents::Plain(Contents::Hash(fields)) => {
                 self.check_elements(fields.iter().flat_map(|(field, value)| [field, value]))?;
                 self.check_total(kind, fields.iter().rev().map(|(field, value)| (&field[..], value.len())))?;
             }
-            Contents::SortedSet(members) => {
+            AnyContents::Plain(Contents::SortedSet(members)) => {
                 self.check_elements(members.iter().map(|(member, _)| member))?;
                 self.check_total(kind, members.iter().map(|(member, _)| (&member[..], size_of::<f64>())))?;
             }
-            Contents::Set(elements) | Contents::List(elements) => {
+            AnyContents::Plain(Contents::Set(elements) | Contents::List(elements)) => {
                 self.check_elements(elements)?;
                 self.check_total(kind, elements.iter().map(|element| (&element[..], 0)))?;
             }
+            AnyContents::ExpiringHash(fields) => {
+                self.check_elements(fields.iter().flat_map(|(field, value, _)| [field, value]))?
+            }
+            AnyContents::Stream(stream) => self.check_elements(stream.entries.iter().flat_map(|(_, words)| words))?,
+            _ => return Err(CommandError::WrongType),
         }
-        let collection = self.adopt(Collection::from_contents(contents))?;
-        self.charge(CHANGE_WORK_BYTES * contents.len());
+        let mut collection = contents.to_collection()?;
+        collection.remove_expired_fields(self.now_ms(), usize::MAX)?;
+        let collection = self.adopt(collection)?;
+        self.check_supported(&collection)?;
+        self.charge(CHANGE_WORK_BYTES * collection.len());
         self.check_size(kind, collection.bytes(), "")?;
         self.state = State::Absent;
+        self.wakes_waiters |= kind == Kind::Stream;
         self.store(collection);
         self.set_expiry(expires_ms);
         Ok(())
@@ -131,7 +147,7 @@ impl Entry<'_> {
         elements: impl Iterator<Item = (&'e [u8], usize)> + Clone,
     ) -> CommandResult<()> {
         let size = |(name, value_bytes): (&[u8], usize)| ELEMENT_OVERHEAD_MIN + name.len() + value_bytes;
-        if elements.clone().map(size).sum::<usize>() <= self.collection_bytes_max() {
+        if self.is_unlimited() || elements.clone().map(size).sum::<usize>() <= self.collection_bytes_max() {
             return Ok(());
         }
         let (mut names, mut bytes) = (HashSet::new(), 0);
@@ -139,6 +155,10 @@ impl Entry<'_> {
             bytes += size(element);
             self.check_size(kind, bytes, "at least ")
         })
+    }
+
+    fn is_unlimited(&self) -> bool {
+        self.environment.as_ref().is_some_and(|environment| environment.bytes_max == usize::MAX)
     }
 
     pub fn collection_bytes_max(&self) -> usize {
@@ -179,6 +199,7 @@ impl Entry<'_> {
         }
         draft.take_modified();
         draft.put_back_overdue(self.now_ms())?;
+        draft.remove_expired_fields(self.now_ms(), usize::MAX)?;
         Ok(draft)
     }
 
@@ -190,6 +211,16 @@ impl Entry<'_> {
         }
     }
 
+    fn check_supported(&self, new: &Collection) -> CommandResult<()> {
+        let is_supported = !new.is_extended()
+            || self.environment.as_ref().is_some_and(|environment| environment.may_extend)
+            || matches!(self.any_collection(), Ok(Some(stored)) if stored.is_extended());
+        is_supported.then_some(()).ok_or(CommandError::other(
+            "streams and field TTLs are unavailable until every node of the cluster has started with release 0.1.3 or \
+             newer; nothing was written",
+        ))
+    }
+
     fn check_may_create(&self) -> CommandResult<()> {
         let may_create = self.environment.as_ref().is_some_and(|environment| environment.may_create);
         if may_create { Ok(()) } else { Err(CommandError::NeedsUpgrade) }
@@ -197,7 +228,7 @@ impl Entry<'_> {
 
     fn check_size(&self, kind: Kind, bytes: usize, qualifier: &str) -> CommandResult<()> {
         let limit = self.collection_bytes_max();
-        if bytes <= limit {
+        if bytes <= limit || self.is_unlimited() {
             return Ok(());
         }
         let is_configured = limit == self.setting.limits.object_bytes_max as usize;

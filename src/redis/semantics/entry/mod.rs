@@ -50,7 +50,7 @@ pub struct Entry<'a> {
     /// The entries behind the string, for as long as only increments change it.
     counter: Option<Counter>,
     page_error: Option<PageError>,
-    /// A list or sorted set has gone from empty to not empty.
+    /// A list or sorted set has gone from empty to not empty, or a stream has news for its readers.
     wakes_waiters: bool,
 }
 
@@ -108,11 +108,17 @@ impl<'a> Entry<'a> {
     }
 
     /// What to store, if the entry was modified.
-    pub fn into_record(self) -> Option<Option<Record>> {
+    pub fn into_record(mut self) -> Option<Option<Record>> {
+        if let State::Present(Record { value: Value::Collection(collection), expires_ms, .. }) = &mut self.state {
+            *expires_ms = collection.stored_expiry(*expires_ms);
+        }
         self.is_modified.then(|| if let State::Present(record) = self.state { Some(record) } else { None })
     }
 
-    fn loaded(name: &'a [u8], newest: Option<Record>, count: u32, setting: Setting<'a>) -> Entry<'a> {
+    fn loaded(name: &'a [u8], mut newest: Option<Record>, count: u32, setting: Setting<'a>) -> Entry<'a> {
+        if let Some(Record { value: Value::Collection(collection), expires_ms, .. }) = &mut newest {
+            *expires_ms = collection.own_expiry(*expires_ms);
+        }
         let state = match newest {
             None => State::Absent,
             Some(newest) if count > 1 && setting.on_siblings == OnSiblings::Error => State::Conflict { count, newest },
@@ -252,7 +258,8 @@ impl<'a> Entry<'a> {
         let Setting { limits, now_ms, on_siblings } = self.setting;
         match self.state {
             _ if !self.is_modified => {}
-            State::Present(Record { value: Value::Collection(collection), expires_ms, .. }) => {
+            State::Present(Record { value: Value::Collection(mut collection), expires_ms, .. }) => {
+                let expires_ms = collection.stored_expiry(expires_ms);
                 state.set_collection(collection, expires_ms, self.wakes_waiters);
             }
             _ => {

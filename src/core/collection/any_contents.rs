@@ -1,0 +1,181 @@
+//! The contents of every type of collection, including those that [`Contents`] cannot express.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::stream::{ALL_IDS, StreamEntry, StreamHeader, StreamId};
+use super::{Collection, Contents, End, Kind, PageError, PageResult};
+use crate::msgpack;
+
+/// All elements of a collection of any type. Nodes and clients exchange this, so variant names must not change.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AnyContents {
+    /// Each field with its value and its expiry in milliseconds since 1970.
+    ExpiringHash(Vec<(Bytes, Bytes, Option<u64>)>),
+    /// A stream with its consumer groups.
+    Stream(StreamContents),
+    /// Has the same encoding as the [`Contents`] alone.
+    #[serde(skip)]
+    Plain(Contents),
+}
+
+/// A stream, which exists even without entries.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StreamContents {
+    /// Its last ID is at least that of the last entry.
+    pub header: StreamHeader,
+    /// In ascending order.
+    pub entries: Vec<StreamEntry>,
+    /// Their names are distinct.
+    pub groups: Vec<GroupContents>,
+}
+
+/// A consumer group of a stream.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupContents {
+    /// Any bytes.
+    pub name: Bytes,
+    /// The last entry that was delivered.
+    pub last_id: StreamId,
+    /// `None` if it is unknown.
+    pub entries_read: Option<u64>,
+    /// Their names are distinct.
+    pub consumers: Vec<ConsumerContents>,
+}
+
+/// A member of a consumer group.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConsumerContents {
+    /// Any bytes.
+    pub name: Bytes,
+    /// Milliseconds since 1970.
+    pub seen_ms: u64,
+    /// Each unacknowledged entry with the time of its last delivery and the number of deliveries.
+    pub pending: Vec<(StreamId, u64, u64)>,
+}
+
+#[doc(hidden)]
+impl AnyContents {
+    /// Includes the elements that are being moved, but not the fields that have expired by `now_ms`.
+    pub fn of(collection: &Collection, now_ms: u64) -> PageResult<AnyContents> {
+        if collection.kind() == Kind::Stream {
+            return StreamContents::of(collection).map(AnyContents::Stream);
+        }
+        match Contents::with_reserved(collection)? {
+            Contents::Hash(fields) if collection.has_expiring_fields() => {
+                let mut live = Vec::with_capacity(fields.len());
+                for (field, value) in fields {
+                    let at_ms = collection.field_expiry(&field)?;
+                    live.extend(at_ms.is_none_or(|at_ms| at_ms > now_ms).then_some((field, value, at_ms)));
+                }
+                Ok(AnyContents::ExpiringHash(live))
+            }
+            contents => Ok(AnyContents::Plain(contents)),
+        }
+    }
+
+    /// Fails only if the [allowance](crate::allowance) is spent.
+    pub fn to_collection(&self) -> PageResult<Collection> {
+        match self {
+            AnyContents::Plain(contents) => Ok(Collection::from_contents(contents)),
+            AnyContents::Stream(stream) => stream.to_collection(),
+            AnyContents::ExpiringHash(fields) => {
+                let pairs = fields.iter().map(|(field, value, _)| (field.clone(), value.clone()));
+                let mut hash = Collection::from_contents(&Contents::Hash(pairs.collect()));
+                fields.iter().try_for_each(|(field, _, at_ms)| hash.set_field_expiry(field, *at_ms))?;
+                Ok(hash)
+            }
+        }
+    }
+
+    pub fn kind(&self) -> Kind {
+        match self {
+            AnyContents::Plain(contents) => contents.kind().into(),
+            AnyContents::ExpiringHash(_) => Kind::Hash,
+            AnyContents::Stream(_) => Kind::Stream,
+        }
+    }
+
+    pub fn encode(&self) -> Bytes {
+        match self {
+            AnyContents::Plain(contents) => contents.encode(),
+            other => rmp_serde::to_vec(other).expect("writing to a vector cannot fail").into(),
+        }
+    }
+
+    pub fn decode(bytes: &[u8]) -> PageResult<AnyContents> {
+        match msgpack::decode(bytes) {
+            Ok(AnyContents::Stream(stream)) if stream.check().is_err() => Err(PageError::Corrupt),
+            Ok(contents) => Ok(contents),
+            Err(_) => Contents::decode(bytes).map(AnyContents::Plain),
+        }
+    }
+}
+
+impl StreamContents {
+    /// Checks that commands could have built this stream.
+    ///
+    /// # Errors
+    /// The rule that it violates.
+    pub fn check(&self) -> Result<(), &'static str> {
+        fn has_repeats<T: Ord>(mut items: impl Iterator<Item = T>) -> bool {
+            let mut seen = BTreeSet::new();
+            items.any(|item| !seen.insert(item))
+        }
+        let ids = self.entries.iter().map(|(id, _)| *id);
+        let is_ambiguous = |GroupContents { consumers, .. }: &GroupContents| {
+            has_repeats(consumers.iter().map(|consumer| &consumer.name))
+                || has_repeats(consumers.iter().flat_map(|consumer| &consumer.pending).map(|(id, ..)| id))
+        };
+        Err(if !std::iter::once(StreamId::MIN).chain(ids.clone()).is_sorted_by(|left, right| left < right) {
+            "the IDs of the entries must ascend, starting above 0-0"
+        } else if ids.max() > Some(self.header.last_id) {
+            "the last ID is lower than that of the last entry"
+        } else if self.header.entries_added < self.entries.len() as u64 {
+            "the count of added entries is lower than the number of entries"
+        } else if self.entries.iter().any(|(_, words)| words.is_empty() || !words.len().is_multiple_of(2)) {
+            "an entry needs at least one field, and a value for each"
+        } else if has_repeats(self.groups.iter().map(|group| &group.name)) || self.groups.iter().any(is_ambiguous) {
+            "a group, consumer or pending entry is repeated"
+        } else {
+            return Ok(());
+        })
+    }
+
+    fn of(stream: &Collection) -> PageResult<StreamContents> {
+        let mut groups = vec![];
+        for group in stream.groups()? {
+            let mut consumers = vec![];
+            for consumer in stream.consumers(&group)? {
+                let pending = stream.pending(&group, Some(&consumer), ALL_IDS, End::Front, usize::MAX)?;
+                let pending = pending.iter().map(|entry| (entry.id, entry.delivered_ms, entry.deliveries)).collect();
+                consumers.push(ConsumerContents { name: consumer.name, seen_ms: consumer.seen_ms, pending });
+            }
+            let (last_id, entries_read) = (group.last_id, group.entries_read);
+            groups.push(GroupContents { name: group.name, last_id, entries_read, consumers });
+        }
+        let entries = stream.entries(ALL_IDS, End::Front, usize::MAX)?;
+        Ok(StreamContents { header: stream.stream_header(), entries, groups })
+    }
+
+    fn to_collection(&self) -> PageResult<Collection> {
+        let mut stream = Collection::from_entries(&self.entries);
+        stream.set_stream_header(self.header);
+        for GroupContents { name, last_id, entries_read, consumers } in &self.groups {
+            let group = stream.create_group(name, *last_id, *entries_read)?;
+            for ConsumerContents { name, seen_ms, pending } in consumers {
+                let (consumer, _) = stream.touch_consumer(&group, name, *seen_ms)?;
+                for (id, delivered_ms, deliveries) in pending {
+                    stream.set_pending(&group, &consumer.delivery(*id, *delivered_ms, *deliveries))?;
+                }
+            }
+        }
+        Ok(stream)
+    }
+}
