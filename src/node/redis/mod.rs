@@ -7,11 +7,13 @@
 //! | `waiters` | the clients that are blocked on a key |
 //! | `broker` | this node's pub/sub subscriptions |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
+//! | `replication` | how many primaries have stored a write |
 //! | `requests` | both ends of the [requests](kv_wire::redis) between nodes |
 
 pub mod broker;
 mod gate;
 mod older_peers;
+mod replication;
 mod requests;
 mod unresolved;
 pub mod waiters;
