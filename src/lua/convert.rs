@@ -41,8 +41,9 @@ pub(super) fn push_reply(lua: &Lua, reply: Reply, protocol: Protocol) -> Result 
             lua.set_field("format");
             lua.set_field("verbatim_string");
         }
-        Reply::Pairs(pairs) if is_resp3 => push_entries(lua, "map", pairs)?,
-        Reply::PairList(pairs) if is_resp3 => {
+        Reply::Pairs(pairs) | Reply::NestedPairs(pairs) if is_resp3 => push_entries(lua, "map", pairs)?,
+        Reply::PairList(pairs) if !is_resp3 => push_reply(lua, Reply::Pairs(pairs), protocol)?,
+        Reply::PairList(pairs) | Reply::NestedPairs(pairs) => {
             push_array(lua, pairs.into_iter().map(|(first, second)| Reply::Array(vec![first, second])), protocol)?;
         }
         Reply::Set(members) if is_resp3 => {
@@ -54,9 +55,7 @@ pub(super) fn push_reply(lua: &Lua, reply: Reply, protocol: Protocol) -> Result 
         Reply::Bulk(text) | Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => {
             lua.push_bytes(&text)?;
         }
-        Reply::Pairs(pairs) | Reply::PairList(pairs) => {
-            push_array(lua, pairs.into_iter().flat_map(<[Reply; 2]>::from), protocol)?
-        }
+        Reply::Pairs(pairs) => push_array(lua, pairs.into_iter().flat_map(<[Reply; 2]>::from), protocol)?,
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => push_array(lua, items, protocol)?,
         Reply::Publishing { reply, .. } => push_reply(lua, *reply, protocol)?,
         Reply::Encoded(_) => unreachable!("only a connection encodes replies"),

@@ -52,6 +52,8 @@ pub enum Reply {
         #[serde(with = "kv_core::blob")]
         text: Bytes,
     },
+    /// A map, which is an array of two-element arrays in RESP2.
+    NestedPairs(Vec<(Reply, Reply)>),
     /// A reply that is already in its connection's protocol.
     #[serde(skip)]
     Encoded(Bytes),
@@ -100,7 +102,7 @@ impl Reply {
                     + messages.iter().map(|(_, channel, payload)| channel.len() + payload.len()).sum::<usize>()
             }
             Reply::Map(entries) => entries.iter().map(|(name, value)| name.len() + value.weight()).sum(),
-            Reply::Pairs(entries) | Reply::PairList(entries) => {
+            Reply::Pairs(entries) | Reply::NestedPairs(entries) | Reply::PairList(entries) => {
                 entries.iter().map(|(key, value)| key.weight() + value.weight()).sum()
             }
         };
@@ -156,7 +158,7 @@ impl Reply {
                     value.encode(protocol, out);
                 }
             }
-            Reply::PairList(pairs) if is_resp3 => {
+            Reply::PairList(pairs) | Reply::NestedPairs(pairs) if is_resp3 == matches!(self, Reply::PairList(_)) => {
                 head(out, b'*', pairs.len() as i64);
                 for (first, second) in pairs {
                     head(out, b'*', 2);
@@ -164,7 +166,7 @@ impl Reply {
                     second.encode(protocol, out);
                 }
             }
-            Reply::Pairs(entries) | Reply::PairList(entries) => {
+            Reply::Pairs(entries) | Reply::NestedPairs(entries) | Reply::PairList(entries) => {
                 map_head(out, protocol, entries.len());
                 for (key, value) in entries {
                     key.encode(protocol, out);
