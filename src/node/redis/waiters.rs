@@ -1,4 +1,4 @@
-//! The clients of this node that wait for an element of a list or sorted set.
+//! The clients of this node that wait for an element of a list, sorted set or stream.
 //!
 //! A key's primary keeps no record of them, so nothing has to move when the primary changes. It tells every node when
 //! an empty collection receives an element. Each node then wakes its oldest waiter, which pops like any other client. A
@@ -9,6 +9,8 @@
 //! - A *blocked* waiter has made an attempt in vain. Younger ones pop nothing from its keys until it has left.
 //! - A *deferred* waiter has seen elements that it had to leave to older ones. Younger ones leave one element for it.
 //! - A waiter in its first attempt has no claim, so the clients of a long list pop concurrently.
+//!
+//! Reading a stream removes nothing, so every addition wakes all of its waiters, and they have no claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,6 +55,10 @@ impl Queue {
         }
     }
 
+    fn notify(&self, kind: u8, expects_element: bool) {
+        self.wake(self.all.keys().take(if kind == Kind::Stream as u8 { usize::MAX } else { 1 }), expects_element);
+    }
+
     fn wake_oldest(&self, expects_element: bool) {
         self.wake(self.all.keys().next(), expects_element);
     }
@@ -80,12 +86,12 @@ impl Waiters {
     }
 
     pub fn wake(&self, key: Key, kind: Kind) {
-        self.lock().by_key.get(&(key, kind as u8)).into_iter().for_each(|queue| queue.wake_oldest(true));
+        self.lock().by_key.get(&(key, kind as u8)).into_iter().for_each(|queue| queue.notify(kind as u8, true));
     }
 
     /// For when a wake-up may have been lost.
     pub fn wake_all(&self) {
-        self.lock().by_key.values().for_each(|queue| queue.wake_oldest(false));
+        self.lock().by_key.iter().for_each(|((_, kind), queue)| queue.notify(*kind, false));
     }
 
     /// The waiters that have found their keys empty.
@@ -191,7 +197,7 @@ impl Drop for Waiter<'_> {
             }
             if queue.all.is_empty() {
                 queues.by_key.remove(key);
-            } else if passes_on {
+            } else if passes_on && key.1 != Kind::Stream as u8 {
                 queue.wake_oldest(true);
             }
         }
