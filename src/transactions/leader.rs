@@ -109,7 +109,7 @@ impl Leader {
             }
             let input =
                 Input { now_ms: host.node().env.wall_ms(), is_disk_full: self.is_disk_full.load(Ordering::Relaxed) };
-            let has_work = executor.has_work() || executor.expiry_due_ms().is_some_and(|due| due <= input.now_ms);
+            let has_work = executor.has_work() || executor.cleanup_due_ms().is_some_and(|due| due <= input.now_ms);
             // A thread hop costs more than most batches.
             if serves && has_work && host.node().env.workers().try_inline(|| executor.run(input)).is_none() {
                 let run = move || {
@@ -127,7 +127,7 @@ impl Leader {
             }
             self.is_drained.store(!serves && in_flight.is_none(), Ordering::Relaxed);
             let (has_work, due_ms) =
-                (executor.has_work(), executor.expiry_due_ms().filter(|_| serves && in_flight.is_none()));
+                (executor.has_work(), executor.cleanup_due_ms().filter(|_| serves && in_flight.is_none()));
             drop(turn);
             let wait_ms =
                 due_ms.map(|due| due.saturating_sub(input.now_ms).clamp(EXPIRY_INTERVAL_MS.0, EXPIRY_INTERVAL_MS.1));
@@ -185,6 +185,10 @@ fn release(replica: &Arc<Replica>, index: u64, finished: Vec<Finished<Requester>
         Vec::from_iter(voters.into_iter().filter(|id| replica.matched(*id) >= Some(index)).map(|id| id.store))
     };
     for Finished { requester, outcome, messages, replicas } in finished {
+        let Some(requester) = requester else {
+            messages.into_iter().for_each(|message| drop(host.services.publish(host.arbiter, message)));
+            continue;
+        };
         let holders = if requester.wants_holders { holders.get_or_insert_with(find_holders).clone() } else { vec![] };
         let mut executed = Executed { outcome, index, receivers: vec![], holders };
         if messages.is_empty() && replicas == 0 {

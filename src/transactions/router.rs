@@ -108,6 +108,10 @@ impl Drop for Slot {
 }
 
 impl Slot {
+    pub fn bucket(&self) -> &bytes::Bytes {
+        &self.group.host.bucket
+    }
+
     pub fn group(&self) -> &Group {
         &self.group
     }
@@ -135,7 +139,12 @@ impl Slot {
         request.slot = self.number;
         request.mode = if interrupt.is_some() { Mode::Wait } else { Mode::Run };
         request.replicas = if kind == Kind::Write && sizes.needed > sizes.n / 2 + 1 { sizes.needed } else { 0 };
-        let may_be_stale = kind == Kind::Read && sizes.needed == 1 && sizes.n > 1 && !sizes.is_strict() && !was_pending;
+        let may_be_stale = kind == Kind::Read
+            && sizes.needed == 1
+            && sizes.n > 1
+            && !sizes.is_strict()
+            && !was_pending
+            && request.tracker.is_none();
         let replicas = request.replicas;
         let executed = match OptionFuture::from(may_be_stale.then(|| Box::pin(group.read_locally(&request)))).await {
             Some(Some(executed)) => executed,

@@ -50,6 +50,9 @@ use super::key::Key;
 use super::request::Failure;
 use super::version::{Object, Payload, Sibling};
 
+/// What the page format allows, whatever the settings.
+pub const BYTES_MAX: u64 = 1 << 38;
+
 /// The metadata of every collection. Clients cannot write it.
 pub const MARKER: &[u8] = b"\xff\x00kv/collection";
 

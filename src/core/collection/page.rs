@@ -11,7 +11,7 @@ use super::{PageError, PageResult};
 /// No valid tree is this tall. It bounds recursion on untrusted input.
 const HEIGHT_MAX: u8 = 40;
 /// Keeps sums of counts and sizes from overflowing.
-const SIZE_MAX: u64 = u32::MAX as u64;
+const SIZE_MAX: u64 = 2 * super::BYTES_MAX;
 
 #[inline(always)]
 pub fn put_number(out: &mut Vec<u8>, mut number: u64) {

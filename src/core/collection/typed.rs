@@ -24,6 +24,8 @@ use super::{Contents, Kind, PageResult};
 
 const HASH_BYTES: usize = size_of::<u32>();
 const SCORE_BYTES: usize = size_of::<f64>();
+/// A range may have more elements than its reader is allowed to load.
+const RESERVED_MAX: usize = 1 << 20;
 /// Up to this size, a hash is listed in insertion order and a set of integers in numeric order, as in Redis.
 pub const ORDERED_LEN_MAX: usize = 512;
 
@@ -122,7 +124,7 @@ impl Collection {
 
     /// The members at these positions, in an arbitrary but stable order.
     pub fn members(&self, range: Range<usize>) -> PageResult<Vec<Member<'_>>> {
-        let mut members = Vec::with_capacity(range.len().min(self.len()));
+        let mut members = Vec::with_capacity(range.len().min(self.len()).min(RESERVED_MAX));
         self.scan(Index::Elements, range, false, |item| {
             members.push(Member(item));
             Continue(())
@@ -240,7 +242,7 @@ impl Collection {
     }
 
     pub fn by_rank(&self, ranks: Range<usize>, is_reverse: bool) -> PageResult<Vec<ScoredMember<'_>>> {
-        let mut members = Vec::with_capacity(ranks.len().min(self.len()));
+        let mut members = Vec::with_capacity(ranks.len().min(self.len()).min(RESERVED_MAX));
         self.scan(Index::Second, ranks, is_reverse, |Item { key, .. }| {
             members.push((key.get(SCORE_BYTES..).unwrap_or_default(), decode_score(key)));
             Continue(())
@@ -271,7 +273,7 @@ impl Collection {
     }
 
     pub fn elements(&self, range: Range<usize>, from: End) -> PageResult<Vec<Bytes>> {
-        let mut elements = Vec::with_capacity(range.len().min(self.len()));
+        let mut elements = Vec::with_capacity(range.len().min(self.len()).min(RESERVED_MAX));
         self.scan_list(range, from, |element| {
             elements.push(Bytes::copy_from_slice(element));
             Continue(())

@@ -5,6 +5,7 @@ use kv_core::id::Epoch;
 use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::events::EventFilter;
 use super::strings::Strings;
 
 /// The part of the state that is not in the map.
@@ -21,8 +22,13 @@ pub struct Header {
     pub creations: u64,
     pub namespace: u64,
     pub totals: Totals,
-    /// No key expires earlier.
+    /// The number of entries in the expiry index.
+    pub deadlines: u64,
+    /// No key or field expires earlier.
     pub next_expiry_ms: u64,
+    /// The trees whose pages have yet to be deleted.
+    pub discarded_trees: u64,
+    pub events: EventFilter,
     /// The latest attempt to make the bucket ordinary.
     pub closing: Epoch,
     pub is_closed: bool,
@@ -45,9 +51,9 @@ pub struct Totals {
 }
 
 impl Header {
-    /// When keys should next be checked for expiry.
-    pub fn expiry_due_ms(&self) -> Option<u64> {
-        (self.totals.expiring > 0).then_some(self.next_expiry_ms)
+    /// When the leader next has work that no request asks for.
+    pub fn cleanup_due_ms(&self) -> Option<u64> {
+        if self.discarded_trees > 0 { Some(0) } else { (self.deadlines > 0).then_some(self.next_expiry_ms) }
     }
 }
 

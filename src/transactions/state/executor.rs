@@ -11,13 +11,14 @@ use foldhash::HashMap;
 use kv_core::collection::Kind;
 use kv_core::id::StoreId;
 use kv_core::request::Failure;
-use kv_core::{allowance, mutant};
+use kv_core::{allowance, msgpack, mutant};
 
 use super::batch::Batch;
 use super::layers::{SharedLayers, describe_damage};
 use super::record::{Record, Value};
 use super::request::{Attempt, Language, Mode, Outcome, Request};
 use super::strings::{self, Strings};
+use super::tracking::{FeedId, Tracker, Tracking};
 use super::transaction::{Abort, Input, Progress, Publication, Settings, Transaction};
 use super::waiters::{Ticket, Waiters};
 use super::{keys, native};
@@ -35,7 +36,8 @@ pub struct Job<R> {
 }
 
 pub struct Finished<R> {
-    pub requester: R,
+    /// `None` for the messages of cleanup.
+    pub requester: Option<R>,
     pub outcome: Outcome,
     pub messages: Vec<Publication>,
     /// See [`Request::replicas`].
@@ -50,10 +52,11 @@ pub struct Executor<R> {
     slots: HashMap<(StoreId, u32), (Attempt, Ticket)>,
     last_ticket: Ticket,
     waiters: Waiters<Job<R>>,
+    tracking: Tracking<Job<R>>,
     finished: Vec<Finished<R>>,
     reply_bytes: usize,
     replies: BytesMut,
-    /// See [`Transaction::expire`]. `None` after expiry has failed.
+    /// See [`Transaction::clean_up`]. `None` after it has failed.
     expired_until: Option<Bytes>,
     /// Set when stored data was unreadable.
     pub damage: Option<String>,
@@ -76,6 +79,7 @@ impl<R: Requester> Executor<R> {
             slots: HashMap::default(),
             last_ticket: 0,
             waiters: Waiters::new(),
+            tracking: Tracking::new(seed),
             finished: vec![],
             reply_bytes: 0,
             replies: BytesMut::new(),
@@ -90,14 +94,14 @@ impl<R: Requester> Executor<R> {
 
     /// Removes the requests that have not taken effect.
     pub fn drain(&mut self) -> impl Iterator<Item = Job<R>> {
-        self.waiters.drain().chain(self.queue.drain(..))
+        self.waiters.drain().chain(self.queue.drain(..)).chain(self.tracking.drain())
     }
 
-    pub fn expiry_due_ms(&self) -> Option<u64> {
+    pub fn cleanup_due_ms(&self) -> Option<u64> {
         let layers = self.transaction.layers.lock();
         let may_expire =
-            self.expired_until.is_some() && layers.open_bytes() + self.reply_bytes < self.expiry_bytes_max();
-        layers.speculation.header.expiry_due_ms().filter(|_| may_expire)
+            self.expired_until.is_some() && layers.open_bytes() + self.reply_bytes < self.cleanup_bytes_max();
+        layers.speculation.header.cleanup_due_ms().filter(|_| may_expire)
     }
 
     /// Whether [`Executor::run`] has requests to run, and room for them.
@@ -112,7 +116,8 @@ impl<R: Requester> Executor<R> {
             return;
         }
         self.transaction.header = layers.lock().speculation.header;
-        self.expire(input);
+        self.tracking.sweep(input.now_ms);
+        self.clean_up(input);
         while !is_spent() && self.has_room() {
             if let Some(key) = self.waiters.ready.pop_front() {
                 if !self.serve_waiters(&key, input) {
@@ -124,12 +129,19 @@ impl<R: Requester> Executor<R> {
                 break;
             }
         }
+        self.release_messages();
         layers.lock().speculation.header = self.transaction.header;
     }
 
     /// Closes the open batch. The previous one must have been applied.
     pub fn seal(&mut self) -> (Option<Batch>, Vec<Finished<R>>) {
         (self.reply_bytes, self.replies) = (0, BytesMut::new());
+        // Invalidations go first, so that they tend to reach a client with the reply to its own write.
+        let polls = self.tracking.take_ready().map(|(job, page)| {
+            let outcome = Outcome::Replies(rmp_serde::to_vec(&page).expect("encoding to memory succeeds").into());
+            Finished { requester: Some(job.requester), outcome, messages: vec![], replicas: 0 }
+        });
+        self.finished.splice(..0, polls);
         (self.transaction.layers.lock().seal(), std::mem::take(&mut self.finished))
     }
 
@@ -138,18 +150,18 @@ impl<R: Requester> Executor<R> {
             < self.transaction.settings.batch_bytes_max()
     }
 
-    /// Expiry leaves the rest of a batch to requests.
-    fn expiry_bytes_max(&self) -> usize {
+    /// Cleanup leaves the rest of a batch to requests.
+    fn cleanup_bytes_max(&self) -> usize {
         self.transaction.settings.batch_bytes_max() / 4
     }
 
-    fn expire(&mut self, input: Input) {
+    fn clean_up(&mut self, input: Input) {
         let now_ms = input.now_ms.max(self.transaction.now_ms());
-        while self.transaction.header.expiry_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
-            && self.transaction.layers.lock().open_bytes() < self.expiry_bytes_max()
+        while self.transaction.header.cleanup_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
+            && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
             && let Some(after) = self.expired_until.clone()
         {
-            match self.transact(input, |transaction, _| transaction.expire(after)) {
+            match self.transact(input, |transaction, _| transaction.clean_up(after)) {
                 Err(_) if is_spent() => return,
                 result => self.expired_until = result.ok().map(|(until, _)| until),
             }
@@ -168,6 +180,11 @@ impl<R: Requester> Executor<R> {
             *ticket = self.last_ticket;
         }
         let ticket = *ticket;
+        if job.request.language == Language::Poll {
+            let (poll, may_wait) =
+                (msgpack::decode(&job.request.context).unwrap_or_default(), job.request.mode == Mode::Wait);
+            return self.tracking.poll(job.origin, poll, job, may_wait, input.now_ms);
+        }
         let result = match self.recorded_replies(&job, input) {
             Ok(Some(replies)) => Ok(Executed::Replied(replies)),
             Ok(None) if job.request.mode == Mode::Cancel => Ok(Executed::Replied(Bytes::new())),
@@ -200,13 +217,15 @@ impl<R: Requester> Executor<R> {
 
     /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served.
     fn execute(&mut self, origin: StoreId, request: &Request, input: Input) -> Result<Executed, Abort> {
-        let mut has_effects = false;
+        self.release_messages();
+        let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
         for (index, step) in Strings(request.steps.clone()).enumerate() {
             if index > 0 && !(self.waiters.ready.is_empty() && self.has_room()) {
                 break;
             }
             let messages = self.transaction.messages.len();
-            match self.transact(input, |transaction, replies| run_step(request, step, transaction, replies)) {
+            match self.transact_for(client, input, |transaction, replies| run_step(request, step, transaction, replies))
+            {
                 Ok((Progress::Blocked(keys, kind), _)) if request.mode == Mode::Wait => {
                     self.replies.clear();
                     return Ok(Executed::Blocked(keys, kind));
@@ -231,9 +250,14 @@ impl<R: Requester> Executor<R> {
     fn serve_waiters(&mut self, key: &Bytes, input: Input) -> bool {
         let mut from = 0;
         while self.has_room() {
-            let found = self.transact(input, |transaction, _| transaction.get(key));
-            let Ok((Some(Record { value: Value::Collection(collection), .. }), _)) = found else { return !is_spent() };
-            let Some((ticket, job)) = self.waiters.next(key, collection.kind(), from) else { return true };
+            let kind = match self.transact(input, |transaction, _| transaction.get(key)) {
+                Ok((Some(Record { value: Value::Collection(collection), .. }), _)) => collection.kind(),
+                Ok(_) => Kind::Stream,
+                Err(_) => return !is_spent(),
+            };
+            // The consumers of a stream must also learn that it is gone.
+            let candidates = [kind, Kind::Stream].into_iter().filter_map(|kind| self.waiters.next(key, kind, from));
+            let Some((ticket, job)) = candidates.min_by_key(|(ticket, _)| *ticket) else { return true };
             from = ticket + 1;
             if job.requester.is_closed() {
                 self.waiters.remove(ticket);
@@ -261,7 +285,19 @@ impl<R: Requester> Executor<R> {
         input: Input,
         body: impl FnOnce(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
     ) -> Result<(T, bool), Abort> {
+        self.transact_for(None, input, body)
+    }
+
+    fn transact_for<T>(
+        &mut self,
+        client: Option<(StoreId, Tracker)>,
+        input: Input,
+        body: impl FnOnce(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
+    ) -> Result<(T, bool), Abort> {
         let (transaction, earlier_replies) = (&mut self.transaction, self.replies.len());
+        let namespace = transaction.header.namespace;
+        (transaction.tracked, transaction.is_native) =
+            (client.is_some_and(|(_, tracker)| tracker.records_reads).then(Vec::new), false);
         transaction.begin(input);
         let result = body(transaction, &mut self.replies).and_then(|result| Ok((result, transaction.commit()?)));
         if let Err(abort) = &result {
@@ -271,8 +307,30 @@ impl<R: Requester> Executor<R> {
                 self.damage = Some(describe_damage(error));
             }
         }
-        transaction.written.drain(..).for_each(|name| self.waiters.on_write(name));
+        if transaction.header.namespace != namespace {
+            self.waiters.on_flush();
+            self.tracking.on_flush();
+        }
+        if !self.tracking.is_empty() {
+            self.track(client.map(|(origin, tracker)| (origin, tracker.id)));
+        }
+        self.transaction.written.drain(..).for_each(|name| self.waiters.on_write(name));
         result
+    }
+
+    fn track(&mut self, client: Option<FeedId>) {
+        if let Some((reader, names)) = client.zip(self.transaction.tracked.take()) {
+            names.iter().for_each(|name| self.tracking.on_read(reader, name));
+        }
+        self.transaction.written.iter().for_each(|name| self.tracking.on_write(client, name));
+    }
+
+    /// Passes on the messages that belong to no finished request.
+    fn release_messages(&mut self) {
+        if !self.transaction.messages.is_empty() {
+            let (outcome, messages) = (Outcome::Replies(Bytes::new()), std::mem::take(&mut self.transaction.messages));
+            self.finished.push(Finished { requester: None, outcome, messages, replicas: 0 });
+        }
     }
 
     fn outcome(&self, result: Result<Executed, Abort>) -> Outcome {
@@ -282,7 +340,7 @@ impl<R: Requester> Executor<R> {
             Ok(Executed::Blocked(..)) => unreachable!("a blocked request has no outcome yet"),
             Err(Abort::TooLarge) => {
                 return Outcome::Failed(Box::new(Failure::Invalid(format!(
-                    "the transaction's changes or replies exceed {bytes_max} bytes (a quarter of \
+                    "the transaction's reads, changes or replies exceed {bytes_max} bytes (a quarter of \
                      limits.message_bytes_max); nothing was written. Split it"
                 ))));
             }
@@ -300,7 +358,7 @@ impl<R: Requester> Executor<R> {
     fn finish(&mut self, Job { request, requester, .. }: Job<R>, outcome: Outcome) {
         self.reply_bytes += size_of::<Finished<R>>() + if let Outcome::Replies(all) = &outcome { all.len() } else { 0 };
         let messages = std::mem::take(&mut self.transaction.messages);
-        self.finished.push(Finished { requester, outcome, messages, replicas: request.replicas });
+        self.finished.push(Finished { requester: Some(requester), outcome, messages, replicas: request.replicas });
     }
 }
 
@@ -332,7 +390,8 @@ fn run_step(
     transaction: &mut Transaction,
     out: &mut BytesMut,
 ) -> Result<Progress, Abort> {
-    let execute = if request.language == Language::Redis { transaction.settings.redis } else { native::execute };
+    transaction.is_native = request.language == Language::Native;
+    let execute = if transaction.is_native { native::execute } else { transaction.settings.redis };
     let start = out.len();
     let progress = strings::put_with(out, |out| execute(&request.context, step, transaction, out))?;
     if out.len() - start > transaction.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(progress) }

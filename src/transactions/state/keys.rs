@@ -6,6 +6,7 @@
 //! | `k` | partition, name | a record. Listings and backups need this order. |
 //! | `p` | tree, slot | a page of a collection |
 //! | `x` | expiry time, name | a placeholder |
+//! | `d` | the prefix of a discarded tree's pages | the last page that has been deleted |
 //! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use kv_core::id::{Partition, StoreId};
 pub const RECORD: u8 = b'k';
 const PAGE: u8 = b'p';
 pub const EXPIRY: u8 = b'x';
+pub const DISCARDED: u8 = b'd';
 const REPLIES: u8 = b'r';
 
 /// A namespace and a kind.

@@ -7,19 +7,24 @@
 
 mod batch;
 mod cache;
+mod cleanup;
+mod events;
 mod executor;
 pub mod keys;
 mod layers;
 pub mod native;
+mod pages;
 mod record;
 mod request;
 pub mod strings;
 #[cfg(test)]
 mod tests;
+pub mod tracking;
 mod transaction;
 mod waiters;
 
 pub use batch::{Batch, Header};
+pub use events::EventFilter;
 pub use executor::{Executor, Finished, Job, Requester, read_committed};
 pub use layers::{Checkpointed, Layers, Pairs, SharedLayers, describe_damage};
 pub use record::{Record, StoredRecord, Value};

@@ -93,6 +93,11 @@ impl StoredRecord {
         Ok(StoredRecord { checksum, version, expires_ms, tree, metadata, value: bytes })
     }
 
+    /// When the key or the first of its fields expires.
+    pub fn deadline_ms(&self) -> Option<u64> {
+        self.root().and_then(|root| collection::first_field_expiry(root)).into_iter().chain(self.expires_ms).min()
+    }
+
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|at| at <= now_ms)
     }

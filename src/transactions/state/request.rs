@@ -7,6 +7,8 @@ use bytes::{Buf, Bytes};
 use kv_core::request::Failure;
 use serde::{Deserialize, Serialize};
 
+use super::tracking::Tracker;
+
 /// Increases within a slot. A leader ignores an attempt once it has seen a later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Attempt {
@@ -39,6 +41,8 @@ pub enum Language {
     /// Each step is a [`super::native::Step`].
     Native,
     Redis,
+    /// The request has no steps; see [`super::tracking::FeedPoll`].
+    Poll,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -58,6 +62,7 @@ pub struct Request {
     /// If not zero, the replies wait until this many replicas have applied the batch.
     pub replicas: u8,
     pub language: Language,
+    pub tracker: Option<Tracker>,
     /// Passed to each step.
     #[serde(with = "kv_core::blob")]
     pub context: Bytes,
@@ -68,7 +73,16 @@ pub struct Request {
 
 impl Request {
     pub fn new(language: Language, context: Bytes, steps: Bytes) -> Request {
-        Request { slot: 0, attempt: Attempt::default(), mode: Mode::Run, replicas: 0, language, context, steps }
+        Request {
+            slot: 0,
+            attempt: Attempt::default(),
+            mode: Mode::Run,
+            replicas: 0,
+            language,
+            tracker: None,
+            context,
+            steps,
+        }
     }
 }
 

@@ -32,6 +32,8 @@ const ENTRY_COST: usize = 16;
 /// What a change occupies in the layer and in the undo log, besides its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 const PLACEHOLDER: Bytes = Bytes::from_static(&[0]);
+/// The pages of a larger collection are deleted in the background.
+const DELETE_BYTES_MAX: usize = 256 << 10;
 const CURSOR_BYTES_MAX: usize = 2 << 20;
 
 /// Runs a step, given its request's context, and appends its reply.
@@ -66,7 +68,10 @@ pub enum Abort {
 
 impl From<PageError> for Abort {
     fn from(error: PageError) -> Abort {
-        Abort::Read(error)
+        match error {
+            PageError::Unreadable(reason) if reason == super::pages::OVER_LIMIT => Abort::TooLarge,
+            error => Abort::Read(error),
+        }
     }
 }
 
@@ -117,6 +122,10 @@ pub struct Transaction {
     pub(super) header: Header,
     /// The names that this transaction has written.
     pub(super) written: Vec<Bytes>,
+    /// The names that it has read, if its client tracks them.
+    pub(super) tracked: Option<Vec<Bytes>>,
+    /// Whether the step leaves its keyspace notifications to the transaction.
+    pub(super) is_native: bool,
     /// The messages of the whole request.
     pub(super) messages: Vec<Publication>,
     earlier_messages: usize,
@@ -124,7 +133,7 @@ pub struct Transaction {
     input: Input,
     decoded: Vec<DecodedKey>,
     undo: Vec<(Bytes, Option<Bytes>)>,
-    bytes: usize,
+    pub(super) bytes: usize,
     adds_data: bool,
     created: Vec<u64>,
     seed: u64,
@@ -139,6 +148,8 @@ impl Transaction {
             layers,
             header: Header::default(),
             written: vec![],
+            tracked: None,
+            is_native: false,
             messages: vec![],
             earlier_messages: 0,
             earlier_header: Header::default(),
@@ -198,7 +209,7 @@ impl Transaction {
     }
 
     pub fn environment(&mut self) -> Environment {
-        let (node, bytes_max, pages) = (self.settings.node, self.settings.bytes_max, self.layers.clone());
+        let (node, bytes_max, pages) = (self.settings.node, usize::MAX, self.layers.clone());
         Environment { node, pages, may_create: true, may_extend: true, bytes_max, seed: self.random(), writer: None }
     }
 
@@ -214,8 +225,29 @@ impl Transaction {
     /// `None` deletes. A collection must be new, or derive from the last [`Transaction::get`] of this key.
     pub fn set(&mut self, name: &Bytes, record: Option<Record>) -> Result<(), Abort> {
         let key = self.load(name)?;
+        let (existed, exists) = (key.current.is_some(), record.is_some());
         (key.current, key.is_changed) = (record, true);
-        Ok(())
+        if exists && !existed {
+            self.notify(b'n', "new", name)?;
+        }
+        match self.is_native {
+            true if exists => self.notify(b'$', "set", name),
+            true if existed => self.notify(b'g', "del", name),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records that the client may cache what it has read of these keys.
+    pub fn track<'a>(&mut self, mut names: impl Iterator<Item = &'a Bytes>) -> Result<(), Abort> {
+        names.try_for_each(|name| {
+            self.tracked.iter_mut().for_each(|tracked| tracked.push(name.clone()));
+            self.charge(name.len())
+        })
+    }
+
+    #[inline]
+    pub fn is_tracking(&self) -> bool {
+        self.tracked.is_some()
     }
 
     /// The key as it would be stored now.
@@ -232,13 +264,20 @@ impl Transaction {
         self.set(destination, None)?;
         self.encode_all()?;
         self.replace(source.clone(), self.partition_of(source), record.clone(), None)?;
+        self.notify(b'n', "new", destination)?;
         self.replace(destination.clone(), self.partition_of(destination), None, record)
     }
 
     /// Deletes all keys in constant time.
     pub fn flush(&mut self) -> Result<(), Abort> {
         self.encode_all()?;
-        self.header = Header { namespace: self.header.namespace + 1, totals: Default::default(), ..self.header };
+        self.header = Header {
+            namespace: self.header.namespace + 1,
+            totals: Default::default(),
+            deadlines: 0,
+            discarded_trees: 0,
+            ..self.header
+        };
         Ok(())
     }
 
@@ -288,23 +327,6 @@ impl Transaction {
         Ok(self.messages.len() - 1)
     }
 
-    /// Deletes some of the keys that have expired. `after` is the result of the previous call that was committed: the
-    /// last index entry that was due. No new entry can precede it, because keys are written with future expiry times.
-    pub(super) fn expire(&mut self, after: Bytes) -> Result<Bytes, Abort> {
-        let Header { namespace, next_expiry_ms, time_ms, .. } = self.header;
-        let from = after.max(keys::expiry(namespace, next_expiry_ms, b"").into());
-        let (pairs, end) = self.scan(&keys::section(namespace, keys::EXPIRY), &from)?;
-        self.header.next_expiry_ms = end.as_ref().map_or(u64::MAX, |end| keys::parse_expiry(end).0);
-        for (at_ms, name) in pairs.iter().map(|(key, _)| keys::parse_expiry(key)) {
-            if at_ms > time_ms || self.bytes > self.settings.batch_bytes_max() {
-                self.header.next_expiry_ms = at_ms;
-                return Ok(from);
-            }
-            self.stored(&name)?;
-        }
-        Ok(end.filter(|_| self.header.next_expiry_ms <= time_ms).unwrap_or(from))
-    }
-
     pub(super) fn scan(&self, prefix: &[u8], after: &[u8]) -> Result<(Pairs, Option<Bytes>), Abort> {
         Ok(self.layers.lock().scan(prefix, after)?)
     }
@@ -324,7 +346,7 @@ impl Transaction {
         if self.bytes > self.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(()) }
     }
 
-    fn partition_of(&self, name: &Bytes) -> Partition {
+    pub(super) fn partition_of(&self, name: &Bytes) -> Partition {
         self.key(name).token().partition(self.settings.partitions)
     }
 
@@ -350,14 +372,27 @@ impl Transaction {
         let live = stored.as_ref().filter(|stored| !stored.is_expired(self.now_ms()));
         let current = live.map(|stored| self.decode(stored)).transpose()?;
         let is_changed = stored.is_some() && current.is_none();
+        if let Some(expired) = stored.as_ref().filter(|_| is_changed) {
+            self.notify_expired(name, expired)?;
+        }
         Ok(self.decoded.push_mut(DecodedKey { name: name.clone(), partition, stored, current, is_changed }))
+    }
+
+    fn notify_expired(&mut self, name: &Bytes, record: &StoredRecord) -> Result<(), Abort> {
+        match self.decode(record)?.value {
+            Value::Collection(hash) if hash.own_expiry(record.expires_ms) != record.expires_ms => {
+                self.notify(b'h', "hexpired", name)?;
+                self.notify(b'g', "del", name)
+            }
+            _ => self.notify(b'x', "expired", name),
+        }
     }
 
     fn decode(&self, stored: &StoredRecord) -> Result<Record, Abort> {
         let value = match stored.tree {
             None => Value::String(stored.value.clone()),
             Some(tree) => {
-                let source = || Some((self.layers.clone() as Arc<dyn PageSource>, self.tree_key(tree)));
+                let source = || Some((self.pages_of(tree), Key::bare("")));
                 Value::Collection(Collection::decode(&stored.value, source)?)
             }
         };
@@ -379,7 +414,14 @@ impl Transaction {
         if !is_changed {
             return Ok(());
         }
-        let tree = stored.as_ref().and_then(|stored| stored.tree).unwrap_or(self.next_version());
+        let mut old_tree = stored.as_ref().and_then(|stored| stored.tree);
+        let may_share_pages = matches!(&current, Some(Record { value: Value::Collection(new), .. }) if new.has_source() && new.is_paged());
+        if let Some(tree) =
+            old_tree.take_if(|_| !may_share_pages && stored.as_ref().is_some_and(|old| old.bytes() > DELETE_BYTES_MAX))
+        {
+            self.discard_tree(tree)?;
+        }
+        let tree = old_tree.unwrap_or(self.next_version());
         let mut new = current.map(|Record { value, metadata, expires_ms }| {
             let (value, tree) = match value {
                 Value::String(bytes) => (bytes, None),
@@ -394,7 +436,7 @@ impl Transaction {
                 None => new.as_ref().is_some_and(|new| stored.as_ref().is_none_or(|old| old.value != new.value)),
             };
         if old_root.or(new_root).is_some() {
-            self.replace_pages(tree, old_root, new_root)?;
+            self.replace_pages(tree, old_tree.and(old_root), new_root)?;
         }
         if let Some(new) = new.as_mut().filter(|new| new.tree.is_some()) {
             new.value = patch::root_of(&new.value);
@@ -412,12 +454,12 @@ impl Transaction {
         changes.try_for_each(|(slot, page)| self.put(keys::page(&tree.name, slot), page))
     }
 
-    fn next_version(&self) -> u64 {
+    pub(super) fn next_version(&self) -> u64 {
         from_wall_us(self.now_ms() * 1000).max(self.header.version + 1)
     }
 
     /// Writes a record, and updates the totals and the expiry index.
-    fn replace(
+    pub(super) fn replace(
         &mut self,
         name: Bytes,
         partition: Partition,
@@ -440,7 +482,9 @@ impl Transaction {
             totals.bytes = totals.bytes.saturating_add_signed(sign * (name.len() + record.bytes()) as i64);
             totals.digest ^= record.checksum;
         }
-        let [before, after] = [old, new].map(|record| record.and_then(|record| record.expires_ms));
+        let [before, after] = [old, new].map(|record| record.and_then(|record| record.deadline_ms()));
+        self.header.deadlines =
+            (self.header.deadlines + u64::from(after.is_some())).saturating_sub(before.is_some().into());
         if let Some(at_ms) = before.filter(|_| before != after) {
             self.put(keys::expiry(namespace, at_ms, &name), Bytes::new())?;
         }

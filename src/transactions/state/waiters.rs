@@ -49,6 +49,10 @@ impl<T> Waiters<T> {
         }
     }
 
+    pub fn on_flush(&mut self) {
+        self.ready.extend(self.by_key.keys().cloned());
+    }
+
     /// The oldest request from `from` on that waits for a collection of this kind at `key`.
     pub fn next(&self, key: &[u8], kind: Kind, from: Ticket) -> Option<(Ticket, &T)> {
         let (_, ticket) = self.by_key.get(key)?.range((kind, from)..=(kind, Ticket::MAX)).next()?;
