@@ -1,0 +1,86 @@
+//! `XREAD` and `XREADGROUP`. They do not wait here.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_resp::Reply;
+
+use super::keyspace::{Keyspace, SOURCE_BYTES_MAX};
+use super::timeout::parse_timeout_ms;
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+
+#[derive(Default)]
+pub struct StreamRead<'a> {
+    pub keys: &'a [Bytes],
+    pub ids: &'a [Bytes],
+    pub blocks: bool,
+    pub timeout: Option<Duration>,
+    /// With the consumer.
+    group: Option<(&'a Bytes, &'a Bytes)>,
+    count: usize,
+    skips_ack: bool,
+}
+
+impl<'a> StreamRead<'a> {
+    pub fn parse(mut arguments: Arguments<'a>) -> CommandResult<StreamRead<'a>> {
+        let (mut read, needs_group) = (StreamRead::default(), arguments.command() == "xreadgroup");
+        loop {
+            match (&*arguments.keyword().ok_or(CommandError::Syntax)?, arguments.rest().len()) {
+                ("BLOCK", _) => (read.blocks, read.timeout) = (true, parse_timeout_ms(arguments.bytes()?)?),
+                ("COUNT", _) => read.count = arguments.clamped()?,
+                (option @ "GROUP", 2..) | (option @ "NOACK", _) if !needs_group => {
+                    let message =
+                        format!("The {option} option is only supported by XREADGROUP. You called XREAD instead.");
+                    return Err(CommandError::other(message));
+                }
+                ("GROUP", _) => read.group = Some((arguments.bytes()?, arguments.bytes()?)),
+                ("NOACK", _) => read.skips_ack = true,
+                ("STREAMS", 1..) => break,
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        (read.keys, read.ids) = arguments.rest().split_at(arguments.rest().len() / 2);
+        Err(CommandError::other(if read.keys.len() != read.ids.len() {
+            "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+        } else if needs_group && read.group.is_none() {
+            "Missing GROUP option for XREADGROUP"
+        } else {
+            return Ok(read);
+        }))
+    }
+}
+
+pub async fn read(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
+    let StreamRead { keys, ids, group, count, skips_ack, .. } = StreamRead::parse(arguments)?;
+    let (count, mut steps) = (Bytes::from(count.to_string()), vec![]);
+    for (key, id) in keys.iter().zip(ids) {
+        let Some((group, consumer)) = group else {
+            steps.push((key, "kv.xread", vec![id.clone(), count.clone()]));
+            continue;
+        };
+        // A mistake for a later key must be found before anything is delivered.
+        if keys.len() == 1
+            || keyspace.run(key, "kv.xcheck", vec![group.clone(), id.clone()]).await? == Reply::Integer(1)
+        {
+            let words = [group, id, consumer, &count].into_iter().cloned().chain(skips_ack.then(|| "NOACK".into()));
+            steps.push((key, "kv.xreadgroup", words.collect()));
+        }
+    }
+    let (mut found, mut bytes) = (vec![], 0);
+    for (key, command, words) in steps {
+        let result = if bytes > SOURCE_BYTES_MAX {
+            Err(CommandError::ReplyTooLarge)
+        } else {
+            keyspace.run(key, command, words).await
+        };
+        match result {
+            Ok(Reply::Null) => {}
+            Ok(entries) => bytes += found.push_mut((Reply::Bulk(key.clone()), entries)).1.weight(),
+            // The consumer must get what has been delivered to it. A page error undoes the deliveries.
+            Err(error) if group.is_some() && !found.is_empty() && !matches!(error, CommandError::Page(_)) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(if found.is_empty() { Reply::NullArray } else { Reply::NestedPairs(found) })
+}

@@ -1,0 +1,218 @@
+//! Managing consumer groups, and reading through them.
+
+use bytes::Bytes;
+use kv_core::collection::Kind::Stream;
+use kv_core::collection::stream::{Consumer, Group, StreamId};
+use kv_core::collection::{Collection, End};
+use kv_resp::Reply;
+
+use super::entries::{entries_after, or_unlimited};
+use super::{Family, entries_reply, entry_reply, find_group, ids};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::Entry;
+
+pub(super) const CONSUMER_CREATED: &str = "xgroup-createconsumer";
+
+/// The arguments of `XGROUP CREATE` and `XGROUP SETID`.
+struct Position<'a> {
+    group: &'a Bytes,
+    id: &'a Bytes,
+    entries_read: Option<u64>,
+    creates_stream: bool,
+}
+
+impl<'a> Position<'a> {
+    fn parse(arguments: &mut Arguments<'a>, may_create: bool) -> CommandResult<Position<'a>> {
+        let (group, id) = (arguments.bytes()?, arguments.bytes()?);
+        let mut position = Position { group, id, entries_read: None, creates_stream: false };
+        while let Some(option) = arguments.keyword() {
+            match (&*option, arguments.rest().len()) {
+                ("MKSTREAM", _) if may_create => position.creates_stream = true,
+                ("ENTRIESREAD", 1..) => match arguments.integer()? {
+                    ..-1 => return Err(CommandError::other("value for ENTRIESREAD must be positive or -1")),
+                    count => position.entries_read = count.try_into().ok(),
+                },
+                _ => return Err(arguments.subcommand_error()),
+            }
+        }
+        Ok(position)
+    }
+}
+
+fn require_key(entry: &Entry) -> CommandResult<()> {
+    entry.peek()?.map(drop).ok_or(CommandError::other(
+        "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option \
+         to create an empty stream automatically.",
+    ))
+}
+
+fn update_group(
+    entry: &mut Entry,
+    name: &[u8],
+    command: impl FnOnce(&mut Collection, Group) -> CommandResult,
+) -> CommandResult {
+    require_key(entry)?;
+    let key = entry.name();
+    entry.update(Stream, |stream| {
+        let group = find_group(stream, key, name, Family::Administration)?;
+        command(stream, group)
+    })
+}
+
+pub fn create(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let Position { group, id, entries_read, creates_stream } = Position::parse(arguments, true)?;
+    entry.check_stream_name(group)?;
+    if !creates_stream {
+        require_key(entry)?;
+    }
+    entry.update(Stream, |stream| {
+        let id = if id == "$" { stream.stream_header().last_id } else { ids::parse(id)? };
+        if stream.group(group)?.is_some() {
+            return Err(CommandError::Coded("BUSYGROUP Consumer Group name already exists".into()));
+        }
+        stream.create_group(group, id, entries_read)?;
+        Ok(Reply::OK)
+    })
+}
+
+pub fn set_id(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let Position { group, id, entries_read, .. } = Position::parse(arguments, false)?;
+    entry.wake_waiters();
+    update_group(entry, group, |stream, mut group| {
+        group.last_id = if id == "$" { stream.stream_header().last_id } else { ids::parse_bound(id, 0)? };
+        group.entries_read = entries_read;
+        stream.save_group(&group)?;
+        Ok(Reply::OK)
+    })
+}
+
+pub fn destroy(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    require_key(entry)?;
+    entry.wake_waiters();
+    entry.update(Stream, |stream| {
+        let group = stream.group(arguments.bytes()?)?;
+        group.iter().try_for_each(|group| stream.remove_group(group))?;
+        Ok(Reply::Integer(group.is_some().into()))
+    })
+}
+
+pub fn create_consumer(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (group, name, now_ms) = (arguments.bytes()?, arguments.bytes()?, entry.now_ms());
+    entry.check_stream_name(name)?;
+    update_group(entry, group, |stream, group| {
+        let is_created = stream.consumer(&group, name)?.is_none() && stream.touch_consumer(&group, name, now_ms)?.1;
+        Ok(Reply::Integer(is_created.into()))
+    })
+}
+
+pub fn delete_consumer(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    update_group(entry, arguments.bytes()?, |stream, group| {
+        let consumer = stream.consumer(&group, arguments.bytes()?)?;
+        Ok(Reply::count(consumer.map_or(Ok(0), |consumer| stream.remove_consumer(&group, &consumer))?))
+    })
+}
+
+pub fn xack(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    entry.update(Stream, |stream| {
+        let (Some(group), mut count) = (stream.group(arguments.bytes()?)?, 0) else { return Ok(Reply::Integer(0)) };
+        for id in arguments.rest() {
+            count += usize::from(stream.remove_pending(&group, ids::parse(id)?)?);
+        }
+        Ok(Reply::count(count))
+    })
+}
+
+/// The group of an `XREADGROUP`, and where in the consumer's history it starts. `None` asks for new entries.
+fn parse_read(arguments: &mut Arguments, stream: &Collection, key: &[u8]) -> CommandResult<(Group, Option<StreamId>)> {
+    let group = find_group(stream, key, arguments.bytes()?, Family::Read)?;
+    match &arguments.bytes()?[..] {
+        b">" => Ok((group, None)),
+        b"$" => Err(CommandError::other(
+            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+             specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result \
+             set.",
+        )),
+        id => Ok((group, ids::parse(id)?.checked_add(1))),
+    }
+}
+
+/// `kv.xcheck group id` fails where [`read`] would, and replies whether that may have a result.
+pub fn check_read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let key = entry.name();
+    entry.read(Stream, |stream| {
+        let (group, start) = parse_read(arguments, stream, key)?;
+        Ok(Reply::Integer((start.is_some() || group.last_id < stream.stream_header().last_id).into()))
+    })
+}
+
+/// `kv.xreadgroup group id consumer count [NOACK]` is `XREADGROUP` for one key. Without new entries it replies null
+/// and changes nothing.
+pub fn read(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (key, now_ms, mut is_new) = (entry.name(), entry.now_ms(), false);
+    arguments.rest().get(2).into_iter().try_for_each(|consumer| entry.check_stream_name(consumer))?;
+    let reply = entry.update(Stream, |stream| {
+        let (mut group, start) = parse_read(arguments, stream, key)?;
+        let (name, count, needs_ack) = (arguments.bytes()?, arguments.clamped()?, arguments.rest().is_empty());
+        let entries = if start.is_none() { entries_after(stream, group.last_id, count)? } else { vec![] };
+        if start.is_none() && entries.is_empty() {
+            return Ok(Reply::Null);
+        }
+        let consumer;
+        (consumer, is_new) = stream.touch_consumer(&group, name, now_ms)?;
+        if let Some(start) = start {
+            return read_history(stream, &group, &consumer, start, or_unlimited(count));
+        }
+        for (id, _) in &entries {
+            (group.entries_read, group.last_id) =
+                (count_until(stream, group.entries_read.map(|n| n.wrapping_add(1)), *id)?, *id);
+            if needs_ack {
+                stream.set_pending(&group, &consumer.delivery(*id, now_ms, 1))?;
+            }
+        }
+        stream.save_group(&group)?;
+        Ok(entries_reply(entries))
+    })?;
+    entry.side_event = is_new.then_some(CONSUMER_CREATED);
+    Ok(reply)
+}
+
+fn read_history(
+    stream: &mut Collection,
+    group: &Group,
+    consumer: &Consumer,
+    start: StreamId,
+    count: usize,
+) -> CommandResult {
+    let pending = stream.pending(group, Some(consumer), start..=StreamId::MAX, End::Front, count)?;
+    let replies = pending.into_iter().map(|pending| {
+        let Some(found) = stream.entries(pending.id..=pending.id, End::Front, 1)?.pop() else {
+            return Ok(Reply::Array(vec![ids::reply(pending.id), Reply::NullArray]));
+        };
+        stream
+            .set_pending(group, &consumer.delivery(pending.id, consumer.seen_ms, pending.deliveries.wrapping_add(1)))?;
+        Ok(entry_reply(found))
+    });
+    replies.collect::<CommandResult<_>>().map(Reply::Array)
+}
+
+/// How many entries were ever added up to `id`, if that is known. A group's running count, `counted`, is valid unless
+/// an entry from `id` on was deleted.
+pub(super) fn count_until(stream: &Collection, counted: Option<u64>, id: StreamId) -> CommandResult<Option<u64>> {
+    let header = stream.stream_header();
+    if header.entries_added == 0 {
+        return Ok(Some(0));
+    }
+    if counted.is_some() && header.max_deleted_id < id {
+        return Ok(counted);
+    }
+    let first = stream.entry_id(0)?;
+    let has_gaps = first.is_some_and(|first| first <= header.max_deleted_id);
+    Ok(match first {
+        _ if counted.is_some() && !has_gaps => counted,
+        _ if id > header.last_id => None,
+        Some(first) if id < header.last_id => (!has_gaps && id <= first)
+            .then(|| header.entries_added.saturating_sub(stream.len() as u64) + u64::from(id == first)),
+        _ => Some(header.entries_added),
+    })
+}

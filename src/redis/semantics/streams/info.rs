@@ -1,0 +1,118 @@
+//! `XINFO`.
+
+use kv_core::collection::Kind::Stream;
+use kv_core::collection::stream::{ALL_IDS, Consumer, Group};
+use kv_core::collection::{Collection, End};
+use kv_resp::Reply;
+
+use super::entries::or_unlimited;
+use super::groups::count_until;
+use super::{Family, entries_reply, entry_reply, find_group, ids};
+use crate::arguments::Arguments;
+use crate::error::{CommandError, CommandResult};
+use crate::semantics::Entry;
+
+const FULL_COUNT_DEFAULT: usize = 10;
+
+type Fields = Vec<(&'static str, Reply)>;
+
+fn inspect(entry: &mut Entry, command: impl FnOnce(&Collection) -> CommandResult) -> CommandResult {
+    entry.peek()?.ok_or(CommandError::other("no such key"))?;
+    entry.read(Stream, command)
+}
+
+fn describe_each<T>(items: Vec<T>, describe: impl Fn(&T) -> CommandResult<Fields>) -> CommandResult {
+    items.iter().map(|item| describe(item).map(Reply::map)).collect::<CommandResult<_>>().map(Reply::Array)
+}
+
+fn number(number: u64) -> Reply {
+    Reply::Integer(number.cast_signed())
+}
+
+pub fn consumers(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let (key, now_ms) = (entry.name(), entry.now_ms());
+    inspect(entry, |stream| {
+        let group = find_group(stream, key, arguments.bytes()?, Family::Administration)?;
+        describe_each(stream.consumers(&group)?, |consumer| {
+            Ok(vec![
+                ("name", Reply::Bulk(consumer.name.clone())),
+                ("pending", Reply::count(stream.pending_len(&group, Some(consumer))?)),
+                ("idle", number(now_ms.saturating_sub(consumer.seen_ms))),
+            ])
+        })
+    })
+}
+
+pub fn groups(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    inspect(entry, |stream| {
+        describe_each(stream.groups()?, |group| {
+            let counts = vec![
+                ("name", Reply::Bulk(group.name.clone())),
+                ("consumers", Reply::count(stream.consumers(group)?.len())),
+                ("pending", Reply::count(stream.pending_len(group, None)?)),
+            ];
+            Ok([counts, progress(stream, group)?].concat())
+        })
+    })
+}
+
+fn progress(stream: &Collection, group: &Group) -> CommandResult<Fields> {
+    let (added, read) = (stream.stream_header().entries_added, count_until(stream, group.entries_read, group.last_id)?);
+    Ok(vec![
+        ("last-delivered-id", ids::reply(group.last_id)),
+        ("entries-read", group.entries_read.map_or(Reply::Null, number)),
+        ("lag", read.map_or(Reply::Null, |read| number(added.wrapping_sub(read)))),
+    ])
+}
+
+pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    inspect(entry, |stream| {
+        let count = match (arguments.rest().len(), arguments.skip_keyword("FULL"), arguments.skip_keyword("COUNT")) {
+            (0, ..) => None,
+            (1, true, _) => Some(FULL_COUNT_DEFAULT),
+            (3, true, true) => Some(arguments.integer()?.try_into().map_or(FULL_COUNT_DEFAULT, or_unlimited)),
+            _ => return Err(arguments.subcommand_error()),
+        };
+        let header = stream.stream_header();
+        let mut fields = vec![
+            ("length", Reply::count(stream.len())),
+            // KV has no radix tree, but clients expect these fields.
+            ("radix-tree-keys", Reply::Integer(0)),
+            ("radix-tree-nodes", Reply::Integer(0)),
+            ("last-generated-id", ids::reply(header.last_id)),
+            ("max-deleted-entry-id", ids::reply(header.max_deleted_id)),
+            ("entries-added", number(header.entries_added)),
+            ("recorded-first-entry-id", ids::reply(stream.entry_id(0)?.unwrap_or_default())),
+        ];
+        if let Some(count) = count {
+            fields.push(("entries", entries_reply(stream.entries(ALL_IDS, End::Front, count)?)));
+            fields.push(("groups", describe_each(stream.groups()?, |group| full_group(stream, group, count))?));
+        } else {
+            fields.push(("groups", Reply::count(stream.groups()?.len())));
+            for (name, end) in [("first-entry", End::Front), ("last-entry", End::Back)] {
+                fields.push((name, stream.entries(ALL_IDS, end, 1)?.pop().map_or(Reply::Null, entry_reply)));
+            }
+        }
+        Ok(Reply::map(fields))
+    })
+}
+
+fn full_group(stream: &Collection, group: &Group, count: usize) -> CommandResult<Fields> {
+    let consumers = describe_each(stream.consumers(group)?, |consumer| {
+        let own = vec![("name", Reply::Bulk(consumer.name.clone())), ("seen-time", number(consumer.seen_ms))];
+        Ok([own, pending(stream, group, Some(consumer), count)?].concat())
+    })?;
+    let name = vec![("name", Reply::Bulk(group.name.clone()))];
+    Ok([name, progress(stream, group)?, pending(stream, group, None, count)?, vec![("consumers", consumers)]].concat())
+}
+
+fn pending(stream: &Collection, group: &Group, owner: Option<&Consumer>, count: usize) -> CommandResult<Fields> {
+    let listed = stream.pending(group, owner, ALL_IDS, End::Front, count)?.into_iter().map(|pending| {
+        let head = [ids::reply(pending.id)].into_iter().chain(owner.is_none().then_some(Reply::Bulk(pending.consumer)));
+        Reply::Array(head.chain([pending.delivered_ms, pending.deliveries].map(number)).collect())
+    });
+    Ok(vec![
+        ("pel-count", Reply::count(stream.pending_len(group, owner)?)),
+        ("pending", Reply::Array(listed.collect())),
+    ])
+}
