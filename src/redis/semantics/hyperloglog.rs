@@ -1,0 +1,160 @@
+//! HyperLogLogs in Redis's encoding, so that either system counts the other's values.
+//!
+//! A value is `HYLL`, an encoding byte, three unused bytes, a cached count and the registers. Dense registers take six
+//! bits each. Sparse ones are run-length encoded: `00llllll` and `01llllll llllllll` are zeros, and `1vvvvvll` is a
+//! value, where each number is one less than what it stands for.
+
+use std::borrow::Cow;
+
+use kv_resp::Reply;
+
+use super::entry::Entry;
+use crate::arguments::{Arguments, weight};
+use crate::error::{CommandError, CommandResult};
+
+const INDEX_BITS: usize = 14;
+const REGISTERS: usize = 1 << INDEX_BITS;
+const RANK_BITS: usize = 64 - INDEX_BITS;
+const HASH_SEED: u64 = 0xadc8_3b19;
+
+const HEADER_BYTES: usize = 16;
+const ENCODING_AT: usize = 4;
+const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
+const SPARSE_BYTES_MAX: usize = 3000;
+const SPARSE_VALUE_MAX: u8 = 32;
+/// In the last byte of the header: the cached count is out of date.
+const STALE: u8 = 0x80;
+const EMPTY: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff";
+
+/// Decoding, merging and encoding a sketch costs about as much as copying this many bytes.
+pub const WORK_BYTES: usize = 2 * REGISTERS;
+
+const INVALID: CommandError =
+    CommandError::Coded(Cow::Borrowed("WRONGTYPE Key is not a valid HyperLogLog string value."));
+const CORRUPT: CommandError = CommandError::Coded(Cow::Borrowed("INVALIDOBJ Corrupted HLL object detected"));
+
+pub struct Sketch {
+    header: [u8; HEADER_BYTES],
+    registers: Vec<u8>,
+}
+
+impl Sketch {
+    /// `None` is the empty sketch.
+    pub fn decode(value: Option<&[u8]>) -> CommandResult<Sketch> {
+        let value = value.unwrap_or(EMPTY);
+        let (header, mut rest) = value.split_first_chunk().filter(|_| value.starts_with(b"HYLL")).ok_or(INVALID)?;
+        let mut registers = Vec::with_capacity(REGISTERS);
+        match header[ENCODING_AT] {
+            0 if value.len() == DENSE_BYTES => registers.extend(rest.as_chunks().0.iter().flat_map(|[a, b, c]| {
+                [0, 6, 12, 18].map(|shift| (u32::from_le_bytes([*a, *b, *c, 0]) >> shift & 63) as u8)
+            })),
+            1 => {
+                while let Some(code) = rest.split_off_first().filter(|_| registers.len() <= REGISTERS) {
+                    let (rank, repeats) = match code >> 6 {
+                        0 => (0, u16::from(*code)),
+                        1 => (0, u16::from_be_bytes([code & 63, *rest.split_off_first().ok_or(CORRUPT)?])),
+                        _ => ((code >> 2 & 31) + 1, u16::from(code & 3)),
+                    };
+                    registers.resize(registers.len() + 1 + usize::from(repeats), rank);
+                }
+            }
+            _ => return Err(INVALID),
+        }
+        if registers.len() == REGISTERS { Ok(Sketch { header: *header, registers }) } else { Err(CORRUPT) }
+    }
+
+    /// A sketch that was dense stays so.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = self.encode_sparse().unwrap_or_else(|| {
+            let packed = self
+                .registers
+                .as_chunks::<4>()
+                .0
+                .iter()
+                .flat_map(|[a, b, c, d]| [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]);
+            let mut out = Vec::from_iter(self.header.into_iter().chain(packed));
+            out[ENCODING_AT] = 0;
+            out
+        });
+        out[HEADER_BYTES - 1] |= STALE;
+        out
+    }
+
+    fn encode_sparse(&self) -> Option<Vec<u8>> {
+        let mut out = (self.header[ENCODING_AT] == 1).then(|| self.header.to_vec())?;
+        for run in self.registers.chunk_by(u8::eq) {
+            match (run[0], run.len() as u16 - 1) {
+                (0, repeats @ ..64) => out.push(repeats as u8),
+                (0, repeats) => out.extend((0x4000 | repeats).to_be_bytes()),
+                (rank @ ..=SPARSE_VALUE_MAX, _) => {
+                    out.extend(run.chunks(4).map(|part| 0x80 | (rank - 1) << 2 | (part.len() as u8 - 1)))
+                }
+                _ => return None,
+            }
+        }
+        (out.len() <= SPARSE_BYTES_MAX).then_some(out)
+    }
+
+    /// Returns whether a register changed.
+    fn add(&mut self, element: &[u8]) -> bool {
+        let hash = murmur2::murmur64a(element, HASH_SEED);
+        let rank = (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
+        let register = &mut self.registers[hash as usize % REGISTERS];
+        std::mem::replace(register, rank.max(*register)) < rank
+    }
+
+    pub fn merge(&mut self, other: &Sketch) {
+        self.header[ENCODING_AT] &= other.header[ENCODING_AT];
+        self.registers.iter_mut().zip(&other.registers).for_each(|(own, other)| *own = *other.max(own));
+    }
+
+    /// The improved estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
+    pub fn count(&self) -> i64 {
+        let (mut histogram, m) = ([0_u32; 64], REGISTERS as f64);
+        self.registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
+        let histogram = histogram.map(f64::from);
+        let saturated = m * tau(1.0 - histogram[RANK_BITS + 1] / m);
+        let sum = histogram[1..=RANK_BITS].iter().rfold(saturated, |sum, count| (sum + count) * 0.5);
+        (0.5 * std::f64::consts::LOG2_E * m * m / (sum + m * sigma(histogram[0] / m))).round() as i64
+    }
+}
+
+/// Both series converge to double precision within this many terms.
+const TERMS: i32 = 64;
+
+fn sigma(x: f64) -> f64 {
+    let powers = std::iter::successors(Some(x * x), |power| Some(power * power));
+    if x == 1.0 { f64::INFINITY } else { (0..TERMS).zip(powers).fold(x, |sum, (k, power)| sum + power * 2_f64.powi(k)) }
+}
+
+fn tau(x: f64) -> f64 {
+    let roots = std::iter::successors(Some(x.sqrt()), |root| Some(root.sqrt()));
+    (1..=TERMS).zip(roots).fold(1.0 - x, |sum, (k, root)| sum - (1.0 - root).powi(2) * 0.5_f64.powi(k)) / 3.0
+}
+
+/// Stores the sketch if it is new or if `change` says that it has changed, and replies which.
+fn update(entry: &mut Entry, change: impl FnOnce(&mut Sketch) -> CommandResult<bool>) -> CommandResult {
+    let mut sketch = Sketch::decode(entry.string()?.map(|value| &value[..]))?;
+    let is_changed = change(&mut sketch)? || !entry.exists()?;
+    entry.charge(WORK_BYTES);
+    if is_changed {
+        let encoded = sketch.encode();
+        entry.update_string(encoded.len(), |value| value.copy_from_slice(&encoded))?;
+    }
+    Ok(Reply::Integer(is_changed.into()))
+}
+
+pub fn pfadd(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    update(entry, |sketch| {
+        kv_core::allowance::spend(weight(arguments.rest()) / kv_core::allowance::BYTES_PER_WORK_UNIT)?;
+        Ok(arguments.rest().iter().filter(|element| sketch.add(element)).count() > 0)
+    })
+}
+
+/// `kv.pfmerge sketch` merges in one step, so it loses no concurrent `PFADD`.
+pub fn merge(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    update(entry, |sketch| {
+        sketch.merge(&Sketch::decode(Some(arguments.bytes()?))?);
+        Ok(true)
+    })
+}
