@@ -1,0 +1,111 @@
+//! `WAIT`. Its reply counts the copies of the connection's writes besides the first, and is a lower bound.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, pending};
+use kv_core::bucket::QuorumSize;
+use kv_core::key::Key;
+use kv_core::request::{Failure, Kind, Options};
+use kv_resp::Reply;
+use kv_transactions::state::native::Step;
+use kv_transactions::{Submission, Transactions};
+use tokio::time::sleep;
+
+use super::multi::parse_timeout_ms;
+use super::task::{Scope, Task};
+use crate::arguments::Arguments;
+use crate::error::CommandResult;
+use crate::session::Session;
+use crate::store::Client;
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The writes to one bucket.
+struct Progress {
+    bucket: Bytes,
+    is_transactional: bool,
+    replicas: usize,
+    /// The number of nodes that are known to have all of them.
+    held: Cell<usize>,
+    /// `None` if there were too many.
+    keys: Option<Vec<Key>>,
+}
+
+/// In a transaction, `WAIT` replies at once.
+pub fn queued(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let (_, client) = (parse(arguments)?, session.client.clone());
+    Ok(Task::new(Scope::AfterKeys, async move { Ok(reply(&acknowledged(&client))) }))
+}
+
+pub async fn wait(mut arguments: Arguments<'_>, client: &Client, cancelled: impl Future<Output = ()>) -> CommandResult {
+    let ((wanted, timeout), buckets) = (parse(&mut arguments)?, acknowledged(client));
+    let replicated = join_all(buckets.iter().map(|bucket| bucket.reach(wanted, client)));
+    tokio::select! {
+        biased;
+        _ = replicated => {}
+        () = cancelled => {}
+        () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
+    }
+    Ok(reply(&buckets))
+}
+
+/// The number of nodes, and the timeout.
+fn parse(arguments: &mut Arguments) -> CommandResult<(usize, Option<Duration>)> {
+    Ok((arguments.clamped()? + 1, parse_timeout_ms(arguments.bytes()?)?))
+}
+
+fn reply(buckets: &[Progress]) -> Reply {
+    Reply::count(buckets.iter().map(|bucket| bucket.held.get()).min().unwrap_or(0).saturating_sub(1))
+}
+
+/// What the replies to the writes have promised already.
+fn acknowledged(client: &Client) -> Vec<Progress> {
+    let (view, mut writes) = (client.node().ring.load(), client.channel.recent_writes());
+    if writes.quorums.is_empty() {
+        writes.quorums.push((client.bucket.clone(), Some(QuorumSize::All)));
+    }
+    let describe = |(bucket, w): (Bytes, Option<QuorumSize>)| {
+        let (properties, is_transactional) = (view.buckets.get(&bucket), view.buckets.group(&bucket).is_some());
+        let n = properties.n.unwrap_or(u8::MAX).min(view.ring.replication);
+        let w = if is_transactional { QuorumSize::Quorum } else { w.unwrap_or(properties.w) };
+        let keys =
+            (!writes.is_incomplete).then(|| writes.keys.iter().filter(|key| key.bucket == bucket).cloned().collect());
+        Progress { bucket, is_transactional, replicas: n.into(), held: Cell::new(w.of(n).min(n).into()), keys }
+    };
+    writes.quorums.into_iter().map(describe).collect()
+}
+
+impl Progress {
+    async fn reach(&self, wanted: usize, client: &Client) {
+        let possible = wanted.min(self.replicas);
+        while self.held.get() < possible {
+            match &self.keys {
+                _ if self.is_transactional => match self.await_log(self.held.get() + 1, client).await {
+                    Ok(holders) => self.held.set(holders),
+                    Err(_) => sleep(RETRY_DELAY).await,
+                },
+                Some(keys) => client.node().await_replicas(client.channel.arbiter, keys, possible, &self.held).await,
+                None => return,
+            }
+        }
+        if possible < wanted {
+            pending().await
+        }
+    }
+
+    /// Returns how many replicas have applied every acknowledged write, which is at least `wanted`.
+    async fn await_log(&self, wanted: usize, client: &Client) -> Result<usize, Failure> {
+        let slot = Transactions::of(client.node())?.group(&self.bucket)?.slot();
+        let options = &Options { w: Some(QuorumSize::Count(wanted as u8)), ..Options::default() };
+        let submission = Submission {
+            request: Step::Barrier.to_request(),
+            kind: Kind::Write,
+            options,
+            deadline: None,
+            interrupt: None,
+        };
+        Ok(slot.submit(submission).await?.holders.len().max(wanted))
+    }
+}
