@@ -46,6 +46,25 @@ impl<'a> Arguments<'a> {
         parse_integer(self.bytes()?)
     }
 
+    /// An integer, where a negative one counts as 0.
+    pub fn clamped(&mut self) -> CommandResult<usize> {
+        Ok(self.integer()?.max(0) as usize)
+    }
+
+    /// Consumes the next argument if it is `keyword`.
+    pub fn skip_keyword(&mut self, keyword: &str) -> bool {
+        self.rest.first().is_some_and(|word| word.eq_ignore_ascii_case(keyword.as_bytes())) && self.optional().is_some()
+    }
+
+    /// The syntax error of some subcommands.
+    pub fn subcommand_error(&self) -> CommandError {
+        let name = self.command.to_uppercase();
+        let (container, name) = name.split_once('|').unwrap_or_default();
+        CommandError::other(format!(
+            "unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."
+        ))
+    }
+
     /// An integer of at least `min`. Any other argument gets the error `message`.
     pub fn at_least(&mut self, min: usize, message: &'static str) -> CommandResult<usize> {
         let number = parse_integer(self.bytes()?).ok().and_then(|number| usize::try_from(number).ok());

@@ -114,6 +114,11 @@ pub fn transactions_advice(bucket: &[u8]) -> String {
     )
 }
 
+pub fn needs_one_order(feature: &str, bucket: &[u8]) -> CommandError {
+    let advice = transactions_advice(bucket);
+    CommandError::other(format!("{feature} needs one order of all writes, but this database orders each key; {advice}"))
+}
+
 #[cfg(test)]
 mod tests {
     use kv_core::request::Kind;

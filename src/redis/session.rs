@@ -9,11 +9,13 @@ use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::env::Purpose;
 use kv_resp::Protocol;
+use kv_transactions::state::tracking::Tracker;
 use kv_wire::access::Login;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::store::{Channel, Client, bucket_of};
+use crate::store::feeds::Tracking;
 
 /// `EXEC` works on a clone, which replaces the original only if the transaction runs.
 #[derive(Clone)]
@@ -27,6 +29,11 @@ pub struct Session {
     pub database: u32,
     /// Seeds the `math.random` of scripts.
     pub rng: SmallRng,
+    /// From `CLIENT REPLY`: how many commands get no reply, starting with the current one.
+    pub muted_replies: u64,
+    pub tracking: Option<Arc<Tracking>>,
+    /// From `CLIENT CACHING`: how many commands it applies to, starting with the current one.
+    caching_exceptions: u8,
     /// Why the client's certificate did not authenticate it.
     certificate_error: Option<Denied>,
 }
@@ -39,14 +46,58 @@ impl Session {
             other => (anonymous, other.and_then(Result::err)),
         };
         let rng = SmallRng::from_rng(&mut channel.node.env.rng(id, Purpose::Pick));
-        let client =
-            Arc::new(Client { channel, caller, bucket: bucket_of(0), options: Options::default(), hold: None });
-        Session { id, client, protocol: Protocol::default(), name: Bytes::new(), database: 0, rng, certificate_error }
+        channel.inbox.lock().user = caller.name().map(str::to_owned);
+        let client = Arc::new(Client {
+            channel,
+            caller,
+            bucket: bucket_of(0),
+            options: Options::default(),
+            hold: None,
+            tracker: None,
+        });
+        Session {
+            id,
+            client,
+            protocol: Protocol::default(),
+            name: Bytes::new(),
+            database: 0,
+            rng,
+            muted_replies: 0,
+            tracking: None,
+            caching_exceptions: 0,
+            certificate_error,
+        }
     }
 
     pub fn reset(&mut self) {
         let fresh = Session::new(self.id, self.client.channel.clone(), self.caller().logged_out());
         *self = Session { rng: self.rng.clone(), ..fresh };
+    }
+
+    /// Includes the node, so that an ID which reaches another node does not name one of its connections.
+    pub fn client_id(&self) -> u64 {
+        const NODES: u64 = 10_000;
+        self.id * NODES + u64::from(self.node().config.node.id.0) % NODES
+    }
+
+    /// The number is the ID of the feeds.
+    pub fn set_tracking(&mut self, tracking: Option<(u64, Arc<Tracking>)>) {
+        let id;
+        (id, self.tracking) = tracking.unzip();
+        Arc::make_mut(&mut self.client).tracker = id.map(|id| Tracker { id, records_reads: false });
+        self.set_caching_exceptions(0);
+    }
+
+    pub fn caching_exceptions(&self) -> u8 {
+        self.caching_exceptions
+    }
+
+    pub fn set_caching_exceptions(&mut self, count: u8) {
+        self.caching_exceptions = count;
+        if let Some((tracker, tracking)) = Arc::make_mut(&mut self.client).tracker.as_mut().zip(self.tracking.as_ref())
+        {
+            tracker.records_reads = tracking.prefixes.is_empty() && tracking.opts_in == (count > 0);
+        }
     }
 
     pub fn node(&self) -> &NodeHandle {
@@ -75,6 +126,7 @@ impl Session {
     /// `None` logs in anonymously. After a failure the session keeps its user.
     pub fn log_in(&mut self, login: Option<&Login>) -> Result<(), Denied> {
         let caller = self.node().log_in(self.caller(), &String::from_utf8_lossy(&self.name), login)?;
+        self.client.channel.inbox.lock().user = caller.name().map(str::to_owned);
         Arc::make_mut(&mut self.client).caller = caller;
         Ok(())
     }

@@ -62,6 +62,10 @@ impl Database<'_> {
         })
     }
 
+    pub fn notify(&mut self, class: u8, event: &str, name: &Bytes) -> CommandResult<()> {
+        self.access(|transaction| transaction.notify(class, event, name))
+    }
+
     fn get(&mut self, name: &Bytes) -> CommandResult<Option<Record>> {
         self.check_name(name)?;
         self.access(|transaction| transaction.get(name))
@@ -113,6 +117,8 @@ pub fn rename(arguments: &mut Arguments, database: &mut Database, existing: Exis
     let is_moved = source != destination && (database.get(destination)?.is_none() || existing == Existing::Replace);
     if is_moved {
         database.access(|transaction| transaction.rename(source, destination))?;
+        database.notify(b'g', "rename_from", source)?;
+        database.notify(b'g', "rename_to", destination)?;
     }
     Ok(if existing == Existing::Keep { Reply::Integer(is_moved.into()) } else { Reply::OK })
 }
@@ -138,7 +144,8 @@ pub fn copy(arguments: &mut Arguments, database: &mut Database) -> CommandResult
         allowance::spend(collection.bytes())?;
         *collection = collection.detached()?;
     }
-    database.access(|transaction| transaction.set(destination, Some(record))).map(|()| Reply::Integer(1))
+    database.access(|transaction| transaction.set(destination, Some(record)))?;
+    database.notify(b'g', "copy_to", destination).map(|()| Reply::Integer(1))
 }
 
 pub fn msetnx(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
@@ -151,6 +158,7 @@ pub fn msetnx(arguments: &mut Arguments, database: &mut Database) -> CommandResu
     }
     for [name, value] in pairs {
         database.access(|transaction| transaction.set(name, Some(Record::string(value.clone(), None, None))))?;
+        database.notify(b'$', "set", name)?;
     }
     Ok(Reply::Integer(1))
 }

@@ -1,13 +1,18 @@
 //! Commands about the connection itself.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use kv_core::access::{Denied, Need};
+use kv_core::access::{Denied, Need, Right};
 use kv_resp::{Protocol, Reply};
 use kv_wire::access::Login;
 
+use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword, parse_integer};
-use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
 use crate::session::Session;
+use crate::store::bucket_of;
+use crate::store::connections::Inbox;
 
 const DEFAULT_USER: &str = "default";
 
@@ -97,7 +102,15 @@ pub fn whoami(_: &mut Arguments, session: &mut Session) -> CommandResult {
 }
 
 pub fn select(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
-    session.select(parse_database(arguments, session)?);
+    let database = parse_database(arguments, session)?;
+    if session
+        .tracking
+        .as_ref()
+        .is_some_and(|tracking| tracking.feeds.iter().all(|feed| feed.bucket != bucket_of(database)))
+    {
+        return Err(needs_one_order("client-side caching", &bucket_of(database)));
+    }
+    session.select(database);
     Ok(Reply::OK)
 }
 
@@ -111,7 +124,7 @@ pub(super) fn parse_database(arguments: &mut Arguments, session: &Session) -> Co
 }
 
 pub fn client_id(_: &mut Arguments, session: &mut Session) -> CommandResult {
-    Ok(Reply::Integer(i64::try_from(session.id).unwrap_or(i64::MAX)))
+    Ok(Reply::Integer(session.client_id().cast_signed()))
 }
 
 pub fn client_getname(_: &mut Arguments, session: &mut Session) -> CommandResult {
@@ -125,7 +138,7 @@ pub fn client_setname(arguments: &mut Arguments, session: &mut Session) -> Comma
 
 pub fn client_info(_: &mut Arguments, session: &mut Session) -> CommandResult {
     let (address, name) = (session.caller().from(), String::from_utf8_lossy(&session.name));
-    let (id, database, protocol) = (session.id, session.database, session.protocol as u8);
+    let (id, database, protocol) = (session.client_id(), session.database, session.protocol as u8);
     Ok(Reply::Text(format!("id={id} addr={address} name={name} db={database} resp={protocol}\n")))
 }
 
@@ -143,6 +156,39 @@ pub fn client_switch(arguments: &mut Arguments, _: &mut Session) -> CommandResul
         Some("ON" | "OFF") => Ok(Reply::OK),
         _ => Err(CommandError::Syntax),
     }
+}
+
+pub fn client_reply(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
+    session.muted_replies = match arguments.keyword().as_deref() {
+        Some("ON") => 0,
+        Some("SKIP") => session.muted_replies.max(2),
+        Some("OFF") => u64::MAX,
+        _ => return Err(CommandError::Syntax),
+    };
+    Ok(Reply::OK)
+}
+
+pub fn client_unblock(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let id = arguments.bytes()?;
+    let reply = match (arguments.keyword().as_deref(), arguments.rest()) {
+        (None | Some("TIMEOUT"), []) => Reply::NullArray,
+        (Some("ERROR"), []) => Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()),
+        (_, []) => return Err(CommandError::other("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        _ => return Err(arguments.subcommand_error()),
+    };
+    let target = find_connection(parse_integer(id)?.cast_unsigned(), session)?;
+    Ok(Task::new(Scope::AfterKeys, async move {
+        Ok(Reply::Integer(target.is_some_and(|inbox| inbox.unblock(reply)).into()))
+    }))
+}
+
+/// A connection to this node. One of another user needs the admin permission.
+pub(super) fn find_connection(id: u64, session: &Session) -> CommandResult<Option<Arc<Inbox>>> {
+    let found = session.client.channel.shared.connections.get(id);
+    if found.as_ref().is_some_and(|inbox| inbox.lock().user.as_deref() != session.caller().name()) {
+        session.caller().may(Need::All(Right::Admin))?;
+    }
+    Ok(found)
 }
 
 fn parse_name(arguments: &mut Arguments) -> CommandResult<Bytes> {

@@ -4,6 +4,7 @@
 //! permissions and returns a [`Task`]. `EXEC` relies on this to validate a whole transaction before any of it runs.
 
 pub mod atomic;
+pub mod config;
 pub mod connection;
 pub mod cross_key;
 pub mod keyspace;
@@ -13,5 +14,7 @@ pub mod pubsub;
 pub mod server;
 pub mod siblings;
 mod task;
+pub mod tracking;
+pub mod wait;
 
 pub use task::{Scope, Task};

@@ -31,6 +31,8 @@ use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
 use super::socket::{Input, Socket};
 use crate::arguments::{memory, weight};
 use crate::commands::{Scope, Task};
+use crate::error::CommandError;
+use crate::execution::forward::CLOSING;
 use crate::execution::{Dispatch, Dispatcher, Plan, Split, Step, push_reply, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
@@ -59,6 +61,9 @@ impl Connection {
             stop: async move { _ = stop.changed().await }.boxed_local(),
             idle_timer: None,
             subscriber: None,
+            protocol: dispatcher.session.protocol,
+            is_subscribed: false,
+            holds_invalidations: false,
             is_finishing: false,
             is_stopping: false,
         };
@@ -70,15 +75,22 @@ impl Connection {
     /// # Errors
     /// If the connection breaks or exceeds a limit.
     pub async fn serve(mut self) -> io::Result<()> {
+        let channel = &self.background.channel;
+        let _registration =
+            channel.shared.connections.register(self.dispatcher.session.client_id(), channel.inbox.clone());
         self.restart_idle_timer();
         self.detect_protocol().await;
         while let Some(words) = self.next_command().await {
             self.pacer.spend(weight(&words));
             let word_bytes = memory(&words);
-            let plan = match self.dispatcher.dispatch(words) {
+            let dispatch = self.dispatcher.dispatch(words);
+            let muted = &mut self.dispatcher.session.muted_replies;
+            (self.background.pipeline.replies.is_muted, *muted) = (*muted > 0, muted.saturating_sub(1));
+            let plan = match dispatch {
                 Dispatch::Planned(plan) => plan,
                 Dispatch::Exclusive(call) => {
                     self.background.until(Pipeline::is_idle).await;
+                    self.background.holds_invalidations = true;
                     self.background.alongside(Box::pin(self.dispatcher.run_exclusive(call))).await
                 }
                 Dispatch::Blocking(call) => match Box::pin(self.block(call)).await {
@@ -104,6 +116,7 @@ impl Connection {
                 Plan::Split(split) => self.start_split(split).await,
                 Plan::Task(task) => self.start_task(task, word_bytes).await,
             }
+            self.background.holds_invalidations = false;
         }
         // A client that is slow to read its last replies is no longer a subscriber.
         self.background.subscriber = None;
@@ -149,18 +162,28 @@ impl Connection {
         self.background.until(Pipeline::is_idle).await;
         let (background, is_cancelled) = (&mut self.background, Cell::new(false));
         let buffer_bytes_max = self.dispatcher.session.client.reply_bytes_max() / 2;
+        background.channel.inbox.lock().is_blocked = true;
         let result = {
             let mut blocked = pin!(run_blocking(call, &mut self.dispatcher.session, &is_cancelled));
             poll_fn(|cx| {
                 background.socket.read_ahead(cx, buffer_bytes_max);
                 background.poll(cx);
-                is_cancelled.set(background.socket.is_input_closed);
+                is_cancelled.set(background.socket.is_input_closed || !background.channel.inbox.lock().is_blocked);
                 let result = blocked.as_mut().poll(cx);
                 background.channel.flush();
                 result
             })
             .await
         };
+        let mut inbox = self.background.channel.inbox.lock();
+        inbox.is_blocked = false;
+        if let Some(reply) = inbox.interruption.take().filter(|_| !self.background.socket.is_input_closed) {
+            return Some(if result == Err(CommandError::Coded(CLOSING.into())) {
+                reply
+            } else {
+                result.unwrap_or_else(Reply::from)
+            });
+        }
         // Further buffered pops would consume elements for a client that is gone.
         self.dispatcher.is_closing |= result.is_err() && is_cancelled.get();
         (!self.dispatcher.is_closing || self.background.is_stopping).then(|| result.unwrap_or_else(Reply::from))
@@ -175,12 +198,14 @@ impl Connection {
             Poll::Ready(())
         })
         .await;
+        self.follow_subscriptions();
         reply
     }
 
     fn follow_subscriptions(&mut self) {
-        let protocol = self.dispatcher.session.protocol;
-        self.background.subscriber = self.dispatcher.mailbox().map(|mailbox| (mailbox.clone(), protocol));
+        self.background.subscriber = self.dispatcher.mailbox().cloned();
+        (self.background.protocol, self.background.is_subscribed) =
+            (self.dispatcher.session.protocol, self.dispatcher.is_subscribed());
     }
 
     /// Connection pools stay idle indefinitely, so only unauthenticated clients time out.
@@ -267,7 +292,11 @@ struct Background {
     channel: Arc<Channel>,
     stop: LocalBoxFuture<'static, ()>,
     idle_timer: Option<Pin<Box<Sleep>>>,
-    subscriber: Option<(Arc<Mailbox>, protocol::Protocol)>,
+    subscriber: Option<Arc<Mailbox>>,
+    protocol: protocol::Protocol,
+    is_subscribed: bool,
+    /// Set while a command runs whose reply has no place in the pipeline yet. Invalidations must follow that reply.
+    holds_invalidations: bool,
     /// The main loop has ended.
     is_finishing: bool,
     /// The input was closed because the node is stopping.
@@ -285,6 +314,11 @@ impl Background {
         }
         self.pipeline.poll(cx);
         self.deliver(cx);
+        let has_invalidations = self.channel.inbox.poll(cx.waker()) && !self.holds_invalidations;
+        let is_backlogged = has_invalidations && self.pipeline.is_backlogged();
+        if has_invalidations && !is_backlogged {
+            self.deliver_invalidations();
+        }
         self.channel.flush();
         let message_bytes_max = self.channel.node.config.node.limits.message_bytes_max as usize;
         // Only replies that exceed their reservations get this far: those of scripts, and siblings.
@@ -295,23 +329,46 @@ impl Background {
         if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
             self.socket.read_ahead(cx, message_bytes_max / 2);
         }
+        if is_backlogged && !self.pipeline.is_backlogged() {
+            cx.waker().wake_by_ref();
+        }
         is_sent
     }
 
     /// Moves published messages and confirmations into the replies.
     fn deliver(&mut self, cx: &mut Context) {
-        let Some((mailbox, protocol)) = &self.subscriber else { return };
+        let Some(mailbox) = &self.subscriber else { return };
         let (replies, limits) = (&mut self.pipeline.replies, &self.channel.node.config.node.limits);
         let push = |event: Event| {
             let fits =
                 !matches!(event, Event::Message { .. }) || replies.bytes() <= limits.link_queue_bytes_max as usize;
             if fits {
-                replies.push(push_reply(event), *protocol);
+                replies.push(push_reply(event), self.protocol);
             }
             fits
         };
         if !mailbox.take(cx.waker()).is_some_and(|events| events.into_iter().all(push)) {
             self.socket.fail(io::Error::other("its unread messages exceed limits.link_queue_bytes_max"));
+        }
+    }
+
+    /// In RESP2, only a subscriber can tell them from replies.
+    fn deliver_invalidations(&mut self) {
+        let (pending, is_resp3) = (self.channel.inbox.take_invalidations(), self.protocol == protocol::Protocol::Resp3);
+        let mut push = |head: &[&str], body| {
+            let parts = head.iter().map(|text| Reply::text(*text)).chain([body]);
+            self.pipeline.replies.push(Reply::Push(parts.collect()), self.protocol);
+        };
+        if let Some(id) = pending.broken_redirect.filter(|_| is_resp3) {
+            push(&["tracking-redir-broken"], Reply::Integer(id.cast_signed()));
+        }
+        if (pending.covers_all || !pending.names.is_empty()) && (is_resp3 || self.is_subscribed) {
+            let names = if pending.covers_all {
+                Reply::Null
+            } else {
+                Reply::Array(pending.names.into_iter().map(Reply::Bulk).collect())
+            };
+            push(if is_resp3 { &["invalidate"] } else { &["message", "__redis__:invalidate"] }, names);
         }
     }
 

@@ -13,7 +13,7 @@ use crate::table::Join;
 /// Whether a reply has so many elements that it should pass through [`encode_on_worker`].
 pub fn is_slow_to_encode(reply: &Reply) -> bool {
     const WEIGHT_MAX: usize = 1 << 20;
-    matches!(reply, Reply::Array(_) | Reply::Set(_) | Reply::Pairs(_) | Reply::PairList(_))
+    matches!(reply, Reply::Array(_) | Reply::Set(_) | Reply::Pairs(_) | Reply::PairList(_) | Reply::NestedPairs(_))
         && reply.weight() > WEIGHT_MAX
 }
 
@@ -33,6 +33,7 @@ pub struct Ticket {
     command: u64,
     part: usize,
     pub protocol: Protocol,
+    is_muted: bool,
 }
 
 impl Ticket {
@@ -55,6 +56,8 @@ enum Slot {
 pub struct Replies {
     /// Ready for the socket.
     pub output: Output,
+    /// The replies to the next commands are dropped. Pushes are not.
+    pub is_muted: bool,
     slots: VecDeque<Slot>,
     first_command: u64,
     slot_bytes: usize,
@@ -63,7 +66,14 @@ pub struct Replies {
 
 impl Replies {
     pub fn new(reply_bytes_max: usize) -> Replies {
-        Replies { output: Output::default(), slots: VecDeque::new(), first_command: 0, slot_bytes: 0, reply_bytes_max }
+        Replies {
+            output: Output::default(),
+            is_muted: false,
+            slots: VecDeque::new(),
+            first_command: 0,
+            slot_bytes: 0,
+            reply_bytes_max,
+        }
     }
 
     /// The number of commands whose replies are not in `output` yet. Consecutive pushed replies count once.
@@ -76,6 +86,9 @@ impl Replies {
     }
 
     pub fn push(&mut self, reply: Reply, protocol: Protocol) {
+        if self.is_muted && !matches!(reply, Reply::Push(_)) {
+            return;
+        }
         // A slot for each small message would take many times the memory that is counted.
         if let Some(Slot::Done(held_back)) = self.slots.back_mut() {
             self.slot_bytes -= held_back.len();
@@ -85,7 +98,7 @@ impl Replies {
             return;
         }
         let ticket = self.reserve(protocol);
-        self.complete(ticket, reply);
+        self.complete(Ticket { is_muted: false, ..ticket }, reply);
     }
 
     pub fn reserve(&mut self, protocol: Protocol) -> Ticket {
@@ -127,6 +140,7 @@ impl Replies {
             }
             Slot::Done(_) => unreachable!("each ticket is completed once"),
         };
+        let reply = if ticket.is_muted { Reply::Encoded(bytes::Bytes::new()) } else { reply };
         if index > 0 {
             let mut held_back = Output::default();
             held_back.push(reply, ticket.protocol);
@@ -147,7 +161,7 @@ impl Replies {
     fn add_slot(&mut self, slot: Slot, protocol: Protocol) -> Ticket {
         let command = self.first_command + self.slots.len() as u64;
         self.slots.push_back(slot);
-        Ticket { command, part: 0, protocol }
+        Ticket { command, part: 0, protocol, is_muted: self.is_muted }
     }
 
     fn index(&self, ticket: Ticket) -> usize {

@@ -1,4 +1,4 @@
-//! Blocking pops. The connection repeats the non-blocking form of the command when one of its keys is
+//! Blocking commands. The connection repeats the non-blocking form of the command when one of its keys is
 //! [woken](kv_node::redis::waiters). Only these attempts remove elements, so a cancelled wait consumes nothing.
 
 use std::cell::Cell;
@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::collection::Kind;
+use kv_core::collection::{Collection, Kind};
 use kv_core::key::Key;
 use kv_node::env::now;
 use kv_node::redis::waiters::Waiter;
@@ -21,11 +21,12 @@ use super::runner::run;
 use super::scripts::StagedScripts;
 use super::step::{KeyCall, Step};
 use crate::arguments::weight;
+use crate::commands::wait::wait;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::program::Mode;
 use crate::store::{Client, only_reply, unexpected_answer};
-use crate::table::Call;
+use crate::table::{Call, Flag};
 
 /// Finds elements that arrive without a wake-up: from a restore, a repair or a move that was abandoned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,7 +44,11 @@ enum Outcome {
 }
 
 /// Runs a blocking command. The caller sets `is_cancelled`, and polls again, once the client or the node is gone.
-pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
+pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
+    let cancelled = || poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending });
+    if call.command.has(Flag::Waits) {
+        return wait(call.arguments(), &session.client, cancelled()).await;
+    }
     let Some((names, timeout)) = call.blocking()? else { return pop(call, session).await };
     let (client, deadline) = (session.client.clone(), timeout.and_then(|timeout| now().checked_add(timeout)));
     if weight(&names) + names.len() * KEY_OVERHEAD_BYTES > client.limits().message_bytes_max as usize {
@@ -53,6 +58,9 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
     let grace = client.node().config.node.timing.request_timeout();
     let deferred_deadline = deadline.map(|deadline| deadline.checked_add(grace).unwrap_or(deadline));
     let keys = Vec::from_iter(names.into_iter().map(|name| client.key(name)));
+    if call.command.name == "xread" {
+        resolve_last_ids(&mut call, &keys, &client.with_majority_reads()).await?;
+    }
     let (mut waiter, mut was_empty) = (client.node().redis.waiters.register(keys.iter().cloned(), kind(&call)), false);
     loop {
         if client.is_transactional() {
@@ -63,7 +71,10 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
         }
         // A pop has an unknown outcome if its primary crashes. Unless a push was announced, read the keys first.
         let reads_first = !waiter.begin_attempt() && was_empty;
-        let outcome = attempt(&call, &keys, &waiter, reads_first, session).await;
+        let outcome = match kind(&call) {
+            Kind::Stream => read_streams(&call, &keys, was_empty, session).await,
+            _ => attempt(&call, &keys, &waiter, reads_first, session).await,
+        };
         was_empty = matches!(outcome, Ok(Outcome::Empty));
         let (deadline, failure) = match outcome.unwrap_or_else(|error| Outcome::Reply(error.into())) {
             Outcome::Empty => {
@@ -80,7 +91,7 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
         loop {
             tokio::select! {
                 biased;
-                () = poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending }) => {
+                () = cancelled() => {
                     return Err(CommandError::Coded(forward::CLOSING.into()));
                 }
                 () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => {
@@ -88,12 +99,55 @@ pub async fn run_blocking(call: Call, session: &mut Session, is_cancelled: &Cell
                 }
                 () = waiter.woken() => break,
                 () = sleep(if was_empty { RECHECK_INTERVAL } else { RETRY_DELAY }) => {
-                    if !was_empty || waiter.is_oldest() {
+                    if !was_empty || kind(&call) == Kind::Stream || waiter.is_oldest() {
                         break;
                     }
                 }
             }
         }
+    }
+}
+
+/// Replaces each `$` with the stream's last ID, so that every attempt waits for the same entries.
+async fn resolve_last_ids(call: &mut Call, keys: &[Key], client: &Client) -> CommandResult<()> {
+    for (id, key) in call.words.iter_mut().rev().zip(keys.iter().rev()).filter(|(id, _)| *id == "$") {
+        let snapshot = client.get(key).await?;
+        let root = snapshot.values.first().filter(|_| snapshot.type_name() == Some(Kind::Stream.name()));
+        let stream = root.map(|root| Collection::decode(&root.bytes, || None)).transpose()?;
+        *id = stream.map(|stream| stream.stream_header().last_id).unwrap_or_default().to_string().into();
+    }
+    Ok(())
+}
+
+async fn read_streams(call: &Call, keys: &[Key], has_waited: bool, session: &mut Session) -> CommandResult<Outcome> {
+    authorize(call, session)?;
+    // A stale replica could miss the entry that caused the wake-up.
+    let session = &mut session.clone();
+    if has_waited {
+        session.client = session.client.with_majority_reads().into();
+    }
+    let mut reply = pop(call.clone(), session).await?;
+    // One key of another type must not hide the entries of the others.
+    if has_waited && is_stream_missing(&reply) && (keys.len() == 1 || call.command.name != "xread") {
+        let mut is_deleted = false;
+        for key in keys {
+            is_deleted |= session.client.get(key).await?.type_name() != Some(Kind::Stream.name());
+        }
+        reply = stream_missing_reply(call, is_deleted);
+    }
+    Ok(if reply == Reply::NullArray { Outcome::Empty } else { Outcome::Reply(reply) })
+}
+
+pub fn is_stream_missing(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("NOGROUP") || text.starts_with("WRONGTYPE"))
+}
+
+/// For a command whose stream or group has gone while it waited. `XREAD` keeps waiting.
+pub fn stream_missing_reply(call: &Call, is_deleted: bool) -> Reply {
+    match call.command.name {
+        "xread" => Reply::NullArray,
+        _ if is_deleted => Reply::Error("UNBLOCKED the stream key no longer exists".into()),
+        _ => Reply::Error("NOGROUP the consumer group this client was blocked on no longer exists".into()),
     }
 }
 
@@ -127,12 +181,20 @@ async fn attempt(
 }
 
 pub fn kind(call: &Call) -> Kind {
-    if call.command.name.starts_with("bz") { Kind::SortedSet } else { Kind::List }
+    match call.command.name.as_bytes() {
+        [b'x', ..] => Kind::Stream,
+        [b'b', b'z', ..] => Kind::SortedSet,
+        _ => Kind::List,
+    }
 }
 
 /// The same command with only one of the `key_count` keys that it waits for.
 pub fn narrow(call: &Call, key: &Bytes, key_count: usize) -> Call {
     let words = match &call.words[..] {
+        words if let Some(read) = call.stream_read() => {
+            let id = &read.ids[read.keys.iter().position(|other| other == key).unwrap_or(0)];
+            [&words[..words.len() - 2 * key_count], &[key.clone(), id.clone()]].concat()
+        }
         [name, timeout, _, rest @ ..] if call.command.name.ends_with("mpop") => {
             [&[name.clone(), timeout.clone(), "1".into(), key.clone()], &rest[key_count..]].concat()
         }

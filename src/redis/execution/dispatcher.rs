@@ -13,6 +13,7 @@ use super::scripts::{StagedScripts, needs_peers, prefetch};
 use super::subscriptions::Subscriptions;
 use super::transaction::Transaction;
 use super::watch::WatchedKeys;
+use crate::commands::tracking::tracking;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::table::{self, Call, Control, Flag, Handler};
@@ -66,12 +67,19 @@ impl Dispatcher {
         }
     }
 
+    pub fn is_subscribed(&self) -> bool {
+        self.subscriptions.as_ref().is_some_and(|all| !all.is_empty())
+    }
+
     pub fn mailbox(&self) -> Option<&Arc<Mailbox>> {
         self.subscriptions.as_ref().map(|subscriptions| &subscriptions.mailbox)
     }
 
     pub fn dispatch(&mut self, words: Vec<Bytes>) -> Dispatch {
         self.is_closing |= words.first().is_some_and(|name| is_http(name));
+        if let (left @ 1.., None) = (self.session.caching_exceptions(), &self.transaction) {
+            self.session.set_caching_exceptions(left - 1);
+        }
         let accepted = table::resolve(words).and_then(|call| self.accept(call));
         accepted.unwrap_or_else(|error| Dispatch::Planned(self.reject(error).into()))
     }
@@ -79,6 +87,7 @@ impl Dispatcher {
     pub async fn run_exclusive(&mut self, call: Call) -> Plan {
         let result = match call.command.handler {
             Handler::Control(Control::Exec) => self.exec().await.map(Plan::Reply),
+            Handler::Control(Control::Tracking) => tracking(call.arguments(), &mut self.session).await.map(Plan::Reply),
             Handler::Control(Control::Watch) => {
                 self.watched.watch(&self.session.client, call.arguments().rest()).await.map(Plan::Reply)
             }
@@ -121,7 +130,7 @@ impl Dispatcher {
     fn accept(&mut self, call: Call) -> CommandResult<Dispatch> {
         let control = if let Handler::Control(control) = call.command.handler { Some(control) } else { None };
         if self.session.protocol == Protocol::Resp2
-            && self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
+            && self.is_subscribed()
             && !matches!(
                 control,
                 Some(Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Quit | Control::Reset)
@@ -137,7 +146,7 @@ impl Dispatcher {
         if let Some(control) = control {
             return self.control(control, call);
         }
-        if call.command.has(Flag::Blocks) {
+        if call.blocks() || call.command.has(Flag::Waits) {
             return Ok(Dispatch::Blocking(call));
         }
         if needs_peers(&call, self.session.node()) {
@@ -168,8 +177,8 @@ impl Dispatcher {
         let reply = |reply| Ok(Dispatch::Planned(Plan::Reply(reply)));
         let error = |message| reply(CommandError::other(message).into());
         match (control, self.transaction.is_some()) {
-            (Control::Exec, _) | (Control::Watch, false) => return Ok(Dispatch::Exclusive(call)),
-            (Control::Subscribe(_) | Control::Unsubscribe(_), true) => {
+            (Control::Exec, _) | (Control::Watch | Control::Tracking, false) => return Ok(Dispatch::Exclusive(call)),
+            (Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Tracking, true) => {
                 return Err(CommandError::other("Command not allowed inside a transaction"));
             }
             (Control::Subscribe(_) | Control::Unsubscribe(_), false) => {

@@ -157,6 +157,10 @@ pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<C
     match call.command.handler {
         Handler::Stateless(_) => return Ok(call),
         _ if let [Flag::Publishes(_)] = call.command.flags => return Ok(call),
+        _ if call.stream_read().is_some_and(|read| read.blocks) => {
+            let name = words[0].escape_ascii();
+            return Err(CommandError::other(format!("{name} command is not allowed with BLOCK option from scripts")));
+        }
         // Redis 7.0 allows only two of the blocking commands.
         _ if call.command.has(Flag::Blocks) && !matches!(call.command.name, "blmpop" | "bzmpop") => {
             return Err(not_allowed);
@@ -175,7 +179,7 @@ fn call_from_script(words: &[Bytes], script: &Script, entry: &mut Entry, publish
     if let [Flag::Publishes(kind)] = call.command.flags {
         return published.add(*kind, words);
     }
-    if call.keys().any(|key| script.key.as_ref() != Some(key)) {
+    if call.reads_any_key() || call.keys().any(|key| script.key.as_ref() != Some(key)) {
         let advice = transactions_advice(b"BUCKET");
         return Err(CommandError::other(format!(
             "a script may access only KEYS[1], because keys live on different nodes; {advice}"

@@ -7,16 +7,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, pending, ready};
 use kv_core::access::{Need, Right};
+use kv_core::collection::Kind;
 use kv_core::{allowance, msgpack};
 use kv_lua::{self as lua, Budget, Invocation};
 use kv_node::redis::broker;
 use kv_node::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
-use kv_transactions::state::{Abort, Progress, Transaction, WatchToken};
+use kv_transactions::state::{Abort, EventFilter, Progress, Transaction, WatchToken};
 use kv_wire::redis::TopicKind;
 
-use super::blocking::{kind, narrow};
+use super::blocking::{is_stream_missing, kind, narrow, stream_missing_reply};
 use super::interpreter::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script};
 use super::join::Joiner;
 use super::plan::check_keys;
@@ -27,9 +28,10 @@ use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
 use crate::error::{CommandError, CommandResult};
+use crate::semantics::events::Executed;
 use crate::store::group::{RECEIVERS, StepKind, parse_step};
 use crate::store::program::malformed;
-use crate::table::{self, Access, Call, Flag, Handler, Join};
+use crate::table::{self, Access, Call, Command, Flag, Handler, Join};
 
 /// See [`kv_transactions::state::Execute`]. The context holds the user's grants, unless it is unrestricted.
 ///
@@ -61,6 +63,11 @@ pub fn execute(
                 strings::put_with(out, |out| reply.encode(protocol, out));
             }
         }
+        Some((StepKind::EventFilter, _, mut new)) => {
+            let filter = step_run.database.transaction.event_filter();
+            *filter = new.next().and_then(|text| EventFilter::parse(&text)).unwrap_or(*filter);
+            out.put_slice(filter.to_string().as_bytes());
+        }
         None => Reply::from(CommandError::from(malformed("unknown step"))).encode(Protocol::Resp2, out),
     }
     step_run.database.abort.map_or(Ok(progress), Err)
@@ -76,9 +83,14 @@ impl StepRun<'_> {
     /// Only a command outside of a transaction or script can block.
     fn alone(&mut self, call: Call, protocol: Protocol, progress: &mut Progress) -> CommandResult {
         let Some((keys, _)) = call.blocking()? else { return self.command(call, protocol) };
-        let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.as_ref());
-        let call = ready_key.map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
-        match run(&mut self.database, call)? {
+        let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.clone());
+        let call = ready_key.as_ref().map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
+        let mut reply = run(&mut self.database, call.clone()).unwrap_or_else(Reply::from);
+        if let Some(key) = ready_key.filter(|_| kind == Kind::Stream && is_stream_missing(&reply)) {
+            let record = self.database.access(|transaction| transaction.get(&key))?;
+            reply = stream_missing_reply(&call, record.is_none_or(|record| record.value.type_name() != kind.name()));
+        }
+        match reply {
             Reply::Null | Reply::NullArray => {
                 *progress = Progress::Blocked(keys, kind);
                 Ok(Reply::NullArray)
@@ -167,6 +179,9 @@ fn publish(database: &mut Database, kind: TopicKind, words: &[Bytes]) -> Command
 }
 
 fn run(database: &mut Database, call: Call) -> CommandResult {
+    if database.transaction.is_tracking() && call.command.access == Access::Read {
+        database.access(|transaction| transaction.track(call.keys()))?;
+    }
     let result = run_unchecked(database, call);
     if let Err(CommandError::Page(error)) = &result {
         database.abort.get_or_insert(error.clone().into());
@@ -181,12 +196,17 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
         let mut values = call.words.iter().step_by(2).skip(1).filter(|_| join == Join::Any);
         values.try_for_each(|value| database.settings.limits.check_value(value, None))?;
     }
+    let whole = call.command;
+    if let Handler::Multi(function) = whole.handler {
+        let keyspace = WholeBucket(RefCell::new(database), whole);
+        return function(call.arguments(), &keyspace).now_or_never().expect("this keyspace never waits");
+    }
     match decompose(call)? {
-        Decomposed::One(name, call) => database.with_entry(&name, |entry| call.apply(entry)),
+        Decomposed::One(name, call) => apply(database, &name, &call, whole),
         Decomposed::Many(split) => {
             let (join, mut joiner, mut bytes) = (split.join, Joiner::new(split.join, split.len()), 0);
             for (part, (name, call)) in split.enumerate() {
-                let reply = database.with_entry(&name, |entry| call.apply(entry)).unwrap_or_else(Reply::from);
+                let reply = apply(database, &name, &call, whole).unwrap_or_else(Reply::from);
                 bytes += if let Reply::Bulk(value) = &reply { value.len() } else { 0 };
                 if bytes > database.settings.bytes_max {
                     return Err(CommandError::ReplyTooLarge);
@@ -201,22 +221,38 @@ fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
         Decomposed::Other(call) => match (call.command.handler, call.command.atomic) {
             (_, Some(function)) => function(&mut call.arguments(), database),
             (Handler::Stateless(function), _) => function(&mut call.arguments(), database.transaction.now_ms()),
-            (Handler::Multi(function), _) => {
-                let keyspace = WholeBucket(RefCell::new(database));
-                function(call.arguments(), &keyspace).now_or_never().expect("this keyspace never waits")
-            }
+
             _ => Err(CommandError::other(NOT_IN_SCRIPTS)),
         },
     }
 }
 
-struct WholeBucket<'a, 't>(RefCell<&'a mut Database<'t>>);
+/// Runs a single-key command that is part of `whole`, and publishes its keyspace notifications.
+fn apply(database: &mut Database, name: &Bytes, call: &KeyCall, whole: &Command) -> CommandResult {
+    if database.transaction.event_filter().is_empty() {
+        return database.with_entry(name, |entry| call.apply(entry));
+    }
+    let mut events = vec![];
+    let reply = database.with_entry(name, |entry| {
+        let (old_type, reply) = (entry.peek()?.map(|record| record.value.type_name()), call.apply(entry)?);
+        let (command, arguments) = (call.command.name, call.arguments());
+        events = Executed { command, whole: whole.name, arguments, reply: &reply, old_type }.events(entry);
+        events.extend((old_type.is_none() && whole.access == Access::Read).then(|| (b'm', "keymiss".into())));
+        Ok(reply)
+    })?;
+    events.iter().try_for_each(|(class, event)| database.notify(*class, event, name)).map(|()| reply)
+}
+
+struct WholeBucket<'a, 't>(RefCell<&'a mut Database<'t>>, &'static Command);
 
 impl Keyspace for WholeBucket<'_, '_> {
     fn run(&self, name: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult> {
-        let result =
-            self.0.borrow_mut().with_entry(name, |entry| KeyCall::named(command.as_bytes(), arguments)?.apply(entry));
-        ready(result).boxed_local()
+        let call = KeyCall::named(command.as_bytes(), arguments).map_err(CommandError::from);
+        ready(call.and_then(|call| apply(&mut self.0.borrow_mut(), name, &call, self.1))).boxed_local()
+    }
+
+    fn is_transactional(&self) -> bool {
+        true
     }
 
     fn workers(&self) -> Option<&Workers> {

@@ -25,7 +25,7 @@ pub fn task(function: MultiFunction, call: Call, session: &mut Session) -> Task 
     // Replacing a destination that is also a source would discard the writes made since it was read.
     let stored = keys.split_first().filter(|_| call.command.has(Flag::Stores));
     let held = stored.and_then(|(destination, sources)| sources.contains(destination).then(|| destination.clone()));
-    Task::new(Scope::Keys(keys), async move {
+    Task::new(if call.reads_any_key() { Scope::AllKeys } else { Scope::Keys(keys) }, async move {
         let run = async |client: &Client| function(call.arguments(), &Cluster { client, call_id }).await;
         match held {
             Some(key) => client.holding(&key, run).await,
@@ -47,7 +47,9 @@ impl Keyspace for Cluster<'_> {
             if !step.is_read_only() {
                 return self.client.write_part(&key, command, arguments).await;
             }
-            only_reply(run(self.client, &key, std::iter::once(&step), Mode::Atomic).await?)
+            // A stale replica could deny a group that was just created.
+            let majority = (command == "kv.xcheck").then(|| self.client.with_majority_reads());
+            only_reply(run(majority.as_ref().unwrap_or(self.client), &key, std::iter::once(&step), Mode::Atomic).await?)
         })
     }
 

@@ -64,6 +64,9 @@ pub fn check_keys<'a, E>(
         Access::Write if !has_reading_option(call, setting) => &[Right::Write],
         _ => &[Right::Write, Right::Read],
     };
+    if call.reads_any_key() {
+        may(Need::Bucket(Right::Read, bucket))?;
+    }
     let (stores, moves) = (call.command.has(Flag::Stores), call.command.has(Flag::Moves));
     call.keys().enumerate().try_for_each(|(index, name)| {
         let rights: &[Right] = match index {
@@ -119,9 +122,9 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Handler::Scripting(Scripting::Exists) => scripts.exists(arguments.rest(), session.node()),
         Handler::Scripting(Scripting::Flush) => scripts.flush(arguments)?,
         Handler::Scripting(Scripting::Kill) => Reply::Error("NOTBUSY No scripts in execution right now.".into()),
-        Handler::Introspection(subcommand) => introspect(Some(subcommand), arguments.rest())?,
+        Handler::Introspection(subcommand) => introspect(Some(subcommand), &call)?,
         // `COMMAND` is the only container that is valid without a subcommand.
-        Handler::Container(_) => introspect(None, &[])?,
+        Handler::Container(_) => introspect(None, &call)?,
         // Only a queued `UNWATCH` gets here, and `EXEC` clears the watched keys anyway.
         Handler::Control(_) => Reply::OK,
         Handler::Key(_) | Handler::PerKey(..) => unreachable!("key commands always decompose"),

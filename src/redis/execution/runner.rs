@@ -69,7 +69,7 @@ pub async fn run(
 }
 
 fn is_light(step: &Step) -> bool {
-    matches!(step, Step::Command(call) if call.argument_count() <= LIGHT_ARGUMENTS_MAX)
+    matches!(step, Step::Command(call) if call.arguments().len() <= LIGHT_ARGUMENTS_MAX)
 }
 
 /// Tries this node's pages first. Steps that need only the root of a collection succeed on any node.

@@ -7,7 +7,7 @@ use kv_core::request::Failure;
 use super::one_key;
 use crate::arguments::{Arguments, weight};
 use crate::error::{CommandError, CommandResult};
-use crate::semantics::{Entry, sorted_sets};
+use crate::semantics::{Entry, geo, sorted_sets};
 use crate::store::program::{ScriptCall, WireStep, malformed};
 use crate::table::{self, Access, Call, Command, Flag, Handler, Join};
 
@@ -51,8 +51,8 @@ impl KeyCall {
         result
     }
 
-    pub fn argument_count(&self) -> usize {
-        self.arguments.len()
+    pub fn arguments(&self) -> &[Bytes] {
+        &self.arguments
     }
 
     pub fn to_wire(&self) -> Vec<Bytes> {
@@ -98,7 +98,11 @@ impl Step {
     pub fn is_mergeable(&self) -> bool {
         match self {
             Step::Command(KeyCall { command, arguments }) if command.has(Flag::MergesUnconditionally) => {
-                if command.name == "zadd" { !sorted_sets::is_conditional(arguments) } else { arguments.is_empty() }
+                match command.name {
+                    "zadd" => !sorted_sets::is_conditional(arguments),
+                    "geoadd" => !geo::is_conditional(arguments),
+                    _ => arguments.is_empty(),
+                }
             }
             Step::Command(call) if call.command.has(Flag::Merges) => true,
             _ => self.is_read_only(),
@@ -152,7 +156,7 @@ pub fn decompose(mut call: Call) -> CommandResult<Decomposed> {
             let key = call.words.drain(..=first).next_back().unwrap_or_default();
             Decomposed::One(key, KeyCall { command, arguments: call.words })
         }
-        Handler::Multi(_) => {
+        Handler::Multi(_) if !call.reads_any_key() => {
             let only_key = call.keys().next().filter(|first| call.keys().all(|key| key == *first)).cloned();
             match only_key {
                 Some(key) => Decomposed::One(key, KeyCall { command, arguments: call.words.split_off(1) }),

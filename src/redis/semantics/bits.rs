@@ -6,7 +6,7 @@ use kv_resp::Reply;
 
 use super::entry::Entry;
 use super::strings::{length, resolve_range};
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 
 pub fn getbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -45,6 +45,35 @@ pub fn bitcount(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let count = count_ones(value, &bits);
     entry.charge(bits.len() / 8);
     Ok(Reply::count(count))
+}
+
+pub fn bitpos(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let wanted @ 0..=1 = arguments.integer()? else {
+        return Err(CommandError::other("The bit argument must be 1 or 0."));
+    };
+    let Some(value) = entry.string()?.cloned() else { return Ok(Reply::Integer(-wanted)) };
+    let start = match arguments.rest().len() {
+        0 => 0,
+        1..=3 => arguments.integer()?,
+        _ => return Err(CommandError::Syntax),
+    };
+    let (end, unit) = (arguments.optional(), arguments.keyword());
+    let unit = match unit.as_deref() {
+        None | Some("BYTE") => 8,
+        Some("BIT") => 1,
+        Some(_) => return Err(CommandError::Syntax),
+    };
+    let units = value.len() * 8 / unit;
+    let [start, last] = [start, end.map_or(Ok(-1), |end| parse_integer(end))?].map(|at| at.max(-(units as i64)));
+    let Some(range) = resolve_range(units, start, last) else { return Ok(Reply::Integer(-1)) };
+    let (bits, other) = (range.start * unit..range.end * unit, if wanted == 1 { 0 } else { 0xff });
+    entry.charge(bits.len() / 8);
+    let candidates = (bits.start / 8..bits.end.div_ceil(8)).filter(|index| value[*index] != other);
+    let found = candidates
+        .flat_map(|index| index * 8..index * 8 + 8)
+        .find(|at| bits.contains(at) && (value[at / 8] ^ other) & 0x80 >> (at % 8) != 0);
+    // Unless the range has an end, the string continues with zeros.
+    Ok(found.or((wanted == 0 && end.is_none()).then_some(bits.end)).map_or(Reply::Integer(-1), Reply::count))
 }
 
 /// The index of a bit's byte, and its mask.

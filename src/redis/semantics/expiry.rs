@@ -36,9 +36,13 @@ impl TimeFormat {
     }
 
     /// `None` on overflow. Times before 1970 become 0.
-    fn resolve(self, time: i64, now_ms: u64) -> Option<u64> {
+    pub(super) fn resolve(self, time: i64, now_ms: u64) -> Option<u64> {
         let at = time.checked_mul(self.unit_ms)?.checked_add_unsigned(self.origin_ms(now_ms))?;
         Some(u64::try_from(at).unwrap_or(0))
+    }
+
+    pub(super) fn rounded_up(self, at_ms: u64, now_ms: u64) -> i64 {
+        at_ms.saturating_sub(self.origin_ms(now_ms)).div_ceil(self.unit_ms.cast_unsigned()).cast_signed()
     }
 
     fn origin_ms(self, now_ms: u64) -> u64 {
@@ -75,7 +79,7 @@ pub fn persist(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
 
 /// The options of `EXPIRE`.
 #[derive(Clone, Copy, Debug, Default)]
-struct Conditions {
+pub(super) struct Conditions {
     nx: bool,
     xx: bool,
     gt: bool,
@@ -103,7 +107,14 @@ impl Conditions {
         Ok(given)
     }
 
-    fn allows(self, current_ms: Option<u64>, new_ms: u64) -> bool {
+    /// `HEXPIRE` takes at most one.
+    pub fn parse_one(arguments: &mut Arguments) -> Conditions {
+        let given = ["NX", "XX", "GT", "LT"].iter().position(|option| arguments.skip_keyword(option));
+        let [nx, xx, gt, lt] = std::array::from_fn(|index| given == Some(index));
+        Conditions { nx, xx, gt, lt }
+    }
+
+    pub fn allows(self, current_ms: Option<u64>, new_ms: u64) -> bool {
         match current_ms {
             None => !self.xx && !self.gt,
             Some(current_ms) => !self.nx && (!self.gt || new_ms > current_ms) && (!self.lt || new_ms < current_ms),

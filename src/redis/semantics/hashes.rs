@@ -16,7 +16,9 @@ pub fn hset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.check_additions(Hash, pairs.iter().rev().map(|[field, value]| (&field[..], value.len())))?;
     entry.update(Hash, |hash| {
         let len = hash.len();
-        pairs.iter().try_for_each(|[field, value]| hash.set_field(field, value).map(drop))?;
+        pairs.iter().try_for_each(|[field, value]| {
+            hash.set_field(field, value).and_then(|_| hash.set_field_expiry(field, None))
+        })?;
         Ok(Reply::count(hash.len() - len))
     })
 }

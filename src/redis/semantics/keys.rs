@@ -1,9 +1,10 @@
 //! Commands for a value of any type.
 
+use kv_core::collection::{Kind, Member};
 use kv_resp::Reply;
 
-use super::entry::{Entry, Primitive, Record};
-use crate::arguments::Arguments;
+use super::entry::{Entry, Primitive, Record, Value};
+use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 
 pub fn type_of(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -33,4 +34,38 @@ pub fn memory_usage(arguments: &mut Arguments, entry: &mut Entry) -> CommandResu
     Ok(entry.peek()?.map_or(Reply::Null, |Record { value, metadata, .. }| {
         Reply::count(entry.name().len() + value.bytes() + metadata.as_deref().map_or(0, <[u8]>::len))
     }))
+}
+
+/// The encoding that Redis 7.0 would choose for a new value with these contents.
+pub fn object_encoding(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    let kind = match entry.peek()?.map(|record| &record.value) {
+        None => return Ok(Reply::Null),
+        Some(Value::String(text)) if parse_integer(text).is_ok() => return Ok(Reply::text("int")),
+        Some(Value::String(text)) => return Ok(Reply::text(if text.len() <= 44 { "embstr" } else { "raw" })),
+        Some(Value::Collection(collection)) => collection.kind(),
+    };
+    entry.read(kind, |collection| {
+        let is_compact = |len_max, fits: fn(&Member) -> bool| -> CommandResult<bool> {
+            Ok(collection.len() <= len_max && collection.members(0..collection.len())?.iter().all(fits))
+        };
+        Ok(Reply::text(match kind {
+            Kind::Hash if is_compact(512, |field| field.name().len().max(field.value().len()) <= 64)? => "listpack",
+            Kind::Set if is_compact(512, |member| parse_integer(member.name()).is_ok())? => "intset",
+            Kind::SortedSet if is_compact(128, |member| member.name().len() <= 64)? => "listpack",
+            Kind::Hash | Kind::Set => "hashtable",
+            Kind::SortedSet => "skiplist",
+            Kind::List => "quicklist",
+            Kind::Stream => "stream",
+        }))
+    })
+}
+
+/// The other subcommands of `OBJECT`. KV shares no values and records no accesses.
+pub fn object_usage(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
+    match arguments.command() {
+        _ if !entry.exists()? => Ok(Reply::Null),
+        "object|refcount" => Ok(Reply::Integer(1)),
+        "object|idletime" => Ok(Reply::Integer(0)),
+        _ => Err(CommandError::other("An LFU maxmemory policy is not selected, access frequency not tracked.")),
+    }
 }

@@ -4,12 +4,17 @@
 //! the entry before it returns an error. It checks its arguments in the same order as Redis, which decides the error
 //! that a command with several mistakes gets.
 
+pub mod bitfields;
 pub mod bits;
 pub mod elements;
 mod entry;
+pub mod events;
 pub mod expiry;
+pub mod field_expiry;
+pub mod geo;
 pub mod glob;
 pub mod hashes;
+pub mod hyperloglog;
 pub mod keys;
 pub mod lists;
 pub mod numbers;
@@ -17,6 +22,7 @@ pub mod ranges;
 pub mod scores;
 pub mod sets;
 pub mod sorted_sets;
+pub mod streams;
 pub mod strings;
 pub mod transfer;
 

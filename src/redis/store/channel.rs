@@ -12,7 +12,7 @@ use std::time::Duration;
 use kv_config::NodeLimits;
 use kv_core::access::Right;
 use kv_core::id::Epoch;
-use kv_core::request::{Answer, Failure, Request};
+use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, Call, OrderedCall};
@@ -22,7 +22,9 @@ use kv_wire::redis::{Constraints, Hold};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::sleep;
 
+use super::connections::{Connections, Inbox};
 use super::cursors::CursorCache;
+use super::writes::RecentWrites;
 
 /// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
 const WINDOW_SLOTS_MAX: u32 = 2048;
@@ -36,6 +38,7 @@ const BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(30);
 /// State that all Redis connections of a node share.
 pub struct Shared {
     pub cursors: CursorCache,
+    pub connections: Connections,
     /// The number of hold tokens issued.
     pub(super) hold_tokens: AtomicU64,
     window: Semaphore,
@@ -50,6 +53,7 @@ impl Shared {
         let window_slots = (limits.calls_in_flight_max / 4).clamp(1, WINDOW_SLOTS_MAX);
         Shared {
             cursors: CursorCache::default(),
+            connections: Connections::default(),
             hold_tokens: AtomicU64::new(0),
             window: Semaphore::new(window_slots as usize),
             window_slots,
@@ -88,6 +92,7 @@ pub struct Channel {
     pub shared: Arc<Shared>,
     /// The event loop that serves the connection.
     pub arbiter: usize,
+    pub inbox: Arc<Inbox>,
     unsent: Mutex<Unsent>,
     /// One for each transactional bucket that the connection has used.
     slots: Mutex<Vec<Arc<Slot>>>,
@@ -99,11 +104,12 @@ struct Unsent {
     causal: Vec<Call>,
     /// The number of ordered calls in the last batch. A pipelining client tends to repeat it.
     last_length: usize,
+    writes: RecentWrites,
 }
 
 impl Channel {
     pub fn new(node: NodeHandle, shared: Arc<Shared>, arbiter: usize) -> Channel {
-        Channel { node, shared, arbiter, unsent: Mutex::default(), slots: Mutex::default() }
+        Channel { node, shared, arbiter, inbox: Arc::default(), unsent: Mutex::default(), slots: Mutex::default() }
     }
 
     pub(super) fn slot(&self, bucket: &[u8]) -> Result<Arc<Slot>, Failure> {
@@ -112,6 +118,15 @@ impl Channel {
             Some(slot) => Ok(slot.clone()),
             None => Ok(slots.push_mut(Transactions::of(&self.node)?.group(bucket)?.slot().into()).clone()),
         }
+    }
+
+    /// The writes that a `WAIT` covers. Every transactional bucket that the connection has used counts as written.
+    pub fn recent_writes(&self) -> RecentWrites {
+        let (mut writes, view) = (lock(&self.unsent).writes.close(), self.node.ring.load());
+        let slots = lock(&self.slots);
+        let buckets = slots.iter().map(|slot| slot.bucket()).filter(|bucket| view.buckets.group(bucket).is_some());
+        writes.quorums.extend(buckets.map(|bucket| (bucket.clone(), None)));
+        writes
     }
 
     /// Sends a request with the next [`Channel::flush`], and sends it again while a node reports overload.
@@ -152,7 +167,10 @@ impl Channel {
             Route::OrderedWith(right) => self.node.admit_with(right, caller, 0, request, slot.clone())?,
             _ => self.node.admit(caller, 0, request, slot.clone())?,
         };
-        let Unsent { ordered, causal, last_length } = &mut *lock(&self.unsent);
+        let Unsent { ordered, causal, last_length, writes } = &mut *lock(&self.unsent);
+        if !matches!(call.request.operation, Operation::Get { .. }) {
+            writes.record(call.request.operation.key(), call.request.options.w);
+        }
         ordered.reserve(std::mem::take(last_length));
         let constraints = Constraints { hold, ..Constraints::default() };
         match route {
@@ -170,7 +188,7 @@ impl Channel {
 
     /// Submits the pending requests as one batch. The connection calls this whenever it has polled its commands.
     pub fn flush(&self) {
-        let Unsent { ordered, causal, last_length } = &mut *lock(&self.unsent);
+        let Unsent { ordered, causal, last_length, .. } = &mut *lock(&self.unsent);
         if !ordered.is_empty() {
             *last_length = ordered.len();
             self.node.submit_ordered(self.arbiter, std::mem::take(ordered));

@@ -15,6 +15,7 @@ use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::env::{Moment, now};
 use kv_node::workers::Workers;
+use kv_transactions::state::tracking::Tracker;
 use kv_wire::compat;
 use kv_wire::list::ListRequest;
 use kv_wire::redis::Hold;
@@ -31,6 +32,7 @@ pub struct Client {
     pub options: Options,
     /// Set within [`Client::holding`].
     pub hold: Option<Hold>,
+    pub tracker: Option<Tracker>,
 }
 
 /// The result of a read.

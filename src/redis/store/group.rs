@@ -23,6 +23,8 @@ pub enum StepKind {
     /// The strings are the watched names with their tokens, and then command steps. Replies one string for each command
     /// after an empty one, or else the only string is the reply of `EXEC`.
     Exec,
+    /// The string, if any, is a new value for `notify-keyspace-events`. Replies the value.
+    EventFilter,
 }
 
 /// Within the reply of an `Exec`, this byte and a position among the messages stand for the reply of `PUBLISH`.
@@ -41,7 +43,7 @@ pub fn put_words(out: &mut BytesMut, kind: StepKind, protocol: Protocol, words: 
 
 pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
     let [kind, protocol] = bytes::Buf::try_get_u16(&mut step).ok()?.to_be_bytes();
-    let kind = *[StepKind::Command, StepKind::Watch, StepKind::Exec].get(usize::from(kind))?;
+    let kind = *[StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter].get(usize::from(kind))?;
     Some((kind, if protocol == Protocol::Resp3 as u8 { Protocol::Resp3 } else { Protocol::Resp2 }, Strings(step)))
 }
 
@@ -61,6 +63,7 @@ impl Client {
         let (slot, began, may_block) = (self.channel.slot(&self.bucket)?, now(), interrupt.is_some());
         let grants = self.caller.grants().map(|grants| rmp_serde::to_vec(&grants)).transpose().map_err(malformed)?;
         let request = Request::new(Language::Redis, grants.unwrap_or_default().into(), steps.freeze());
+        let request = Request { tracker: self.tracker, ..request };
         let result = slot.submit(Submission { request, kind, options: &self.options, deadline: None, interrupt }).await;
         let took = (!may_block).then(|| began.elapsed());
         match &result {

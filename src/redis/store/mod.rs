@@ -3,10 +3,13 @@
 mod channel;
 mod client;
 mod collections;
+pub mod connections;
 mod cursors;
+pub mod feeds;
 pub mod group;
 mod holds;
 pub mod program;
+mod writes;
 
 pub use channel::{Backoff, Channel, Route, Shared};
 pub use client::{Client, Snapshot, bucket_of, unexpected_answer};

@@ -5,33 +5,24 @@ use kv_core::collection::Kind::{Hash, List, Set, SortedSet};
 
 use super::command::Access::{Read, Update};
 use super::command::Flag::{Blocks, Merges, Moves, ReturnsValue, Stores};
-use super::command::Handler::{Key, Multi};
-use super::command::{Command, Flag, Handler};
+use super::command::Handler::Key;
+use super::command::{Command, Flag, Handler, key, multi};
 use crate::commands::multi::algebra::Operation::{Difference, Intersection, Union};
 use crate::commands::multi::algebra::Output::{Count, Reply, Store};
 use crate::commands::multi::{algebra, moves, pops};
+use crate::semantics::expiry::{EX, EXAT, PX, PXAT};
 use crate::semantics::ranges::By;
-use crate::semantics::{elements, hashes, lists, ranges, sets, sorted_sets, transfer};
-
-/// A single-key handler with one more argument.
-macro_rules! key {
-    ($function:path, $extra:expr) => {
-        Key(|arguments, entry| $function(arguments, entry, $extra))
-    };
-}
-
-macro_rules! multi {
-    ($function:path $(, $extra:expr)*) => {
-        Multi(|arguments, keyspace| Box::pin($function(arguments, keyspace $(, $extra)*)))
-    };
-}
+use crate::semantics::{
+    elements, field_expiry, geo, hashes, hyperloglog, lists, ranges, sets, sorted_sets, streams, transfer,
+};
 
 const POP: Handler = multi!(pops::pop);
 const MOVE: Handler = multi!(moves::lmove);
 
 const SCAN_USAGE: &str = "key cursor [MATCH pattern] [COUNT count]";
-const READS_NOTE: &str = "Reads each key atomically, but not all at the same instant.";
-const STORE_NOTE: &str = "Reads the sources, then replaces the destination.";
+const FIELDS_USAGE: &str = "key FIELDS count field [field ...]";
+pub const READS_NOTE: &str = "Reads each key atomically, but not all at the same instant.";
+pub const STORE_NOTE: &str = "Reads the sources, then replaces the destination.";
 const MOVE_NOTE: &str = "Never loses the element; after a failure it may be in both keys.";
 const POP_NOTE: &str = "Tries the keys one after another.";
 
@@ -52,6 +43,39 @@ pub const HASHES: &[Command] = &[
     Command::new("hvals", 2, Read, "key", Key(hashes::hvals)),
     Command::new("hrandfield", -2, Read, "key [count [WITHVALUES]]", key!(elements::random, Hash)),
     Command::new("hscan", -3, Read, SCAN_USAGE, key!(elements::scan, Hash)),
+    Command::new(
+        "hexpire",
+        -6,
+        Update,
+        "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
+        key!(field_expiry::expire, EX),
+    ),
+    Command::new(
+        "hpexpire",
+        -6,
+        Update,
+        "key ms [NX | XX | GT | LT] FIELDS count field [field ...]",
+        key!(field_expiry::expire, PX),
+    ),
+    Command::new(
+        "hexpireat",
+        -6,
+        Update,
+        "key time [NX | XX | GT | LT] FIELDS count field [field ...]",
+        key!(field_expiry::expire, EXAT),
+    ),
+    Command::new(
+        "hpexpireat",
+        -6,
+        Update,
+        "key time [NX | XX | GT | LT] FIELDS count field [field ...]",
+        key!(field_expiry::expire, PXAT),
+    ),
+    Command::new("httl", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, EX)),
+    Command::new("hpttl", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, PX)),
+    Command::new("hexpiretime", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, EXAT)),
+    Command::new("hpexpiretime", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, PXAT)),
+    Command::new("hpersist", -5, Update, FIELDS_USAGE, Key(field_expiry::persist)),
 ];
 
 pub const SETS: &[Command] = &[
@@ -200,6 +224,11 @@ pub const INTERNAL: &[Command] = &[
     Command::new("kv.lreserve", 4, Update, "key id LEFT | RIGHT", Key(transfer::reserve_element)),
     Command::new("kv.sreserve", 4, Update, "key id member", Key(transfer::reserve_member)),
     Command::new("kv.settle", 4, Update, "key id RENEW | CONFIRM | CANCEL", Key(transfer::settle)),
+    Command::new("kv.geodump", -4, Read, "key command argument ...", Key(geo::search::dump)),
+    Command::new("kv.pfmerge", 3, Update, "key sketch", Key(hyperloglog::merge)),
+    Command::new("kv.xread", 4, Read, "key id count", Key(streams::entries::read)),
+    Command::new("kv.xcheck", 4, Read, "key group id", Key(streams::groups::check_read)),
+    Command::new("kv.xreadgroup", -6, Update, "key group id consumer count [NOACK]", Key(streams::groups::read)),
 ];
 
 const fn set_reply(name: &'static str, handler: Handler) -> Command {

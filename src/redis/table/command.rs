@@ -54,6 +54,14 @@ pub enum Flag {
     Moves,
     /// Waits while its reply is null, except in a transaction or a script.
     Blocks,
+    /// Its keys follow `STREAMS`, and it blocks if it has the option `BLOCK`.
+    ReadsStreams,
+    /// An option may name a destination. Without one, the call runs as the command with the suffix `_ro`.
+    MayStore,
+    /// Its `BY` and `GET` patterns may read any key.
+    Sorts,
+    /// Waits for replicas, except in a transaction.
+    Waits,
     /// An update that promises no exclusivity, so it needs no majority in a bucket with `collections = merge`.
     Merges,
     /// Likewise, unless the arguments after the key have a condition.
@@ -105,7 +113,7 @@ pub enum Join {
     CountExisting,
 }
 
-/// Commands that change the transaction state or the subscriptions, or end the connection.
+/// Commands that change the transaction state, the subscriptions or tracking, or end the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Control {
     Multi,
@@ -117,6 +125,7 @@ pub enum Control {
     Quit,
     Subscribe(TopicKind),
     Unsubscribe(TopicKind),
+    Tracking,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -135,6 +144,8 @@ pub enum Introspection {
     List,
     Info,
     Docs,
+    GetKeys,
+    Help,
 }
 
 impl Command {
@@ -186,3 +197,18 @@ impl Command {
         Arguments::new(self.name, words.get(1 + usize::from(self.name.contains('|'))..).unwrap_or_default())
     }
 }
+
+/// A single-key handler with one more argument.
+macro_rules! key {
+    ($function:path, $extra:expr) => {
+        $crate::table::Handler::Key(|arguments, entry| $function(arguments, entry, $extra))
+    };
+}
+
+macro_rules! multi {
+    ($function:path $(, $extra:expr)*) => {
+        $crate::table::Handler::Multi(|arguments, keyspace| Box::pin($function(arguments, keyspace $(, $extra)*)))
+    };
+}
+
+pub(super) use {key, multi};

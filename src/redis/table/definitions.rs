@@ -3,23 +3,29 @@
 use kv_core::access::Right;
 use kv_resp::Reply;
 
-use super::collections::{HASHES, LISTS, SETS, SORTED_SETS};
+use super::collections::{HASHES, LISTS, READS_NOTE, SETS, SORTED_SETS, STORE_NOTE};
 use super::command::Access::{Cluster, Login, Open, Read, Update, Write};
 use super::command::Handler::{self, Container, Key, PerKey, Session, Stateless, Task};
-use super::command::{Command, Control, Flag, Introspection, Join, Scripting};
+use super::command::{Command, Control, Flag, Introspection, Join, Scripting, multi};
+use super::streams::subcommand;
 use crate::commands::cross_key::{self, Existing};
-use crate::commands::{atomic, connection, keyspace, lcs, server, siblings};
+use crate::commands::multi::sort::sort;
+use crate::commands::multi::strings::{bitop, pfcount, pfmerge};
+use crate::commands::{atomic, config, connection, keyspace, lcs, server, siblings, tracking, wait};
 use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
-use crate::semantics::{bits, keys, numbers, strings};
+use crate::semantics::{bitfields, bits, hyperloglog, keys, numbers, strings};
 
 pub static GROUPS: &[(&str, &[Command])] = &[
     ("string", STRINGS),
     ("number", NUMBERS),
     ("bitmap", BITMAPS),
+    ("hyperloglog", HYPERLOGLOGS),
     ("hash", HASHES),
     ("set", SETS),
     ("sorted set", SORTED_SETS),
     ("list", LISTS),
+    ("stream", super::streams::COMMANDS),
+    ("geo", super::geo::COMMANDS),
     ("generic", GENERIC),
     ("several keys", SEVERAL_KEYS),
     ("all keys", ALL_KEYS),
@@ -76,6 +82,28 @@ const BITMAPS: &[Command] = &[
     Command::new("setbit", 4, Update, "key offset value", Key(bits::setbit)),
     Command::new("getbit", 3, Read, "key offset", Key(bits::getbit)),
     Command::new("bitcount", -2, Read, "key [start end [BYTE | BIT]]", Key(bits::bitcount)),
+    Command::new("bitpos", -3, Read, "key bit [start [end [BYTE | BIT]]]", Key(bits::bitpos)),
+    Command::new(
+        "bitfield",
+        -2,
+        Update,
+        "key [GET type offset | SET type offset value | INCRBY type offset n | OVERFLOW mode ...]",
+        Key(bitfields::bitfield),
+    ),
+    Command::new("bitfield_ro", -2, Read, "key [GET type offset ...]", Key(bitfields::bitfield)),
+    Command::new("bitop", -4, Update, "AND | OR | XOR | NOT destination key [key ...]", multi!(bitop))
+        .keys(2, -1, 1)
+        .flags(&[Flag::Stores])
+        .note(STORE_NOTE),
+];
+
+const HYPERLOGLOGS: &[Command] = &[
+    Command::new("pfadd", -2, Update, "key [element ...]", Key(hyperloglog::pfadd)),
+    Command::new("pfcount", -2, Read, "key [key ...]", multi!(pfcount)).keys(1, -1, 1).note(READS_NOTE),
+    Command::new("pfmerge", -2, Update, "destination [key ...]", multi!(pfmerge))
+        .keys(1, -1, 1)
+        .flags(&[Flag::Stores])
+        .note("Reads the sources, then merges them into the destination atomically."),
 ];
 
 const GENERIC: &[Command] = &[
@@ -93,6 +121,32 @@ const GENERIC: &[Command] = &[
     Command::new("pexpireat", -3, Update, "key time [NX | XX | GT | LT]", Key(|args, entry| expire(args, entry, PXAT)))
         .flags(&[Flag::Merges]),
     Command::new("persist", 2, Update, "key", Key(expiry::persist)).flags(&[Flag::Merges]),
+    Command::new(
+        "sort_ro",
+        -2,
+        Read,
+        "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]",
+        multi!(sort),
+    )
+    .keys(1, 1, 1)
+    .flags(&[Flag::Sorts])
+    .note("A pattern needs the read permission for the whole database."),
+    Command::new("sort", -2, Update, "key [option ...] [STORE destination]", multi!(sort))
+        .keys(1, 1, 1)
+        .flags(&[Flag::Sorts, Flag::MayStore, Flag::Stores])
+        .note("A read unless it stores."),
+    Command::new("object", -2, Read, "", Container(OBJECT)).keys(2, 2, 1),
+    Command::new("wait", 3, Login, "replicas ms", Task(wait::queued))
+        .flags(&[Flag::Waits])
+        .note("Counts the copies besides the first."),
+];
+
+const OBJECT: &[Command] = &[
+    subcommand("object|encoding", 3, Read, "key", keys::object_encoding)
+        .note("What Redis would use for a new value with these contents."),
+    subcommand("object|refcount", 3, Read, "key", keys::object_usage).note("Always 1."),
+    subcommand("object|idletime", 3, Read, "key", keys::object_usage).note("Always 0: reads are not recorded."),
+    subcommand("object|freq", 3, Read, "key", keys::object_usage).note("An error, as in Redis without LFU eviction."),
 ];
 
 const SEVERAL_KEYS: &[Command] = &[
@@ -196,6 +250,20 @@ const CLIENT: &[Command] = &[
     Command::new("client|setinfo", 4, Login, "attribute value", Session(|_, _| Ok(Reply::OK))).note("Ignored."),
     Command::new("client|info", 2, Login, "", Session(connection::client_info)),
     Command::new("client|list", -2, Login, "", Session(connection::client_list)).note("Shows only this connection."),
+    Command::new("client|reply", 3, Login, "ON | OFF | SKIP", Session(connection::client_reply)),
+    Command::new("client|unblock", -3, Login, "id [TIMEOUT | ERROR]", Task(connection::client_unblock))
+        .note("Only on this node. Another user's connection needs the admin permission."),
+    Command::new(
+        "client|tracking",
+        -3,
+        Login,
+        "ON | OFF [REDIRECT id] [BCAST] [PREFIX prefix ...] [OPTIN | OPTOUT] [NOLOOP]",
+        Handler::Control(Control::Tracking),
+    )
+    .note("Needs a transactional bucket."),
+    Command::new("client|caching", 3, Login, "YES | NO", Session(tracking::caching)),
+    Command::new("client|getredir", 2, Login, "", Session(tracking::get_redirect)),
+    Command::new("client|trackinginfo", 2, Login, "", Session(tracking::info)),
     Command::new("client|no-evict", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
     Command::new("client|no-touch", 3, Login, "mode", Session(connection::client_switch)).note("Ignored."),
 ];
@@ -214,11 +282,17 @@ const COMMAND: &[Command] = &[
     Command::new("command|list", -2, Login, "", Handler::Introspection(Introspection::List)),
     Command::new("command|info", -2, Login, "[name ...]", Handler::Introspection(Introspection::Info)),
     Command::new("command|docs", -2, Login, "[name ...]", Handler::Introspection(Introspection::Docs)),
+    Command::new("command|getkeys", -3, Login, "command [arg ...]", Handler::Introspection(Introspection::GetKeys)),
 ];
 
-const CONFIG: &[Command] =
-    &[Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Session(server::config_get))
-        .note("There is no `CONFIG SET`, no eviction and no keyspace notification.")];
+const CONFIG: &[Command] = &[
+    Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Task(config::get)),
+    Command::new("config|set", -4, Cluster(Right::Admin), "notify-keyspace-events classes", Task(config::set))
+        .note("Applies to the selected database, which must be transactional."),
+];
+
+/// A subcommand of every container.
+pub static HELP: Command = Command::new("help", 2, Login, "", Handler::Introspection(Introspection::Help));
 
 const MEMORY: &[Command] = &[Command::new("memory|usage", -3, Read, "key [SAMPLES count]", Key(keys::memory_usage))
     .keys(2, 2, 1)

@@ -2,22 +2,12 @@
 
 /// Each hint with its commands. A trailing star matches any suffix.
 const HINTS: &[(&str, &str)] = &[
-    ("only whole keys expire; use EXPIRE", "hexpire* hpexpire* httl hpttl hpersist"),
-    ("sort in the client, or use a sorted set", "sort sort_ro"),
-    ("there are no streams", "x*"),
-    ("there are no geospatial indexes", "geo*"),
-    ("read the bitmap with GET", "bitop bitpos bitfield*"),
-    ("use TYPE or MEMORY USAGE", "object debug"),
+    ("use TYPE, OBJECT or MEMORY USAGE", "debug"),
     ("acknowledged writes are already stored; use kv-cli backup for a copy", "save bgsave bgrewriteaof lastsave"),
     ("the node logs slow requests, and kv-cli stats shows the load", "slowlog latency monitor"),
-    (
-        "every node accepts and replicates writes; use KV.QUORUM W instead of WAIT",
-        "wait waitaof replicaof slaveof role failover cluster",
-    ),
-    (
-        "settings are read only at startup, and KV has no eviction and no keyspace notifications",
-        "config|set config|rewrite",
-    ),
+    ("every node accepts and replicates writes", "replicaof slaveof failover"),
+    ("use WAIT, which counts stored copies", "waitaof"),
+    ("settings are read only at startup", "config|rewrite"),
     ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),
 ];
 

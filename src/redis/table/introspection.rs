@@ -5,21 +5,25 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_resp::Reply;
 
-use super::command::{Access, Command, Introspection};
+use super::command::{Access, Command, Flag, Handler, Introspection, Scripting};
 use super::definitions::{GROUPS, all};
-use super::lookup::find;
+use super::lookup::{Call, find, resolve};
+use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 
 /// A description is about a hundred times the size of the name that requests it.
 const NAMES_MAX: usize = 10_000;
 
 /// `None` is `COMMAND` without a subcommand.
-pub fn introspect(subcommand: Option<Introspection>, names: &[Bytes]) -> CommandResult {
-    if names.len() > NAMES_MAX {
+pub fn introspect(subcommand: Option<Introspection>, call: &Call) -> CommandResult {
+    let names = call.arguments().rest();
+    if names.len() > NAMES_MAX && subcommand != Some(Introspection::GetKeys) {
         return Err(CommandError::other(format!("COMMAND takes at most {NAMES_MAX} names")));
     }
     let named = names.iter().map(|name| find(name));
     Ok(match subcommand.unwrap_or(Introspection::Info) {
+        Introspection::GetKeys => keys_of(names)?,
+        Introspection::Help => find(&call.words[0]).map_or(Reply::Null, help),
         Introspection::Count => Reply::count(all().count()),
         Introspection::List => Reply::Array(all().map(|command| Reply::text(command.name)).collect()),
         Introspection::Info if names.is_empty() => Reply::Array(all().map(describe).collect()),
@@ -34,6 +38,37 @@ pub fn introspect(subcommand: Option<Introspection>, names: &[Bytes]) -> Command
     })
 }
 
+fn keys_of(words: &[Bytes]) -> CommandResult {
+    let call = resolve(words.to_vec()).map_err(|error| match error {
+        CommandError::Arity(_) => CommandError::other("Invalid number of arguments specified for command"),
+        _ => CommandError::other("Invalid command specified"),
+    })?;
+    let mut keys = Vec::from_iter(call.keys().cloned().map(Reply::Bulk));
+    if is_script(call.command) {
+        let mut arguments = Arguments::new("", &words[2..]);
+        let declared = arguments.clamped().and_then(|count| arguments.take(count)).unwrap_or_default();
+        keys = declared.iter().cloned().map(Reply::Bulk).collect();
+    } else if keys.is_empty() {
+        return Err(CommandError::other("The command has no key arguments"));
+    } else if call.command.has(Flag::MayStore) {
+        keys.reverse();
+    }
+    Ok(Reply::Array(keys))
+}
+
+fn is_script(command: &Command) -> bool {
+    matches!(command.handler, Handler::Scripting(Scripting::Eval | Scripting::EvalSha))
+}
+
+fn help(container: &Command) -> Reply {
+    let mut lines = vec![format!("{} <subcommand> [<arg> ...]. Subcommands are:", container.name.to_uppercase())];
+    for subcommand in container.subcommands() {
+        lines.push(synopsis(subcommand).split_off(container.name.len() + 1));
+        lines.extend((!subcommand.note.is_empty()).then(|| format!("    {}", subcommand.note)));
+    }
+    Reply::Array(lines.into_iter().chain(["HELP".into()]).map(|line| Reply::Status(line.into())).collect())
+}
+
 fn describe(command: &Command) -> Reply {
     let flags: &[&str] = match command.access {
         Access::Open => &["fast", "no_auth"],
@@ -41,7 +76,9 @@ fn describe(command: &Command) -> Reply {
         Access::Read => &["readonly"],
         Access::Write | Access::Update => &["write", "denyoom"],
     };
-    let flags = flags.iter().map(|flag| Reply::status(flag)).collect();
+    let is_movable = is_script(command)
+        || command.flags.iter().any(|flag| matches!(flag, Flag::KeyCountAt(_) | Flag::ReadsStreams | Flag::MayStore));
+    let flags = flags.iter().chain(is_movable.then_some(&"movablekeys")).map(|flag| Reply::status(flag)).collect();
     let head = [Reply::text(command.name), Reply::Integer(command.arity), Reply::Array(flags)];
     Reply::Array(head.into_iter().chain(command.key_positions.map(Reply::Integer)).collect())
 }
@@ -67,7 +104,6 @@ fn synopsis(command: &Command) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::command::Flag;
 
     fn rows(command: &Command) -> String {
         let class = match command.access {

@@ -8,10 +8,12 @@ use kv_core::hash::HashMap;
 
 use super::collections::INTERNAL;
 use super::command::{Command, Flag, Handler, Scripting};
-use super::definitions::all;
+use super::definitions::{HELP, all};
 use super::hints::hint;
 use crate::arguments::{Arguments, Keyword, parse_integer};
 use crate::commands::multi;
+use crate::commands::multi::sort::Sort;
+use crate::commands::multi::streams::StreamRead;
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 
 static BY_NAME: LazyLock<HashMap<Vec<u8>, &'static Command>> = LazyLock::new(|| {
@@ -42,6 +44,7 @@ impl Call {
         self.command.arguments(&self.words)
     }
 
+    /// A destination comes first.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let [first, last, step] = match self.command.handler {
             Handler::Scripting(Scripting::Eval | Scripting::EvalSha) if parse_integer(&self.words[2]) == Ok(1) => {
@@ -51,11 +54,38 @@ impl Call {
         };
         let end = if last < 0 { self.words.len() as i64 + last } else { last } + 1;
         let fixed = self.words.iter().take(end as usize).skip(first.max(1) as usize).step_by(step.max(1) as usize);
-        fixed.chain(self.counted_keys().unwrap_or_default())
+        self.optional_destination().into_iter().chain(fixed).chain(self.counted_keys().unwrap_or_default())
+    }
+
+    fn optional_destination(&self) -> Option<&Bytes> {
+        match self.command.has(Flag::MayStore) {
+            false => None,
+            true if self.command.has(Flag::Sorts) => Sort::parse(self.arguments()).ok()?.1.destination,
+            true => multi::algebra::radius_destination(&self.arguments()),
+        }
+    }
+
+    /// Whether it reads keys besides [`Call::keys`].
+    pub fn reads_any_key(&self) -> bool {
+        self.command.has(Flag::Sorts) && Sort::parse(self.arguments()).is_ok_and(|(_, sort)| sort.has_patterns())
+    }
+
+    pub fn stream_read(&self) -> Option<StreamRead<'_>> {
+        self.command.has(Flag::ReadsStreams).then(|| StreamRead::parse(self.arguments()).ok())?
+    }
+
+    /// Whether it waits for keys.
+    #[inline]
+    pub fn blocks(&self) -> bool {
+        !self.command.flags.is_empty()
+            && (self.command.has(Flag::Blocks) || self.stream_read().is_some_and(|read| read.blocks))
     }
 
     /// `None` if the count is invalid. The command then fails before it uses any key.
     fn counted_keys(&self) -> Option<&[Bytes]> {
+        if let Some(read) = self.stream_read() {
+            return Some(read.keys);
+        }
         let position = |flag: &Flag| if let Flag::KeyCountAt(position) = flag { Some(*position) } else { None };
         let (count, rest) = self.words[self.command.flags.iter().find_map(position)?..].split_first()?;
         rest.get(..usize::try_from(parse_integer(count).ok()?).ok()?)
@@ -66,7 +96,7 @@ impl Call {
     /// # Errors
     /// The command's own reply to invalid arguments.
     pub fn blocking(&self) -> CommandResult<Option<(Vec<Bytes>, Option<Duration>)>> {
-        self.command.has(Flag::Blocks).then(|| multi::blocking(self.arguments())).transpose()
+        self.blocks().then(|| multi::blocking(self.arguments())).transpose()
     }
 }
 
@@ -75,9 +105,17 @@ pub fn resolve(words: Vec<Bytes>) -> CommandResult<Call> {
     let mut command = find(name).filter(|_| !name.contains(&b'|')).ok_or_else(|| unknown_command(name, arguments))?;
     if let (Handler::Container(subcommands), Some(name)) = (command.handler, arguments.first()) {
         let is_named = |sub: &&Command| sub.name.as_bytes()[command.name.len() + 1..].eq_ignore_ascii_case(name);
-        command = subcommands.iter().find(is_named).ok_or_else(|| unknown_subcommand(command, name))?;
+        let help = (arguments.len() == 1 && name.eq_ignore_ascii_case(b"help")).then_some(&HELP);
+        command = subcommands.iter().find(is_named).or(help).ok_or_else(|| unknown_subcommand(command, name))?;
     }
-    if command.accepts(words.len()) { Ok(Call { command, words }) } else { Err(CommandError::Arity(command.name)) }
+    if !command.accepts(words.len()) {
+        return Err(CommandError::Arity(command.name));
+    }
+    let mut call = Call { command, words };
+    if command.has(Flag::MayStore) && call.optional_destination().is_none() {
+        call.command = find(format!("{}_ro", command.name).as_bytes()).unwrap_or(command);
+    }
+    Ok(call)
 }
 
 fn unknown_command(name: &[u8], arguments: &[Bytes]) -> CommandError {

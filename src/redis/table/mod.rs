@@ -3,10 +3,12 @@
 mod collections;
 mod command;
 mod definitions;
+mod geo;
 mod hints;
 mod introspection;
 mod lookup;
 mod pubsub;
+mod streams;
 mod topology;
 
 pub use command::{Access, Command, Control, Flag, Handler, Join, Scripting};

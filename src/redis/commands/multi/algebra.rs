@@ -1,4 +1,4 @@
-//! Unions, intersections and differences of sets and sorted sets, and `ZRANGESTORE`.
+//! Unions, intersections and differences of sets and sorted sets, and storing part of a sorted set.
 //!
 //! Each source is read whole, and the result is computed on this node. A destination is replaced in one step.
 
@@ -13,18 +13,16 @@ use kv_core::allowance::BYTES_PER_WORK_UNIT;
 use kv_core::collection::{AnyContents, Contents, Kind, ORDERED_LEN_MAX};
 use kv_resp::Reply;
 
-use super::keyspace::{Keyspace, compute};
+use super::keyspace::{CONCURRENT_READS, Keyspace, SOURCE_BYTES_MAX, compute};
 use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::scores;
 use crate::semantics::transfer::{Dump, restore_arguments};
 use crate::store::unexpected_answer;
 
-/// The memory that the sources of one command may occupy.
-const SOURCE_BYTES_MAX: usize = 256 << 20;
 /// What a member occupies besides its name.
 const MEMBER_OVERHEAD_BYTES: usize = 64;
-const CONCURRENT_READS: usize = 4;
+
 /// The work units of combining a member, besides hashing its name.
 const MEMBER_COST: usize = 16;
 
@@ -152,7 +150,31 @@ pub async fn sorted_sets(
 
 pub async fn zrangestore(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
     let (destination, source) = (arguments.bytes()?, arguments.bytes()?);
-    let dump = keyspace.run(source, "kv.zdump", arguments.rest().to_vec()).await?;
+    store_dump(keyspace, destination, keyspace.run(source, "kv.zdump", arguments.rest().to_vec()).await?).await
+}
+
+/// `GEOSEARCHSTORE`, and `GEORADIUS` or `GEORADIUSBYMEMBER` with a destination.
+pub async fn store_search(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
+    let destination = match arguments.command() {
+        "geosearchstore" => arguments.bytes()?,
+        _ => radius_destination(&arguments).ok_or(CommandError::Syntax)?,
+    };
+    let (source, words) = (arguments.bytes()?, [&[arguments.command().into()], arguments.rest()].concat());
+    store_dump(keyspace, destination, keyspace.run(source, "kv.geodump", words).await?).await
+}
+
+pub fn radius_destination<'a>(arguments: &Arguments<'a>) -> Option<&'a Bytes> {
+    let options = arguments.rest().get(if arguments.command() == "georadius" { 5 } else { 4 }..)?;
+    let (mut options, mut destination) = (Arguments::new("", options), None);
+    while let Some(option) = options.keyword() {
+        if matches!(&*option, "STORE" | "STOREDIST") {
+            destination = options.optional().or(destination);
+        }
+    }
+    destination
+}
+
+async fn store_dump(keyspace: &dyn Keyspace, destination: &Bytes, dump: Reply) -> CommandResult {
     let Reply::Array(dump) = dump else { return Err(unexpected_answer().into()) };
     let Ok([count, Reply::Bulk(contents)]) = <[Reply; 2]>::try_from(dump) else {
         return Err(unexpected_answer().into());
@@ -284,11 +306,15 @@ fn combine(mut sources: Vec<Source>, operation: Operation, aggregate: Aggregate)
 }
 
 /// The number of elements, and their encoding.
-fn encode(contents: Contents) -> (usize, Bytes) {
+pub(super) fn encode(contents: Contents) -> (usize, Bytes) {
     (contents.len(), contents.encode())
 }
 
-async fn store(keyspace: &dyn Keyspace, destination: &Bytes, (len, contents): (usize, Bytes)) -> CommandResult {
+pub(super) async fn store(
+    keyspace: &dyn Keyspace,
+    destination: &Bytes,
+    (len, contents): (usize, Bytes),
+) -> CommandResult {
     keyspace.run(destination, "kv.restore", restore_arguments(contents, None, true)).await?;
     Ok(Reply::count(len))
 }

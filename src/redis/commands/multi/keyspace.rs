@@ -10,6 +10,10 @@ use kv_node::workers::Workers;
 use crate::arguments::Arguments;
 use crate::error::CommandResult;
 
+/// The memory that the sources of one command may occupy.
+pub const SOURCE_BYTES_MAX: usize = 256 << 20;
+pub const CONCURRENT_READS: usize = 4;
+
 /// Gets all arguments, including the keys. It must not fail after a write if all keys are the same.
 pub type MultiFunction = for<'a> fn(Arguments<'a>, &'a dyn Keyspace) -> LocalBoxFuture<'a, CommandResult>;
 
@@ -19,6 +23,16 @@ pub trait Keyspace {
 
     /// `None` if the command cannot wait, because it is a step of a program.
     fn workers(&self) -> Option<&Workers>;
+
+    /// Whether this is a transactional bucket, in which a collection has no size limit.
+    fn is_transactional(&self) -> bool {
+        false
+    }
+
+    /// Whether no other command runs between the parts of this one.
+    fn is_atomic(&self) -> bool {
+        self.workers().is_none()
+    }
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()>;
 

@@ -3,6 +3,7 @@
 //! A move reserves the element in the source, adds it to the destination, and then confirms the reservation, which
 //! deletes it. A reserved element is invisible, so no other client takes it. It returns to the source if the move fails
 //! or if its node stops renewing the reservation. The element is then in both keys if the destination had been written.
+//! A transactional bucket needs no reservation.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -49,12 +50,21 @@ impl<'a> ListMove<'a> {
 pub async fn lmove(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
     let ListMove { source, destination, from, to, .. } = ListMove::parse(&mut arguments)?;
     let name = |end| Bytes::from(if end == End::Front { "LEFT" } else { "RIGHT" });
+    let push = if to == End::Front { "lpush" } else { "rpush" };
+    if keyspace.is_transactional() {
+        let (index, pop) = if from == End::Front { ("0", "lpop") } else { ("-1", "rpop") };
+        let Reply::Bulk(element) = keyspace.run(source, "lindex", vec![index.into()]).await? else {
+            return Ok(Reply::Null);
+        };
+        keyspace.run(destination, push, vec![element]).await?;
+        return keyspace.run(source, pop, vec![]).await;
+    }
     if source == destination {
         return keyspace.run(source, "kv.rotate", vec![name(from), name(to)]).await;
     }
     let transfer = Transfer::new(keyspace, source);
     let Reply::Bulk(element) = transfer.on_source("kv.lreserve", name(from)).await? else { return Ok(Reply::Null) };
-    transfer.deliver(destination, if to == End::Front { "lpush" } else { "rpush" }, &element).await?;
+    transfer.deliver(destination, push, &element).await?;
     Ok(Reply::Bulk(element))
 }
 
@@ -62,6 +72,14 @@ pub async fn smove(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> Com
     let (source, destination, member) = (arguments.bytes()?, arguments.bytes()?, arguments.bytes()?);
     if source == destination {
         return keyspace.run(source, "sismember", vec![member.clone()]).await;
+    }
+    if keyspace.is_transactional() {
+        if keyspace.run(source, "scard", vec![]).await? == Reply::Integer(0) {
+            return Ok(Reply::Integer(0));
+        }
+        let is_member = keyspace.run(source, "sismember", vec![member.clone()]).await? == Reply::Integer(1);
+        keyspace.run(destination, "sadd", Vec::from_iter(is_member.then(|| member.clone()))).await?;
+        return keyspace.run(source, "srem", vec![member.clone()]).await;
     }
     let transfer = Transfer::new(keyspace, source);
     match transfer.on_source("kv.sreserve", member.clone()).await? {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::arguments::parse_integer;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::scores::parse_number;
 
@@ -14,4 +15,10 @@ pub fn parse_timeout(text: &[u8]) -> CommandResult<Option<Duration>> {
         return Err(CommandError::other("timeout is negative"));
     }
     Ok((ms > 0.0).then(|| Duration::from_millis(ms as u64)))
+}
+
+pub fn parse_timeout_ms(text: &[u8]) -> CommandResult<Option<Duration>> {
+    let ms = parse_integer(text).map_err(|_| CommandError::other("timeout is not an integer or out of range"))?;
+    let ms = u64::try_from(ms).map_err(|_| CommandError::other("timeout is negative"))?;
+    Ok((ms > 0).then(|| Duration::from_millis(ms)))
 }

@@ -1,11 +1,12 @@
-//! Access to an entry that holds a hash, set, sorted set or list.
+//! Access to an entry that holds a hash, set, sorted set, list or stream.
 //!
 //! A missing key counts as an empty collection. Commands work on a copy-on-write clone, which replaces the stored
 //! collection only if they succeed.
 
 use std::collections::HashSet;
 
-use kv_core::collection::{AnyContents, Collection, Contents, Kind, PageError, PageResult};
+use bytes::Bytes;
+use kv_core::collection::{AnyContents, BYTES_MAX, Collection, Contents, Kind, PageError, PageResult};
 use kv_core::request::Failure;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -86,7 +87,9 @@ impl Entry<'_> {
             AnyContents::ExpiringHash(fields) => {
                 self.check_elements(fields.iter().flat_map(|(field, value, _)| [field, value]))?
             }
-            AnyContents::Stream(stream) => self.check_elements(stream.entries.iter().flat_map(|(_, words)| words))?,
+            AnyContents::Stream(stream) => {
+                stream.entries.iter().try_for_each(|(_, words)| self.check_stream_entry(words))?
+            }
             _ => return Err(CommandError::WrongType),
         }
         let mut collection = contents.to_collection()?;
@@ -124,6 +127,19 @@ impl Entry<'_> {
                 "an element has {bytes} bytes, the limit is {limit} (limits.value_bytes_max); nothing was written"
             ))),
         }
+    }
+
+    /// An entry is stored in one page.
+    pub fn check_stream_entry(&self, words: &[Bytes]) -> CommandResult<()> {
+        self.check_elements(words)?;
+        let fits = words.iter().map(Bytes::len).sum::<usize>() <= self.collection_bytes_max();
+        fits.then_some(()).ok_or(CommandError::other("the entry exceeds limits.object_bytes_max; nothing was written"))
+    }
+
+    /// Each pending entry stores the name of its consumer.
+    pub fn check_stream_name(&self, name: &[u8]) -> CommandResult<()> {
+        let fits = name.len() <= self.setting.limits.key_bytes_max as usize;
+        fits.then_some(()).ok_or(CommandError::other("the group or consumer name exceeds limits.key_bytes_max"))
     }
 
     /// Refuses elements that alone exceed the size limit, before the work of adding them. Each is a name and the size
@@ -228,7 +244,14 @@ impl Entry<'_> {
 
     fn check_size(&self, kind: Kind, bytes: usize, qualifier: &str) -> CommandResult<()> {
         let limit = self.collection_bytes_max();
-        if bytes <= limit || self.is_unlimited() {
+        if self.is_unlimited() {
+            return if bytes as u64 <= BYTES_MAX {
+                Ok(())
+            } else {
+                Err(CommandError::other(format!("a collection is limited to {BYTES_MAX} bytes; nothing was written")))
+            };
+        }
+        if bytes <= limit {
             return Ok(());
         }
         let is_configured = limit == self.setting.limits.object_bytes_max as usize;

@@ -52,6 +52,8 @@ pub struct Entry<'a> {
     page_error: Option<PageError>,
     /// A list or sorted set has gone from empty to not empty, or a stream has news for its readers.
     wakes_waiters: bool,
+    /// A keyspace notification for something that the last command did on the side.
+    pub side_event: Option<&'static str>,
 }
 
 impl<'a> Entry<'a> {
@@ -68,6 +70,7 @@ impl<'a> Entry<'a> {
             counter: None,
             page_error: None,
             wakes_waiters: false,
+            side_event: None,
         }
     }
 
@@ -247,6 +250,11 @@ impl<'a> Entry<'a> {
 
     pub fn work_bytes(&self) -> usize {
         self.work_bytes
+    }
+
+    /// Takes effect if the entry is modified.
+    pub fn wake_waiters(&mut self) {
+        self.wakes_waiters = true;
     }
 
     pub fn is_modified(&self) -> bool {
