@@ -15,7 +15,8 @@ use crate::numbers::number;
 use crate::servers::{GATEWAY, Nodes};
 use crate::wait::until;
 
-const LIBRARIES: [&str; 4] = ["redis_celery.py", "redis_arq.py", "redis_dramatiq.py", "redis_bull.cjs"];
+const LIBRARIES: [&str; 6] =
+    ["redis_celery.py", "redis_arq.py", "redis_dramatiq.py", "redis_rq.py", "redis_bull.cjs", "redis_bullmq.cjs"];
 
 fn jobs() -> usize {
     number("KV_JOBS").unwrap_or(200) as usize
