@@ -15,7 +15,21 @@ struct Rule {
     reason: &'static str,
 }
 
-const RULES: [Rule; 3] = [
+const RULES: [Rule; 4] = [
+    Rule {
+        directory: "src/transactions/state",
+        forbidden: &[
+            "kv_node",
+            "kv_storage",
+            "openraft",
+            "rand",
+            "tokio",
+            "std::fs",
+            "std::time::Instant",
+            "std::time::SystemTime",
+        ],
+        reason: "the state machine has no runtime, clock, random source or I/O",
+    },
     Rule {
         directory: "src/core",
         forbidden: &[

@@ -96,8 +96,7 @@ fn commands_in_messages_exist() {
 async fn redis_errors_recommend_nothing_that_is_missing() {
     let nodes = Nodes::start(1, "").await;
     let mut redis = nodes.redis(1).await;
-    for (setting, lacking) in [("maxmemory 100mb", "eviction"), ("notify-keyspace-events Ex", "keyspace notifications")]
-    {
+    for (setting, lacking) in [("maxmemory 100mb", "eviction"), ("notify-keyspace-events Ex", "transactions=true")] {
         let reply = redis.ask(&format!("CONFIG SET {setting}")).await;
         assert!(reply.contains(lacking) && !reply.contains("configuration file"), "{reply}");
     }

@@ -143,11 +143,11 @@ async fn commands_answer_as_a_redis_does() {
         ("KEYS ?", "[\"c\", \"b\", \"d\", \"n\"]"),
         ("DEL b c d", "3"),
         ("NONSENSE", "-ERR unknown command 'NONSENSE', with args beginning with:"),
-        ("XADD a * f v", "-ERR unknown command 'XADD': there are no streams"),
+        ("WAITAOF 1 1 0", "-ERR unknown command 'WAITAOF': use WAIT, which counts stored copies"),
         ("CONFIG GET databases", "[\"databases\", \"16\"]"),
         ("CLIENT SETNAME me", "OK"),
         ("CLIENT GETNAME", "\"me\""),
-        ("COMMAND INFO get", "[[\"get\", 2, [readonly], 1, 1, 1]]"),
+        ("COMMAND INFO get", "[[\"get\", 2, [readonly], 1, 1, 1, []]]"),
         ("KV.GET nothing", "[nil, []]"),
         ("KV.QUORUM R 4", "OK"),
         ("KV.QUORUM W x", "-ERR 'x' is not a quorum size: use a number from 0 to 255, or one, quorum or all"),
@@ -503,7 +503,8 @@ async fn scripts_change_one_key_wherever_they_are_sent() {
         ("SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db 00", "[1, 0]"),
     ] {
         let reply = redis.ask(command).await;
-        assert_eq!(reply.split(" script: ").next(), Some(answer), "{command}");
+        let message = reply.split("; a transactional bucket").next().unwrap();
+        assert_eq!(message.split(" script: ").next(), Some(answer), "{command}");
     }
     // A rate limiter with five tokens: each reply of 1 means that one token was taken.
     const TAKE: &str = "EVAL \"local n = tonumber(redis.call('get', KEYS[1]) or 5) if n == 0 then return 0 end redis.call('set', KEYS[1], n - 1, 'EX', 100) return 1\" 1 left";

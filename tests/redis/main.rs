@@ -5,6 +5,7 @@
 //! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
+//! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
@@ -20,6 +21,8 @@
 //! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
 //! | `KV_JOBS` | jobs per queue test; from 10,000, [`job_queues`] kills five leaders and limits failover times |
 //! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
+//! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
+//! | `KV_NEWER_REDIS` | a `redis-server` 7.4; enables the comparison of field TTLs |
 //! | `KV_SEED` | seed of all generators |
 //! | `KV_REQUIRE_REDIS` | fail instead of skipping when `redis-server` is not installed |
 //!
@@ -75,6 +78,7 @@ mod job_queues;
 mod large;
 mod limits;
 mod merging;
+mod notifications;
 mod ordering;
 mod pubsub;
 mod queues;
@@ -82,6 +86,7 @@ mod replication;
 mod scripting;
 mod servers;
 mod slow_links;
+mod streams;
 mod transactional;
 mod transactional_faults;
 

@@ -42,7 +42,7 @@ async fn other_databases_are_refused(nodes: &Nodes, redis: &mut Redis) {
 async fn a_limit_rolls_the_transaction_back(redis: &mut Redis) {
     redis.expect("SET kept 1", "OK").await;
     let too_much = "redis.call('flushdb') for i = 1, 70 do redis.pcall('setrange', i, 1000000, 'x') end";
-    redis.expect(&format!("EVAL \"{too_much}\" 0"), "-ERR the transaction's changes or replies exceed").await;
+    redis.expect(&format!("EVAL \"{too_much}\" 0"), "-ERR the transaction's reads, changes or replies exceed").await;
     let no_memory = "redis.call('set', 'b', 1) return string.rep('x', 1e8)";
     redis.expect(&format!("MULTI; DEL kept; EVAL \"{no_memory}\" 0; EXEC"), "-EXECABORT").await;
     redis.expect(&format!("MSET a 1 {} 2", "k".repeat(5000)), "-ERR").await;
@@ -82,12 +82,12 @@ async fn grants_are_checked_on_each_access(nodes: &Nodes, admin: &mut Redis) {
     admin.expect("RPUSH app:queue x; LLEN app:queue", "1").await;
 }
 
-async fn block(nodes: &Nodes, node: u32, redis: &mut Redis, command: &str) {
+pub async fn block(nodes: &Nodes, node: u32, redis: &mut Redis, command: &str) {
     redis.send(&encode(command)).await;
     until_blocked(nodes, node, 1).await;
 }
 
-async fn until_blocked(nodes: &Nodes, node: u32, count: u32) {
+pub async fn until_blocked(nodes: &Nodes, node: u32, count: u32) {
     let (mut redis, line) = (nodes.connect(node).await, format!("blocked_clients:{count}"));
     until(&line, async || redis.last_reply("INFO clients").await.contains(&line).then_some(())).await;
 }

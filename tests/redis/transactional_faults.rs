@@ -59,7 +59,9 @@ async fn a_wiped_replica_catches_up_under_load_in_bounded_memory() {
     assert!(nodes.cluster.log(leader).contains("sending a snapshot"));
     let peaks = [leader, other, wiped].map(|id| nodes.peak_memory_mib(id));
     println!("{} MiB copied in {:.1?}; peak memory {peaks:?} MiB", (keys * VALUE_BYTES) >> 20, began.elapsed());
-    assert!(peaks.iter().all(|peak| *peak < 250 + 3 * (cache_bytes >> 20)), "{peaks:?}");
+    // The constant is for memtables, batches and the allocator. With the cache of `make redis-check`, the data is
+    // about twice the limit.
+    assert!(peaks.iter().all(|peak| *peak < 400 + 2 * (cache_bytes >> 20)), "{peaks:?}");
 
     redis.expect("KV.QUORUM W 3; SET last 1", "OK").await;
     nodes.cluster.kill(&[leader, other]);

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_core::allowance;
-use kv_core::collection::PageResult;
+use kv_core::collection::stream::StreamId;
+use kv_core::collection::{Collection, Kind, PageResult};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::listing::Cursor;
 use rand::rngs::SmallRng;
@@ -50,6 +51,19 @@ fn execute(_: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut Byte
                     out.extend_from_slice(b"taken");
                     transaction.set(&name(key), None)?;
                 }
+            }
+            ["append", key] => {
+                let found = transaction.get(&name(key))?.map(|record| record.value);
+                let mut stream =
+                    if let Some(Value::Collection(stream)) = found { stream } else { Collection::new(Kind::Stream) };
+                for _ in 0..100 {
+                    stream.append_entry(StreamId(stream.stream_header().last_id.0 + 1, 0), &[vec![0; 500].into()])?;
+                }
+                stream.remove_elements(0..stream.len().saturating_sub(1000))?;
+                transaction.set(
+                    &name(key),
+                    Some(Record { value: Value::Collection(stream), metadata: None, expires_ms: None }),
+                )?;
             }
             ["flush"] => transaction.flush()?,
             ["list"] => {
@@ -105,6 +119,27 @@ fn run(executor: &mut Executor<()>, jobs: impl IntoIterator<Item = Job<()>>) -> 
     executor.run(Input::default());
     let (batch, finished) = executor.seal();
     (batch, replies(finished))
+}
+
+#[test]
+fn trimmed_and_deleted_streams_leave_no_pages() {
+    let (leader, mut stored, mut sequence) = (layers(&Disk::default()), BTreeMap::new(), 0);
+    let mut executor = Executor::new(1, settings(), leader.clone(), 0);
+    let mut entries_after = |step: &str, times| {
+        for _ in 0..times {
+            sequence += 1;
+            if let (Some(batch), _) = run(&mut executor, [job(step, sequence, 0)]) {
+                assert!(leader.lock().apply(1, &batch));
+                stored.extend(batch.changes());
+            }
+        }
+        stored.values().filter(|value| !value.is_empty()).count()
+    };
+    let full = entries_after("append s", 10);
+    assert!(full > 250 && entries_after("append s", 40) < full + 10);
+    assert!(entries_after("take s", 1) > 250, "the pages are deleted later");
+    assert_eq!(entries_after("list", 3), 1, "only the recorded reply is left");
+    assert_eq!(leader.lock().header().cleanup_due_ms(), None);
 }
 
 #[test]

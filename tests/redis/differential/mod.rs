@@ -5,7 +5,7 @@
 
 mod collections;
 mod comparison;
-mod connection;
+pub mod connection;
 mod generator;
 mod grammar;
 mod large;

@@ -1,0 +1,138 @@
+//! What the differential test cannot compare about streams: readers on other nodes, failures, limits and cost.
+
+use crate::numbers::number;
+use crate::redis::{Redis, Reply};
+use crate::servers::{GATEWAY, Nodes};
+use crate::transactional::{block, until_blocked};
+use crate::wait::until;
+
+/// Database 0 is ordinary, 1 is transactional and 2 merges.
+#[tokio::test]
+async fn streams_work_across_nodes_in_every_kind_of_bucket() {
+    let limits = "[limits]\nvalue_bytes_max = 20000\nobject_bytes_max = 400000\nmessage_bytes_max = 8000000";
+    let mut nodes = Nodes::prepare(GATEWAY, limits).run_transactional(&[1]).await;
+    nodes.enable_merging("db2").await;
+    for database in 0..3 {
+        readers_wait_on_any_node(&nodes, database).await;
+    }
+    a_full_stream_can_be_consumed(&mut connect(&nodes, GATEWAY, 0).await).await;
+    a_transactional_stream_may_exceed_a_message(&mut connect(&nodes, GATEWAY, 1).await).await;
+    fields_expire(&nodes).await;
+
+    let (mut reader, mut writer) = (connect(&nodes, GATEWAY, 1).await, connect(&nodes, GATEWAY, 1).await);
+    block(&nodes, GATEWAY, &mut reader, "XREAD BLOCK 0 STREAMS log $").await;
+    let leader = nodes.healthy_leader(1).await;
+    nodes.cluster.kill(&[leader]);
+    writer.expect("XADD log 7 f v", "7-0").await;
+    reader.expect_next("[[log, [[7-0, [f, v]]]]]").await;
+    writer.expect("SELECT 0; XPENDING s kept", "[1, 1-0, 1-0, [[c, 1]]]").await;
+}
+
+async fn connect(nodes: &Nodes, node: u32, database: u32) -> Redis {
+    let mut redis = nodes.connect(node).await;
+    redis.expect(&format!("SELECT {database}"), "OK").await;
+    redis
+}
+
+async fn readers_wait_on_any_node(nodes: &Nodes, database: u32) {
+    let mut writer = connect(nodes, 1, database).await;
+    let (mut first, mut second) = (connect(nodes, 2, database).await, connect(nodes, 2, database).await);
+    let mut consumer = connect(nodes, GATEWAY, database).await;
+    writer.expect("XADD s 1 f old; XGROUP CREATE s g $; XGROUP CREATE s kept 0", "OK").await;
+    writer.expect("XREADGROUP GROUP kept c STREAMS s >", "[[s, [[1-0, [f, old]]]]]").await;
+
+    block(nodes, 2, &mut first, "XREAD BLOCK 0 STREAMS other s $ $").await;
+    second.send(&crate::redis::encode("XREAD BLOCK 0 STREAMS s 1")).await;
+    until_blocked(nodes, 2, 2).await;
+    block(nodes, GATEWAY, &mut consumer, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >").await;
+    writer.expect("XADD s 2 f new", "2-0").await;
+    for reader in [&mut first, &mut second, &mut consumer] {
+        reader.expect_next("[[s, [[2-0, [f, new]]]]]").await;
+    }
+    consumer.expect("XREADGROUP GROUP g c BLOCK 1 STREAMS s >", "nil").await;
+
+    let id = first.last_reply("CLIENT ID").await;
+    for (reason, reply) in [("TIMEOUT", "nil"), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK")] {
+        block(nodes, 2, &mut first, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >").await;
+        writer.expect(&format!("CLIENT UNBLOCK {id}"), "0").await;
+        second.expect(&format!("CLIENT UNBLOCK {id} {reason}"), "1").await;
+        first.expect_next(reply).await;
+    }
+    second.expect(&format!("CLIENT UNBLOCK {id}"), "0").await;
+
+    block(nodes, GATEWAY, &mut consumer, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >").await;
+    writer.expect("XGROUP DESTROY s g", "1").await;
+    assert!(consumer.next().await.to_string().starts_with("-NOGROUP"));
+}
+
+async fn a_full_stream_can_be_consumed(redis: &mut Redis) {
+    redis.expect("XGROUP CREATE full g 0 MKSTREAM", "OK").await;
+    let add = |length| vec![format!("XADD full * f {}", "v".repeat(length)); 45];
+    let refusal = redis.pipeline(&[add(10_000), add(400), add(1)].concat()).await.pop().unwrap().to_string();
+    assert!(refusal.contains("limits.object_bytes_max"), "{refusal}");
+    let length = redis.last_reply("XREADGROUP GROUP g c STREAMS full >; XLEN full").await;
+    assert!(redis.last_reply("XPENDING full g").await.starts_with(&format!("[{length},")));
+    redis.expect("XADD full MAXLEN 3 * f v; XLEN full", "3").await;
+}
+
+async fn a_transactional_stream_may_exceed_a_message(redis: &mut Redis) {
+    let add = "EVAL \"for i = 1, 100 do redis.call('xadd', 'big', '0-*', 'f', string.rep('v', 1e4)) end\" 0";
+    redis.pipeline(&[add; 9]).await;
+    redis.expect("XRANGE big - +", "-ERR the transaction's reads, changes or replies exceed").await;
+    redis.expect("RENAME big large; XLEN large", "900").await;
+    redis.expect("XRANGE large 0-450 + COUNT 1", &format!("[[0-450, [f, {}]]]", "v".repeat(10_000))).await;
+    redis.expect("MULTI; DEL large; XADD large 1 f v; EXEC; XRANGE large - +", "[[1-0, [f, v]]]").await;
+}
+
+async fn fields_expire(nodes: &Nodes) {
+    let mut redis = connect(nodes, GATEWAY, 2).await;
+    redis.expect("HSET h a 1; HEXPIRE h 9 FIELDS 1 a", "-ERR the fields of a hash that merges").await;
+    for database in 0..2 {
+        let set = "HSET part a 1; HPEXPIRE part 50 FIELDS 1 a; HSET part b 2; HSET all a 1; HPEXPIRE all 50 FIELDS 1 a";
+        redis.expect(&format!("SELECT {database}; {set}"), "[1]").await;
+        until("the last field expires", async || (redis.last_reply("KEYS all").await == "[]").then_some(())).await;
+        until("the field expires", async || (redis.last_reply("HGETALL part").await == "[b, 2]").then_some(())).await;
+        redis.expect("HEXPIRE part 999 FIELDS 1 b; RENAME part moved; TTL moved", "-1").await;
+    }
+}
+
+/// Prints the CPU time of all nodes. Only a full-size run has the machine to itself, so only that limits the ratio.
+#[tokio::test]
+async fn the_cost_of_an_entry_hardly_depends_on_the_length() {
+    let long = number("KV_STREAM_ENTRIES").unwrap_or(1000);
+    let (rounds, per_round) = (6, long / 1000);
+    let nodes = Nodes::prepare(GATEWAY, "[limits]\nobject_bytes_max = 60000000").run_transactional(&[1]).await;
+    let ticks = || (1..=GATEWAY).map(|id| nodes.cpu_ticks(id)).sum::<u64>();
+    for (database, bucket) in [(0, "ordinary"), (1, "transactional")] {
+        let mut redis = connect(&nodes, 1, database).await;
+        for length in [100, long] {
+            for _ in 0..length / 100 {
+                redis.pipeline(&vec![format!("XADD {length} 1-* field 0123456789"); 100]).await;
+            }
+            redis.expect(&format!("XGROUP CREATE {length} g $; XLEN {length}"), &length.to_string()).await;
+        }
+        let mut costs = [[0; 2]; 2];
+        // The long stream is read at its end, and the short one stays between 100 and 200 entries.
+        for (size, length) in
+            [100, long].into_iter().enumerate().cycle().take(2 * (rounds * per_round.div_ceil(100)) as usize)
+        {
+            let (before, mut ids) = (ticks(), vec![]);
+            for _ in 0..per_round.min(100) {
+                ids.push(redis.last_reply(&format!("XADD {length} 1-* field 0123456789")).await);
+            }
+            let between = ticks();
+            for id in ids {
+                let read = redis.pipeline(&[format!("XREADGROUP GROUP g c COUNT 1 STREAMS {length} >")]).await;
+                assert!(matches!(read[0], Reply::Array(_)) && read[0].to_string().contains(&id));
+                redis.expect(&format!("XACK {length} g {id}"), "1").await;
+            }
+            costs[0][size] += between - before;
+            costs[1][size] += ticks() - between;
+            redis.expect(&format!("XTRIM {length} MAXLEN {length}"), &per_round.min(100).to_string()).await;
+        }
+        for (name, [short, large]) in ["XADD", "XREADGROUP and XACK"].into_iter().zip(costs) {
+            println!("{bucket} {name}: {short} ticks with 100 entries, {large} with {long}");
+            assert!(long < 1_000_000 || large <= 2 * short);
+        }
+    }
+}
