@@ -14,7 +14,7 @@ use kv_frontend::wrong_port;
 use kv_frontend::{Frontend, SEE_LOG};
 use kv_node::access::Caller;
 use kv_node::admission::{Admission, Permit};
-use kv_node::bootstrap::Present;
+use kv_node::bootstrap::{Present, Reception};
 use kv_node::stats::Counter;
 use kv_node::{NodeHandle, inbound};
 use kv_wire::access::Login;
@@ -22,7 +22,7 @@ use kv_wire::frame::{self, FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Welcome};
 use kv_wire::net::{self, Detached, Listener, Stream};
 use kv_wire::relay::RelayHello;
-use kv_wire::release::{self, PeerTooOld};
+use kv_wire::release;
 use kv_wire::stranger::Protocol;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -76,7 +76,8 @@ enum Kind {
         version: u16,
         _present: Present,
     },
-    Keeper(Keeper),
+    /// With the protocol version.
+    Keeper(Keeper, u16),
 }
 
 impl Admitted {
@@ -94,7 +95,7 @@ enum Rejection {
     /// Already recorded in the audit log.
     Denied(Denied),
     /// Already logged.
-    TooOld(PeerTooOld),
+    TooOld(String),
     Refused(Refusal),
 }
 
@@ -145,7 +146,7 @@ impl Handshake {
             Ok(Some((hello, target))) => match self.admit(&hello, reader.get_mut()) {
                 Ok((welcome, admitted)) => (welcome, Ok(Some(admitted.bound_for(target)))),
                 Err(Rejection::Denied(denied)) => (refusal_with(denial_reason(&denied), &hello), Ok(None)),
-                Err(Rejection::TooOld(error)) => (refusal_with(error.to_string(), &hello), Ok(None)),
+                Err(Rejection::TooOld(reason)) => (refusal_with(reason, &hello), Ok(None)),
                 Err(Rejection::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
             },
             Err(error) => match Protocol::of(reader.unread()) {
@@ -189,11 +190,7 @@ impl Handshake {
         let version = hello.agree(name)?;
         let admit_node = |node: &str| -> Result<Caller, Rejection> {
             let caller = anonymous.as_node(name, node)?;
-            release::check_peer(version).map_err(|error| {
-                self.frontend.stats.count(Counter::ConnectionErrors);
-                self.outdated.log(node, self.from.ip(), &error);
-                Rejection::TooOld(error)
-            })?;
+            release::check_peer(version).map_err(|error| self.too_old(node, error.to_string()))?;
             Ok(caller)
         };
         let (welcome, kind, caller) = match &hello.role {
@@ -204,10 +201,11 @@ impl Handshake {
                 reception.judge_caller(other, self.frontend.env.wall_ms())?;
                 let welcome =
                     Welcome::Keeper { version, cluster: name.unwrap_or_default().into(), keeper: reception.me() };
-                (welcome, Kind::Keeper(other.clone()), caller)
+                (welcome, Kind::Keeper(other.clone(), version), caller)
             }
             Role::Peer { node, cluster, start, callee, arbiter } => {
-                let caller = admit_node(&format!("node {node}"))?;
+                let peer = format!("node {node}");
+                let caller = admit_node(&peer)?;
                 reception.judge_peer(*cluster, *start)?;
                 let node = self.frontend.node.borrow().clone().ok_or_else(|| reception.starting())?;
                 if *callee != node.start.store {
@@ -216,6 +214,7 @@ impl Handshake {
                 if node.ring.load().ring.member(start.store).is_none() {
                     return Err(Refusal::NotAMember { store: start.store }.into());
                 }
+                node.redis.gate.check_peer(version).map_err(|error| self.too_old(&peer, error.to_string()))?;
                 let _present = reception.enter(*start, &self.from.to_string())?;
                 let welcome = accepted(version, &node);
                 (
@@ -226,6 +225,12 @@ impl Handshake {
             }
         };
         Ok((welcome, Admitted { kind, caller, permit: self.permits.admit() }))
+    }
+
+    fn too_old(&self, node: &str, reason: String) -> Rejection {
+        self.frontend.stats.count(Counter::ConnectionErrors);
+        self.outdated.log(node, self.from.ip(), &reason);
+        Rejection::TooOld(reason)
     }
 
     fn admit_client(
@@ -293,9 +298,14 @@ async fn serve(
             drop(stop);
             inbound::serve_peer(node, arbiter, store, version, stream.attach()?).await
         }
-        Kind::Keeper(keeper) => {
+        Kind::Keeper(keeper, version) => {
             drop(stop);
-            frontend.reception.serve(keeper, stream, frontend.env.wall_ms()).await
+            // A member's coordination link carries no values, so an older release may keep it.
+            let refusal = frontend.node.borrow().as_ref().and_then(|node| node.redis.gate.check_peer(version).err());
+            match refusal.filter(|_| keeper.cluster.is_none()) {
+                Some(refusal) => Reception::refuse_join(stream.attach()?, refusal.to_string()).await,
+                None => frontend.reception.serve(keeper, stream, frontend.env.wall_ms()).await,
+            }
         }
     }
 }

@@ -6,7 +6,6 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kv_node::env::{Moment, now};
-use kv_wire::release::PeerTooOld;
 
 /// Each node is logged once in this period.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -25,13 +24,13 @@ impl OutdatedNodes {
         OutdatedNodes(Mutex::new(Period { began: now(), logged: BTreeSet::new() }))
     }
 
-    pub fn log(&self, node: &str, from: IpAddr, error: &PeerTooOld) {
+    pub fn log(&self, node: &str, from: IpAddr, reason: &str) {
         let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if period.began.elapsed() >= PERIOD {
             *period = Period { began: now(), logged: BTreeSet::new() };
         }
         if period.logged.len() < NODES_MAX && period.logged.insert((from, node.into())) {
-            log::warn!(target: "kv::api::acceptor", "refused {node} at {from}: {error}");
+            log::warn!(target: "kv::api::acceptor", "refused {node} at {from}: {reason}");
         }
     }
 }

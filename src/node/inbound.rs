@@ -38,7 +38,8 @@ use super::stores::arbiter_of;
 
 #[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
-    serve_peer(node, arbiter, from, PEER_VERSION_MIN, stream).await
+    let oldest = node.redis.gate.newest().map_or(PEER_VERSION_MIN, |feature| feature as u16);
+    serve_peer(node, arbiter, from, oldest, stream).await
 }
 
 /// Serves the link of a peer with this protocol `version` until it breaks.
@@ -59,6 +60,7 @@ pub async fn serve_peer(
     let link = Inbound {
         node: node.clone(),
         from,
+        version,
         arbiter,
         outbox: outbox.clone(),
         silence,
@@ -81,6 +83,7 @@ pub async fn serve_peer(
 
 struct Inbound {
     node: NodeHandle,
+    version: u16,
     from: StoreId,
     arbiter: usize,
     outbox: Arc<Outbox<ToCoordinator>>,
@@ -112,6 +115,7 @@ impl Inbound {
             if !timeout(self.silence, reader.read(&self.outbox, &mut frames)).await.map_err(silent)?? {
                 return Ok(());
             }
+            self.node.redis.gate.check_peer(self.version)?;
             if reader.is_keepalive_due() {
                 let _ = self.outbox.push(ToCoordinator::Pong(0));
             }

@@ -118,6 +118,10 @@ impl Node {
         reaping::count_fading(&*engine, &stats)?;
         let redis = Arc::new(RedisState::open(engine.clone())?);
         let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, stats.clone());
+        // A simulated node saves it with its next write, because another disk operation would change the recorded runs.
+        if env.has_threads() {
+            actix_rt::spawn(redis.gate.save_eagerly(disk.clone()));
+        }
 
         let parts = ReplicaParts {
             store: start.store,

@@ -8,7 +8,9 @@ use kv_core::request::{Failure, Request, Value};
 use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES};
+use super::handshake::{
+    VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES, VERSION_OF_STREAMS,
+};
 
 /// What a client subscribes to. Each kind has its own namespace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -43,6 +45,8 @@ pub enum RedisRequest {
     Pages { key: Key, request: PageRequest },
     /// A message between the Raft groups of transactional buckets. Answered by `Group`. Since version 5.
     Group(#[serde(with = "kv_core::blob")] Bytes),
+    /// Replaces `EnableCollections` once every member also supports streams and field TTLs. Since version 5.
+    EnableStreams,
 }
 
 /// The requests with which one replica copies a large collection from another.
@@ -132,6 +136,7 @@ impl RedisRequest {
             RedisRequest::Forward(_) => VERSION_OF_CONSTRAINTS,
             RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
             RedisRequest::Group(_) => VERSION_OF_GROUPS,
+            RedisRequest::EnableStreams => VERSION_OF_STREAMS,
             _ => VERSION_OF_COLLECTIONS,
         }
     }
@@ -139,7 +144,7 @@ impl RedisRequest {
     /// The size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match self {
-            RedisRequest::EnableCollections => 0,
+            RedisRequest::EnableCollections | RedisRequest::EnableStreams => 0,
             RedisRequest::Group(message) => message.len(),
             RedisRequest::Wake { key, .. } => key.name.len(),
             RedisRequest::Query { key, values, program } => {

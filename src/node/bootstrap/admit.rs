@@ -24,7 +24,9 @@ impl Reception {
     pub async fn serve(&self, from: Keeper, stream: Detached, wall_ms: u64) -> io::Result<()> {
         match self.nookeeper.get() {
             // A node without a cluster can only ask to join.
-            _ if from.cluster.is_none() => self.answer(stream.attach()?, wall_ms).await,
+            _ if from.cluster.is_none() => {
+                Self::answer(stream.attach()?, |join| async move { self.admit(&join, wall_ms).await }).await
+            }
             Some(nookeeper) => {
                 nookeeper.serve(from, stream);
                 Ok(())
@@ -33,12 +35,18 @@ impl Reception {
         }
     }
 
-    async fn answer(&self, stream: Stream, wall_ms: u64) -> io::Result<()> {
+    /// Answers a join request with a final refusal.
+    #[doc(hidden)]
+    pub async fn refuse_join(stream: Stream, reason: String) -> io::Result<()> {
+        Self::answer(stream, |_| async { Joined::Refused { reason } }).await
+    }
+
+    async fn answer<F: Future<Output = Joined>>(stream: Stream, decide: impl FnOnce(Join) -> F) -> io::Result<()> {
         let mut reader = FrameReader::new(stream, GREETING);
         let Ok(question) = timeout(IO_TIMEOUT, reader.read_one::<Join>()).await else { return Ok(()) };
         let Some(join) = question? else { return Ok(()) };
         let mut answer = BytesMut::new();
-        frame::encode(&self.admit(&join, wall_ms).await, GREETING.frame_bytes_max, &mut answer);
+        frame::encode(&decide(join).await, GREETING.frame_bytes_max, &mut answer);
         let stream = reader.get_mut();
         timeout(IO_TIMEOUT, async {
             stream.write_all(&answer).await?;

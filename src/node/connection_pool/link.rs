@@ -30,6 +30,7 @@ use super::messages::LinkEvent;
 use super::{LinkReader, PoolParts, Routes};
 use crate::env::Moment;
 use crate::outbox::{Order, Outbox, Weigh};
+use crate::redis::RedisState;
 use crate::stores::{Origin, StoreEvent};
 
 /// Checks per ping interval while a reply is overdue.
@@ -60,6 +61,7 @@ pub(super) struct Dialer {
     pub callee: Member,
     pub parts: PoolParts,
     pub routes: Arc<Routes>,
+    pub redis: Option<Arc<RedisState>>,
     pub pool: Recipient<LinkEvent>,
     pub last_seen: Arc<LastSeen>,
     /// Notified when the peer connects to this node.
@@ -123,6 +125,7 @@ impl Dialer {
                 "unexpected handshake reply: meant for a coordination link",
             ));
         };
+        self.check_version(version)?;
         let (read, write) = split(stream);
         Ok(Wire {
             reader: LinkReader::new(read, self.parts.config.node.limits.frames()),
@@ -130,6 +133,10 @@ impl Dialer {
             version,
             frame_bytes_max,
         })
+    }
+
+    fn check_version(&self, version: u16) -> io::Result<()> {
+        Ok(self.redis.iter().try_for_each(|redis| redis.gate.check_peer(version))?)
     }
 
     /// Sends requests and receives replies until the link fails.
@@ -146,7 +153,7 @@ impl Dialer {
         let discard = |message: &ToReplica| self.refuse_if_expired(message);
         let result = tokio::select! {
             biased;
-            result = self.receive(&mut reader, &outbox) => result,
+            result = self.receive(&mut reader, &outbox, version) => result,
             result = outbox.write_discarding(&mut write, frame_bytes_max, stall, discard) => result,
             error = self.heartbeat(&outbox) => Err(error),
         };
@@ -164,9 +171,15 @@ impl Dialer {
         is_expired
     }
 
-    async fn receive(&self, reader: &mut LinkReader<ReadHalf<Stream>>, outbox: &Outbox<ToReplica>) -> io::Result<()> {
+    async fn receive(
+        &self,
+        reader: &mut LinkReader<ReadHalf<Stream>>,
+        outbox: &Outbox<ToReplica>,
+        version: u16,
+    ) -> io::Result<()> {
         let mut messages = vec![];
         while reader.read(outbox, &mut messages).await? {
+            self.check_version(version)?;
             self.last_seen.touch(self.started);
             let mut answers: Vec<ToCoordinator> = vec![];
             for (_, frame) in messages.drain(..) {

@@ -22,7 +22,6 @@ use kv_config::Config;
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_core::ring::Member;
 use kv_wire::message::{ReplicaError, ToReplica};
-use kv_wire::redis::RedisRequest;
 use kv_wire::report::PeerReport;
 use tokio::sync::Notify;
 
@@ -30,7 +29,7 @@ use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeer
 pub(crate) use self::reader::LinkReader;
 use super::env::{Env, Moment, Purpose, now};
 use super::outbox::{NotTaken, Outbox, OutboxLimits};
-use super::redis::RedisState;
+use super::redis::{Feature, RedisState};
 use super::ring_manager::RingChanged;
 use super::stats::{Counter, Stats};
 use super::stores::{Origin, PeerSend, StoreEvent};
@@ -54,7 +53,7 @@ pub struct PoolParts {
 
 struct Peer {
     outbox: Option<Arc<Outbox<ToReplica>>>,
-    /// The negotiated protocol version.
+    /// The protocol version of the latest link, or zero.
     version: u16,
     /// Whether the link is open but the peer is not responding.
     is_silent: bool,
@@ -100,12 +99,14 @@ impl ConnectionPool {
         self
     }
 
-    /// Enables collections if every peer has connected. Tells all peers if that is news, and else `connected`.
+    /// Enables what every peer is known to support. Tells all peers if that is news, and else `connected`.
     fn update_feature_gate(&self, connected: Option<StoreId>) {
         let Some(gate) = self.redis.as_ref().map(|redis| &redis.gate) else { return };
-        let is_news = self.peers.values().all(|peer| peer.was_connected) && gate.enable();
-        for store in self.peers.keys().filter(|store| is_news || gate.is_enabled() && connected == Some(**store)) {
-            self.send(*store, vec![ToReplica::Redis { id: 0, request: RedisRequest::EnableCollections }]);
+        let oldest = self.peers.values().map(|peer| peer.version).min().unwrap_or(u16::MAX);
+        let is_news = Feature::of(oldest).is_some_and(|feature| gate.enable(feature));
+        let Some(feature) = gate.newest() else { return };
+        for store in self.peers.keys().filter(|store| is_news || connected == Some(**store)) {
+            self.send(*store, vec![ToReplica::Redis { id: 0, request: feature.announcement() }]);
         }
     }
 
@@ -135,6 +136,7 @@ impl ConnectionPool {
                 callee: member.clone(),
                 parts: self.parts.clone(),
                 routes: self.routes.clone(),
+                redis: self.redis.clone(),
                 pool: ctx.address().recipient(),
                 last_seen: last_seen.clone(),
                 called: called.clone(),
@@ -180,6 +182,8 @@ impl ConnectionPool {
 
     fn send(&self, to: StoreId, mut messages: Vec<ToReplica>) {
         let link = self.peers.get(&to).and_then(|peer| Some((peer.outbox.as_deref()?, peer.version)));
+        // The feature gate may have opened since the handshake. The link then ends with the peer's next message.
+        let link = link.filter(|(_, version)| self.redis.iter().all(|redis| redis.gate.check_peer(*version).is_ok()));
         let refuse = |messages: Vec<ToReplica>, error: ReplicaError| {
             messages.into_iter().map(|message| (message.id(), error.clone())).collect::<Vec<_>>()
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::bucket::{BlindWrite, Bucket};
-use kv_core::collection::{self, diff, merge, patch};
+use kv_core::collection::{self, Collection, diff, merge, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
@@ -25,6 +25,7 @@ use super::cluster::ClusterView;
 use super::overtaken::Overtaken;
 use super::request::{Header, Job, Outcome};
 use crate::env::{Moment, now};
+use crate::redis::Feature;
 use crate::stores::millis_left;
 
 /// Long enough to reconnect to a node that is up.
@@ -99,6 +100,13 @@ fn check_restored_collection(cluster: &ClusterView, object: &Object) -> Result<(
     }
     if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled()) {
         let reason = "the key is a Redis collection, which needs every node to be upgraded and to have connected once";
+        return Err(Failure::Invalid(reason.into()));
+    }
+    let is_extended = |value| Collection::decode(value, || None).is_ok_and(|root| root.is_extended());
+    if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.allows(Feature::Streams))
+        && collections().any(|(_, value)| is_extended(value))
+    {
+        let reason = "streams and field TTLs need every node to have started with release 0.1.3 or newer";
         return Err(Failure::Invalid(reason.into()));
     }
     Ok(())

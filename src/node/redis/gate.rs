@@ -1,55 +1,150 @@
-//! The feature gate of collections. A release before 0.1.2 would serve their bytes as strings, or store a root without
-//! its pages. This node refuses such nodes, but a node of 0.1.2 would pass collections on to them.
+//! The feature gate of the values that older releases cannot decode: collections before 0.1.2, and streams and field
+//! TTLs before 0.1.3.
 //!
-//! A node enables collections once each of its peers has completed a handshake, or once a peer reports that. The
-//! decision is stored and final. A node of 0.1.2 that learns of it ends its links with older releases.
+//! A node enables a [`Feature`] once each of its peers has completed a handshake with a release that supports it, or
+//! once a peer reports that. The decision is stored and final. From then on the node has no data link with an older
+//! release, and does not let one join.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
+use kv_wire::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
+use kv_wire::redis::RedisRequest;
+use tokio::sync::watch;
 
+use crate::disk::Disk;
 use crate::env::{Moment, now};
 
-/// In [`Space::Meta`]; present once collections are enabled.
-const KEY: &[u8] = b"collections-enabled";
 /// How long a new node may need to reach all its peers.
 const STARTUP_TIME: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(20);
 
+/// Each includes the earlier ones. The number is the protocol version that it needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u16)]
+pub enum Feature {
+    Collections = VERSION_OF_COLLECTIONS,
+    /// Also field TTLs.
+    Streams = VERSION_OF_STREAMS,
+}
+
+impl Feature {
+    const ALL: [Feature; 2] = [Feature::Collections, Feature::Streams];
+
+    /// The newest feature of a protocol version.
+    pub fn of(version: u16) -> Option<Feature> {
+        Feature::ALL.into_iter().rfind(|feature| *feature as u16 <= version)
+    }
+
+    pub fn announcement(self) -> RedisRequest {
+        match self {
+            Feature::Collections => RedisRequest::EnableCollections,
+            Feature::Streams => RedisRequest::EnableStreams,
+        }
+    }
+
+    /// In [`Space::Meta`].
+    fn key(self) -> &'static [u8] {
+        match self {
+            Feature::Collections => b"collections-enabled",
+            Feature::Streams => b"streams-enabled",
+        }
+    }
+
+    fn save(self, batch: &mut Batch) {
+        batch.put(Space::Meta, self.key(), &b"1"[..]);
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a node of release 0.1.2 cannot store streams and field TTLs, which this cluster enabled when all its members ran \
+     a newer release: upgrade that node to release 0.1.3"
+)]
+pub struct PeerLacksFeature;
+
+impl From<PeerLacksFeature> for io::Error {
+    fn from(error: PeerLacksFeature) -> io::Error {
+        io::Error::new(io::ErrorKind::Unsupported, error)
+    }
+}
+
 pub struct FeatureGate {
-    is_enabled: AtomicBool,
+    /// The number of the newest enabled feature, or zero.
+    version: AtomicU16,
     is_unsaved: AtomicBool,
+    has_streams: watch::Sender<bool>,
     started: Moment,
 }
 
 impl FeatureGate {
     pub fn load(engine: &dyn Engine) -> Result<FeatureGate, StorageError> {
-        let is_enabled = match engine.get(Space::Meta, KEY) {
-            // Any peer restores it.
-            Err(StorageError::Corrupt { .. }) => false,
-            found => found?.is_some(),
-        };
-        Ok(FeatureGate { is_enabled: is_enabled.into(), is_unsaved: false.into(), started: now() })
+        let mut version = 0;
+        for feature in Feature::ALL {
+            match engine.get(Space::Meta, feature.key()) {
+                Ok(Some(_)) => version = feature as u16,
+                // Any peer restores a corrupt record.
+                Ok(None) | Err(StorageError::Corrupt { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let has_streams = watch::Sender::new(version >= VERSION_OF_STREAMS);
+        Ok(FeatureGate { version: version.into(), is_unsaved: false.into(), has_streams, started: now() })
     }
 
+    pub fn newest(&self) -> Option<Feature> {
+        Feature::of(self.version.load(Ordering::Relaxed))
+    }
+
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.version.load(Ordering::Relaxed) >= feature as u16
+    }
+
+    /// Whether collections are enabled.
     pub fn is_enabled(&self) -> bool {
-        self.is_enabled.load(Ordering::Relaxed)
+        self.allows(Feature::Collections)
+    }
+
+    /// Checks that a node with this protocol version can decode every value.
+    pub fn check_peer(&self, version: u16) -> Result<(), PeerLacksFeature> {
+        if version < self.version.load(Ordering::Relaxed) { Err(PeerLacksFeature) } else { Ok(()) }
     }
 
     /// Returns whether that is news.
-    pub fn enable(&self) -> bool {
-        let is_news = !self.is_enabled() && !self.is_enabled.swap(true, Ordering::Relaxed);
+    pub fn enable(&self, feature: Feature) -> bool {
+        let is_news = self.version.fetch_max(feature as u16, Ordering::Relaxed) < feature as u16;
         if is_news {
-            self.is_unsaved.store(true, Ordering::Relaxed);
+            self.is_unsaved.store(true, Ordering::Release);
+            if feature == Feature::Streams {
+                self.has_streams.send_replace(true);
+            }
         }
         is_news
     }
 
     /// Adds the decision to a batch, once.
     pub fn save(&self, batch: &mut Batch) {
-        if self.is_unsaved.load(Ordering::Relaxed) && self.is_unsaved.swap(false, Ordering::Relaxed) {
-            batch.put(Space::Meta, KEY, &b"1"[..]);
+        if self.is_unsaved.load(Ordering::Relaxed)
+            && self.is_unsaved.swap(false, Ordering::Acquire)
+            && let Some(feature) = self.newest()
+        {
+            feature.save(batch);
+        }
+    }
+
+    /// Stores the decision to enable streams without waiting for a write, which this node may never receive.
+    pub(crate) fn save_eagerly(&self, disk: Disk) -> impl Future<Output = ()> + use<> {
+        let mut has_streams = self.has_streams.subscribe();
+        async move {
+            if has_streams.changed().await.is_ok() {
+                let mut batch = Batch::default();
+                Feature::Streams.save(&mut batch);
+                if let Ok(Ok(())) = disk.submit_awaited(batch).await {
+                    log::info!("enabled streams and field TTLs: every member runs release 0.1.3 or newer");
+                }
+            }
         }
     }
 

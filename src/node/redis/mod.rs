@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `gate` | whether every member supports collections |
+//! | `gate` | whether every member supports collections, and streams |
 //! | `older_peers` | the members that need large collections whole |
 //! | `waiters` | the clients that are blocked on a key |
 //! | `broker` | this node's pub/sub subscriptions |
@@ -25,7 +25,7 @@ use kv_core::collection::Environment;
 use kv_storage::{Engine, StorageError};
 
 use self::broker::Broker;
-pub use self::gate::FeatureGate;
+pub use self::gate::{Feature, FeatureGate};
 use self::older_peers::OlderPeers;
 use self::unresolved::UnresolvedWrites;
 use self::waiters::Waiters;
@@ -57,7 +57,7 @@ impl RedisState {
             node,
             pages: self.pages.clone(),
             may_create: self.gate.is_enabled(),
-            may_extend: self.gate.is_enabled() && self.older_peers.is_empty(),
+            may_extend: self.gate.allows(Feature::Streams),
             bytes_max,
             seed,
             writer: None,

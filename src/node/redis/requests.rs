@@ -13,6 +13,7 @@ use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::redis::{RedisRequest, RedisResponse, TopicKind};
 use tokio::sync::oneshot;
 
+use super::Feature;
 use super::broker::Publication;
 use crate::NodeHandle;
 use crate::replica::VerifyPages;
@@ -123,7 +124,8 @@ impl NodeHandle {
     pub(crate) fn serve_redis(&self, request: RedisRequest) -> Option<RedisResponse> {
         let redis = &self.redis;
         match request {
-            RedisRequest::EnableCollections => _ = redis.gate.enable(),
+            RedisRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
+            RedisRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
             // The link passes these to a Coordinator, a Replica, the groups or `deliver`.
             RedisRequest::Forward(_)
             | RedisRequest::Group(_)

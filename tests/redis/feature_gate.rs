@@ -1,0 +1,89 @@
+//! Streams need every member to be upgraded, and then exclude the previous release.
+
+use std::path::Path;
+
+use kv::client::{Client, ClientError};
+use kv_core::collection::{Collection, Kind, MARKER};
+use kv_core::key::Key;
+use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
+
+use crate::inspection::status;
+use crate::servers::Nodes;
+use crate::skip::skip;
+use crate::wait::{until, until_ok};
+
+const ENABLED: &str = "enabled streams and field TTLs";
+const REFUSED: &str = "upgrade that node to release 0.1.3";
+/// Each node coordinates some of this many keys.
+const KEYS: u32 = 12;
+
+async fn until_logged(nodes: &Nodes, id: u32, text: &str) {
+    until(&format!("node {id} logs '{text}'"), async || nodes.cluster.log(id).contains(text).then_some(())).await;
+}
+
+/// Restores an empty stream, as from a backup.
+async fn restore(client: &Client, number: u32) -> Result<(), ClientError> {
+    let (dot, time) = (Dot { actor: Actor { incarnation: 1, birth: 1 }, counter: 1 }, next_edit(1 << 32, 0));
+    let (mut object, payload) = (Object::default(), Payload::Value(Collection::new(Kind::Stream).encode()));
+    object.context.add(dot, time);
+    object.siblings.push(Sibling { dot, time, payload, metadata: Some(MARKER.into()), expires_ms: None });
+    client.merge(Key::bare(format!("stream{number}")), object.encode(), None).await.map(drop)
+}
+
+async fn assert_refused(nodes: &Nodes) {
+    let client = nodes.cluster.patient_client().await;
+    for number in 0..KEYS {
+        let error = restore(&client, number).await.unwrap_err().to_string();
+        assert!(error.contains("0.1.3") || error.contains("malformed"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release() {
+    let Some(released) = std::env::var_os("KV_RELEASED_BIN") else { return skip("KV_RELEASED_BIN is not set") };
+    let (released, mut nodes) = (Path::new(&released).join("kv-server"), Nodes::prepare(3, ""));
+    nodes.cluster.run_program(3, &released);
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("RPUSH list element", "1").await;
+    assert_refused(&nodes).await;
+    // The previous release does not report its Redis address.
+    assert!(redis.last_reply("CLUSTER INFO").await.contains("cluster_size:2"));
+
+    // Node 1 restarts without seeing the old node.
+    nodes.cluster.stop(3).await;
+    nodes.cluster.stop(1).await;
+    nodes.cluster.restart(1).await;
+    assert_refused(&nodes).await;
+
+    nodes.run_all().await;
+    for id in 1..=3 {
+        until_logged(&nodes, id, ENABLED).await;
+    }
+    let joiner = nodes.cluster.add_with(1, "");
+    nodes.cluster.run_program(joiner, &released);
+    assert!(!nodes.cluster.ends(joiner).await.success());
+    until_logged(&nodes, joiner, REFUSED).await;
+    nodes.cluster.addresses.remove(&joiner);
+
+    // The decision survives a restart of all nodes, although nothing was written since.
+    for id in 1..=3 {
+        nodes.cluster.stop(id).await;
+    }
+    nodes.cluster.run(1);
+    nodes.cluster.restart(2).await;
+    let client = nodes.cluster.patient_client().await;
+    for number in 0..KEYS {
+        restore(&client, number).await.unwrap();
+    }
+
+    nodes.cluster.run_program(3, &released);
+    until_logged(&nodes, 3, REFUSED).await;
+    until_ok("node 1 refuses to connect", async || {
+        let peer = status(&client, 1).await.peers.into_iter().find(|peer| peer.node.0 == 3).unwrap();
+        assert!(!peer.up);
+        peer.trouble.filter(|trouble| trouble.contains(REFUSED)).ok_or("no refusal")
+    })
+    .await;
+    nodes.connect(1).await.expect("TYPE stream0", "stream").await;
+}
