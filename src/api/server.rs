@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_config::{Config, ListenError, Port};
+use kv_config::{Config, FailoverConfig, ListenError, Port};
 use kv_coordination::api::Service;
 use kv_frontend::Frontend;
 use kv_http::server::Http;
@@ -73,6 +73,16 @@ impl Server {
         given: Option<Arc<dyn Service>>,
         env: Env,
     ) -> Result<Server, ServeError> {
+        Server::start_with(config, &FailoverConfig::default(), home, given, env).await
+    }
+
+    pub(crate) async fn start_with(
+        config: Config,
+        failover: &FailoverConfig,
+        home: SharedHome,
+        given: Option<Arc<dyn Service>>,
+        env: Env,
+    ) -> Result<Server, ServeError> {
         let mut resolved = config.clone();
         let node = &mut resolved.node;
         let ports = [
@@ -89,6 +99,7 @@ impl Server {
         let listener = Listener::bind(listen).await.map_err(|error| ListenError::new(Port::Native, listen, error))?;
         let address = listener.local_addr();
         let redis_listener = resp::listener::listen(resolved.node.resp.listen.as_ref()).await?;
+        let redis_address = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
         let (own, stats) = (Arc::new(config.node.clone()), Arc::new(Stats::default()));
         let (published, node) = watch::channel(None);
         let bootstrap = Bootstrap::new(config.clone(), home.clone(), env.clone())?;
@@ -104,6 +115,9 @@ impl Server {
         let member = bootstrap.run(given).await?;
         let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;
         let transactions = Transactions::start(node.services(), resp::execute);
+        if let Some(address) = redis_address {
+            node.handle.advertise_redis(failover.clone(), address.port(), stop.subscribe());
+        }
         published.send_replace(Some(node.handle.clone()));
         Ok(Server { node, transactions, address, http, published, stop })
     }

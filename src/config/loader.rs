@@ -11,19 +11,31 @@ use kv_wire::tls::Tls;
 
 use super::cluster::ClusterConfig;
 use super::complaint::Complaint;
-use super::node::Files;
+use super::node::ExtraKeys;
 use super::paths::resolve;
 use super::problem::{ConfigError, Place, Problem, Problems};
 use super::settings::{Settings, quoted};
 use super::source::Source;
 use super::table::read_file;
-use super::{Config, Overrides, text};
+use super::{Config, FailoverConfig, Overrides, text};
 
 const COMMAND_LINE: &str = "command line";
 const DEV_LISTEN: &str = "127.0.0.1:8000";
 const DEV_HTTP: &str = "127.0.0.1:8098";
 /// Next to Redis's 6379, which may be in use.
 const DEV_RESP: &str = "127.0.0.1:6380";
+
+type Loaded = Result<(Config, FailoverConfig), ConfigError>;
+
+/// The ways to start a node. Each has a method of [`Loader`] that describes it.
+#[derive(Clone, Copy)]
+pub enum StartMode<'a> {
+    File(&'a Path),
+    Nodes(&'a str),
+    ShortForm { id: NodeId, listen: &'a str, servers: &'a str },
+    Join,
+    Dev(&'a Path),
+}
 
 /// Builds a [`Config`]. Keys that are [set](Loader::set) replace those of a file, and [`Overrides`] replace both.
 pub struct Loader {
@@ -49,6 +61,43 @@ impl Loader {
 
     /// See [`Config::load`].
     pub fn file(self, path: &Path) -> Result<Config, ConfigError> {
+        Ok(self.load_file(path)?.0)
+    }
+
+    /// A node without a file. `list` has the nodes that create the cluster, as `1|host:port,2|host:port`. A node that
+    /// is not among them joins through them, provided that it has an address to advertise.
+    pub fn nodes(self, list: &str) -> Result<Config, ConfigError> {
+        Ok(self.load_nodes(list)?.0)
+    }
+
+    /// See [`Config::from_servers`].
+    pub fn short_form(self, id: NodeId, listen: &str, servers: &str) -> Result<Config, ConfigError> {
+        Ok(self.load_short_form(id, listen, servers)?.0)
+    }
+
+    /// See [`Config::join`].
+    pub fn join(self) -> Result<Config, ConfigError> {
+        Ok(self.load_join()?.0)
+    }
+
+    /// See [`Config::dev`].
+    pub fn dev(self, data_dir: &Path) -> Result<Config, ConfigError> {
+        Ok(self.load_dev(data_dir)?.0)
+    }
+
+    /// Also returns the settings that [`Config`] has no field for.
+    #[doc(hidden)]
+    pub fn load(self, mode: StartMode) -> Loaded {
+        match mode {
+            StartMode::File(path) => self.load_file(path),
+            StartMode::Nodes(list) => self.load_nodes(list),
+            StartMode::ShortForm { id, listen, servers } => self.load_short_form(id, listen, servers),
+            StartMode::Join => self.load_join(),
+            StartMode::Dev(data_dir) => self.load_dev(data_dir),
+        }
+    }
+
+    fn load_file(self, path: &Path) -> Loaded {
         let file = path.display().to_string();
         let whole_file = |complaint| {
             let problem = Problem { place: Place::File(file.clone()), key: String::new(), complaint };
@@ -56,8 +105,8 @@ impl Loader {
         };
         let text = text::read(path).map_err(|reason| whole_file(Complaint::Unreadable(reason)))?;
         let (mut draft, folder) = (Draft::new(), path.parent().unwrap_or(Path::new("")));
-        let Draft { config, files, problems, .. } = &mut draft;
-        let Some(source) = read_file(&file, &text, problems, |table| config.node.read(files, table)) else {
+        let Draft { config, extra, problems, .. } = &mut draft;
+        let Some(source) = read_file(&file, &text, problems, |table| config.node.read(extra, table)) else {
             return draft.finish();
         };
         if problems.about("nodes") && !source.has("cluster") {
@@ -70,15 +119,13 @@ impl Loader {
         if draft.source.has("join") {
             draft.config.cluster = ClusterConfig::unknown();
             draft.check_joining();
-        } else if draft.source.has("cluster") && draft.read_cluster(&resolve(folder, &draft.files.cluster)) {
+        } else if draft.source.has("cluster") && draft.read_cluster(&resolve(folder, &draft.extra.cluster)) {
             draft.check_listed();
         }
         draft.finish()
     }
 
-    /// A node without a file. `list` has the nodes that create the cluster, as `1|host:port,2|host:port`. A node that
-    /// is not among them joins through them, provided that it has an address to advertise.
-    pub fn nodes(self, list: &str) -> Result<Config, ConfigError> {
+    fn load_nodes(self, list: &str) -> Loaded {
         let mut draft = Draft::new();
         draft.source.overridden("servers", "--nodes (KV_NODES)");
         let settings = draft.apply(&self);
@@ -105,8 +152,7 @@ impl Loader {
         draft.finish()
     }
 
-    /// See [`Config::from_servers`].
-    pub fn short_form(mut self, id: NodeId, listen: &str, servers: &str) -> Result<Config, ConfigError> {
+    fn load_short_form(mut self, id: NodeId, listen: &str, servers: &str) -> Loaded {
         (self.overrides.id, self.overrides.listen) = (Some(id), Some(listen.into()));
         let mut draft = Draft::new();
         draft.config.node.data_dir = format!("data/node{id}").into();
@@ -120,8 +166,7 @@ impl Loader {
         draft.finish()
     }
 
-    /// See [`Config::join`].
-    pub fn join(self) -> Result<Config, ConfigError> {
+    fn load_join(self) -> Loaded {
         let mut draft = Draft::new();
         draft.config.cluster = ClusterConfig::unknown();
         draft.apply(&self).refuse(&mut draft.problems);
@@ -130,8 +175,7 @@ impl Loader {
         draft.finish()
     }
 
-    /// See [`Config::dev`].
-    pub fn dev(self, data_dir: &Path) -> Result<Config, ConfigError> {
+    fn load_dev(self, data_dir: &Path) -> Loaded {
         let mut draft = Draft::new();
         let (node, has_default_ports) = (&mut draft.config.node, self.overrides.listen.is_none());
         (node.listen, node.data_dir) = (DEV_LISTEN.into(), data_dir.into());
@@ -164,7 +208,7 @@ impl Loader {
 /// A configuration that is being assembled, and its problems so far.
 struct Draft {
     config: Config,
-    files: Files,
+    extra: ExtraKeys,
     source: Source,
     problems: Problems,
 }
@@ -172,24 +216,24 @@ struct Draft {
 impl Draft {
     fn new() -> Draft {
         let source = Source::new(COMMAND_LINE);
-        Draft { config: Config::default(), files: Files::default(), source, problems: Problems::default() }
+        Draft { config: Config::default(), extra: ExtraKeys::default(), source, problems: Problems::default() }
     }
 
     fn resolve_paths(&mut self, folder: &Path) {
         let node = &mut self.config.node;
         node.data_dir = resolve(folder, &node.data_dir);
         node.tls = node.tls.take().map(|tls| Tls::new(resolve(folder, tls.path())));
-        self.files.public_tls = self.files.public_tls.take().map(|public| resolve(folder, &public));
+        self.extra.public_tls = self.extra.public_tls.take().map(|public| resolve(folder, &public));
     }
 
     /// Applies the node's settings and the overrides. Returns the cluster's settings.
     fn apply(&mut self, loader: &Loader) -> Settings {
         let (of_cluster, of_node) = loader.settings.split();
-        of_node.read(&mut self.source, &mut self.problems, |table| self.config.node.read(&mut self.files, table));
+        of_node.read(&mut self.source, &mut self.problems, |table| self.config.node.read(&mut self.extra, table));
         self.resolve_paths(Path::new(""));
         let node = &mut self.config.node;
         loader.overrides.apply(node, &mut self.source);
-        if let Some(public) = self.files.public_tls.take() {
+        if let Some(public) = self.extra.public_tls.take() {
             node.tls = node.tls.as_ref().map(|tls| tls.with_public(public));
             if node.tls.is_none() {
                 let expected = "the node's own certificate, which public_tls does not replace (or --tls)";
@@ -258,8 +302,8 @@ impl Draft {
         }
     }
 
-    fn finish(self) -> Result<Config, ConfigError> {
-        self.problems.into_result(self.config)
+    fn finish(self) -> Loaded {
+        self.problems.into_result((self.config, self.extra.failover))
     }
 }
 

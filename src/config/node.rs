@@ -9,6 +9,7 @@ use kv_wire::tls::{BadFile, Tls, Transport};
 use super::anti_entropy::AntiEntropyConfig;
 use super::cluster::{ClusterConfig, NodeEntry, WEIGHT_DEFAULT, WEIGHT_MAX, ZONE_DEFAULT};
 use super::complaint::Complaint;
+use super::failover::FailoverConfig;
 use super::hints::HintsConfig;
 use super::http::HttpConfig;
 use super::limits::NodeLimits;
@@ -59,12 +60,13 @@ pub struct NodeConfig {
     pub resp: RespConfig,
 }
 
-/// The paths in a node file that [`NodeConfig`] has no field for.
+/// The keys of a node file that [`NodeConfig`] has no field for.
 #[derive(Default)]
-pub(super) struct Files {
+pub(super) struct ExtraKeys {
     pub cluster: PathBuf,
     /// Becomes part of [`NodeConfig::tls`].
     pub public_tls: Option<PathBuf>,
+    pub failover: FailoverConfig,
 }
 
 impl Default for NodeConfig {
@@ -110,8 +112,8 @@ impl NodeConfig {
         Transport::new(self.tls.clone(), self.insecure)
     }
 
-    pub(super) fn read(&mut self, files: &mut Files, table: &mut Table) {
-        table.path("cluster", &mut files.cluster);
+    pub(super) fn read(&mut self, extra: &mut ExtraKeys, table: &mut Table) {
+        table.path("cluster", &mut extra.cluster);
         table.value("join", &mut self.join, "a list of host:port, as in [\"10.0.0.1:8000\"]", |value| {
             let seeds = value.as_array().filter(|seeds| !seeds.is_empty())?.iter();
             seeds.map(|seed| seed.get_ref().as_str().map(String::from)).collect()
@@ -132,7 +134,7 @@ impl NodeConfig {
             },
         );
         let expected = "\"none\" or the path of a file with a certificate and its key";
-        table.value("public_tls", &mut files.public_tls, expected, |value| {
+        table.value("public_tls", &mut extra.public_tls, expected, |value| {
             let path = value.as_str().filter(|path| !path.is_empty())?;
             Some((path != "none").then(|| path.into()))
         });
@@ -146,7 +148,10 @@ impl NodeConfig {
         table.section("hints", |table| self.hints.read(table));
         table.section("reap", |table| self.reap.read(table));
         table.section("anti_entropy", |table| self.anti_entropy.read(table));
-        table.section("resp", |table| self.resp.read(table));
+        table.section("resp", |table| {
+            self.resp.read(table);
+            extra.failover.read(table);
+        });
     }
 
     /// Fills in the omitted values that depend on other values.

@@ -101,7 +101,7 @@ use self::script_cache::ScriptCache;
 use self::stats::Stats;
 use self::stores::arbiter_of;
 use self::transfer::Mover;
-use self::view::SharedRing;
+use self::view::{SharedHealth, SharedRing};
 
 /// The parts of a node that client and peer connections use. Cheap to clone.
 #[derive(Clone)]
@@ -117,6 +117,8 @@ pub struct NodeHandle {
     pub replicas: Arc<Vec<Addr<Replica>>>,
     /// One per arbiter.
     pub pools: Arc<Vec<Addr<ConnectionPool>>>,
+    /// The peers that the first arbiter reaches.
+    health: SharedHealth,
     inspector: Addr<Inspector>,
     archivist: Addr<Archivist>,
     lister: Addr<Lister>,

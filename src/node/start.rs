@@ -328,6 +328,7 @@ impl Node {
             coordinators: Arc::new(coordinators),
             replicas,
             pools: Arc::new(pools),
+            health: health[0].clone(),
             inspector,
             archivist,
             lister,

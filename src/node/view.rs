@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use kv_core::access::Users;
 use kv_core::bucket::Buckets;
 use kv_core::id::{Partition, StoreId};
+use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::{Ring, Route};
 
 #[derive(Debug)]
@@ -23,6 +24,16 @@ impl RingView {
     pub fn new(ring: Ring, buckets: Buckets) -> RingView {
         let routes = (0..ring.partitions()).map(|_| OnceLock::new()).collect();
         RingView { ring, buckets, routes }
+    }
+
+    /// The nodes that the default bucket's reads and writes need. A quorum above a majority does not count, because the
+    /// loss of one node would then make all others unready.
+    #[doc(hidden)]
+    pub fn default_quorum(&self) -> usize {
+        let bucket = self.buckets.get(DEFAULT_BUCKET.as_bytes());
+        let primaries = self.ring.slices().first().map_or(1, |slice| slice.owners.len() as u8);
+        let n = bucket.n.unwrap_or(primaries).min(primaries);
+        bucket.r.of(n).max(bucket.w.of(n)).min(n / 2 + 1).into()
     }
 
     pub fn route(&self, partition: Partition) -> &Arc<Route> {

@@ -33,6 +33,9 @@ pub const VERSION_OF_GROUPS: u16 = 5;
 /// The first version whose nodes can store streams and field TTLs.
 pub const VERSION_OF_STREAMS: u16 = 5;
 
+/// The first version whose nodes report their Redis address.
+pub const VERSION_OF_ENDPOINTS: u16 = 5;
+
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";
 

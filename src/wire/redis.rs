@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use kv_core::collection::Kind;
-use kv_core::id::{Epoch, StoreId};
+use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Request, Value};
 use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::handshake::{
-    VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES, VERSION_OF_STREAMS,
+    VERSION_OF_COLLECTIONS, VERSION_OF_CONSTRAINTS, VERSION_OF_ENDPOINTS, VERSION_OF_GROUPS, VERSION_OF_PAGE_COPIES,
+    VERSION_OF_STREAMS,
 };
 
 /// What a client subscribes to. Each kind has its own namespace.
@@ -47,6 +48,27 @@ pub enum RedisRequest {
     Group(#[serde(with = "kv_core::blob")] Bytes),
     /// Replaces `EnableCollections` once every member also supports streams and field TTLs. Since version 5.
     EnableStreams,
+    /// Asks for the receiver's Redis address, and tells it the name that a Sentinel client uses. Answered by
+    /// `Endpoint`. Without an answer, clients are not sent to the receiver. Since version 5.
+    Endpoint { master_name: Option<String> },
+}
+
+/// A node that serves Redis clients.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Endpoint {
+    pub node: NodeId,
+    pub store: StoreId,
+    pub host: String,
+    pub port: u16,
+    /// When it began to serve, in milliseconds since 1970.
+    pub started_ms: u64,
+    /// Set if it leads a transactional database 0.
+    pub leader_term: Option<u64>,
+}
+
+/// Clients split `+switch-master` at spaces, so a name with spaces could forge its addresses.
+pub fn is_master_name(name: &str) -> bool {
+    (1..=255).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// The requests with which one replica copies a large collection from another.
@@ -127,6 +149,8 @@ pub enum RedisResponse {
     },
     /// `None` if the receiver dropped the message.
     Group(#[serde(with = "kv_core::blob::option")] Option<Bytes>),
+    /// `None` if the receiver has no Redis port, is starting or stopping, or reaches too few nodes for a quorum.
+    Endpoint(Option<Box<Endpoint>>),
 }
 
 impl RedisRequest {
@@ -137,6 +161,7 @@ impl RedisRequest {
             RedisRequest::Pages { .. } => VERSION_OF_PAGE_COPIES,
             RedisRequest::Group(_) => VERSION_OF_GROUPS,
             RedisRequest::EnableStreams => VERSION_OF_STREAMS,
+            RedisRequest::Endpoint { .. } => VERSION_OF_ENDPOINTS,
             _ => VERSION_OF_COLLECTIONS,
         }
     }
@@ -145,6 +170,7 @@ impl RedisRequest {
     pub fn weight(&self) -> usize {
         match self {
             RedisRequest::EnableCollections | RedisRequest::EnableStreams => 0,
+            RedisRequest::Endpoint { master_name } => master_name.as_ref().map_or(0, String::len),
             RedisRequest::Group(message) => message.len(),
             RedisRequest::Wake { key, .. } => key.name.len(),
             RedisRequest::Query { key, values, program } => {
@@ -167,6 +193,9 @@ impl RedisResponse {
         match self {
             RedisResponse::Evaluated(result) => result.as_ref().map_or(0, Bytes::len),
             RedisResponse::Receivers(_) | RedisResponse::Copied { .. } => 0,
+            RedisResponse::Endpoint(found) => {
+                found.as_ref().map_or(0, |found| size_of::<Endpoint>() + found.host.len())
+            }
             RedisResponse::Opened { object, .. } => object.as_ref().map_or(0, Bytes::len),
             RedisResponse::Group(response) => response.as_ref().map_or(0, Bytes::len),
             RedisResponse::Pages(pages) => pages.iter().map(Bytes::len).sum(),

@@ -7,7 +7,7 @@ use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use kv_config::{Config, ConfigError, Loader, Overrides};
+use kv_config::{Config, ConfigError, FailoverConfig, Loader, Overrides, StartMode};
 use kv_core::id::NodeId;
 use kv_wire::servers::entries;
 use tempfile::TempDir;
@@ -156,6 +156,10 @@ struct Flags {
     #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_RESP")]
     resp: Option<String>,
 
+    /// Redis address that Sentinel and Cluster clients are sent to; overrides `resp.advertise`
+    #[arg(long, global = true, value_name = "HOST:PORT", env = "KV_RESP_ADVERTISE")]
+    resp_advertise: Option<String>,
+
     /// Data directory; overrides `data_dir`
     #[arg(long, global = true, value_name = "FOLDER", env = "KV_DATA_DIR")]
     data_dir: Option<PathBuf>,
@@ -206,6 +210,7 @@ impl Flags {
         for (key, value, origin) in [
             ("name", self.cluster_name, "--cluster-name (KV_CLUSTER_NAME)"),
             ("advertise", self.advertise, "--advertise (KV_ADVERTISE)"),
+            ("resp.advertise", self.resp_advertise, "--resp-advertise (KV_RESP_ADVERTISE)"),
             ("public_tls", self.public_tls, "--public-tls (KV_PUBLIC_TLS)"),
         ] {
             value.into_iter().for_each(|value| loader.set_text(key, &value, origin));
@@ -227,6 +232,7 @@ fn id_from_hostname() -> u32 {
 
 pub struct Start {
     pub config: Config,
+    pub failover: FailoverConfig,
     pub log_format: LogFormat,
     /// The temporary data directory of a `--dev` node, deleted on drop.
     pub scratch: Option<TempDir>,
@@ -261,27 +267,27 @@ impl Arguments {
     pub fn start(self) -> Result<Start, StartError> {
         let (joins, has_data_dir) = (!self.overrides.join.is_empty(), self.overrides.data_dir.is_some());
         let (loader, mut scratch) = (self.overrides.loader(), None);
-        let config = match (&self.short[..], self.dev, &self.config, &self.nodes) {
-            ([id, listen, servers], ..) => loader.short_form(short_id(id), listen, servers),
+        let (config, failover) = match (&self.short[..], self.dev, &self.config, &self.nodes) {
+            ([id, listen, servers], ..) => loader.load(StartMode::ShortForm { id: short_id(id), listen, servers }),
             // The container image passes --dev by default. Each member would become a separate, insecure cluster.
             (_, true, _, Some(_)) => usage(
                 ErrorKind::ArgumentConflict,
                 "--dev runs a single node, but KV_NODES is set; unset it, or pass --nodes instead of --dev",
             ),
-            (_, true, ..) if has_data_dir => loader.dev(Path::new("")),
+            (_, true, ..) if has_data_dir => loader.load(StartMode::Dev(Path::new(""))),
             (_, true, ..) => {
                 let directory = tempfile::Builder::new().prefix("kv-dev-").tempdir().map_err(StartError::Scratch)?;
-                loader.dev(&scratch.insert(directory).path().join("data"))
+                loader.load(StartMode::Dev(&scratch.insert(directory).path().join("data")))
             }
-            (_, _, Some(file), _) => loader.file(file),
-            (.., Some(nodes)) => loader.nodes(nodes),
-            _ if joins => loader.join(),
+            (_, _, Some(file), _) => loader.load(StartMode::File(file)),
+            (.., Some(nodes)) => loader.load(StartMode::Nodes(nodes)),
+            _ if joins => loader.load(StartMode::Join),
             _ => usage(
                 ErrorKind::MissingRequiredArgument,
                 "no configuration given: use --config FILE, --nodes LIST, ID LISTEN SERVERS, --join HOST:PORT or --dev",
             ),
         }?;
-        Ok(Start { config, log_format: self.log_format, scratch })
+        Ok(Start { config, failover, log_format: self.log_format, scratch })
     }
 
     /// The node's HTTP address. `--http` alone is enough, and otherwise the configuration has it.

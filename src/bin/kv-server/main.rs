@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let Start { config, log_format, scratch } = match arguments.start() {
+    let Start { config, failover, log_format, scratch } = match arguments.start() {
         Ok(start) => start,
         Err(error) => {
             eprintln!("{error}");
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     for warning in config.warnings().into_iter().chain(files::raise_limit(&config.node)) {
         log::warn!("{warning}");
     }
-    match kv_api::process::run(config) {
+    match kv_api::process::run_with(config, &failover) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::error!("{error}");

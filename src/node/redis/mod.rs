@@ -8,6 +8,7 @@
 //! | `broker` | this node's pub/sub subscriptions |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
 //! | `replication` | how many primaries have stored a write |
+//! | `topology` | the nodes that Sentinel and Cluster clients should use |
 //! | `requests` | both ends of the [requests](kv_wire::redis) between nodes |
 
 pub mod broker;
@@ -15,6 +16,7 @@ mod gate;
 mod older_peers;
 mod replication;
 mod requests;
+mod topology;
 mod unresolved;
 pub mod waiters;
 
@@ -27,6 +29,8 @@ use kv_storage::{Engine, StorageError};
 use self::broker::Broker;
 pub use self::gate::{Feature, FeatureGate};
 use self::older_peers::OlderPeers;
+use self::topology::Discovery;
+pub use self::topology::Topology;
 use self::unresolved::UnresolvedWrites;
 use self::waiters::Waiters;
 use super::groups::{GroupsHandle, NonAtomicTransactions};
@@ -38,6 +42,7 @@ pub struct RedisState {
     pub older_peers: OlderPeers,
     pub waiters: Waiters,
     pub broker: Broker,
+    pub discovery: Discovery,
     pub unresolved: UnresolvedWrites,
     pub groups: GroupsHandle,
     pub non_atomic: NonAtomicTransactions,
@@ -47,8 +52,8 @@ impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
         let gate = FeatureGate::load(&*engine)?;
         let pages = Arc::new(PageStore::new(engine));
-        let (older_peers, waiters, broker, unresolved, groups, non_atomic) = Default::default();
-        Ok(RedisState { pages, gate, older_peers, waiters, broker, unresolved, groups, non_atomic })
+        let (older_peers, waiters, broker, discovery, unresolved, groups, non_atomic) = Default::default();
+        Ok(RedisState { pages, gate, older_peers, waiters, broker, discovery, unresolved, groups, non_atomic })
     }
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {

@@ -101,7 +101,7 @@ impl NodeHandle {
     }
 
     /// Sends the request at once.
-    fn ask_redis(
+    pub(super) fn ask_redis(
         &self,
         arbiter: usize,
         peers: Option<Vec<StoreId>>,
@@ -131,6 +131,9 @@ impl NodeHandle {
             | RedisRequest::Group(_)
             | RedisRequest::Pages { .. }
             | RedisRequest::Publish { .. } => {}
+            RedisRequest::Endpoint { master_name } => {
+                return Some(RedisResponse::Endpoint(self.serve_endpoint(master_name).map(Box::new)));
+            }
             RedisRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
             RedisRequest::Query { key, values, program } => {
                 let on_siblings = self.ring.load().buckets.get(&key.bucket).resp_siblings;

@@ -23,7 +23,7 @@ use crate::store::bucket_of;
 /// Clients choose their commands by this version.
 const REDIS_VERSION: &str = "7.0.0";
 /// Clients read these sections of `INFO` when they connect, so they need no permission.
-const PUBLIC_SECTIONS: [&str; 3] = ["Server", "Persistence", "Replication"];
+const PUBLIC_SECTIONS: [&str; 4] = ["Server", "Persistence", "Replication", "Cluster"];
 
 pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
     let parts = [now_ms / 1000, now_ms % 1000 * 1000];
@@ -49,6 +49,11 @@ pub fn config_get(arguments: &mut Arguments, session: &mut Session) -> CommandRe
     let is_requested = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
     let requested = settings.into_iter().filter(|(name, _)| is_requested(name));
     Ok(Reply::map(requested.map(|(name, value)| (name, Reply::text(value)))))
+}
+
+/// The kind of server that `INFO` and `HELLO` report.
+pub fn mode(node: &NodeHandle) -> &'static str {
+    if node.redis.discovery.is_cluster_mode() { "cluster" } else { "standalone" }
 }
 
 pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
@@ -103,7 +108,7 @@ async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
     format!("# Keyspace\r\n{}", String::from_iter(lines))
 }
 
-fn info_sections(session: &Session) -> [(&'static str, String); 7] {
+fn info_sections(session: &Session) -> [(&'static str, String); 8] {
     let node = session.node();
     // The listener holds one reference.
     let clients = Arc::strong_count(&session.client.channel.shared) - 1;
@@ -118,30 +123,52 @@ fn info_sections(session: &Session) -> [(&'static str, String); 7] {
         (
             "Server",
             format!(
-                "redis_version:{REDIS_VERSION}\r\nkv_version:{}\r\nredis_mode:standalone\r\nprocess_id:{}\r\n\
+                "redis_version:{REDIS_VERSION}\r\nkv_version:{}\r\nredis_mode:{}\r\narch_bits:{}\r\n\
+                 process_id:{}\r\nrun_id:{:016x}{:016x}{:08x}\r\nserver_time_usec:{}\r\n\
                  tcp_port:{port}\r\nuptime_in_seconds:{uptime_s}\r\nuptime_in_days:{}\r\n",
                 env!("CARGO_PKG_VERSION"),
+                mode(node),
+                usize::BITS,
                 std::process::id(),
+                node.start.nonce,
+                node.start.number,
+                node.config.node.id.0,
+                node.env.wall_ms() * 1000,
                 uptime_s / 86_400,
             ),
         ),
-        ("Clients", format!("connected_clients:{clients}\r\nblocked_clients:{}\r\n", node.redis.waiters.count())),
+        (
+            "Clients",
+            format!(
+                "connected_clients:{clients}\r\nblocked_clients:{}\r\nmaxclients:{}\r\n",
+                node.redis.waiters.count(),
+                node.config.node.limits.connections_max
+            ),
+        ),
         (
             "Memory",
-            format!("used_memory:{memory}\r\nused_memory_human:{:.2}M\r\nmaxmemory:0\r\n", memory / f64::from(1 << 20)),
+            format!(
+                "used_memory:{memory}\r\nused_memory_human:{:.2}M\r\nused_memory_rss:{memory}\r\nmaxmemory:0\r\n\
+                 maxmemory_policy:noeviction\r\n",
+                memory / f64::from(1 << 20)
+            ),
         ),
         (
             "Stats",
             format!(
                 "total_connections_received:{}\r\ntotal_commands_processed:{requests}\r\nexpired_keys:{}\r\n\
-                 evicted_keys:0\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\n",
+                 evicted_keys:0\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\ntotal_forks:0\r\n",
                 node.stats.counted(Counter::Connections),
                 node.stats.expired_keys(),
             ),
         ),
         // Every node takes writes: to a client it is a master without replicas of its own.
-        ("Persistence", "loading:0\r\n".into()),
+        (
+            "Persistence",
+            "loading:0\r\nasync_loading:0\r\nrdb_bgsave_in_progress:0\r\naof_rewrite_in_progress:0\r\n".into(),
+        ),
         ("Replication", "role:master\r\nconnected_slaves:0\r\n".into()),
+        ("Cluster", format!("cluster_enabled:{}\r\n", u8::from(node.redis.discovery.is_cluster_mode()))),
         (
             "KV",
             format!(

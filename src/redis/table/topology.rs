@@ -1,5 +1,44 @@
 //! The commands that Sentinel and Cluster clients use to find a node.
 
-use super::Command;
+use kv_resp::Reply;
 
-pub(super) const COMMANDS: &[Command] = &[];
+use super::command::Access::Login;
+use super::command::Command;
+use super::command::Handler::{self, Container, Session, Stateless, Task};
+use crate::commands::{cluster, sentinel};
+
+const NO_EFFECT: Handler = Session(|_, _| Ok(Reply::OK));
+const NO_REPLICAS: Handler = Session(|_, _| Ok(Reply::Array(vec![])));
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("sentinel", -2, Login, "", Container(SENTINEL)),
+    Command::new("cluster", -2, Login, "", Container(CLUSTER)),
+    Command::new("role", 1, Login, "", Session(sentinel::role)).note("Every node is a master without replicas."),
+    Command::new("readonly", 1, Login, "", NO_EFFECT).note("No effect."),
+    Command::new("readwrite", 1, Login, "", NO_EFFECT).note("No effect."),
+    Command::new("asking", 1, Login, "", NO_EFFECT).note("No effect."),
+];
+
+const SENTINEL: &[Command] = &[
+    Command::new("sentinel|get-master-addr-by-name", 3, Login, "name", Task(sentinel::master_address))
+        .note("Names a live node, for any master name."),
+    Command::new("sentinel|master", 3, Login, "name", Task(sentinel::master)),
+    Command::new("sentinel|masters", 2, Login, "", Task(sentinel::masters)).note("Lists `resp.master_names`."),
+    Command::new("sentinel|sentinels", 3, Login, "name", Task(sentinel::sentinels)).note("Lists the other live nodes."),
+    Command::new("sentinel|replicas", 3, Login, "name", NO_REPLICAS).note("Always empty."),
+    Command::new("sentinel|slaves", 3, Login, "name", NO_REPLICAS).note("Always empty."),
+    Command::new("sentinel|ckquorum", 3, Login, "name", Task(sentinel::check_quorum)),
+    Command::new("sentinel|myid", 2, Login, "", Session(cluster::myid)),
+];
+
+const CLUSTER: &[Command] = &[
+    Command::new("cluster|slots", 2, Login, "", Task(cluster::slots))
+        .note("Divides the slots among the live nodes. Any node serves any key."),
+    Command::new("cluster|shards", 2, Login, "", Task(cluster::shards)),
+    Command::new("cluster|nodes", 2, Login, "", Task(cluster::nodes)),
+    Command::new("cluster|info", 2, Login, "", Task(cluster::info)),
+    Command::new("cluster|keyslot", 3, Login, "key", Stateless(cluster::keyslot)),
+    Command::new("cluster|myid", 2, Login, "", Session(cluster::myid)),
+    Command::new("cluster|replicas", 3, Login, "node-id", NO_REPLICAS).note("Always empty."),
+    Command::new("cluster|slaves", 3, Login, "node-id", NO_REPLICAS).note("Always empty."),
+];

@@ -1,0 +1,156 @@
+//! Finds the nodes that Sentinel and Cluster clients should use.
+//!
+//! Nothing is stored: for each command, a node asks its peers for their [`Endpoint`]s. The master and the slots depend
+//! only on the answers, so nodes that reach each other agree. Disagreement is safe, because any node serves any key.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_config::FailoverConfig;
+use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::redis::{Endpoint, RedisRequest, RedisResponse, TopicKind, is_master_name};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::broker::Publication;
+use crate::NodeHandle;
+
+const SWITCH_CHANNEL: Bytes = Bytes::from_static(b"+switch-master");
+/// A slower peer is left out. ioredis waits one second for the slots.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(700);
+/// Between lookups, while a client is subscribed to changes of the master.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Beyond this, the master name that was least recently asked for is no longer announced.
+const NAMES_MAX: usize = 64;
+
+/// The nodes that serve Redis clients, by ID. Never empty.
+#[derive(Clone)]
+pub struct Topology(Arc<[Endpoint]>);
+
+impl Topology {
+    pub fn nodes(&self) -> &[Endpoint] {
+        &self.0
+    }
+
+    /// The leader of database 0, or else the node that has run longest, so that a returning node moves no client.
+    pub fn master(&self) -> &Endpoint {
+        self.0.iter().min_by_key(|node| (Reverse(node.leader_term), node.started_ms)).unwrap_or(&self.0[0])
+    }
+}
+
+#[derive(Default)]
+pub struct Discovery {
+    config: OnceLock<FailoverConfig>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` unless the Redis port accepts connections.
+    own: Option<Endpoint>,
+    /// The master names that clients have asked any node for.
+    names: VecDeque<String>,
+    lookups: u64,
+    /// With the number of its lookup.
+    latest: Option<(u64, Topology)>,
+}
+
+impl Discovery {
+    pub fn is_cluster_mode(&self) -> bool {
+        self.config.get().is_some_and(|config| config.cluster_mode)
+    }
+
+    pub fn master_names(&self) -> &[String] {
+        self.config.get().map_or(&[], |config| &config.master_names)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl NodeHandle {
+    /// Offers this node's Redis port to clients, and announces changes of the master, until `stop` changes.
+    #[doc(hidden)]
+    pub fn advertise_redis(&self, config: FailoverConfig, bound_port: u16, mut stop: watch::Receiver<bool>) {
+        let (node, store, started_ms) = (self.config.node.id, self.start.store, self.env.wall_ms());
+        let address = self.redis.discovery.config.get_or_init(|| config).address(&self.config.node, bound_port);
+        self.redis.discovery.lock().own =
+            address.map(|(host, port)| Endpoint { node, store, host, port, started_ms, leader_term: None });
+        let handle = self.clone();
+        actix_rt::spawn(async move {
+            while timeout(POLL_INTERVAL, stop.changed()).await.is_err() {
+                if handle.is_master_watched() {
+                    tokio::select! {
+                        biased;
+                        _ = stop.changed() => break,
+                        _ = handle.topology(0, None) => {}
+                    }
+                }
+            }
+            handle.redis.discovery.lock().own = None;
+        });
+    }
+
+    /// `None` if no reachable node can serve clients. All nodes announce later changes under `master_name` too.
+    #[doc(hidden)]
+    pub async fn topology(&self, arbiter: usize, master_name: Option<String>) -> Option<Topology> {
+        let number = {
+            let mut state = self.redis.discovery.lock();
+            state.lookups += 1;
+            state.lookups
+        };
+        let request = RedisRequest::Endpoint { master_name: master_name.clone() };
+        let responses = self.ask_redis(arbiter, None, request, LOOKUP_TIMEOUT).await;
+        let endpoint = |response| if let RedisResponse::Endpoint(found) = response { found } else { None };
+        let found = responses.into_iter().filter_map(endpoint).map(|found| *found);
+        let mut nodes = Vec::from_iter(found.chain(self.serve_endpoint(master_name)));
+        nodes.sort_by_key(|endpoint| endpoint.node);
+        (!nodes.is_empty()).then(|| self.adopt_topology(number, Topology(nodes.into())))
+    }
+
+    pub(super) fn serve_endpoint(&self, master_name: Option<String>) -> Option<Endpoint> {
+        let own = {
+            let mut state = self.redis.discovery.lock();
+            if let Some(name) = master_name.filter(|name| is_master_name(name)) {
+                state.names.retain(|known| *known != name);
+                state.names.push_front(name);
+                state.names.truncate(NAMES_MAX);
+            }
+            state.own.clone()?
+        };
+        let led = self.redis.groups.get().ok()?.own_reports();
+        let leader_term = led.iter().find(|group| group.bucket == DEFAULT_BUCKET).map(|group| group.term);
+        let has_quorum = 1 + self.health.load().len() >= self.ring.load().default_quorum();
+        has_quorum.then_some(Endpoint { leader_term, ..own })
+    }
+
+    /// Jedis relies on the announcements alone, so a lookup that a later one has overtaken must not be returned.
+    fn adopt_topology(&self, number: u64, topology: Topology) -> Topology {
+        let (discovery, is_watched) = (&self.redis.discovery, self.is_master_watched());
+        let mut state = discovery.lock();
+        if let Some((_, newer)) = state.latest.as_ref().filter(|(latest, _)| *latest > number) {
+            return newer.clone();
+        }
+        if let Some((_, previous)) = state.latest.replace((number, topology.clone())).filter(|_| is_watched)
+            && let [old, new] = [previous.master(), topology.master()].map(|to| format!("{} {}", to.host, to.port))
+            && old != new
+        {
+            for name in BTreeSet::from_iter(discovery.master_names().iter().chain(&state.names)) {
+                let payload = format!("{name} {old} {new}").into();
+                self.deliver(Publication { kind: TopicKind::Channel, channel: SWITCH_CHANNEL, payload }, drop);
+            }
+        }
+        topology
+    }
+
+    /// Lettuce subscribes to `*`. Applications do too, so that counts only once a client has asked for a master.
+    fn is_master_watched(&self) -> bool {
+        let is_subscribed = |kind, topic| !self.redis.broker.topics(kind, Some(&[topic])).is_empty();
+        let has_names = !self.redis.discovery.lock().names.is_empty();
+        is_subscribed(TopicKind::Channel, SWITCH_CHANNEL) || has_names && is_subscribed(TopicKind::Pattern, "*".into())
+    }
+}
