@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_config::SyncPolicy;
 use kv_core::access::{Need, Right};
 use kv_core::request;
 use kv_frontend::memory::resident_bytes;
@@ -14,9 +13,8 @@ use kv_resp::Reply;
 use kv_wire::group::GroupReport;
 
 use super::task::{Scope, Task};
-use crate::arguments::{Arguments, weight};
+use crate::arguments::Arguments;
 use crate::error::CommandResult;
-use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::bucket_of;
 
@@ -28,27 +26,6 @@ const PUBLIC_SECTIONS: [&str; 4] = ["Server", "Persistence", "Replication", "Clu
 pub fn time(_: &mut Arguments, now_ms: u64) -> CommandResult {
     let parts = [now_ms / 1000, now_ms % 1000 * 1000];
     Ok(Reply::Array(parts.map(|part| Reply::text(part.to_string())).into()))
-}
-
-pub fn config_get(arguments: &mut Arguments, session: &mut Session) -> CommandResult {
-    let node = &session.node().config.node;
-    let is_durable = node.storage.sync == SyncPolicy::Always;
-    let settings = [
-        ("appendfsync", if is_durable { "always".into() } else { "everysec".into() }),
-        ("appendonly", "yes".into()),
-        ("databases", node.resp.databases.to_string()),
-        ("maxclients", node.limits.connections_max.to_string()),
-        ("maxmemory", "0".into()),
-        ("maxmemory-policy", "noeviction".into()),
-        ("proto-max-bulk-len", node.limits.object.value_bytes_max.to_string()),
-        ("save", String::new()),
-        ("timeout", "0".into()),
-    ];
-    glob::check_length(weight(arguments.rest()))?;
-    let patterns: Vec<_> = arguments.rest().iter().map(|pattern| Pattern::new(&pattern.to_ascii_lowercase())).collect();
-    let is_requested = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
-    let requested = settings.into_iter().filter(|(name, _)| is_requested(name));
-    Ok(Reply::map(requested.map(|(name, value)| (name, Reply::text(value)))))
 }
 
 /// The kind of server that `INFO` and `HELLO` report.
