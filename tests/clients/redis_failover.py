@@ -19,6 +19,8 @@ else:
     client = redis.RedisCluster(startup_nodes=[ClusterNode(*address) for address in addresses])
     assert len({client.get_node_from_key(key).name for key in keys}) == len(addresses)
     assert len(client.cluster_nodes()) == len(client.cluster_shards()) == len(addresses)
+    assert client.publish("channel", "message") == client.spublish("channel", "message") == 0
+    assert not client.xread({"stream": 0})
     for key in [*keys, "", "{}a", "a{b}{c}", "{{a}}", "}a{", "ключ"]:
         assert client.cluster_keyslot(key) == client.keyslot(key), key
 

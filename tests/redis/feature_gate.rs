@@ -55,6 +55,9 @@ async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release
     nodes.cluster.stop(1).await;
     nodes.cluster.restart(1).await;
     assert_refused(&nodes).await;
+    for commands in ["XADD events 1-1 a b", "HSET hash a b; HEXPIRE hash 100 FIELDS 1 a"] {
+        nodes.connect(1).await.expect(commands, "-ERR streams and field TTLs are unavailable").await;
+    }
 
     nodes.run_all().await;
     for id in 1..=3 {
@@ -66,7 +69,7 @@ async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release
     until_logged(&nodes, joiner, REFUSED).await;
     nodes.cluster.addresses.remove(&joiner);
 
-    // The decision survives a restart of all nodes, although nothing was written since.
+    // The decision survives a restart of all nodes.
     for id in 1..=3 {
         nodes.cluster.stop(id).await;
     }
@@ -85,5 +88,11 @@ async fn streams_wait_for_the_last_upgrade_and_then_exclude_the_previous_release
         peer.trouble.filter(|trouble| trouble.contains(REFUSED)).ok_or("no refusal")
     })
     .await;
-    nodes.connect(1).await.expect("TYPE stream0", "stream").await;
+    nodes.connect(1).await.expect("XADD events 1-1 a b", "1-1").await;
+
+    nodes.cluster.kill(&[3]);
+    nodes.run_all().await;
+    let mut redis = nodes.connect(3).await;
+    redis.expect("XLEN events", "1").await;
+    redis.expect("TYPE stream0", "stream").await;
 }
