@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_core::id::NodeId;
-use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::Ring;
 use kv_node::NodeHandle;
 use kv_node::env::{Moment, now};
@@ -57,7 +56,8 @@ impl Readiness {
 
     /// Whether clients are better served by other nodes.
     pub async fn should_be_avoided(&self, node: &NodeHandle, own: &Condition) -> bool {
-        own.is_cut_off || own.has_fault() && own.is_worse_than(&self.peers(node).await, quorum(&node.ring.load()))
+        own.is_cut_off
+            || own.has_fault() && own.is_worse_than(&self.peers(node).await, node.ring.load().default_quorum())
     }
 
     /// The conditions of the peers that report theirs.
@@ -80,7 +80,8 @@ impl Condition {
         let is_reached = |node| node != NodeId(0) && !unreachable.contains(&node);
         Condition {
             node: status.node,
-            is_cut_off: view.ring.members().iter().filter(|member| is_reached(member.node)).count() < quorum(view),
+            is_cut_off: view.ring.members().iter().filter(|member| is_reached(member.node)).count()
+                < view.default_quorum(),
             has_invalid_certificate: sample.certificate_left_s.is_some_and(|left_s| left_s < 0),
             without_majority: view.ring.partitions_without_majority(is_reached),
             read_only: status.read_only.clone(),
@@ -127,15 +128,6 @@ impl Condition {
         let lacking = partitions.map(|n| format!("{n} partitions lack a majority of their primaries"));
         cut_off.into_iter().chain(lacking)
     }
-}
-
-/// The nodes that the default bucket's reads and writes need. A quorum above a majority does not count, because the
-/// loss of one node would then make all others unready.
-fn quorum(view: &RingView) -> usize {
-    let bucket = view.buckets.get(DEFAULT_BUCKET.as_bytes());
-    let primaries = view.ring.slices().first().map_or(1, |slice| slice.owners.len() as u8);
-    let n = bucket.n.unwrap_or(primaries).min(primaries);
-    bucket.r.of(n).max(bucket.w.of(n)).min(n / 2 + 1).into()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
 //! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
+//! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
 //! - [`queues`] runs job queue libraries during restarts.
 //! - [`job_queues`] runs those that need a transactional bucket while its leader is killed.
 //! - [`ordering`], [`replication`], [`scripting`] and [`limits`] hold regression tests.
@@ -73,6 +74,8 @@ mod blocking;
 mod checker;
 mod collections;
 mod differential;
+mod failover;
+mod feature_gate;
 mod histories;
 mod job_queues;
 mod large;

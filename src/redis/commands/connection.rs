@@ -61,7 +61,7 @@ pub fn hello(arguments: &mut Arguments, session: &mut Session) -> CommandResult 
         ("version", Reply::text(env!("CARGO_PKG_VERSION"))),
         ("proto", Reply::Integer(protocol as i64)),
         ("id", client_id(arguments, session)?),
-        ("mode", Reply::text("standalone")),
+        ("mode", Reply::text(super::server::mode(session.node()))),
         ("role", Reply::text("master")),
         ("modules", Reply::Array(vec![])),
     ]))

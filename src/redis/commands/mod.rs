@@ -4,6 +4,7 @@
 //! permissions and returns a [`Task`]. `EXEC` relies on this to validate a whole transaction before any of it runs.
 
 pub mod atomic;
+pub mod cluster;
 pub mod config;
 pub mod connection;
 pub mod cross_key;
@@ -11,6 +12,7 @@ pub mod keyspace;
 pub mod lcs;
 pub mod multi;
 pub mod pubsub;
+pub mod sentinel;
 pub mod server;
 pub mod siblings;
 mod task;

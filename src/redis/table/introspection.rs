@@ -78,9 +78,15 @@ fn describe(command: &Command) -> Reply {
     };
     let is_movable = is_script(command)
         || command.flags.iter().any(|flag| matches!(flag, Flag::KeyCountAt(_) | Flag::ReadsStreams | Flag::MayStore));
-    let flags = flags.iter().chain(is_movable.then_some(&"movablekeys")).map(|flag| Reply::status(flag)).collect();
+    // Cluster clients route these by their channel.
+    let is_pubsub = super::pubsub::COMMANDS.iter().any(|other| other.name == command.name);
+    let flags = flags.iter().chain(is_movable.then_some(&"movablekeys")).chain(is_pubsub.then_some(&"pubsub"));
+    let flags = flags.map(|flag| Reply::status(flag)).collect();
     let head = [Reply::text(command.name), Reply::Integer(command.arity), Reply::Array(flags)];
-    Reply::Array(head.into_iter().chain(command.key_positions.map(Reply::Integer)).collect())
+    // With RESP3, redis-py requires the ACL categories.
+    Reply::Array(
+        head.into_iter().chain(command.key_positions.map(Reply::Integer)).chain([Reply::Array(vec![])]).collect(),
+    )
 }
 
 /// What redis-cli needs for `HELP` and for its hints.

@@ -110,6 +110,12 @@ pub const TRANSACTIONAL: [&str; 2] = ["MULTI", "WATCH"];
 pub const EXEMPT: &[(&str, &str)] = &[
     ("QUIT", "closes the connection"),
     ("DELEX", "not in Redis 7; checked against the model instead"),
+    ("SENTINEL", "describes the topology; see failover.rs"),
+    ("CLUSTER", "describes the topology; see failover.rs"),
+    ("ROLE", "describes the topology; see failover.rs"),
+    ("READONLY", "describes the topology; see failover.rs"),
+    ("READWRITE", "describes the topology; see failover.rs"),
+    ("ASKING", "describes the topology; see failover.rs"),
     ("KV.GET", "KV extension"),
     ("KV.SET", "KV extension"),
     ("KV.DEL", "KV extension"),
