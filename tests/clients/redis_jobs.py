@@ -14,11 +14,11 @@ import tempfile
 import time
 
 PATIENCE_S = 120
-BATCH = 50
 
 is_worker = "JOB_WORKER" in os.environ
 url = sys.argv[2 if is_worker else 1]
 count = int(sys.argv[3])
+BATCH = min(50, count // 2)
 
 
 def path(name):

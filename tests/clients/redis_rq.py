@@ -4,7 +4,8 @@ import redis
 import redis_jobs as jobs
 import rq
 
-queue = rq.Queue(connection=redis.Redis.from_url(jobs.url))
+# The socket timeout must be longer than the blocking reads.
+queue = rq.Queue(connection=redis.Redis.from_url(jobs.url, socket_timeout=1000))
 
 if jobs.is_worker:
     rq.SimpleWorker([queue], connection=queue.connection).work(logging_level="WARNING")

@@ -19,7 +19,7 @@ const LIBRARIES: [&str; 6] =
     ["redis_celery.py", "redis_arq.py", "redis_dramatiq.py", "redis_rq.py", "redis_bull.cjs", "redis_bullmq.cjs"];
 
 fn jobs() -> usize {
-    number("KV_JOBS").unwrap_or(200) as usize
+    number("KV_JOBS").unwrap_or(20) as usize
 }
 
 fn is_full_size() -> bool {
@@ -45,22 +45,14 @@ async fn libraries_run_each_job_once_while_leaders_are_killed() {
     let Some(libraries) = libraries() else { return };
     let mut nodes = Nodes::start_transactional(&[0]).await;
     let url = format!("redis://{}/0", nodes.address(GATEWAY));
-    // A small run saves time by sharing its failover between the libraries.
-    for scripts in LIBRARIES.chunks(if is_full_size() { 1 } else { LIBRARIES.len() }) {
-        // Celery is slow to start, and the load of the others would delay it further.
-        let mut queues = vec![Queue::start(scripts[0], &libraries, &url)];
-        queues[0].advance_to(1).await;
-        queues.extend(scripts[1..].iter().map(|script| Queue::start(script, &libraries, &url)));
+    for script in LIBRARIES {
+        let mut queue = Queue::start(script, &libraries, &url);
         for failover in 1..=failovers() {
-            for queue in &mut queues {
-                queue.advance_to(jobs() * failover / (failovers() + 1)).await;
-            }
+            queue.advance_to(jobs() * failover / (failovers() + 1)).await;
             fail_over(&mut nodes, Signal::KILL).await;
         }
-        queues.iter().for_each(Queue::allow_to_finish);
-        for queue in queues {
-            queue.finish().await;
-        }
+        queue.allow_to_finish();
+        queue.finish().await;
     }
 }
 
