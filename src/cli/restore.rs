@@ -4,10 +4,10 @@
 //! restores znodes and users; and [`objects`] merges the keys. Every step is idempotent.
 
 mod buckets;
+mod checks;
 mod metadata;
 mod objects;
 mod propagation;
-mod siblings;
 mod znodes;
 
 use std::path::PathBuf;
@@ -193,9 +193,10 @@ impl Restore {
         buckets: &buckets::ByName,
         interrupt: &mut Interrupt,
     ) -> Result<(), CliError> {
-        siblings::check_transactional(&self.folder, manifest, buckets, interrupt).await?;
+        checks::check_sizes(&self.folder, manifest, buckets, interrupt).await?;
+        checks::check_transactional(&self.folder, manifest, buckets, interrupt).await?;
         if !self.drop_siblings {
-            siblings::check(&self.folder, manifest, buckets, interrupt).await?;
+            checks::check_siblings(&self.folder, manifest, buckets, interrupt).await?;
         }
         for name in &manifest.transactional_buckets {
             if !buckets.get(name).is_some_and(|bucket| bucket.is_transactional()) {

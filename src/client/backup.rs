@@ -49,7 +49,8 @@ pub struct Backup {
 /// One page of a [`Backup`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Copied {
-    /// Keys with their encoded objects, which [`Client::merge`] accepts.
+    /// Keys with their encoded objects, which [`Client::merge`] accepts. A large collection of a transactional
+    /// bucket appears on consecutive pages, with one segment on each. Merge its segments in order, one at a time.
     pub objects: Vec<(Key, Bytes)>,
     /// Progress: how many partitions have been read completely.
     pub partitions_done: u32,

@@ -1,10 +1,13 @@
 //! Presents a snapshot of a group in the object format of ordinary buckets, so that a backup restores into either kind.
+//! A collection that is too large for that becomes a sequence of [segments](Segment), each at the end of its page.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::collection::{PageResult, patch};
+use kv_core::collection::patch::{self, PageCursor, Segment};
+use kv_core::collection::{Collection, PageError, PageResult};
 use kv_core::key::Key;
+use kv_core::msgpack;
 use kv_core::request::{Failure, Value};
 use kv_core::transfer::Objects;
 use kv_core::version::{Dot, Object, Payload, Sibling};
@@ -15,13 +18,16 @@ use crate::group::Group;
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::{SCAN_STEP, Storage};
 use crate::state::native::{Step, actor_of, context_of};
-use crate::state::{StoredRecord, describe_damage, keys};
+use crate::state::{Settings, StoredRecord, describe_damage, keys};
 
-const PAGE_BYTES: usize = 1 << 20;
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// Starts a cursor within a collection. No stored key starts like this, because its bucket would be empty.
+const SEGMENT_CURSOR: &[u8] = b"\xff\xfe\0\0";
 
 struct Backup {
     snapshot: Snapshot,
     storage: Arc<Storage>,
+    settings: Arc<Settings>,
 }
 
 /// See [`kv_node::groups::Groups::snapshot`].
@@ -37,7 +43,7 @@ pub async fn open(group: Arc<Group>) -> Result<Arc<dyn BackupSource>, Failure> {
     };
     let snapshot = timeout(group.host.node().config.node.timing.request_timeout(), take).await;
     let snapshot = snapshot.map_err(|_| refusal("this node's replica is behind"))??;
-    Ok(Arc::new(Backup { snapshot, storage: replica.storage.clone() }))
+    Ok(Arc::new(Backup { snapshot, storage: replica.storage.clone(), settings: group.settings.clone() }))
 }
 
 impl Backup {
@@ -52,9 +58,13 @@ impl Backup {
         while let Some(after) = next.take() {
             for (stored, value) in map.pairs(&keys::section(namespace, keys::RECORD), &after, SCAN_STEP)? {
                 let (partition, name) = keys::parse_record(&stored);
-                let (object, key) = (self.object(StoredRecord::decode(&name, value)?)?, Key::new(bucket.clone(), name));
+                let (record, key) = (StoredRecord::decode(&name, value)?, Key::new(bucket.clone(), name));
+                if self.needs_segments(&record)? {
+                    return self.with_segment(page, key, PageCursor::start(&record.value)?);
+                }
+                let object = self.object(record)?;
                 bytes += stored.len() + object.len();
-                page.next = (bytes >= PAGE_BYTES).then(|| key.stored(partition));
+                page.next = (bytes >= self.page_bytes()).then(|| key.stored(partition));
                 page.objects.push((key, object));
                 if page.next.is_some() {
                     return Ok(page);
@@ -65,11 +75,43 @@ impl Backup {
         Ok(page)
     }
 
+    fn page_bytes(&self) -> usize {
+        PAGE_BYTES_MAX.min(self.settings.bytes_max / 4)
+    }
+
+    /// Whether the record exceeds what an ordinary bucket holds, or what one transaction can restore.
+    fn needs_segments(&self, record: &StoredRecord) -> PageResult<bool> {
+        let Some(root) = record.root() else { return Ok(false) };
+        Ok(record.bytes() > self.settings.bytes_max / 2
+            || Collection::decode(root, || None)?.bytes() > self.settings.limits.object_bytes_max as usize)
+    }
+
+    fn with_segment(&self, mut page: Objects, key: Key, mut cursor: PageCursor) -> PageResult<Objects> {
+        let partition = key.token().partition(self.settings.partitions);
+        let stored = self.get(&keys::record(self.snapshot.checkpoint.header.namespace, partition, &key.name))?;
+        let record = StoredRecord::decode(&key.name, stored.ok_or(PageError::Missing)?)?;
+        let load = self.loader(record.tree.ok_or(PageError::Missing)?);
+        let segment = Segment::read(record.into_value(), &mut cursor, self.page_bytes(), &load)?;
+        let position = rmp_serde::to_vec(&(&key.name, &cursor)).expect("encoding to memory succeeds");
+        page.next =
+            Some(if cursor.is_done() { key.stored(partition) } else { [SEGMENT_CURSOR, &position].concat().into() });
+        page.objects.push((key, segment));
+        Ok(page)
+    }
+
+    fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        Ok(self.snapshot.map.pairs(key, b"", 1)?.pop().map(|(_, value)| value))
+    }
+
+    fn loader(&self, tree: u64) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
+        let tree = keys::tree(self.snapshot.checkpoint.header.namespace, tree);
+        move |slot| self.get(&keys::page(&tree, slot))
+    }
+
     fn object(&self, mut record: StoredRecord) -> PageResult<Bytes> {
-        let (Snapshot { checkpoint, map }, group) = (&self.snapshot, self.storage.host.group);
-        if let Some(tree) = record.tree.map(|tree| keys::tree(checkpoint.header.namespace, tree)) {
-            let load = |slot| Ok(map.pairs(&keys::page(&tree, slot), b"", 1)?.pop().map(|(_, page)| page));
-            record.value = patch::attach_all(&record.value, &load)?;
+        let group = self.storage.host.group;
+        if let Some(tree) = record.tree {
+            record.value = patch::attach_all(&record.value, &self.loader(tree))?;
         }
         let (dot, mut context) =
             (Dot { actor: actor_of(group), counter: record.version }, context_of(group, record.version));
@@ -84,7 +126,14 @@ impl Backup {
 
 impl BackupSource for Backup {
     fn read(&self, after: Option<Bytes>, _: bool) -> Result<Objects, String> {
-        self.page(after).map_err(|error| {
+        let page = match after.as_ref().and_then(|after| after.strip_prefix(SEGMENT_CURSOR)) {
+            Some(position) => {
+                let (name, cursor) = msgpack::decode(position).map_err(|_| "the cursor is malformed")?;
+                self.with_segment(Objects::default(), Key { bucket: self.settings.bucket.clone(), name }, cursor)
+            }
+            None => self.page(after),
+        };
+        page.map_err(|error| {
             self.storage.report_damage(describe_damage(&error));
             format!("its replica of bucket {} is damaged; start the backup again", self.storage.host.name())
         })

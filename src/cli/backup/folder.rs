@@ -12,12 +12,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kv_core::collection::value_of;
 use kv_core::key::Key;
-use kv_core::version::Object;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::manifest::{FORMAT, Manifest, MetadataSummary};
+use super::manifest::{FORMAT, Manifest, MetadataSummary, format_of};
 use super::metadata::Metadata;
 use super::objects::{Reader, Writer};
 use crate::exit::CliError;
@@ -31,7 +29,7 @@ const OBJECTS: &str = "objects";
 pub struct BackupWriter {
     destination: PathBuf,
     objects: Writer,
-    has_collections: bool,
+    format: u32,
     staging: Staging,
 }
 
@@ -44,25 +42,21 @@ impl BackupWriter {
             let staging = Staging::begin(destination, ".kv-backup-")?;
             DirBuilder::new().mode(0o700).create(staging.content())?;
             let objects = Writer::create(&staging.content().join(OBJECTS))?;
-            io::Result::Ok(BackupWriter { destination: destination.into(), objects, has_collections: false, staging })
+            io::Result::Ok(BackupWriter { destination: destination.into(), objects, format: 0, staging })
         };
         begin().map_err(|error| CliError::file(destination, error))
     }
 
     /// Returns the number of bytes written.
     pub fn add(&mut self, objects: Vec<(Key, Bytes)>) -> Result<u64, CliError> {
-        let is_collection =
-            |object| Object::decode(object).is_ok_and(|it| it.siblings.iter().find_map(value_of).is_some());
-        self.has_collections = self.has_collections || objects.iter().any(|(_, object)| is_collection(object));
+        self.format = objects.iter().map(|(_, object)| format_of(object)).fold(self.format, u32::max);
         self.objects.add(objects).map_err(|error| CliError::file(&self.destination, error))
     }
 
     /// Completes the manifest, fsyncs everything and moves the directory into place.
     pub fn finish(self, mut manifest: Manifest, metadata: Option<&Metadata>) -> Result<Manifest, CliError> {
-        let BackupWriter { destination, objects, has_collections, staging } = self;
-        if has_collections {
-            manifest.format = FORMAT;
-        }
+        let BackupWriter { destination, objects, format, staging } = self;
+        manifest.format = manifest.format.max(format);
         let finish = || {
             let written = objects.finish()?;
             (manifest.keys, manifest.bytes, manifest.checksum) = (written.keys, written.bytes, written.checksum);

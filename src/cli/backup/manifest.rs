@@ -2,18 +2,36 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use kv_client::Backup;
 use kv_core::bucket::Bucket;
+use kv_core::collection::patch::Segment;
+use kv_core::collection::{Collection, value_of};
 use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_core::version::Object;
 use kv_wire::report::SnapshotReport;
 use serde::{Deserialize, Serialize};
 
 use crate::text::count;
 
-/// The format of a backup that has collections, and the newest that this version reads. Releases that would take a
-/// collection for an ordinary value refuse it.
-pub const FORMAT: u32 = 2;
+/// The newest format that this version reads. A backup gets the oldest one that has all its keys, so that earlier
+/// releases refuse only what they would misread.
+pub const FORMAT: u32 = 3;
+const FORMAT_WITHOUT_STREAMS: u32 = 2;
 const FORMAT_WITHOUT_COLLECTIONS: u32 = 1;
+
+/// The oldest format that can hold an entry of the `objects` file.
+pub fn format_of(entry: &Bytes) -> u32 {
+    if Segment::is_segment(entry) {
+        return FORMAT;
+    }
+    let format = |value| match Collection::decode(value, || None) {
+        Ok(collection) if collection.is_extended() => FORMAT,
+        _ => FORMAT_WITHOUT_STREAMS,
+    };
+    let object = Object::decode(entry).unwrap_or_default();
+    object.siblings.iter().filter_map(value_of).map(format).max().unwrap_or(FORMAT_WITHOUT_COLLECTIONS)
+}
 
 /// The contents of `manifest.json`, which is written last.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

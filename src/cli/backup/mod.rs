@@ -148,7 +148,7 @@ async fn copy(
     let began = Instant::now();
     let mut pace = mib_per_s.map(|mib| Pace::new(u64::from(mib) << 20, began.elapsed()));
     while let Some(copied) = backup.next_page().await? {
-        let keys = copied.objects.len() as u64;
+        let keys = objects::count_keys(&copied.objects);
         let bytes = writer.add(copied.objects)?;
         progress.advance(copied.partitions_done.into(), backup.partitions().into(), keys, bytes);
         if let Some(pace) = &mut pace {

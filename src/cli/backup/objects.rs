@@ -2,7 +2,8 @@
 //!
 //! The file is a sequence of chunks, with keys in partition order. A chunk is a 4-byte body length, the body's 8-byte
 //! xxh3-64 checksum (both big-endian), and the body: a MessagePack list of (key, encoded object) pairs. Corruption
-//! loses one chunk, unless it affects a length field.
+//! loses one chunk, unless it affects a length field. A large collection has several [segments](Segment) in place of
+//! its object.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -10,6 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kv_core::blob;
+use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_wire::message::Object;
@@ -27,6 +29,10 @@ pub struct Totals {
     pub checksum: String,
 }
 
+pub fn count_keys(objects: &[(Key, Bytes)]) -> u64 {
+    objects.iter().filter(|(_, object)| Segment::ends_key(object)).count() as u64
+}
+
 pub struct Writer {
     file: BufWriter<File>,
     sum: Xxh3,
@@ -41,7 +47,7 @@ impl Writer {
 
     /// Appends a chunk and returns its size in bytes.
     pub fn add(&mut self, objects: Vec<(Key, Bytes)>) -> io::Result<u64> {
-        self.keys += objects.len() as u64;
+        self.keys += count_keys(&objects);
         let objects: Vec<(Key, Object)> = objects.into_iter().map(|(key, object)| (key, Object(object))).collect();
         let body = rmp_serde::to_vec(&objects).map_err(io::Error::other)?;
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;

@@ -15,7 +15,7 @@ use kv_core::key::DEFAULT_BUCKET;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use percent_encoding::percent_decode_str;
 
-use super::siblings::has_siblings;
+use super::checks::has_siblings;
 use super::{Policy, Report, propagation};
 use crate::backup::Manifest;
 use crate::backup::tree::{BATCH, Tree, child};

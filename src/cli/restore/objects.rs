@@ -2,13 +2,14 @@
 //!
 //! Each object is sent unchanged to the current primaries of its key, which merge it with their own copy. No new
 //! versions are created and no store continues another store's counters. The result is therefore independent of the
-//! source cluster, the number of nodes and the order of keys.
+//! source cluster, the number of nodes and the order of keys. Only the segments of a large collection need an order.
 
 use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
 use kv_client::{Client, ClientError, Failure};
+use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use tokio::task::{JoinError, JoinSet};
 
@@ -46,15 +47,26 @@ pub async fn merge(
     interrupt: &mut Interrupt,
 ) -> Result<Totals, CliError> {
     let (mut keys, mut bytes) = (0, 0);
+    let mut next_segment = None;
     let mut running = JoinSet::<MergeResult>::new();
     let mut in_flight = InFlight::new(target.as_ref().map_or(1, |target| target.concurrency));
     while let Some(chunk) = reader.next().map_err(|error| CliError::file(folder, error))? {
         interrupt.check().await?;
         let Chunk::Intact(objects, chunk_bytes) = chunk else { continue };
-        let chunk_keys = objects.len() as u64;
+        let mut chunk_keys = 0;
         for (key, object) in objects {
-            let Some(Target { client, held_ms, .. }) = &target else { break };
-            while !in_flight.has_room() {
+            let mut follows_segment = false;
+            if let Some(Segment { offset, pages, .. }) = Segment::decode(&object.0) {
+                follows_segment = offset > 0;
+                // An earlier segment was in a corrupt chunk, so the key is lost.
+                if follows_segment && next_segment != Some((key.clone(), offset)) {
+                    continue;
+                }
+                next_segment = Some((key.clone(), offset + pages.len() as u64));
+            }
+            chunk_keys += u64::from(Segment::ends_key(&object.0));
+            let Some(Target { client, held_ms, .. }) = &target else { continue };
+            while !in_flight.has_room() || follows_segment && !running.is_empty() {
                 finish_one(&mut running, &mut in_flight, interrupt).await?;
             }
             let (client, held_ms, size, sent) = (client.clone(), *held_ms, object.0.len(), Instant::now());

@@ -74,9 +74,33 @@ impl AnyContents {
                     let at_ms = collection.field_expiry(&field)?;
                     live.extend(at_ms.is_none_or(|at_ms| at_ms > now_ms).then_some((field, value, at_ms)));
                 }
-                Ok(AnyContents::ExpiringHash(live))
+                Ok(AnyContents::hash(live))
             }
             contents => Ok(AnyContents::Plain(contents)),
+        }
+    }
+
+    /// A plain hash unless a field has an expiry.
+    pub fn hash(fields: Vec<(Bytes, Bytes, Option<u64>)>) -> AnyContents {
+        let expires = fields.iter().any(|(.., at_ms)| at_ms.is_some());
+        if expires { AnyContents::ExpiringHash(fields) } else { AnyContents::Plain(without_expiry(fields)) }
+    }
+
+    /// Leaves out the TTLs of fields. `None` for a stream.
+    pub fn into_plain(self) -> Option<Contents> {
+        match self {
+            AnyContents::Plain(contents) => Some(contents),
+            AnyContents::ExpiringHash(fields) => Some(without_expiry(fields)),
+            AnyContents::Stream(_) => None,
+        }
+    }
+
+    /// Whether a key with these contents would not exist at `now_ms`.
+    pub fn is_vacant(&self, now_ms: u64) -> bool {
+        match self {
+            AnyContents::Plain(contents) => contents.is_empty(),
+            AnyContents::ExpiringHash(fields) => fields.iter().all(|(.., at)| at.is_some_and(|at| at <= now_ms)),
+            AnyContents::Stream(_) => false,
         }
     }
 
@@ -116,6 +140,10 @@ impl AnyContents {
             Err(_) => Contents::decode(bytes).map(AnyContents::Plain),
         }
     }
+}
+
+fn without_expiry(fields: Vec<(Bytes, Bytes, Option<u64>)>) -> Contents {
+    Contents::Hash(fields.into_iter().map(|(field, value, _)| (field, value)).collect())
 }
 
 impl StreamContents {

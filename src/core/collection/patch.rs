@@ -3,9 +3,12 @@
 //! A patch names no base version. It applies to any stored tree that contains the pages which it refers to and does not
 //! carry, and [`plan`] verifies exactly that.
 
+mod segment;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+pub use segment::{PageCursor, Segment};
 
 use super::page::{self, PageId, Reader, Reference, put_number, put_string};
 use super::root::Parts;

@@ -1,15 +1,17 @@
 //! The steps of the native and HTTP APIs, and those that nodes need for themselves.
 
+mod restore;
+
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::bucket::{BlindWrite, Conflict};
-use kv_core::collection::{self, Collection, Contents, Environment, PageResult, PageSource};
+use kv_core::collection::{self, Environment, PageResult, PageSource};
 use kv_core::id::{Epoch, StoreId};
 use kv_core::key::Key;
 use kv_core::listing::Cursor;
-use kv_core::request::{self, Answer, Condition, Edit, Edited, Failure, KeyState, Operation};
-use kv_core::version::{Actor, Context, Object};
+use kv_core::request::{Answer, Condition, Edit, Edited, Failure, KeyState, Operation};
+use kv_core::version::{Actor, Context};
 use kv_core::{blob, msgpack};
 use kv_wire::compat;
 use kv_wire::list::{ListPage, ListRequest, Listed};
@@ -167,13 +169,7 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
                 return Ok(Answer::Edited(Edited { done: stored.is_some(), before: None, number: 0, context: None }));
             }
         }
-        Operation::Merge { object, .. } => {
-            if stored.is_none()
-                && let Some(record) = restored(&object, conflict, now_ms)?
-            {
-                transaction.set(&key.name, Some(record))?;
-            }
-        }
+        Operation::Merge { object, .. } => restore::restore(&key, &object, conflict, transaction)?,
     }
     let version = transaction.stored(&key.name)?.map(|stored| stored.version);
     let context = context_of(group, version.unwrap_or(0)).encode(&key);
@@ -223,23 +219,6 @@ fn run_edit(
     transaction.set(&key.name, record)?;
     let version = transaction.stored(&key.name)?.map_or(0, |stored| stored.version);
     Ok(Edited { context: Some(context_of(settings.group, version).encode(key)), ..edited })
-}
-
-/// The value of an object from a backup.
-fn restored(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<Record>, Failure> {
-    let malformed = |reason: String| Failure::Invalid(format!("the object is malformed: {reason}"));
-    kv_core::allowance::spend(object.len()).map_err(|error| Failure::Invalid(error.to_string()))?;
-    let values = request::Value::all(&Object::decode(object).map_err(|error| malformed(error.0))?, now_ms);
-    if values.len() > 1 && conflict == Conflict::Siblings {
-        return Err(Failure::Siblings { count: values.len() as u32 });
-    }
-    let Some(request::Value { bytes, metadata, expires_ms, .. }) = values.into_iter().next() else { return Ok(None) };
-    if !collection::is_marker(metadata.as_ref()) {
-        return Ok(Some(Record::string(bytes, metadata, expires_ms)));
-    }
-    let contents = Contents::from_whole(&bytes).map_err(|error| malformed(error.to_string()))?;
-    let value = Value::Collection(Collection::from_contents(&contents));
-    Ok((!contents.is_empty()).then_some(Record { value, metadata: None, expires_ms }))
 }
 
 /// As in an ordinary bucket, a page has keys of one partition.

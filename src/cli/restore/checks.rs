@@ -1,4 +1,4 @@
-//! Detects a restore that would lose siblings.
+//! Detects a restore that would lose siblings, or has keys that their bucket cannot store.
 //!
 //! A last-write-wins bucket keeps only the newest sibling but remembers the versions of the others, so a later restore
 //! cannot bring them back.
@@ -9,6 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use kv_core::bucket::{Buckets, Conflict};
+use kv_core::collection::patch::Segment;
+use kv_core::key::Key;
 use kv_core::version::Object;
 
 use super::buckets::ByName;
@@ -18,11 +20,11 @@ use crate::exit::CliError;
 use crate::interrupt::Interrupt;
 use crate::name::Name;
 
-/// The most buckets to name in the error.
+/// The most buckets or keys to name in the error.
 const NAMED_MAX: usize = 10;
 
 /// Fails if the backup has siblings that a cluster with the buckets `target` would discard.
-pub async fn check(
+pub async fn check_siblings(
     path: &Path,
     manifest: &Manifest,
     target: &ByName,
@@ -31,7 +33,7 @@ pub async fn check(
     let (before, after) = (Buckets::new(&manifest.buckets), Buckets::new(target));
     let discards =
         |name: &[u8]| before.get(name).conflict != Conflict::Lww && after.get(name).conflict == Conflict::Lww;
-    let affected = find(path, manifest, target, discards, interrupt).await?;
+    let affected = find(path, manifest, target, discards, bucket_with_siblings, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
     }
@@ -53,7 +55,7 @@ pub async fn check_transactional(
     let after = Buckets::new(target);
     let was_ordinary = |name: &[u8]| manifest.transactional_buckets.iter().all(|other| other.as_bytes() != name);
     let refuses = |name: &[u8]| after.get(name).is_transactional() && was_ordinary(name);
-    let affected = find(path, manifest, target, refuses, interrupt).await?;
+    let affected = find(path, manifest, target, refuses, bucket_with_siblings, interrupt).await?;
     if affected.is_empty() {
         return Ok(());
     }
@@ -64,12 +66,40 @@ pub async fn check_transactional(
     )))
 }
 
-/// The selected buckets that have siblings in the backup. Reads the objects only if any bucket is selected.
+/// Fails if the backup has a collection in segments for a bucket that is ordinary in `target`.
+pub async fn check_sizes(
+    path: &Path,
+    manifest: &Manifest,
+    target: &ByName,
+    interrupt: &mut Interrupt,
+) -> Result<(), CliError> {
+    let after = Buckets::new(target);
+    let was_transactional = |name: &[u8]| manifest.transactional_buckets.iter().any(|other| other.as_bytes() == name);
+    let refuses = |name: &[u8]| was_transactional(name) && !after.get(name).is_transactional();
+    let large_key = |key: &Key, object: &Bytes| Segment::is_segment(object).then(|| key.to_string());
+    let affected = find(path, manifest, target, refuses, large_key, interrupt).await?;
+    if affected.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "nothing was restored: these collections are too large for an ordinary bucket (limits.object_bytes_max): {}\n\
+         Run `kv-cli bucket set BUCKET transactions=true` while the bucket is empty and restore again, or use `kv-cli \
+         export --backup`.",
+        Vec::from_iter(affected).join(", ")
+    )))
+}
+
+fn bucket_with_siblings(key: &Key, object: &Bytes) -> Option<String> {
+    has_siblings(object).then(|| Name::from(&key.bucket[..]).argument())
+}
+
+/// What `report` returns for the objects of the selected buckets. Reads them only if any bucket is selected.
 async fn find(
     path: &Path,
     manifest: &Manifest,
     target: &ByName,
     is_selected: impl Fn(&[u8]) -> bool,
+    report: fn(&Key, &Bytes) -> Option<String>,
     interrupt: &mut Interrupt,
 ) -> Result<BTreeSet<String>, CliError> {
     if !manifest.buckets.keys().chain(target.keys()).any(|name| is_selected(name.as_bytes())) {
@@ -80,8 +110,8 @@ async fn find(
         interrupt.check().await?;
         let Chunk::Intact(objects, _) = chunk else { continue };
         for (key, object) in objects {
-            if affected.len() < NAMED_MAX && is_selected(&key.bucket) && has_siblings(&object.0) {
-                affected.insert(Name::from(&key.bucket[..]).argument());
+            if affected.len() < NAMED_MAX && is_selected(&key.bucket) {
+                affected.extend(report(&key, &object.0));
             }
         }
     }

@@ -1,0 +1,106 @@
+//! Restores the keys of a backup. A key that exists is left unchanged.
+//!
+//! The pages of a collection that arrives in [segments](Segment) go to a tree that no record refers to, and the last
+//! segment writes the record. The progress is replicated, so a restore continues after a failover or an interruption.
+
+use bytes::{Bytes, BytesMut};
+use kv_core::bucket::Conflict;
+use kv_core::collection::patch::{PageCursor, Segment};
+use kv_core::collection::{self, AnyContents, Collection, PageError};
+use kv_core::key::Key;
+use kv_core::request::{self, Failure};
+use kv_core::version::Object;
+use kv_core::{allowance, msgpack};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Error, encode};
+use crate::state::{Abort, Record, StoredRecord, Transaction, Value, keys};
+
+/// A collection whose first segments have arrived.
+#[derive(Serialize, Deserialize)]
+struct Staged {
+    tree: u64,
+    root_hash: u64,
+    cursor: PageCursor,
+}
+
+pub fn restore(key: &Key, entry: &Bytes, conflict: Conflict, transaction: &mut Transaction) -> Result<(), Error> {
+    allowance::spend(entry.len()).map_err(Abort::from)?;
+    if let Some(segment) = Segment::decode(entry) {
+        return add_segment(key, segment, transaction);
+    }
+    if transaction.stored(&key.name)?.is_none()
+        && let Some(record) = record_of(entry, conflict, transaction.now_ms())?
+    {
+        transaction.set(&key.name, Some(record))?;
+    }
+    Ok(())
+}
+
+fn record_of(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<Record>, Failure> {
+    let values = request::Value::all(&Object::decode(object).map_err(|error| malformed(error.0))?, now_ms);
+    if values.len() > 1 && conflict == Conflict::Siblings {
+        return Err(Failure::Siblings { count: values.len() as u32 });
+    }
+    let Some(request::Value { bytes, metadata, expires_ms, .. }) = values.into_iter().next() else { return Ok(None) };
+    if !collection::is_marker(metadata.as_ref()) {
+        return Ok(Some(Record::string(bytes, metadata, expires_ms)));
+    }
+    let original = Collection::from_whole(&bytes).map_err(malformed)?;
+    let mut copy = AnyContents::of(&original, now_ms).and_then(|live| live.to_collection()).map_err(malformed)?;
+    let expires_ms = copy.stored_expiry(original.own_expiry(expires_ms));
+    Ok((!copy.is_vacant()).then_some(Record { value: Value::Collection(copy), metadata: None, expires_ms }))
+}
+
+/// A refusal does not roll the transaction back, so all checks precede the first change.
+fn add_segment(key: &Key, segment: Segment, transaction: &mut Transaction) -> Result<(), Error> {
+    let Segment { root: request::Value { bytes: root, expires_ms, .. }, offset, pages } = segment;
+    let (name, namespace, root_hash) = (&key.name, transaction.header.namespace, xxh3_64(&root));
+    let staged_key = keys::staged(namespace, name);
+    let mut earlier = read_staged(&staged_key, transaction)?;
+    if transaction.stored(name)?.is_some() || expires_ms.is_some_and(|at_ms| at_ms <= transaction.now_ms()) {
+        if let Some(Staged { tree, .. }) = earlier {
+            transaction.discard_tree(tree)?;
+            transaction.put(staged_key, Bytes::new())?;
+        }
+        return Ok(());
+    }
+    if transaction.input.is_disk_full {
+        return Err(Abort::DiskFull.into());
+    }
+    let version = transaction.next_version();
+    let mut staged = match earlier.take_if(|earlier| earlier.root_hash == root_hash) {
+        Some(staged) => staged,
+        None => Staged { tree: version, root_hash, cursor: PageCursor::start(&root).map_err(malformed)? },
+    };
+    let repeated = staged.cursor.offset.checked_sub(offset).ok_or_else(|| {
+        Failure::Invalid(format!("{key} was not restored: an earlier segment is missing; restore all of them in order"))
+    })?;
+    let pages = pages.into_iter().skip(repeated as usize);
+    let pages = pages.map(|page| staged.cursor.advance(&page).map(|slot| (slot, page)));
+    let pages = pages.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
+
+    // No other collection may get the same tree.
+    transaction.header.version = version;
+    earlier.into_iter().try_for_each(|other| transaction.discard_tree(other.tree))?;
+    let (tree, mut progress) = (keys::tree(namespace, staged.tree), BytesMut::new());
+    pages.into_iter().try_for_each(|(slot, page)| transaction.put(keys::page(&tree, slot), page))?;
+    if staged.cursor.is_done() {
+        let tree = Some(staged.tree);
+        let record = StoredRecord { checksum: 0, version: 0, expires_ms, tree, metadata: None, value: root };
+        transaction.insert_stored(name, record)?;
+    } else {
+        encode(&staged, &mut progress);
+    }
+    Ok(transaction.put(staged_key, progress.freeze())?)
+}
+
+fn read_staged(key: &[u8], transaction: &Transaction) -> Result<Option<Staged>, Abort> {
+    let stored = transaction.layers.lock().get(key)?;
+    stored.map(|stored| msgpack::decode(&stored).map_err(|_| PageError::Corrupt.into())).transpose()
+}
+
+fn malformed(reason: impl std::fmt::Display) -> Failure {
+    Failure::Invalid(format!("the object is malformed: {reason}"))
+}
