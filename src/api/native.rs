@@ -16,17 +16,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::access::Need;
-use kv_core::collection::Contents;
 use kv_core::id::Epoch;
-use kv_core::request::{Answer, Failure, Operation, Request};
+use kv_core::request::{Answer, Failure, Operation, Request, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, Call};
 use kv_node::env::{Moment, now};
 use kv_node::gateway::GatewayConnection;
 use kv_node::outbox::{Outbox, OutboxLimits};
-use kv_redis::collections::{AnyRead, Render, convert_listing};
-use kv_wire::collection::ReadMode;
+use kv_redis::collections::{AnyRead, convert_listing, is_collection, native_encoding, transactional_read_bytes_max};
+use kv_wire::collection::{ReadMode, unexpected_stream};
 use kv_wire::frame::{self, FrameReader};
 use kv_wire::handshake::{VERSION_OF_CHUNKS, VERSION_OF_COLLECTIONS, VERSIONS};
 use kv_wire::message::{ToClient, ToNode};
@@ -279,7 +278,7 @@ impl Session {
             ToNode::List { id, timeout_ms, request } => {
                 self.answer_later(async move |Session { node, caller, version, .. }| {
                     let page = node.list(caller, request, false, now() + millis(timeout_ms)).await;
-                    let result = page.and_then(|page| convert_listing(page, *version));
+                    let result = page.and_then(|page| convert_listing(page, *version, node.env.wall_ms()));
                     ToClient::Listed { id, epoch: node.ring.load().ring.epoch, result }
                 })
             }
@@ -297,14 +296,19 @@ impl Session {
     }
 
     fn read_any(self: &Rc<Self>, id: u64, Request { operation, options }: Request, mode: ReadMode) {
-        let render = (mode == ReadMode::WithElements).then_some(Contents::encode as Render);
+        let render = (mode == ReadMode::WithElements).then_some(native_encoding(self.version));
         // A collection counts as all the values of the maximum size that it could hold.
         let limits = &self.node.config.node.limits.object;
-        let values = render.map_or(1, |_| limits.object_bytes_max / limits.value_bytes_max.max(1));
+        let bytes_max = transactional_read_bytes_max(&self.node, operation.key()).unwrap_or(limits.object_bytes_max);
+        let values = render.map_or(1, |_| bytes_max / limits.value_bytes_max.max(1));
         self.reads.in_flight.fetch_add(values, Ordering::Relaxed);
         self.answer_later(async move |Session { node, caller, arbiter, reads, .. }| {
             let read = AnyRead { node, caller, arbiter: *arbiter, key: operation.key().clone(), options };
-            let result = read.run(render).await;
+            let is_unknown = |value: &Value| render.is_some() && is_collection(value) && value.bytes.is_empty();
+            let result = match read.run(render).await {
+                Ok(Answer::Read { values, .. }) if values.iter().any(is_unknown) => Err(unexpected_stream(&read.key)),
+                result => result,
+            };
             reads.in_flight.fetch_sub(values, Ordering::Relaxed);
             ToClient::Answer { id, epoch: node.ring.load().ring.epoch, result }
         });

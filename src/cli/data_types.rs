@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
-use kv_client::{Client, ClientError, Contents, Failure, QuorumSize};
+use kv_client::{AnyContents, Client, ClientError, Contents, Failure, QuorumSize};
 use kv_common::json::{Binary, CollectionJson};
 use kv_core::request::Kind;
 use serde_json::json;
@@ -198,7 +198,9 @@ impl Target {
         if output.is_json() {
             let value = match printed {
                 Printed::Number(number) => json!(number),
-                Printed::Contents(contents) => json!(CollectionJson(contents, Binary::Hex))["value"].take(),
+                Printed::Contents(contents) => {
+                    json!(CollectionJson(AnyContents::Plain(contents), Binary::Hex))["value"].take()
+                }
             };
             output.json(&json!({ "value": value, "time_ms": json::time_ms(start) }));
             return Ok(Exit::Done);

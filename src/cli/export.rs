@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kv_client::{AnyEntry, Page};
+use kv_client::{Page, TypedEntry};
 
 use crate::connection::ConnectOptions;
 use crate::exit::{CliError, Exit};
@@ -25,7 +25,7 @@ Writes one JSON object per line, in the same order as `kv-cli keys`:
 
 UTF-8 keys and values are written as strings, and other bytes as {\"base64\": \"...\"}. Siblings are listed newest \
 first. A value with a TTL has expires_ms. Causal contexts are not exported, so `kv-cli import` can load the file into \
-any cluster. A Redis collection has a type (hash, set, zset or list), and its elements as the value.
+any cluster. A Redis collection has a type (hash, set, zset, list or stream), and its elements as the value.
 
 An export is not a snapshot: each key is read at a different time. If too few primaries of a partition respond, the \
 exit code is 3. FILE is replaced only when the export is complete; an error or a signal leaves it unchanged. Only \
@@ -93,7 +93,7 @@ impl Export {
     }
 
     /// Returns the number of keys and bytes written.
-    fn write(&self, page: Page<AnyEntry>, target: &mut Target) -> io::Result<(u64, u64)> {
+    fn write(&self, page: Page<TypedEntry>, target: &mut Target) -> io::Result<(u64, u64)> {
         let (keys, mut bytes) = (page.items.len() as u64, 0);
         for entry in page.items {
             let mut line = serde_json::to_vec(&ExportedKey::new(self.range.bucket.as_ref(), entry))?;

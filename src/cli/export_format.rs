@@ -5,7 +5,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv_client::{AnyEntry, AnyValue, Contents};
+use kv_client::{AnyContents, TypedEntry, TypedValue};
 use kv_common::json::{Binary, CollectionJson};
 use serde::{Serialize, Serializer};
 
@@ -36,7 +36,7 @@ pub struct ExportedValue {
 #[serde(untagged)]
 pub enum ExportedData {
     String { value: Blob },
-    Collection(CollectionJson<Contents>),
+    Collection(CollectionJson<AnyContents>),
 }
 
 /// Serializes as a JSON string if the bytes are UTF-8, and otherwise as `{"base64": "..."}` (RFC 4648, padded).
@@ -53,15 +53,15 @@ impl Serialize for Blob {
 
 impl ExportedKey {
     /// `entry` must have the elements of its collection.
-    pub fn new(bucket: &[u8], entry: AnyEntry) -> ExportedKey {
+    pub fn new(bucket: &[u8], entry: TypedEntry) -> ExportedKey {
         let value = |value| match value {
-            AnyValue::String(value) => ExportedValue {
+            TypedValue::String(value) => ExportedValue {
                 data: ExportedData::String { value: Blob(value.bytes.into()) },
                 metadata: value.metadata.map(|metadata| Blob(metadata.into())),
                 written_ms: Some(value.written_ms),
                 expires_ms: value.expires_ms,
             },
-            AnyValue::Collection { contents, written_ms, expires_ms } => {
+            TypedValue::Collection { contents, written_ms, expires_ms } => {
                 let json = CollectionJson(contents.expect("the source has read the elements"), Binary::Base64);
                 let data = ExportedData::Collection(json);
                 ExportedValue { data, metadata: None, written_ms: Some(written_ms), expires_ms }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
-use kv_client::{AnyEntry, AnyValue, Client, ClientError, Contents, Listing, Page, Value};
-use kv_core::collection::is_marker;
-use kv_core::key::Key;
+use kv_client::{AnyContents, Client, ClientError, Listing, Page, TypedEntry, TypedValue, Value};
+use kv_core::collection::patch::Segment;
+use kv_core::collection::{Collection, PageResult, is_marker};
 use kv_core::version::Object;
 use kv_wire::message::Object as Encoded;
 
@@ -27,9 +27,9 @@ pub enum Source {
 pub struct ClusterSource {
     client: Client,
     bucket: Vec<u8>,
-    listing: Listing<AnyEntry>,
+    listing: Listing<TypedEntry>,
     /// The rest of the listing's last page, and its progress.
-    listed: VecDeque<AnyEntry>,
+    listed: VecDeque<TypedEntry>,
     partitions: (u32, u32),
 }
 
@@ -42,12 +42,14 @@ pub struct BackupSource {
     bucket: Vec<u8>,
     prefix: Vec<u8>,
     now_ms: u64,
+    /// The segments of the current key so far, joined.
+    partial: Option<Segment>,
 }
 
 impl Source {
     pub fn cluster(client: &Client, range: &Range) -> Source {
         let (bucket, listing) =
-            (range.bucket.as_ref().to_vec(), client.any_entries(&range.bucket).prefix(&range.prefix));
+            (range.bucket.as_ref().to_vec(), client.typed_entries(&range.bucket).prefix(&range.prefix));
         let (client, listed) = (client.clone(), VecDeque::new());
         Source::Cluster(Box::new(ClusterSource { client, bucket, listing, listed, partitions: (0, 0) }))
     }
@@ -58,11 +60,20 @@ impl Source {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let (bucket, prefix) = (range.bucket.as_ref().to_vec(), range.prefix.as_ref().to_vec());
         let (folder, partitions) = (folder.into(), manifest.partitions);
-        let source = BackupSource { folder, objects, checksum: manifest.checksum, partitions, bucket, prefix, now_ms };
+        let source = BackupSource {
+            folder,
+            objects,
+            checksum: manifest.checksum,
+            partitions,
+            bucket,
+            prefix,
+            now_ms,
+            partial: None,
+        };
         Ok(Source::Backup(Box::new(source)))
     }
 
-    pub async fn next_page(&mut self) -> Result<Option<Page<AnyEntry>>, CliError> {
+    pub async fn next_page(&mut self) -> Result<Option<Page<TypedEntry>>, CliError> {
         match self {
             Source::Cluster(source) => Ok(source.next_page().await?),
             Source::Backup(source) => {
@@ -75,7 +86,7 @@ impl Source {
 }
 
 impl ClusterSource {
-    async fn next_page(&mut self) -> Result<Option<Page<AnyEntry>>, ClientError> {
+    async fn next_page(&mut self) -> Result<Option<Page<TypedEntry>>, ClientError> {
         if self.listed.is_empty() {
             let Some(page) = self.listing.next_page().await? else { return Ok(None) };
             (self.listed, self.partitions) = (page.items.into(), (page.partitions_done, page.partitions));
@@ -90,18 +101,18 @@ impl ClusterSource {
         Ok(Some(Page { items, partitions_done, partitions }))
     }
 
-    async fn complete(&self, entry: &mut AnyEntry) -> Result<(), ClientError> {
-        entry.values = self.client.get(&entry.key).bucket(&self.bucket).any_type().await?.values;
+    async fn complete(&self, entry: &mut TypedEntry) -> Result<(), ClientError> {
+        entry.values = self.client.get(&entry.key).bucket(&self.bucket).typed().await?.values;
         Ok(())
     }
 }
 
-fn lacks_elements(entry: &AnyEntry) -> bool {
-    entry.values.iter().any(AnyValue::lacks_elements)
+fn lacks_elements(entry: &TypedEntry) -> bool {
+    entry.values.iter().any(TypedValue::lacks_elements)
 }
 
 impl BackupSource {
-    fn next_page(&mut self) -> Result<Option<Page<AnyEntry>>, CliError> {
+    fn next_page(&mut self) -> Result<Option<Page<TypedEntry>>, CliError> {
         let objects = match self.objects.next().map_err(|error| CliError::file(&self.folder, error))? {
             None if self.objects.checksum() == self.checksum => return Ok(None),
             Some(Chunk::Intact(objects, _)) => objects,
@@ -112,29 +123,42 @@ impl BackupSource {
             }
         };
         let done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
-        let items =
-            objects.into_iter().filter_map(|(key, object)| self.entry(key, &object)).collect::<Result<_, _>>()?;
+        let mut items = vec![];
+        for (key, object) in objects {
+            if key.bucket == self.bucket && key.name.starts_with(&self.prefix) {
+                let values = self.values(&object);
+                let values = values.map_err(|error| CliError::file(&self.folder, format!("{key}: {error}")))?;
+                items.extend((!values.is_empty()).then(|| TypedEntry::new(key.name, values)));
+            }
+        }
         Ok(Some(Page { items, partitions_done: done, partitions: self.partitions }))
     }
 
-    /// Returns `None` if the key is outside the range, deleted or expired.
-    fn entry(&self, key: Key, object: &Encoded) -> Option<Result<AnyEntry, CliError>> {
-        if key.bucket != self.bucket || !key.name.starts_with(&self.prefix) {
-            return None;
-        }
-        let object = Object::decode(&object.0).ok()?;
-        let decode = |value: Value| {
-            if !is_marker(value.metadata.as_ref()) {
-                return Ok(AnyValue::String(value));
-            }
-            let contents = Contents::from_whole(&value.bytes);
-            let contents = contents.map_err(|error| CliError::file(&self.folder, format!("{key}: {error}")))?;
-            let Value { written_ms, expires_ms, .. } = value;
-            Ok(AnyValue::Collection { contents: Some(contents), written_ms, expires_ms })
+    /// Empty if the key is deleted or expired, or has further segments.
+    fn values(&mut self, Encoded(entry): &Encoded) -> PageResult<Vec<TypedValue>> {
+        let Some(segment) = Segment::decode(entry) else {
+            let values = Object::decode(entry).map(|object| Value::all(&object, self.now_ms)).unwrap_or_default();
+            return values.into_iter().map(|value| self.decode(value)).collect();
         };
-        match Value::all(&object, self.now_ms).into_iter().map(decode).collect::<Result<Vec<_>, _>>() {
-            Ok(values) if values.is_empty() => None,
-            values => Some(values.map(|values| AnyEntry { key: key.name, values })),
+        match &mut self.partial {
+            _ if segment.root.expires_ms.is_some_and(|at_ms| at_ms <= self.now_ms) => {}
+            Some(partial) => partial.pages.extend(segment.pages),
+            None => self.partial = Some(segment),
         }
+        let complete = self.partial.take_if(|_| Segment::ends_key(entry));
+        complete.into_iter().map(|segment| self.decode(segment.into_whole()?)).collect()
+    }
+
+    fn decode(&self, value: Value) -> PageResult<TypedValue> {
+        if !is_marker(value.metadata.as_ref()) {
+            return Ok(TypedValue::String(value));
+        }
+        let collection = Collection::from_whole(&value.bytes)?;
+        let (written_ms, expires_ms) = (value.written_ms, collection.own_expiry(value.expires_ms));
+        Ok(TypedValue::Collection {
+            contents: Some(AnyContents::of(&collection, self.now_ms)?),
+            written_ms,
+            expires_ms,
+        })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client::{AnyValue, Context};
+use kv_client::{Context, TypedValue};
 use kv_common::json::{Binary, CollectionJson};
 use serde_json::json;
 
@@ -14,10 +14,10 @@ pub fn bytes(bytes: &[u8]) -> serde_json::Value {
     }
 }
 
-pub fn values(values: &[AnyValue]) -> serde_json::Value {
-    let value = |value: &AnyValue| match value {
-        AnyValue::String(value) => bytes(&value.bytes),
-        AnyValue::Collection { contents, .. } => json!(contents.as_ref().map(|it| CollectionJson(it, Binary::Hex))),
+pub fn values(values: &[TypedValue]) -> serde_json::Value {
+    let value = |value: &TypedValue| match value {
+        TypedValue::String(value) => bytes(&value.bytes),
+        TypedValue::Collection { contents, .. } => json!(contents.as_ref().map(|it| CollectionJson(it, Binary::Hex))),
     };
     values.iter().map(value).collect()
 }

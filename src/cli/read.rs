@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use clap::Args;
-use kv_client::{AnyRead as Found, AnyValue, QuorumSize};
+use kv_client::{QuorumSize, TypedRead as Found, TypedValue};
 use kv_common::json::{Binary, CollectionJson};
 use serde_json::json;
 
@@ -22,7 +22,7 @@ concurrent writes) are printed one per line, newest first, with a note on how to
 context, replicas (the nodes that responded) and time_ms; non-UTF-8 values become {\"hex\": \"...\"}. The exit code is \
 1 if the key is not found.
 
-A Redis hash, set, sorted set or list is printed as JSON: {\"type\":\"list\",\"value\":[\"a\",\"b\"]}.
+A Redis hash, set, sorted set, list or stream is printed as JSON: {\"type\":\"list\",\"value\":[\"a\",\"b\"]}.
 
 Examples:
   kv-cli read foo                   use the bucket's read quorum
@@ -75,7 +75,7 @@ impl Read {
             primaries: self.pr,
         };
         let cluster = connection.as_arguments(self.servers.as_deref());
-        let found = get.any_type().await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
+        let found = get.typed().await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
         self.print(&found, start, output);
         if found.values.len() > 1 {
             self.suggest_resolution(&found, &cluster);
@@ -123,10 +123,10 @@ impl Read {
     }
 }
 
-fn printed(value: &AnyValue) -> Bytes {
+fn printed(value: &TypedValue) -> Bytes {
     match value {
-        AnyValue::String(value) => value.bytes.clone(),
-        AnyValue::Collection { contents, .. } => {
+        TypedValue::String(value) => value.bytes.clone(),
+        TypedValue::Collection { contents, .. } => {
             let json = contents.as_ref().map(|contents| CollectionJson(contents, Binary::Hex));
             serde_json::to_vec(&json).expect("JSON serializes into memory").into()
         }

@@ -1,23 +1,23 @@
-//! Keys that hold a Redis hash, set, sorted set or list. These are read and written whole.
+//! Keys that hold a Redis collection. These are read and written whole.
 
-use std::future::IntoFuture;
+use std::future::{IntoFuture, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::collection::{self, Contents};
+use kv_core::collection::{AnyContents, Contents};
 use kv_core::id::NodeId;
-use kv_core::request::{Answer, Edited, Request, Value};
+use kv_core::request::{Answer, Edited, Failure, Request, Value};
 use kv_wire as wire;
 use kv_wire::collection::ReadMode;
 
 use super::answer::FromAnswer;
 use super::operation::{Answering, Common, key_options};
-use super::{Client, ClientError, Context, Read, dispatch};
+use super::{Client, ClientError, Context, Read, TypedRead, TypedValue, dispatch};
 
 /// A write gets its timeout once more for each such amount of data.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
 
-/// A value of any type.
+/// A string, hash, set, sorted set or list. [`TypedValue`] also covers streams and the TTLs of hash fields.
 #[derive(Clone, PartialEq, Debug)]
 pub enum AnyValue {
     /// An ordinary value.
@@ -49,7 +49,7 @@ pub struct AnyRead {
 pub struct AnyEntry {
     /// The key, without its bucket.
     pub key: Bytes,
-    /// All siblings, newest first; never empty. The elements of a large collection are left out.
+    /// All siblings, newest first; never empty. The elements of a stream or a large collection are left out.
     pub values: Vec<AnyValue>,
 }
 
@@ -59,9 +59,15 @@ pub struct AnyEntry {
 pub struct PutCollection<'c> {
     client: &'c Client,
     common: Common,
-    contents: &'c Contents,
+    contents: Elements<'c>,
     expires_ms: Option<u64>,
     replaces: bool,
+}
+
+#[derive(Clone)]
+enum Elements<'c> {
+    Plain(&'c Contents),
+    Typed(&'c AnyContents),
 }
 
 impl AnyValue {
@@ -69,20 +75,12 @@ impl AnyValue {
     pub fn lacks_elements(&self) -> bool {
         matches!(self, AnyValue::Collection { contents: None, .. })
     }
-
-    pub(super) fn decode(value: Value) -> AnyValue {
-        if !collection::is_marker(value.metadata.as_ref()) {
-            return AnyValue::String(value);
-        }
-        let Value { bytes, written_ms, expires_ms, .. } = value;
-        AnyValue::Collection { contents: Contents::decode(&bytes).ok(), written_ms, expires_ms }
-    }
 }
 
-impl FromAnswer for AnyRead {
-    fn from_answer(answer: Answer, address: &str) -> Result<AnyRead, ClientError> {
+impl FromAnswer for TypedRead {
+    fn from_answer(answer: Answer, address: &str) -> Result<TypedRead, ClientError> {
         let Read { values, context, replicas } = Read::from_answer(answer, address)?;
-        Ok(AnyRead { values: values.into_iter().map(AnyValue::decode).collect(), context, replicas })
+        Ok(TypedRead { values: values.into_iter().map(TypedValue::decode).collect(), context, replicas })
     }
 }
 
@@ -108,7 +106,14 @@ impl<'c> IntoFuture for PutCollection<'c> {
 
     fn into_future(self) -> Self::IntoFuture {
         let PutCollection { client, common, contents, expires_ms, replaces } = self;
-        let operation = wire::collection::write(common.key(), contents, expires_ms, replaces);
+        let contents = match contents {
+            Elements::Plain(contents) => contents.encode(),
+            Elements::Typed(AnyContents::Stream(stream)) if let Err(reason) = stream.check() => {
+                return Box::pin(ready(Err(Failure::Invalid(format!("invalid stream: {reason}")).into())));
+            }
+            Elements::Typed(contents) => contents.encode(),
+        };
+        let operation = wire::collection::write_encoded(common.key(), contents, expires_ms, replaces);
         let request = Request { operation, options: common.options };
         let usual = client.topology.settings().timeout;
         let timeout = common.timeout.unwrap_or(usual.saturating_mul(1 + (request.weight() / BYTES_PER_TIMEOUT) as u32));
@@ -139,23 +144,46 @@ impl Client {
     /// # }
     /// ```
     pub fn put_collection<'c>(&'c self, key: impl AsRef<[u8]>, contents: &'c Contents) -> PutCollection<'c> {
+        let contents = Elements::Plain(contents);
         PutCollection { client: self, common: Common::new(key), contents, expires_ms: None, replaces: true }
     }
 
-    /// Tries the `Get` first, which is cheaper and works with nodes of every release.
+    /// Like [`Client::put_collection`], but also takes a stream or a hash with field TTLs. Those need every node to
+    /// run release 0.1.3 or newer.
+    pub fn put_typed<'c>(&'c self, key: impl AsRef<[u8]>, contents: &'c AnyContents) -> PutCollection<'c> {
+        let contents = Elements::Typed(contents);
+        PutCollection { client: self, common: Common::new(key), contents, expires_ms: None, replaces: true }
+    }
+
     pub(super) async fn get_any(
+        &self,
+        get: Request,
+        timeout: Option<Duration>,
+        mode: ReadMode,
+    ) -> Result<AnyRead, ClientError> {
+        let key = get.operation.key().clone();
+        let TypedRead { values, context, replicas } = self.get_typed(get, timeout, mode).await?;
+        let values = Vec::from_iter(values.into_iter().map(TypedValue::into_plain));
+        if mode == ReadMode::WithElements && values.iter().any(AnyValue::lacks_elements) {
+            return Err(wire::collection::unexpected_stream(&key).into());
+        }
+        Ok(AnyRead { values, context, replicas })
+    }
+
+    /// Tries the `Get` first, which is cheaper and works with nodes of every release.
+    pub(super) async fn get_typed(
         &self,
         mut get: Request,
         timeout: Option<Duration>,
         mode: ReadMode,
-    ) -> Result<AnyRead, ClientError> {
+    ) -> Result<TypedRead, ClientError> {
         match self.perform(get.clone(), timeout).await {
             Err(error) if error.is_wrong_type() => get.operation = mode.operation(get.operation.key().clone()),
             read => return read,
         }
         let (answer, address) = dispatch::perform(&self.topology, get, timeout).await?;
-        let read = AnyRead::from_answer(answer, &address)?;
-        if mode == ReadMode::WithElements && read.values.iter().any(AnyValue::lacks_elements) {
+        let read = TypedRead::from_answer(answer, &address)?;
+        if mode == ReadMode::WithElements && read.values.iter().any(TypedValue::lacks_elements) {
             return Err(ClientError::Protocol { address, reason: "malformed collection".into() });
         }
         Ok(read)

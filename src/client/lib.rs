@@ -21,6 +21,7 @@ mod retry;
 pub mod servers;
 mod topology;
 mod tree;
+mod typed;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,13 +35,15 @@ pub use context::{BadContext, Context};
 pub use data_types::{Counter, Map, Set};
 pub use error::ClientError;
 pub use kv_core::bucket::{BlindWrite, QuorumSize};
-pub use kv_core::collection::Contents;
+pub use kv_core::collection::stream::{StreamEntry, StreamHeader, StreamId};
+pub use kv_core::collection::{AnyContents, ConsumerContents, Contents, GroupContents, StreamContents};
 use kv_core::id::NodeId;
 pub use kv_core::request::{Failure, Value};
 use kv_wire::report::{Inspect, Inspection, RingReport};
 pub use list::{Entry, Items, Listing, Page};
 pub use operation::{Add, Answering, Delete, Get, Put};
 use tokio::time::Instant;
+pub use typed::{TypedEntry, TypedRead, TypedValue};
 
 /// A handle to a cluster. Clones are cheap and share the connections, which close when the last clone is dropped.
 ///

@@ -14,7 +14,7 @@ use kv_core::listing::PAGE_KEYS_MAX;
 use kv_core::request::{Failure, Value};
 use kv_wire::list::{ListRequest, Listed};
 
-use super::{AnyEntry, AnyValue, Client, ClientError, Context, dispatch};
+use super::{AnyEntry, Client, ClientError, Context, TypedEntry, TypedValue, dispatch};
 
 /// A listed key with its values.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,7 +84,16 @@ impl FromListed for AnyEntry {
     const VALUES: bool = true;
 
     fn from_listed(listed: Listed) -> Result<AnyEntry, Failure> {
-        Ok(AnyEntry { key: listed.name, values: listed.values.into_iter().map(AnyValue::decode).collect() })
+        let TypedEntry { key, values } = TypedEntry::from_listed(listed)?;
+        Ok(AnyEntry { key, values: values.into_iter().map(TypedValue::into_plain).collect() })
+    }
+}
+
+impl FromListed for TypedEntry {
+    const VALUES: bool = true;
+
+    fn from_listed(listed: Listed) -> Result<TypedEntry, Failure> {
+        Ok(TypedEntry { key: listed.name, values: listed.values.into_iter().map(TypedValue::decode).collect() })
     }
 }
 
@@ -119,6 +128,11 @@ impl Client {
     }
 
     /// Like [`Client::entries`], for a bucket that may have Redis collections.
+    pub fn typed_entries(&self, bucket: impl AsRef<[u8]>) -> Listing<TypedEntry> {
+        Listing::new(self, bucket.as_ref())
+    }
+
+    /// Like [`Client::typed_entries`], but leaves out the TTLs of hash fields and the elements of streams.
     pub fn any_entries(&self, bucket: impl AsRef<[u8]>) -> Listing<AnyEntry> {
         Listing::new(self, bucket.as_ref())
     }

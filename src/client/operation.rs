@@ -14,7 +14,7 @@ use kv_core::request::{Change, Condition, Edit, Edited, Operation, Options, Requ
 use kv_wire::collection::ReadMode;
 
 use super::answer::FromAnswer;
-use super::{AnyRead, Client, ClientError, Context, Read, Written, dispatch};
+use super::{AnyRead, Client, ClientError, Context, Read, TypedRead, Written, dispatch};
 
 /// The future that awaiting an operation produces.
 pub type Answering<'c, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + 'c>>;
@@ -222,6 +222,16 @@ impl Get<&Client> {
     ///
     /// # Errors
     /// Those of an ordinary read, except for [`ClientError::is_wrong_type`].
+    /// A collection in a transactional bucket can be too large to read whole.
+    pub async fn typed(self) -> Result<TypedRead, ClientError> {
+        let (client, request, timeout) = self.parts();
+        client.get_typed(request, timeout, ReadMode::WithElements).await
+    }
+
+    /// Like [`Get::typed`], but leaves out the TTLs of hash fields.
+    ///
+    /// # Errors
+    /// Those of [`Get::typed`], and [`ClientError::is_wrong_type`] for a stream.
     pub async fn any_type(self) -> Result<AnyRead, ClientError> {
         let (client, request, timeout) = self.parts();
         client.get_any(request, timeout, ReadMode::WithElements).await

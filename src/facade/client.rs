@@ -57,14 +57,17 @@
 //! [`Client::put_collection`] read and write whole collections. [`Client::counter`], [`Client::set`] and
 //! [`Client::map`] change single elements.
 //!
+//! [`Get::typed`], [`Client::typed_entries`] and [`Client::put_typed`] also cover streams and the TTLs of hash fields.
+//!
 //! # Limits
 //!
 //! The client does not cache values, does not resolve siblings and does not order concurrent requests.
 
 pub use kv_client::{
-    Add, Answering, AnyEntry, AnyRead, AnyValue, Backup, BadContext, BlindWrite, Builder, Client, ClientError,
-    Conditional, Contents, Context, Copied, Counter, Delete, Entry, Failure, Get, Items, Listing, Map, Page, Put,
-    PutCollection, QuorumSize, Read, Set, Value, Written,
+    Add, Answering, AnyContents, AnyEntry, AnyRead, AnyValue, Backup, BadContext, BlindWrite, Builder, Client,
+    ClientError, Conditional, ConsumerContents, Contents, Context, Copied, Counter, Delete, Entry, Failure, Get,
+    GroupContents, Items, Listing, Map, Page, Put, PutCollection, QuorumSize, Read, Set, StreamContents, StreamEntry,
+    StreamHeader, StreamId, TypedEntry, TypedRead, TypedValue, Value, Written,
 };
 
 /// A blocking client for programs without an async runtime.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kv_common::json::{Binary, CollectionJson};
 use kv_core::access::{Need, Right};
 use kv_core::bucket::{Bucket, OnSiblings, QuorumSize};
-use kv_core::collection::Contents;
+use kv_core::collection::AnyContents;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
 use kv_core::version::Context;
@@ -264,7 +264,7 @@ fn read_result(key: Key, answer: Answer) -> Result<ReadResult, HttpError> {
     }
 }
 
-pub fn to_json(contents: &Contents) -> Bytes {
+pub fn to_json(contents: AnyContents) -> Bytes {
     serde_json::to_vec(&CollectionJson(contents, Binary::Base64)).expect("JSON serializes into memory").into()
 }
 

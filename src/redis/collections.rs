@@ -3,13 +3,14 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use kv_core::collection::{self, Collection, Contents, Environment, WRONG_TYPE};
+use kv_core::collection::{self, AnyContents, Collection, Environment, WRONG_TYPE};
 use kv_core::id::Epoch;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Operation, Options, Request, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_node::coordinator::messages::{Answers, OrderedCall};
+use kv_wire::collection::VERSION_OF_STREAMS;
 use kv_wire::compat::page_error;
 use kv_wire::handshake::VERSION_OF_COLLECTIONS;
 use kv_wire::list::ListPage;
@@ -21,7 +22,7 @@ use crate::store::read_collection;
 const ATTEMPTS_MAX: usize = 5;
 
 /// Converts the elements of a collection into what a client receives.
-pub type Render = fn(&Contents) -> Bytes;
+pub type Render = fn(AnyContents) -> Bytes;
 
 /// Delivers the Coordinator's answer to one waiting task.
 pub struct ReplySender(Mutex<Option<oneshot::Sender<Result<Answer, Failure>>>>);
@@ -55,6 +56,8 @@ impl AnyRead<'_> {
     /// Answers like a `Get`. A collection keeps its marker, and its value is the output of `render`, or else empty.
     pub async fn run(&self, render: Option<Render>) -> Result<Answer, Failure> {
         for _ in 0..ATTEMPTS_MAX {
+            // A hash that exists at the time of the read has a field that is live at this earlier time.
+            let now_ms = self.node.env.wall_ms();
             let mut answer = match self.get(self.options.clone()).await {
                 Err(failure) if page_error(&failure).is_some() => {
                     self.get(Options { strict: true, sloppy: None, ..self.options.clone() }).await?
@@ -63,8 +66,9 @@ impl AnyRead<'_> {
             };
             let Answer::Read { values, .. } = &mut answer else { return Ok(answer) };
             let Some(value) = values.iter_mut().find(|value| is_collection(value)) else { return Ok(answer) };
+            value.expires_ms = own_expiry(value);
             let rendered = match render {
-                Some(render) => self.render(value, render).await?,
+                Some(render) => self.render(value, render, now_ms).await?,
                 None => Some(Value { bytes: Bytes::new(), ..value.clone() }),
             };
             if let Some(rendered) = rendered {
@@ -84,22 +88,58 @@ impl AnyRead<'_> {
     }
 
     /// The result can be newer than `root`, and so than the context of the read. `None` if the collection is gone.
-    async fn render(&self, root: &Value, render: Render) -> Result<Option<Value>, Failure> {
+    async fn render(&self, root: &Value, render: Render, now_ms: u64) -> Result<Option<Value>, Failure> {
         let (Environment { pages, .. }, key) = (self.node.collection_environment(), self.key.clone());
         let stored = Collection::decode(&root.bytes, || Some((pages, key)));
+        stored.iter().try_for_each(|stored| self.check_size(stored))?;
         let cost = if stored.as_ref().is_ok_and(Collection::is_paged) { usize::MAX } else { root.bytes.len() };
         let workers = self.node.env.workers();
-        let local = move || Contents::with_reserved(&stored?).map(|contents| render(&contents));
-        if let Ok(bytes) = workers.compute(cost, local).await {
+        let render = move |contents: AnyContents| (!contents.is_vacant(now_ms)).then(|| render(contents));
+        let local = move || AnyContents::of(&stored?, now_ms).map(render);
+        if let Ok(Some(bytes)) = workers.compute(cost, local).await {
             return Ok(Some(Value { bytes, ..root.clone() }));
         }
         // This node lacks the pages of that version.
         let AnyRead { node, caller, arbiter, key, options } = self;
-        let found = read_collection(node, caller, *arbiter, key.clone(), options.clone()).await?;
+        let found = read_collection(node, caller, *arbiter, key.clone(), options.clone()).await;
+        let found = found.map_err(|failure| match &failure {
+            Failure::Invalid(reason) if !failure.is_denied() => {
+                Failure::Invalid(format!("{key} cannot be read whole: {reason}"))
+            }
+            _ => failure,
+        })?;
         let Some((contents, expires_ms)) = found else { return Ok(None) };
-        let bytes = workers.run(move || render(&contents)).await;
-        Ok(Some(Value { bytes, expires_ms, ..root.clone() }))
+        Ok(workers.run(move || render(contents)).await.map(|bytes| Value { bytes, expires_ms, ..root.clone() }))
     }
+
+    fn check_size(&self, collection: &Collection) -> Result<(), Failure> {
+        let (key, kind, bytes) = (&self.key, collection.kind().name(), collection.bytes());
+        match transactional_read_bytes_max(self.node, key) {
+            Some(limit) if bytes > limit as usize => Err(Failure::Invalid(format!(
+                "{key} cannot be read whole: the {kind} has {bytes} bytes, the limit is {limit} (a quarter of \
+                 limits.message_bytes_max). Read it in ranges with Redis commands, or take a backup and use \
+                 `kv-cli export --backup`"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The largest collection that is read whole. `None` in an ordinary bucket, which limits what it stores instead.
+pub fn transactional_read_bytes_max(node: &NodeHandle, key: &Key) -> Option<u32> {
+    node.ring.load().buckets.group(&key.bucket).map(|_| node.config.node.limits.message_bytes_max / 4)
+}
+
+/// The encoding for a native client of protocol `version`. It is empty for a type that the client does not know.
+pub fn native_encoding(version: u16) -> Render {
+    match version {
+        VERSION_OF_STREAMS.. => |contents| contents.encode(),
+        _ => |contents| contents.into_plain().map(|plain| plain.encode()).unwrap_or_default(),
+    }
+}
+
+fn own_expiry(root: &Value) -> Option<u64> {
+    Collection::decode(&root.bytes, || None).map_or(root.expires_ms, |stored| stored.own_expiry(root.expires_ms))
 }
 
 pub fn is_collection(value: &Value) -> bool {
@@ -108,7 +148,7 @@ pub fn is_collection(value: &Value) -> bool {
 
 /// Prepares a listing for a client that speaks protocol `version`. Only collections without pages get their elements,
 /// so that the size of the page stays bounded.
-pub fn convert_listing(mut page: ListPage, version: u16) -> Result<ListPage, Failure> {
+pub fn convert_listing(mut page: ListPage, version: u16, now_ms: u64) -> Result<ListPage, Failure> {
     for listed in &mut page.keys {
         let Some(value) = listed.values.iter_mut().find(|value| is_collection(value)) else { continue };
         if version < VERSION_OF_COLLECTIONS {
@@ -117,8 +157,10 @@ pub fn convert_listing(mut page: ListPage, version: u16) -> Result<ListPage, Fai
                 listed.name.escape_ascii()
             )));
         }
-        let contents = Collection::decode(&value.bytes, || None).and_then(|root| Contents::with_reserved(&root));
-        value.bytes = contents.map(|contents| contents.encode()).unwrap_or_default();
+        let contents = Collection::decode(&value.bytes, || None).and_then(|root| AnyContents::of(&root, now_ms));
+        let contents = contents.ok().filter(|contents| !contents.is_vacant(now_ms));
+        value.expires_ms = own_expiry(value);
+        value.bytes = contents.map(native_encoding(version)).unwrap_or_default();
     }
     Ok(page)
 }

@@ -2,15 +2,18 @@
 //!
 //! They are programs, so that they need no new message types. The node that receives a read serves it like a `Get`,
 //! with the read permission alone, and answers with `Answer::Read`. In that answer, and in listings, a collection has
-//! the metadata `collection::MARKER`. Its value is its encoded [`Contents`], or empty if the elements were left out.
+//! the metadata `collection::MARKER`. Its value is its encoded contents, or empty if the elements were left out.
 
 use bytes::Bytes;
 use kv_core::bucket::OnSiblings;
-use kv_core::collection::Contents;
+use kv_core::collection::{Contents, WRONG_TYPE};
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_core::request::{Change, Condition, Edit, Failure, Operation};
 use serde::{Deserialize, Serialize};
+
+/// The first version whose clients receive streams and the TTLs of hash fields.
+pub const VERSION_OF_STREAMS: u16 = 5;
 
 pub const NOT_UPGRADED: &str = "hashes, sets, sorted sets and lists need every node to be upgraded";
 
@@ -65,10 +68,15 @@ enum Reply {
 
 /// Stores a whole collection atomically. Unless `replaces` is set, a key that has a value is left unchanged.
 pub fn write(key: Key, contents: &Contents, expires_ms: Option<u64>, replaces: bool) -> Operation {
+    write_encoded(key, contents.encode(), expires_ms, replaces)
+}
+
+/// Like [`write()`], for encoded contents of any type.
+pub fn write_encoded(key: Key, contents: Bytes, expires_ms: Option<u64>, replaces: bool) -> Operation {
     // The command takes 0 for no expiry.
     let expires_ms = expires_ms.map_or(0, |ms| ms.clamp(1, i64::MAX as u64)).to_string();
     let mode = if replaces { "REPLACE" } else { "NX" };
-    let command = vec!["kv.restore".into(), contents.encode(), expires_ms.into(), mode.into()];
+    let command = vec!["kv.restore".into(), contents, expires_ms.into(), mode.into()];
     run(key, Program::Commands(vec![command]).encode())
 }
 
@@ -104,6 +112,13 @@ pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
             Err(Failure::Invalid(format!("{}{rest}", error.strip_prefix("ERR ").unwrap_or(error))))
         }
     })
+}
+
+/// The error for a read of a stream whose result would be [`Contents`].
+pub fn unexpected_stream(key: &Key) -> Failure {
+    Failure::Invalid(format!(
+        "{WRONG_TYPE}: {key} is a Redis stream; read it with Redis commands, kv-cli 0.1.3 or newer, or `Get::typed`"
+    ))
 }
 
 fn run(key: Key, program: Bytes) -> Operation {

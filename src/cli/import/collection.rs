@@ -1,20 +1,25 @@
 //! Parses the JSON form of a collection.
 
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use bytes::Bytes;
-use kv_client::Contents;
+use kv_client::{AnyContents, Contents};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::entry::{bytes, shortened};
+use super::stream;
+
+/// As in Redis.
+const FIELD_EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
 
 /// The members of a JSON object, or an array of two-element arrays, in their original order.
 struct Pairs<'a>(Vec<(&'a RawValue, &'a RawValue)>);
 
 /// Parses the `value` of an entry whose `type` is `kind`.
-pub fn parse(kind: &str, value: &RawValue) -> Result<Contents, String> {
+pub fn parse(kind: &str, value: &RawValue, field_expiries: Option<&RawValue>) -> Result<AnyContents, String> {
     let elements = || {
         let elements = serde_json::from_str::<Vec<&RawValue>>(value.get());
         let elements = elements.map_err(|_| format!("the value of a {kind} must be an array"))?;
@@ -29,9 +34,31 @@ pub fn parse(kind: &str, value: &RawValue) -> Result<Contents, String> {
             Contents::SortedSet(members)
         }
         "list" => Contents::List(elements()?),
-        _ => return Err(format!("unknown type {}; use string, hash, set, zset or list", shortened(kind))),
+        "stream" => return stream::parse(value).map(AnyContents::Stream),
+        _ => return Err(format!("unknown type {}; use string, hash, set, zset, list or stream", shortened(kind))),
     };
-    if contents.is_empty() { Err(format!("a {kind} must have at least one element")) } else { Ok(contents) }
+    match (contents, field_expiries) {
+        (contents, _) if contents.is_empty() => Err(format!("a {kind} must have at least one element")),
+        (Contents::Hash(fields), Some(expiries)) => {
+            with_expiries(&fields, expiries).map_err(|reason| format!("\"field_expires_ms\": {reason}"))
+        }
+        (contents, _) => Ok(AnyContents::Plain(contents)),
+    }
+}
+
+fn with_expiries(fields: &[(Bytes, Bytes)], written: &RawValue) -> Result<AnyContents, String> {
+    let expiries: HashMap<_, _> = pairs("hash", written, expiry)?.into_iter().collect();
+    let names: HashSet<_> = fields.iter().map(|(field, _)| field).collect();
+    if let Some(unknown) = expiries.keys().find(|field| !names.contains(field)) {
+        return Err(format!("the hash has no field {}", shortened(&unknown.escape_ascii().to_string())));
+    }
+    let fields = fields.iter().map(|(field, value)| (field.clone(), value.clone(), expiries.get(field).copied()));
+    Ok(AnyContents::hash(fields.collect()))
+}
+
+fn expiry(written: &RawValue) -> Result<u64, String> {
+    let at_ms = written.get().parse().ok().filter(|at_ms| *at_ms <= FIELD_EXPIRY_MS_MAX);
+    at_ms.ok_or_else(|| format!("expected a Unix time in milliseconds, not {}", shortened(written.get())))
 }
 
 fn pairs<T>(
@@ -44,7 +71,7 @@ fn pairs<T>(
     pairs.into_iter().map(|(name, value)| Ok((element(name)?, parse(value)?))).collect()
 }
 
-fn element(written: &RawValue) -> Result<Bytes, String> {
+pub fn element(written: &RawValue) -> Result<Bytes, String> {
     bytes(written).map(Bytes::from)
 }
 

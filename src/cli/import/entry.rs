@@ -5,13 +5,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use kv_client::Contents;
+use kv_client::AnyContents;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::collection;
-use super::splitter::Object;
+use super::splitter::{OBJECT_BYTES_MAX, Object};
 use crate::options;
 
 pub const NOT_UTF8: &str = "invalid UTF-8";
@@ -39,7 +39,7 @@ pub enum Data {
         /// Opaque metadata, such as HTTP headers.
         metadata: Option<Bytes>,
     },
-    Collection(Contents),
+    Collection(AnyContents),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,6 +67,8 @@ struct JsonEntry<'a> {
     #[serde(borrow)]
     metadata: Option<&'a RawValue>,
     expires_ms: Option<u64>,
+    #[serde(borrow)]
+    field_expires_ms: Option<&'a RawValue>,
     #[serde(rename = "written_ms")]
     _written_ms: Option<u64>,
     /// The export format lists all siblings.
@@ -84,6 +86,8 @@ struct JsonValue<'a> {
     #[serde(borrow)]
     metadata: Option<&'a RawValue>,
     expires_ms: Option<u64>,
+    #[serde(borrow)]
+    field_expires_ms: Option<&'a RawValue>,
     #[serde(rename = "written_ms")]
     _written_ms: Option<u64>,
 }
@@ -101,6 +105,11 @@ impl Entry {
         let invalid = |column, reason| ParseError { line: object.line, column, reason };
         if object.text.first() != Some(&b'{') {
             return Err(invalid(None, r#"expected an object such as {"key": "a", "value": "b"}"#.into()));
+        }
+        if object.text.len() > OBJECT_BYTES_MAX {
+            let (start, mib) = (String::from_utf8_lossy(&object.text[..80]), OBJECT_BYTES_MAX >> 20);
+            let advice = "use backup and restore for a key of that size";
+            return Err(invalid(None, format!("the entry {start}... does not end within {mib} MiB; {advice}")));
         }
         let text = str::from_utf8(&object.text).map_err(|_| invalid(None, NOT_UTF8.into()))?;
         let written: JsonEntry = serde_json::from_str(text).map_err(|error| {
@@ -120,10 +129,13 @@ impl JsonEntry<'_> {
             (None, None) => return Err("missing \"value\"; use \"\" for an empty value".into()),
             (None, Some(values)) if values.is_empty() => return Err("\"values\" is empty".into()),
             (None, Some(_)) if self.kind.is_some() => return Err("\"type\" belongs inside \"values\"".into()),
+            (None, Some(_)) if self.field_expires_ms.is_some() => {
+                return Err("\"field_expires_ms\" belongs inside \"values\"".into());
+            }
             (None, Some(values)) => values,
             (Some(value), None) => {
-                let JsonEntry { kind, metadata, expires_ms, _written_ms, .. } = self;
-                vec![JsonValue { value, kind, metadata, expires_ms, _written_ms }]
+                let JsonEntry { kind, metadata, expires_ms, field_expires_ms, _written_ms, .. } = self;
+                vec![JsonValue { value, kind, metadata, expires_ms, field_expires_ms, _written_ms }]
             }
         };
         let mut values: Vec<Value> = values.into_iter().map(JsonValue::read).collect::<Result<_, _>>()?;
@@ -145,9 +157,12 @@ impl JsonValue<'_> {
     fn read(self) -> Result<Value, String> {
         let metadata = self.metadata.map(bytes).transpose()?.map(Bytes::from);
         let data = match self.kind.as_deref() {
+            kind if kind != Some("hash") && self.field_expires_ms.is_some() => {
+                return Err("only a hash can have \"field_expires_ms\"".into());
+            }
             None | Some("string") => Data::String { bytes: bytes(self.value)?.into(), metadata },
             Some(_) if metadata.is_some() => return Err("only a string can have \"metadata\"".into()),
-            Some(kind) => Data::Collection(collection::parse(kind, self.value)?),
+            Some(kind) => Data::Collection(collection::parse(kind, self.value, self.field_expires_ms)?),
         };
         Ok(Value { data, expires_ms: self.expires_ms })
     }
@@ -204,7 +219,7 @@ pub fn now_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use kv_client::{AnyEntry, AnyValue};
+    use kv_client::{TypedEntry, TypedValue};
 
     use super::*;
     use crate::export_format::ExportedKey;
@@ -233,8 +248,8 @@ mod tests {
                 written_ms: 5,
                 expires_ms,
             };
-            let values = [value(None), value(Some(9))].map(AnyValue::String).into();
-            let listed = AnyEntry { key: Bytes::copy_from_slice(bytes), values };
+            let values = [value(None), value(Some(9))].map(TypedValue::String).into();
+            let listed = TypedEntry::new(Bytes::copy_from_slice(bytes), values);
             let line = serde_json::to_string(&ExportedKey::new(b"carts", listed)).unwrap();
             let entry = read(&line).unwrap();
             assert_eq!(entry.key, Key::new("carts", bytes.to_vec()));

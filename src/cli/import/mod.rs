@@ -12,6 +12,7 @@ mod report;
 mod scheduler;
 mod source;
 mod splitter;
+mod stream;
 mod writer;
 
 use std::collections::VecDeque;
@@ -48,7 +49,7 @@ FILE contains the output of `kv-cli export`, or JSON objects such as:
 
 Objects can be one per line, span several lines or form an array. The file can be UTF-8 or UTF-16, and can be \
 gzip-compressed. A value that is not a string is stored as JSON text without whitespace. Use {\"base64\": \"...\"} or \
-{\"hex\": \"...\"} for binary data. The types are string, hash, set, zset and list.
+{\"hex\": \"...\"} for binary data. The types are string, hash, set, zset, list and stream.
 
 Imported values replace existing ones. Siblings and expiry times are preserved, and expired values are skipped. If a \
 key appears twice, the last entry wins. Each entry is a separate write with its bucket's W. An import is idempotent, \
@@ -61,8 +62,8 @@ resume. The first Ctrl-C waits for writes in progress; a second one exits immedi
 
 Instead of a file, a URL redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running Redis or Valkey server, \
 with types and TTLs. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases \
-are copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as streams, are listed on \
-standard error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or does not have all the \
+are copied: 0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as module types, are listed \
+on standard error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or does not have all the \
 data, like a Sentinel or a replica that is not in sync. The copy is not a snapshot, so stop the server's writers first.
 
 Examples:

@@ -5,7 +5,7 @@
 //! truncated object or other invalid text loses only its own line.
 
 /// Fits the largest object that a cluster accepts, even if every byte is escaped. Longer objects are cut off.
-const OBJECT_BYTES_MAX: usize = 128 << 20;
+pub const OBJECT_BYTES_MAX: usize = 128 << 20;
 
 /// The text of one candidate object, which may be invalid.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -43,20 +43,30 @@ pub async fn write(client: &Client, entry: &Entry, mut skip_existing: bool) -> R
             _ => (error.retryable() || error.outcome_unknown()) && attempts < ATTEMPTS,
         };
         if !may_help {
-            return Err(error);
+            return Err(with_size_advice(error, entry));
         }
         sleep(pause).await;
         pause = (2 * pause).min(RETRY_DELAY_MAX);
     }
 }
 
+/// A node closes the connection on a request that exceeds its limit, without giving the reason.
+fn with_size_advice(mut error: ClientError, entry: &Entry) -> ClientError {
+    if let ClientError::OutcomeUnknown { reason, .. } = &mut error
+        && let [Value { data: Data::Collection(_), .. }] = entry.values[..]
+    {
+        reason.push_str("; if the node is up, check whether the collection exceeds limits.message_bytes_max");
+    }
+    error
+}
+
 async fn replace(client: &Client, entry: &Entry, skip_existing: &mut bool) -> Result<Outcome, ClientError> {
     let Entry { key, values, .. } = entry;
     if let [Value { data: Data::Collection(contents), expires_ms }] = &values[..] {
-        if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) {
+        if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) || contents.is_vacant(now_ms()) {
             return Ok(Outcome::Expired);
         }
-        let put = client.put_collection(&key.name, contents).bucket(&key.bucket).expires_ms(*expires_ms);
+        let put = client.put_typed(&key.name, contents).bucket(&key.bucket).expires_ms(*expires_ms);
         let put = if *skip_existing { put.if_absent() } else { put };
         return Ok(if put.await? { Outcome::Written(1) } else { Outcome::Skipped });
     }

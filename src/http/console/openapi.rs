@@ -170,7 +170,9 @@ fn key() -> Value {
         ("data", described(string(), "The first 64 KiB, percent-encoded")),
     ]);
     let rows = described(array(array(bytes())), "The first 1,000 elements, each cut to 1 KiB");
-    let collection = object([("type", one_of(&["hash", "set", "zset", "list"])), ("rows", rows)]);
+    let groups = described(array(array(bytes())), "A stream's groups: name, last ID, consumers and pending entries");
+    let kind = one_of(&["hash", "set", "zset", "list", "stream"]);
+    let collection = object([("type", kind), ("rows", rows), ("groups", groups)]);
     let size = described(integer(), "Bytes of a string, or elements of a collection");
     let mut value = object([("size", size), ("written_ms", integer()), ("ttl_ms", nullable(integer()))]);
     value["oneOf"] = json!([text, collection]);

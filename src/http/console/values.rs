@@ -5,7 +5,7 @@ use actix_web::http::header::{CONTENT_DISPOSITION, LINK};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
-use kv_core::collection::Contents;
+use kv_core::collection::{AnyContents, Contents, GroupContents};
 use kv_core::key::Key;
 use kv_core::request::{Operation, Value};
 use kv_node::access::Caller;
@@ -77,20 +77,45 @@ fn preview_string(value: &Value, key: &Key) -> serde_json::Value {
     })
 }
 
-fn preview_collection(contents: &Contents) -> Bytes {
-    fn table<T>(elements: &[T], row: impl Fn(&T) -> Vec<String>) -> (usize, Vec<Vec<String>>) {
-        (elements.len(), elements.iter().take(PREVIEW_ELEMENTS).map(row).collect())
+fn preview_collection(contents: AnyContents) -> Bytes {
+    let (size, rows) = match &contents {
+        AnyContents::Plain(Contents::Hash(fields)) => table(fields, |(field, value)| vec![cell(field), cell(value)]),
+        AnyContents::Plain(Contents::SortedSet(members)) => {
+            table(members, |(member, score)| vec![cell(member), score.to_string()])
+        }
+        AnyContents::Plain(Contents::Set(elements) | Contents::List(elements)) => {
+            table(elements, |element| vec![cell(element)])
+        }
+        AnyContents::ExpiringHash(fields) => table(fields, |(field, value, at_ms)| {
+            vec![cell(field), cell(value), at_ms.map(|at_ms| at_ms.to_string()).unwrap_or_default()]
+        }),
+        AnyContents::Stream(stream) => table(&stream.entries, |(id, words)| {
+            let pairs = Vec::from_iter(words.chunks(2).map(|pair| pair.join(&b": "[..])));
+            vec![id.to_string(), cell(&pairs.join(&b", "[..]))]
+        }),
+        _ => (0, vec![]),
+    };
+    let mut shown = json!({ "type": contents.kind().name(), "size": size, "rows": rows, "groups": [] });
+    if let AnyContents::Stream(stream) = &contents {
+        shown["groups"] = table(&stream.groups, group_row).1.into();
     }
-    let cell = |bytes: &Bytes| match bytes.len() > PREVIEW_ELEMENT_BYTES {
+    shown.to_string().into()
+}
+
+fn group_row(GroupContents { name, last_id, consumers, .. }: &GroupContents) -> Vec<String> {
+    let pending: usize = consumers.iter().map(|consumer| consumer.pending.len()).sum();
+    vec![cell(name), last_id.to_string(), consumers.len().to_string(), pending.to_string()]
+}
+
+fn table<T>(elements: &[T], row: impl Fn(&T) -> Vec<String>) -> (usize, Vec<Vec<String>>) {
+    (elements.len(), elements.iter().take(PREVIEW_ELEMENTS).map(row).collect())
+}
+
+fn cell(bytes: &[u8]) -> String {
+    match bytes.len() > PREVIEW_ELEMENT_BYTES {
         true => escape(&[&bytes[..PREVIEW_ELEMENT_BYTES], "…".as_bytes()].concat()),
         false => escape(bytes),
-    };
-    let (size, rows) = match contents {
-        Contents::Hash(fields) => table(fields, |(field, value)| vec![cell(field), cell(value)]),
-        Contents::SortedSet(members) => table(members, |(member, score)| vec![cell(member), score.to_string()]),
-        Contents::Set(elements) | Contents::List(elements) => table(elements, |element| vec![cell(element)]),
-    };
-    json!({ "type": contents.kind().name(), "size": size, "rows": rows }).to_string().into()
+    }
 }
 
 /// The string with the tag `vtag`, or else the key's collection as JSON. It is never served with its own content type.

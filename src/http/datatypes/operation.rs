@@ -6,7 +6,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use kv_core::collection::Contents;
+use kv_core::collection::{AnyContents, Contents};
 use kv_core::key::Key;
 use kv_core::request::Failure;
 use kv_core::version::Context;
@@ -206,7 +206,8 @@ fn invalid(reason: impl std::fmt::Display) -> HttpError {
 }
 
 /// The members `type` and `value` of a JSON object, without its braces. Empty for a type that Riak does not have.
-pub fn to_json_members(contents: &Contents) -> Bytes {
+pub fn to_json_members(contents: AnyContents) -> Bytes {
+    let Some(contents) = contents.into_plain() else { return Bytes::new() };
     let (name, value) = match contents {
         Contents::Set(members) => {
             let mut members: Vec<_> = members.iter().map(|member| String::from_utf8_lossy(member)).collect();

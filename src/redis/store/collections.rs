@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Right;
-use kv_core::collection::{AnyContents, Contents, is_marker, merge};
+use kv_core::collection::{AnyContents, is_marker, merge};
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
 use kv_resp::Reply;
-use kv_wire::compat;
+use kv_wire::compat::{self, ReplyError};
 
 use super::channel::{Channel, Route, Shared};
 use super::client::{Client, Snapshot, unexpected_answer};
@@ -33,7 +33,7 @@ pub(crate) async fn read_collection(
     arbiter: usize,
     key: Key,
     options: Options,
-) -> Result<Option<(Contents, Option<u64>)>, Failure> {
+) -> Result<Option<(AnyContents, Option<u64>)>, Failure> {
     let shared = Arc::new(Shared::new(&node.config.node.limits));
     let channel = Arc::new(Channel::new(node.clone(), shared, arbiter));
     let client =
@@ -45,7 +45,7 @@ pub(crate) async fn read_collection(
         result
     });
     let Some(Dump { contents, expires_ms }) = dump.await? else { return Ok(None) };
-    let contents = client.workers().compute(contents.len(), move || Contents::decode(&contents)).await;
+    let contents = client.workers().compute(contents.len(), move || AnyContents::decode(&contents)).await;
     Ok(Some((contents.map_err(|_| unexpected_answer())?, expires_ms)))
 }
 
@@ -98,7 +98,12 @@ impl Client {
             Err(failure) => return Err(failure),
         }
         let replies = self.query(key, snapshot, one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;
-        Ok(replies.first().and_then(Dump::from_reply))
+        match replies.first() {
+            Some(Reply::Error(message)) if ReplyError::of(message) != Some(ReplyError::WrongType) => {
+                Err(Failure::Invalid(message.strip_prefix("ERR ").unwrap_or(message).into()))
+            }
+            reply => Ok(reply.and_then(Dump::from_reply)),
+        }
     }
 
     /// Runs part of a command that has been authorized as a whole. A destination needs only the write permission.

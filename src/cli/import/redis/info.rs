@@ -65,6 +65,12 @@ impl Info {
         matches!(self.get("role"), Some("slave" | "replica"))
     }
 
+    /// Whether the server reports that no hash has field TTLs. Redis and Valkey have different names for the count.
+    pub fn lacks_field_ttls(&self) -> bool {
+        let count = |counts| item(counts, "subexpiry").or(item(counts, "keys_with_volatile_items"));
+        self.has_keyspace && self.numbered("db").all(|(_, counts)| count(counts) == Some("0"))
+    }
+
     pub fn evicted_keys(&self) -> Option<u64> {
         self.number("evicted_keys")
     }

@@ -6,9 +6,11 @@
 //! missing ([`info`]).
 
 mod budget;
+mod field_ttls;
 mod info;
 mod reader;
 pub mod server;
+mod stream;
 mod survey;
 mod types;
 
@@ -72,11 +74,10 @@ pub async fn import(
     output: &mut Output,
 ) -> Result<Exit, CliError> {
     let info = Info::read(&mut server).map_err(|error| error.fatal(&server.address))?;
-    let Survey { databases, keys, notes, losses } =
+    let Survey { databases, keys, notes } =
         Survey::of(&mut server, &info, is_one_shard).map_err(|error| error.fatal(&server.address))?;
     notes.iter().for_each(|text| note(format_args!("note: {text}")));
-    losses.iter().for_each(|text| note(format_args!("skipped {text}")));
-    let mut report = Report { exit: losses.first().map(|_| Exit::Usage), ..Report::default() };
+    let mut report = Report::default();
     let (mut interrupt, mut progress) = (Interrupt::listen()?, Progress::of_keys(keys));
     let mut scanned = spawn_reader(Reader::new(server, info), databases).map_err(CliError::Runtime)?;
     let (mut number, mut logged, has_bar) = (0, Instant::now(), io::stderr().is_terminal());

@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use redis::cmd;
 
 use super::budget::{Budget, PAGE_ELEMENTS_MAX, Pager, Size};
+use super::field_ttls;
 use super::info::Info;
 use super::server::{Error, Server, reply};
-use super::types::{Found, KEY_BYTES_MAX, Page, Type, command, size, too_large};
+use super::stream::StreamReader;
+use super::types::{Found, KEY_BYTES_MAX, Page, Type, command, memory_usage, size, too_large};
 
 /// Attempts to read a key that keeps changing.
 const ATTEMPTS_MAX: usize = 3;
@@ -19,12 +21,14 @@ const SAMPLES: usize = 10_000;
 /// The most that a reply needs for an element beyond its memory, and for a key's TTL.
 const FRAMING_BYTES: usize = 48;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const WOULD_EVICT: &str = "reading its elements would make Redis evict keys; raise its maxmemory and import again";
 
 /// Takes a key, and returns whether to continue.
 type Emit<'a> = &'a mut dyn FnMut(Vec<u8>, Found) -> bool;
 
 pub struct Reader {
     pub server: Server,
+    pub may_have_field_ttls: bool,
     /// The server's state before the import.
     initial: Info,
     checked: Instant,
@@ -33,7 +37,8 @@ pub struct Reader {
 
 impl Reader {
     pub fn new(server: Server, initial: Info) -> Reader {
-        Reader { server, budget: Budget::of(&initial), initial, checked: Instant::now() }
+        let may_have_field_ttls = !initial.lacks_field_ttls();
+        Reader { server, may_have_field_ttls, budget: Budget::of(&initial), initial, checked: Instant::now() }
     }
 
     /// Passes each key of the selected database to `emit`. Returns whether that took all of them.
@@ -79,7 +84,7 @@ impl Reader {
     }
 
     /// The budget of the next request. No reply may be outstanding.
-    fn budget(&mut self) -> Result<Budget, Error> {
+    pub fn budget(&mut self) -> Result<Budget, Error> {
         if self.initial.refusal.is_none() && self.checked.elapsed() >= CHECK_INTERVAL {
             self.check()?;
         }
@@ -120,17 +125,22 @@ impl Reader {
                     _ => alone.push(key),
                 }
             }
-            if !found.into_iter().all(|(key, found)| emit(key, found)) {
+            if !self.finish(found, emit)? {
                 return Ok(false);
             }
         }
         for key in alone {
             let found = self.read_alone(&key)?;
-            if !emit(key, found) {
+            if !self.finish(vec![(key, found)], emit)? {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    fn finish(&mut self, mut found: Vec<(Vec<u8>, Found)>, emit: Emit) -> Result<bool, Error> {
+        field_ttls::add(self, &mut found)?;
+        Ok(found.into_iter().all(|(key, found)| emit(key, found)))
     }
 
     fn read_alone(&mut self, key: &[u8]) -> Result<Found, Error> {
@@ -149,7 +159,11 @@ impl Reader {
     /// Returns `None` if the key changed between two parts. A retry avoids parts if the server can afford that.
     fn read_key(&mut self, key: &[u8], is_retry: bool) -> Result<Option<Found>, Error> {
         let budget = self.budget()?;
-        let kind = match Type::parse(&self.server.query::<String>(command("TYPE", key))?) {
+        let name: String = self.server.query(command("TYPE", key))?;
+        if name == "stream" {
+            return self.read_stream(key, budget);
+        }
+        let kind = match Type::parse(&name) {
             Ok(kind) => kind,
             Err(found) => return Ok(Some(found)),
         };
@@ -163,14 +177,20 @@ impl Reader {
             Type::String if bytes > KEY_BYTES_MAX => return Ok(Some(too_large())),
             Type::String if bytes > budget.reply_bytes && !is_whole => self.read_string(key, bytes)?,
             Type::String => Some(Vec::from_iter(self.server.query::<Option<Vec<u8>>>(command("GET", key))?)),
-            _ if bytes / elements > budget.element_bytes_max => {
-                let reason = "reading its elements would make Redis evict keys; raise its maxmemory and import again";
-                return Ok(Some(Found::Skipped(reason.into())));
-            }
+            _ if bytes / elements > budget.element_bytes_max => return Ok(Some(Found::Skipped(WOULD_EVICT.into()))),
             Type::List if is_whole => Some(self.server.query(command("LRANGE", key).arg(0).arg(-1).take())?),
             _ => self.read_pages(key, kind, measured)?,
         };
         items.map(|items| Ok(kind.found(items, self.server.query(command("PTTL", key))?))).transpose()
+    }
+
+    fn read_stream(&mut self, key: &[u8], budget: Budget) -> Result<Option<Found>, Error> {
+        let elements: usize = self.server.query(command("XLEN", key))?;
+        let bytes = reply(self.server.query::<usize>(memory_usage(key, SAMPLES)))?.ok();
+        if bytes.and_then(|bytes| bytes.checked_div(elements)) > Some(budget.element_bytes_max) {
+            return Ok(Some(Found::Skipped(WOULD_EVICT.into())));
+        }
+        StreamReader::read(self, key, Size { elements: Some(elements), bytes })
     }
 
     /// Reads the string twice, because its parts could otherwise belong to different values.

@@ -13,8 +13,6 @@ pub struct Survey {
     pub databases: Vec<u32>,
     pub keys: u64,
     pub notes: Vec<String>,
-    /// What the import cannot copy, besides whole keys.
-    pub losses: Vec<String>,
 }
 
 impl Survey {
@@ -38,19 +36,11 @@ impl Survey {
     }
 
     fn parse(info: &Info, only: Option<u32>) -> Survey {
-        let mut survey = Survey { databases: Vec::from_iter(only), keys: 0, notes: vec![], losses: vec![] };
+        let mut survey = Survey { databases: Vec::from_iter(only), keys: 0, notes: vec![] };
         for (database, counts) in info.numbered("db").filter(|(database, _)| only.is_none_or(|only| only == *database))
         {
             survey.databases.extend(only.is_none().then_some(database));
-            let count = |name| item(counts, name).and_then(|count| count.parse::<u64>().ok());
-            survey.keys += count("keys").unwrap_or(0);
-            // The names in Redis 7.4 and in Valkey 9.
-            if let Some(count @ 1..) = count("subexpiry").or(count("keys_with_volatile_items")) {
-                survey.losses.push(format!(
-                    "the TTLs of single fields in {count} of the hashes in database {database}: KV does not support \
-                     them, so those fields will not expire"
-                ));
-            }
+            survey.keys += item(counts, "keys").and_then(|count| count.parse::<u64>().ok()).unwrap_or(0);
         }
         survey.databases.sort_unstable();
         if let Some(last) = survey.databases.last().filter(|last| **last >= DATABASES) {
@@ -81,12 +71,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn info_gives_the_databases_and_what_cannot_be_copied() {
+    fn info_gives_the_databases_and_their_keys() {
         let info = Info::parse("# Keyspace\r\ndb0:keys=5,expires=0,subexpiry=0\r\ndb20:keys=7,subexpiry=2\r\n");
         let all = Survey::parse(&info, None);
-        assert_eq!((all.databases, all.keys, all.notes.len(), all.losses.len()), (vec![0, 20], 12, 1, 1));
+        assert_eq!((all.databases, all.keys, all.notes.len()), (vec![0, 20], 12, 1));
         let one = Survey::parse(&info, Some(0));
-        assert_eq!((one.databases, one.keys, one.notes.len(), one.losses.len()), (vec![0], 5, 0, 0));
+        assert_eq!((one.databases, one.keys, one.notes.len()), (vec![0], 5, 0));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The commands that read each Redis type, and the conversion of their replies.
 
 use bytes::Bytes;
-use kv_client::Contents;
+use kv_client::{AnyContents, Contents};
 use redis::{Cmd, cmd};
 
 use super::budget::Size;
@@ -13,6 +13,8 @@ use crate::import::entry::{Data, Value, now_ms};
 pub const KEY_BYTES_MAX: usize = 128 << 20;
 /// Roughly what an element costs in a request, besides its bytes.
 const ELEMENT_BYTES: usize = 16;
+/// The TTL of a key or field that does not exist.
+pub const MISSING: i64 = -2;
 
 pub enum Found {
     /// With its approximate size.
@@ -22,6 +24,14 @@ pub enum Found {
     Skipped(String),
 }
 
+impl Found {
+    /// `ttl_ms` is the reply of `PTTL`.
+    pub fn new(data: Data, bytes: usize, ttl_ms: i64) -> Found {
+        if ttl_ms == MISSING { Found::Gone } else { Found::Value(Value { data, expires_ms: expiry(ttl_ms) }, bytes) }
+    }
+}
+
+/// The types that are a flat sequence of elements, which a stream is not.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Type {
     String,
@@ -61,7 +71,7 @@ impl Type {
             Type::SortedSet => "ZCARD",
             Type::List => "LLEN",
         };
-        vec![command(length, key), cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").arg(samples).take()]
+        vec![command(length, key), memory_usage(key, samples)]
     }
 
     /// Receives the replies to [`Type::measure`].
@@ -112,20 +122,20 @@ impl Type {
 
     /// `ttl_ms` is the reply of `PTTL`. A scan may have repeated elements, which storing the collection removes.
     pub fn found(self, items: Vec<Vec<u8>>, ttl_ms: i64) -> Found {
-        const NO_KEY: i64 = -2;
         let bytes = size(&items);
-        if items.is_empty() || ttl_ms == NO_KEY {
+        if items.is_empty() || ttl_ms == MISSING {
             return Found::Gone;
         }
         if bytes > KEY_BYTES_MAX {
             return too_large();
         }
         let mut items = items.into_iter().map(Bytes::from);
+        let collection = |contents| Data::Collection(AnyContents::Plain(contents));
         let data = match self {
             Type::String => Data::String { bytes: items.next().unwrap_or_default(), metadata: None },
-            Type::Hash => Data::Collection(Contents::Hash(pairs(items).collect())),
-            Type::Set => Data::Collection(Contents::Set(items.collect())),
-            Type::List => Data::Collection(Contents::List(items.collect())),
+            Type::Hash => collection(Contents::Hash(pairs(items).collect())),
+            Type::Set => collection(Contents::Set(items.collect())),
+            Type::List => collection(Contents::List(items.collect())),
             Type::SortedSet => {
                 let scored =
                     |(member, score): (Bytes, Bytes)| Some((member, str::from_utf8(&score).ok()?.parse().ok()?));
@@ -133,16 +143,23 @@ impl Type {
                     return Found::Skipped("Redis sent a score that is not a number".into());
                 };
                 members.sort_by(|a, b| a.1.total_cmp(&b.1));
-                Data::Collection(Contents::SortedSet(members))
+                collection(Contents::SortedSet(members))
             }
         };
-        let expires_ms = u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms().saturating_add(ttl_ms));
-        Found::Value(Value { data, expires_ms }, bytes)
+        Found::new(data, bytes, ttl_ms)
     }
 }
 
 fn pairs(mut items: impl Iterator<Item = Bytes>) -> impl Iterator<Item = (Bytes, Bytes)> {
     std::iter::from_fn(move || Some((items.next()?, items.next()?)))
+}
+
+pub fn expiry(ttl_ms: i64) -> Option<u64> {
+    u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms().saturating_add(ttl_ms))
+}
+
+pub fn memory_usage(key: &[u8], samples: usize) -> Cmd {
+    cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").arg(samples).take()
 }
 
 pub fn command(name: &str, key: &[u8]) -> Cmd {

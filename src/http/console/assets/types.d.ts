@@ -128,8 +128,9 @@ interface StringValue extends CommonValue {
 }
 
 interface CollectionValue extends CommonValue {
-  type: "hash" | "set" | "zset" | "list";
+  type: "hash" | "set" | "zset" | "list" | "stream";
   rows: string[][];
+  groups: string[][];
 }
 
 interface KeyDescription {

@@ -4,8 +4,15 @@ import { badge, h, hint, table } from "./dom.js";
 import { bytes, count, duration, whole } from "./format.js";
 import { hex, percentDecode, toText, utf8 } from "./names.js";
 
-const TYPES = { string: "string", hash: "hash", set: "set", zset: "sorted set", list: "list" };
-const COLUMNS = { hash: ["Field", "Value"], set: ["Member"], zset: ["Member", "Score"], list: ["Index", "Element"] };
+const TYPES = { string: "string", hash: "hash", set: "set", zset: "sorted set", list: "list", stream: "stream" };
+const COLUMNS = {
+  hash: ["Field", "Value"],
+  set: ["Member"],
+  zset: ["Member", "Score"],
+  list: ["Index", "Element"],
+  stream: ["ID", "Fields"],
+};
+const GROUP_COLUMNS = ["Group", "Last delivered ID", "Consumers", "Pending"];
 const DUMP_BYTES_MAX = 4096;
 
 /**
@@ -74,14 +81,27 @@ function linesOf(value) {
 }
 
 /** @param {CollectionValue} value */
-function showCollection({ type, rows, size }) {
+function showCollection({ type, rows, size, groups }) {
   const cells = rows.map((row, i) => [...(type === "list" ? [String(i)] : []), ...row.map(toText)]);
+  const hasExpiry = type === "hash" && rows[0]?.length > 2;
+  for (const row of hasExpiry ? cells : []) row[2] = row[2] ? new Date(Number(row[2])).toLocaleString() : "never";
+  const groupCells = groups.map((row) => row.map(toText));
   return [
-    table(
-      "Elements",
-      COLUMNS[type].map((heading) => [heading, "data"]),
-      cells,
-    ),
+    groups.length > 0 && dataTable("Consumer groups", GROUP_COLUMNS, groupCells),
+    dataTable("Elements", [...COLUMNS[type], ...(hasExpiry ? ["Expires"] : [])], cells),
     rows.length < size && hint(`The first ${whole(rows.length)} are shown. The download has all of them.`),
   ];
+}
+
+/**
+ * @param {string} label
+ * @param {string[]} headings
+ * @param {string[][]} cells
+ */
+function dataTable(label, headings, cells) {
+  return table(
+    label,
+    headings.map((heading) => [heading, "data"]),
+    cells,
+  );
 }

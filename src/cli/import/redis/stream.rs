@@ -1,0 +1,136 @@
+//! Reads a stream in pages, with commands that Redis has had since 5.0.
+//!
+//! The groups are read before the entries, and a group's position before its pending entries. If the stream changes
+//! meanwhile, the copy may deliver an entry again, but skips none.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use kv_client::{AnyContents, ConsumerContents, GroupContents, StreamContents, StreamId};
+use redis::{Cmd, FromRedisValue, Value, cmd};
+
+use super::budget::{Pager, Size};
+use super::reader::Reader;
+use super::server::Error;
+use super::types::{Found, KEY_BYTES_MAX, command, size, too_large};
+use crate::import::entry::{Data, now_ms};
+use crate::import::stream::parse_id;
+
+/// Roughly what an entry or a pending entry needs in a reply, besides its strings.
+const ENTRY_BYTES: usize = 48;
+
+/// A reply of `XINFO`.
+struct Fields(HashMap<String, Value>);
+
+pub struct StreamReader<'a> {
+    reader: &'a mut Reader,
+    key: &'a [u8],
+    /// Reading stops above [`KEY_BYTES_MAX`].
+    bytes: usize,
+}
+
+impl StreamReader<'_> {
+    /// Returns `None` if the stream or one of its groups was removed meanwhile.
+    pub fn read(reader: &mut Reader, key: &[u8], measured: Size) -> Result<Option<Found>, Error> {
+        match (StreamReader { reader, key, bytes: 0 }).stream(measured) {
+            Err(Error::Reply(reason)) if reason.starts_with("NOGROUP") || reason == "ERR no such key" => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    fn stream(&mut self, measured: Size) -> Result<Found, Error> {
+        let mut stream = StreamContents::default();
+        for fields in self.list(self.xinfo("GROUPS"))? {
+            stream.groups.push(self.group(&Fields(fields))?);
+        }
+        let fields = Fields(self.reader.server.query(self.xinfo("STREAM"))?);
+        stream.header.last_id = id(fields.get("last-generated-id")?)?;
+        let (mut pager, mut next) = (Pager::new(measured, 0), Some(StreamId::MIN));
+        while let Some(start) = next.filter(|_| self.bytes <= KEY_BYTES_MAX) {
+            let (count, before) = (pager.next_count(self.reader.budget()?), self.bytes);
+            let ids = [start.to_string(), stream.header.last_id.to_string()];
+            let page: Vec<(String, Vec<Vec<u8>>)> =
+                self.list(command("XRANGE", self.key).arg(&ids).arg("COUNT").arg(count).take())?;
+            let length = page.len();
+            next = None;
+            for (text, words) in page {
+                let id = id(text)?;
+                self.bytes += ENTRY_BYTES + size(&words);
+                stream.entries.push((id, words.into_iter().map(Bytes::from).collect()));
+                next = id.checked_add(1).filter(|_| length == count);
+            }
+            pager.record(length, self.bytes - before);
+        }
+        if self.bytes > KEY_BYTES_MAX {
+            return Ok(too_large());
+        }
+        // Servers before 7.0 lack these two.
+        stream.header.max_deleted_id =
+            fields.get::<Option<_>>("max-deleted-entry-id")?.map_or(Ok(StreamId::MIN), id)?;
+        stream.header.entries_added = fields.count("entries-added")?.unwrap_or(0).max(stream.entries.len() as u64);
+        let ttl_ms = self.reader.server.query(command("PTTL", self.key))?;
+        Ok(Found::new(Data::Collection(AnyContents::Stream(stream)), self.bytes, ttl_ms))
+    }
+
+    fn group(&mut self, fields: &Fields) -> Result<GroupContents, Error> {
+        let (name, mut consumers) = (fields.get::<Vec<u8>>("name")?, BTreeMap::<Vec<u8>, ConsumerContents>::new());
+        for fields in self.list(self.xinfo("CONSUMERS").arg(&name).take())?.into_iter().map(Fields) {
+            consumers.entry(fields.get("name")?).or_default().seen_ms = time_before(fields.get("idle")?);
+        }
+        let (mut pager, mut next) = (Pager::default(), Some(StreamId::MIN));
+        while let Some(start) = next.filter(|_| self.bytes <= KEY_BYTES_MAX) {
+            let (count, before) = (pager.next_count(self.reader.budget()?), self.bytes);
+            let page: Vec<(String, Vec<u8>, i64, u64)> =
+                self.list(command("XPENDING", self.key).arg(&name).arg(start.to_string()).arg("+").arg(count).take())?;
+            let length = page.len();
+            next = None;
+            for (text, owner, idle_ms, deliveries) in page {
+                let id = id(text)?;
+                self.bytes += ENTRY_BYTES + owner.len();
+                consumers.entry(owner).or_default().pending.push((id, time_before(idle_ms), deliveries));
+                next = id.checked_add(1).filter(|_| length == count);
+            }
+            pager.record(length, self.bytes - before);
+        }
+        let mut group = GroupContents::default();
+        (group.name, group.last_id) = (name.into(), id(fields.get("last-delivered-id")?)?);
+        group.entries_read = fields.count("entries-read")?;
+        for (name, consumer) in consumers {
+            self.bytes += ENTRY_BYTES + name.len();
+            group.consumers.push_mut(consumer).name = name.into();
+        }
+        Ok(group)
+    }
+
+    fn xinfo(&self, subcommand: &str) -> Cmd {
+        cmd("XINFO").arg(subcommand).arg(self.key).take()
+    }
+
+    /// Converts each element on its own, because the client library may take a vector of tuples for a flat array.
+    fn list<T: FromRedisValue>(&mut self, command: Cmd) -> Result<Vec<T>, Error> {
+        self.reader.server.query::<Vec<Value>>(command)?.into_iter().map(convert).collect()
+    }
+}
+
+impl Fields {
+    fn get<T: FromRedisValue>(&self, name: &str) -> Result<T, Error> {
+        convert(self.0.get(name).cloned().unwrap_or(Value::Nil))
+    }
+
+    /// `None` if the server does not know it.
+    fn count(&self, name: &str) -> Result<Option<u64>, Error> {
+        Ok(self.get::<Option<i64>>(name)?.and_then(|count| count.try_into().ok()))
+    }
+}
+
+fn convert<T: FromRedisValue>(value: Value) -> Result<T, Error> {
+    T::from_redis_value(value).map_err(|_| Error::Reply("unexpected reply".into()))
+}
+
+fn id(text: String) -> Result<StreamId, Error> {
+    parse_id(&text).map_err(Error::Reply)
+}
+
+fn time_before(idle_ms: i64) -> u64 {
+    now_ms().saturating_sub(idle_ms.try_into().unwrap_or(0))
+}
