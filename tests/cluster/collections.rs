@@ -36,7 +36,7 @@ impl Nodes {
         nodes
     }
 
-    fn prepare(nodes: u32, tables: &str) -> Nodes {
+    pub fn prepare(nodes: u32, tables: &str) -> Nodes {
         let (own, coordination) = (format!("{TIMING}{tables}\n"), "session_timeout_ms = 10000\n".into());
         let setup = Setup { nodes, own, sync: "never", coordination, partitions: 16, ..Setup::default() };
         let cluster = Cluster::prepare(setup);
@@ -53,7 +53,7 @@ impl Nodes {
         Nodes { cluster, listeners }
     }
 
-    async fn run_all(&mut self) {
+    pub async fn run_all(&mut self) {
         self.cluster.run_all().await;
         for address in self.listeners.iter().flat_map(|(resp, http)| [resp, http]) {
             until_ok("the node listens", async || tokio::net::TcpStream::connect(address).await).await;
@@ -78,7 +78,7 @@ impl Nodes {
         self.command(&other.unwrap_or(env!("CARGO_BIN_EXE_kv-cli").into()), arguments)
     }
 
-    fn command(&self, program: &Path, arguments: &[&str]) -> Command {
+    pub fn command(&self, program: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
         command.args(arguments).args(["--timeout", "30s"]).current_dir(self.cluster.path("")).stdin(Stdio::null());
         command.env("KV_SERVERS", self.cluster.server_list()).env_remove("REDISCLI_AUTH");
@@ -251,7 +251,7 @@ async fn backups_and_exports_preserve_collections() {
     check("an import").await;
 
     let invalid = [
-        (r#""type":"stream","value":[1]"#, "unknown type"),
+        (r#""type":"graph","value":[1]"#, "unknown type"),
         (r#""type":"list","value":[]"#, "at least one element"),
         (r#""type":"set","value":"a""#, "must be an array"),
         (r#""type":"hash","value":[["a"]]"#, "array of pairs"),

@@ -1,6 +1,7 @@
 //! `kv-cli import redis://...` from a real `redis-server`.
 //!
 //! `KV_IMPORT_KEYS` sets the number of generated keys, and `KV_BIN` the directory of the programs to test.
+//! `KV_NEWER_REDIS` is the path of a `redis-server` 7.4 or newer, for the TTLs of hash fields.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,7 +14,7 @@ use kv::testing::free_addresses;
 use serde_json::json;
 
 use crate::collections::{Nodes, run};
-use crate::skip::skip_unless_required;
+use crate::skip::{skip, skip_unless_required};
 use crate::wait::until_ok;
 
 const PASSWORD: &str = "s3/cret";
@@ -28,8 +29,12 @@ struct Source {
 
 impl Source {
     async fn start(directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
+        Source::start_program("redis-server", directory, address, arguments).await
+    }
+
+    async fn start_program(program: &str, directory: &Path, address: String, arguments: &[&str]) -> Option<Source> {
         let (host, port) = address.rsplit_once(':').unwrap();
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         command.args(arguments).args(["--bind", host, "--port", port, "--save", "", "--requirepass", PASSWORD]);
         let source = match command.current_dir(directory).stdout(Stdio::null()).spawn() {
             Ok(process) => Source { address, process },
@@ -162,7 +167,7 @@ async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
     let Some(source) = Source::start(&nodes.cluster.path(""), address, &tls).await else { return };
     let mut commands = pipe();
     commands.cmd("SET").arg(&["string", "copied"]).cmd("SADD").arg(&["set", "copied"]);
-    commands.cmd("SELECT").arg(3).cmd("SET").arg(&["other", "copied"]).cmd("XADD").arg(&["stream", "*", "f", "v"]);
+    commands.cmd("SELECT").arg(3).cmd("SET").arg(&["other", "copied"]);
     commands.cmd("SET").arg(&["", "v"]).cmd("SET").arg("long").arg("x".repeat(1001));
     commands.cmd("RPUSH").arg("wide").arg("x".repeat(1001)).cmd("RPUSH").arg("many").arg(vec!["x".repeat(100); 1100]);
     let reader = ["SETUSER", "reader", "on", &format!(">{PASSWORD}"), "~*", "+@read", "+select"];
@@ -178,15 +183,9 @@ async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
     let report: serde_json::Value = serde_json::from_str(&stdout).unwrap();
     assert_eq!(
         (code, &report["keys"], &report["failed"], &report["complete"]),
-        (2, &json!(3), &json!(5), &json!(true))
+        (2, &json!(3), &json!(4), &json!(true))
     );
-    for (key, reason) in [
-        ("stream", "type stream"),
-        ("''", "empty"),
-        ("long", "1000"),
-        ("wide", "value_bytes"),
-        ("many", "object_bytes"),
-    ] {
+    for (key, reason) in [("''", "empty"), ("long", "1000"), ("wide", "value_bytes"), ("many", "object_bytes")] {
         let start = format!("skipped {key} in database 3: ");
         assert!(stderr.lines().any(|line| line.starts_with(&start) && line.contains(reason)), "{key}: {stderr}");
     }
@@ -217,6 +216,84 @@ async fn an_import_lists_what_it_skips_and_never_prints_the_password() {
         let (code, _, stderr) = import(&[&url], "");
         assert!(code == exit && stderr.contains(reason), "{url}: {code}: {stderr}");
     }
+}
+
+fn query(connection: &mut Connection, command: &str) -> Value {
+    ::redis::Cmd::new().arg(Vec::from_iter(command.split(' '))).query(connection).expect(command)
+}
+
+/// Times are copied as durations, so the time in transit shifts them. Servers differ in some fields of `XINFO`.
+fn assert_similar(original: &Value, copy: &Value) {
+    fn comparable(items: &[Value]) -> Vec<&Value> {
+        let text = |item| ::redis::from_redis_value_ref::<String>(item).unwrap_or_default();
+        items.chunks(2).filter(|pair| !text(&pair[0]).starts_with("radix-tree")).flatten().collect()
+    }
+    match (original, copy) {
+        (Value::Int(original @ 1_000_000_000_000..), Value::Int(copy)) => assert!(original.abs_diff(*copy) < 30_000),
+        (Value::Array(original), Value::Array(copy)) if original.len() == copy.len() => {
+            comparable(original).into_iter().zip(comparable(copy)).for_each(|(a, b)| assert_similar(a, b))
+        }
+        _ => assert_eq!(original, copy),
+    }
+}
+
+/// Runs `writes` on the server, imports it as a user who may only read, and compares the replies to `reads`.
+async fn compare_after_import(program: &str, writes: &[String], reads: &[&str]) {
+    let (nodes, address) = (Nodes::start(1, "").await, free_addresses(1).unwrap().remove(0));
+    let Some(source) = Source::start_program(program, &nodes.cluster.path(""), address, &[]).await else { return };
+    let (mut redis, mut kv) = (connect(&source.url(), 0), connect(&format!("redis://{}", nodes.redis_address(1)), 0));
+    writes.iter().for_each(|write| drop(query(&mut redis, write)));
+    query(&mut redis, "ACL SETUSER reader on >p ~* +@read +info");
+    nodes.prints(&["import", &format!("redis://reader:p@{}", source.address)]);
+    reads.iter().for_each(|read| assert_similar(&query(&mut redis, read), &query(&mut kv, read)));
+}
+
+#[tokio::test]
+async fn streams_hyperloglogs_and_geo_indexes_are_imported() {
+    let mut writes = Vec::from_iter((1..1300).map(|i| format!("XADD jobs {}-{} f {i} f again", i / 3, i % 3)));
+    writes.push(format!("PFADD dense{}", String::from_iter((0..5000).map(|i| format!(" {i}")))));
+    writes.push(format!("XADD last {0}-{0} f v", u64::MAX));
+    let others = [
+        "XGROUP CREATE jobs workers 0",
+        "XGROUP CREATE jobs late 7",
+        "XGROUP CREATECONSUMER jobs late idle",
+        "XREADGROUP GROUP workers ann COUNT 700 STREAMS jobs >",
+        "XCLAIM jobs workers bob 0 5-1 IDLE 9000000 RETRYCOUNT 7",
+        "XDEL jobs 6-0 433-0",
+        "EXPIRE jobs 100000",
+        "XGROUP CREATE empty g $ MKSTREAM",
+        "PFADD sparse a b c",
+        "GEOADD places 10.75 59.91 Oslo",
+    ];
+    writes.extend(others.map(String::from));
+    let reads = [
+        "XINFO STREAM jobs FULL COUNT 0",
+        "XINFO STREAM empty FULL",
+        "XRANGE last - +",
+        "PEXPIRETIME jobs",
+        "PFCOUNT dense",
+        "PFCOUNT sparse",
+        "GEOHASH places Oslo",
+    ];
+    compare_after_import("redis-server", &writes, &reads).await;
+}
+
+#[tokio::test]
+async fn field_ttls_are_imported() {
+    let Ok(program) = std::env::var("KV_NEWER_REDIS") else { return skip("KV_NEWER_REDIS is not set") };
+    let mut writes = Vec::from_iter((0..1300).map(|i| format!("HSET large {i} v")));
+    writes.extend((0..1300).step_by(2).map(|i| format!("HEXPIRE large {} FIELDS 1 {i}", 100_000 + 100 * i)));
+    writes.extend(["some", "all", "none"].map(|key| format!("HSET {key} a 1 b 2")));
+    writes.extend(["HEXPIRE some 5000 FIELDS 1 b", "HEXPIRE all 7000 FIELDS 2 a b", "XADD s 1 f v"].map(String::from));
+    let reads = [
+        &format!("HPEXPIRETIME large FIELDS 1300{}", String::from_iter((0..1300).map(|i| format!(" {i}")))),
+        "HPEXPIRETIME some FIELDS 2 a b",
+        "HPEXPIRETIME all FIELDS 2 a b",
+        "HPEXPIRETIME none FIELDS 2 a b",
+        "PEXPIRETIME all",
+        "XRANGE s - +",
+    ];
+    compare_after_import(&program, &writes, &reads).await;
 }
 
 fn evicted_keys(redis: &mut Connection) -> u64 {

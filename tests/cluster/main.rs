@@ -109,6 +109,7 @@ mod rolling_restart;
 mod siblings;
 mod slow_start;
 mod staged_changes;
+mod streams;
 mod transactional;
 mod transfers;
 mod turned_back;

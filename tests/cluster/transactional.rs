@@ -15,15 +15,15 @@ const JSON: &[&str] = &["Content-Type: application/json"];
 const EXPIRES_MS: u64 = 4_000_000_000_000;
 const KEYS: usize = 20;
 
-fn cli(nodes: &Nodes, command: &str) -> String {
+pub fn cli(nodes: &Nodes, command: &str) -> String {
     nodes.prints(&Vec::from_iter(command.split(' ')))
 }
 
-fn cli_json(nodes: &Nodes, command: &str) -> Value {
+pub fn cli_json(nodes: &Nodes, command: &str) -> Value {
     serde_json::from_str(&cli(nodes, &format!("{command} --json"))).unwrap()
 }
 
-fn assert_reports(nodes: &Nodes, command: &str, succeeds: bool, message: &str) {
+pub fn assert_reports(nodes: &Nodes, command: &str, succeeds: bool, message: &str) {
     let (code, _, stderr) = run(&mut nodes.cli(&Vec::from_iter(command.split(' '))));
     assert!((code == 0) == succeeds && stderr.contains(message), "{command}: {code}: {stderr}");
 }

@@ -190,6 +190,23 @@ test("collections are shown as tables and can be deleted", async (t) => {
   }
 });
 
+test("a stream shows its groups, and a hash the TTLs of its fields", async (t) => {
+  await nodes.redis("XADD", "events", "1-1", "user", "ann", "action", "login");
+  await nodes.redis("XGROUP", "CREATE", "events", "workers", "0");
+  await nodes.redis("XREADGROUP", "GROUP", "workers", "bob", "STREAMS", "events", ">");
+  const stream = await openKey(t, { key: "events" });
+  await stream.getByRole("region", { name: "Elements" }).waitFor();
+  assert.deepEqual(await rows(stream, "Elements"), [["1-1", "user: ann, action: login"]]);
+  assert.deepEqual(await rows(stream, "Consumer groups"), [["workers", "1-1", "1", "1"]]);
+
+  await nodes.redis("HSET", "tokens", "a", "1", "b", "2");
+  await nodes.redis("HEXPIREAT", "tokens", "4000000000", "FIELDS", "1", "a");
+  const hash = await openKey(t, { key: "tokens" });
+  await hash.getByRole("region", { name: "Elements" }).waitFor();
+  assert.match((await rows(hash, "Elements")).join(";"), /^a,1,.*2096.*;b,2,never$/);
+  await nodes.redis("DEL", "events", "tokens");
+});
+
 test("keys are listed by bucket and prefix, a batch at a time", async (t) => {
   const names = Array.from({ length: 450 }, (_, i) => `user:${i}`);
   await Promise.all([...names, "other"].map((name) => put("people", name, "x")));
