@@ -17,15 +17,10 @@ type Expiries = Result<Vec<Option<Option<u64>>>, String>;
 
 /// Completes the hashes among `found`. Small ones share a round trip.
 pub fn add(reader: &mut Reader, found: &mut [(Vec<u8>, Found)]) -> Result<(), Error> {
-    if !reader.may_have_field_ttls {
+    if found.iter().all(|(_, found)| fields_of(found).is_empty()) || !may_exist(reader)? {
         return Ok(());
     }
     let expiries = read(reader, found)?;
-    let is_unknown = |reason: &String| ["unknown command", "unsupported command"].iter().any(|it| reason.contains(it));
-    if expiries.iter().any(|expiries| expiries.as_ref().is_err_and(is_unknown)) {
-        reader.may_have_field_ttls = false;
-        return Ok(());
-    }
     for ((_, found), expiries) in found.iter_mut().zip(expiries) {
         match expiries {
             Ok(expiries) if expiries.iter().all(|expiry| *expiry == Some(None)) => {}
@@ -40,6 +35,15 @@ pub fn add(reader: &mut Reader, found: &mut [(Vec<u8>, Found)]) -> Result<(), Er
         }
     }
     Ok(())
+}
+
+/// Tries the command without arguments, because an error would repeat them and the client library needs it in UTF-8.
+fn may_exist(reader: &mut Reader) -> Result<bool, Error> {
+    if reader.may_have_field_ttls.is_none() {
+        let reason = reply(reader.server.query::<()>(redis::cmd("HPTTL")))?.err().unwrap_or_default().to_lowercase();
+        reader.may_have_field_ttls = Some(!reason.contains("unknown command") && !reason.contains("unsupported"));
+    }
+    Ok(reader.may_have_field_ttls == Some(true))
 }
 
 fn read(reader: &mut Reader, found: &[(Vec<u8>, Found)]) -> Result<Vec<Expiries>, Error> {

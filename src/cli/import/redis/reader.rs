@@ -28,7 +28,8 @@ type Emit<'a> = &'a mut dyn FnMut(Vec<u8>, Found) -> bool;
 
 pub struct Reader {
     pub server: Server,
-    pub may_have_field_ttls: bool,
+    /// `None` until the server has been asked.
+    pub may_have_field_ttls: Option<bool>,
     /// The server's state before the import.
     initial: Info,
     checked: Instant,
@@ -37,7 +38,7 @@ pub struct Reader {
 
 impl Reader {
     pub fn new(server: Server, initial: Info) -> Reader {
-        let may_have_field_ttls = !initial.lacks_field_ttls();
+        let may_have_field_ttls = initial.lacks_field_ttls().then_some(false);
         Reader { server, may_have_field_ttls, budget: Budget::of(&initial), initial, checked: Instant::now() }
     }
 
