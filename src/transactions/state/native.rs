@@ -2,11 +2,9 @@
 
 mod restore;
 
-use std::sync::Arc;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::bucket::{BlindWrite, Conflict};
-use kv_core::collection::{self, Environment, PageResult, PageSource};
+use kv_core::collection::{self, Environment};
 use kv_core::id::{Epoch, StoreId};
 use kv_core::key::Key;
 use kv_core::listing::Cursor;
@@ -18,7 +16,7 @@ use kv_wire::list::{ListPage, ListRequest, Listed};
 use serde::{Deserialize, Serialize};
 
 use super::keys;
-use super::layers::SharedLayers;
+use super::pages::OVER_LIMIT;
 use super::record::{Record, StoredRecord, Value};
 use super::request::{Attempt, Language, Request};
 use super::strings::{self, Strings};
@@ -81,6 +79,9 @@ enum Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
+        if matches!(&failure, Failure::Unavailable { reason, .. } if reason.ends_with(OVER_LIMIT)) {
+            return Error::Aborted(Abort::TooLarge);
+        }
         compat::page_error(&failure).map_or(Error::Refused(failure), |error| Error::Aborted(error.into()))
     }
 }
@@ -182,15 +183,6 @@ fn version_in(context: Option<&Bytes>, key: &Key, group: u64) -> Result<u64, Fai
     Ok(context.map_err(|bad| Failure::BadContext(bad.to_string()))?.map_or(0, |seen| seen.highest(actor_of(group))))
 }
 
-/// The pages of one collection, whatever its key is called.
-struct TreePages(Arc<SharedLayers>, Key);
-
-impl PageSource for TreePages {
-    fn page(&self, _: &Key, slot: u64) -> PageResult<Option<Bytes>> {
-        self.0.page(&self.1, slot)
-    }
-}
-
 fn run_edit(
     key: &Key,
     mut edit: Edit,
@@ -203,8 +195,7 @@ fn run_edit(
         let holds = version_in(since.as_ref(), key, settings.group)? == version;
         edit.condition = if holds == stored.is_some() { Condition::Present } else { Condition::Absent };
     }
-    let tree = transaction.tree_key(stored.as_ref().and_then(|stored| stored.tree).unwrap_or(0));
-    let pages = Arc::new(TreePages(transaction.layers.clone(), tree));
+    let pages = transaction.pages_of(stored.as_ref().and_then(|stored| stored.tree).unwrap_or(0));
     let mut state = KeyState::new(key.clone(), Vec::from_iter(stored.map(StoredRecord::into_value)), None)
         .with_environment(Environment { pages, ..transaction.environment() });
     let edited = state.execute(&edit, settings.interpret, &settings.limits, transaction.now_ms())?;
