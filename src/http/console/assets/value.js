@@ -83,7 +83,7 @@ function linesOf(value) {
 /** @param {CollectionValue} value */
 function showCollection({ type, rows, size, groups }) {
   const cells = rows.map((row, i) => [...(type === "list" ? [String(i)] : []), ...row.map(toText)]);
-  const hasExpiry = type === "hash" && rows[0]?.length > 2;
+  const hasExpiry = type === "hash" && rows.some((row) => row.length > 2);
   for (const row of hasExpiry ? cells : []) row[2] = row[2] ? new Date(Number(row[2])).toLocaleString() : "never";
   const groupCells = groups.map((row) => row.map(toText));
   return [
