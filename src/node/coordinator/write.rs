@@ -80,6 +80,11 @@ impl Content {
         if age_ms > age_ms_max && !mutant!(MergeOutdated) {
             return Err(Failure::Outdated { age_ms, age_ms_max });
         }
+        if patch::Segment::is_segment(object) {
+            return Err(Failure::Invalid(format!(
+                "{key} is too large for an ordinary bucket (limits.object_bytes_max); it needs a transactional one"
+            )));
+        }
         let decoded =
             Object::decode(object).map_err(|bad| Failure::Invalid(format!("the object is malformed: {bad}")))?;
         check_restored_collection(cluster, &decoded)?;

@@ -7,6 +7,7 @@
 //! | `p` | tree, slot | a page of a collection |
 //! | `x` | expiry time, name | a placeholder |
 //! | `d` | the prefix of a discarded tree's pages | the last page that has been deleted |
+//! | `s` | name | the progress of restoring a large collection |
 //! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ pub const RECORD: u8 = b'k';
 const PAGE: u8 = b'p';
 pub const EXPIRY: u8 = b'x';
 pub const DISCARDED: u8 = b'd';
+const STAGED: u8 = b's';
 const REPLIES: u8 = b'r';
 
 /// A namespace and a kind.
@@ -57,6 +59,10 @@ pub fn expiry(namespace: u64, at_ms: u64, name: &[u8]) -> Vec<u8> {
 pub fn parse_expiry(key: &Bytes) -> (u64, Bytes) {
     let (at_ms, name) = split(key);
     (u64::from_be_bytes(at_ms), name)
+}
+
+pub fn staged(namespace: u64, name: &[u8]) -> Vec<u8> {
+    [&section(namespace, STAGED)[..], name].concat()
 }
 
 /// The start of the keys of one origin's replies.

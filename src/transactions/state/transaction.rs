@@ -130,7 +130,7 @@ pub struct Transaction {
     pub(super) messages: Vec<Publication>,
     earlier_messages: usize,
     earlier_header: Header,
-    input: Input,
+    pub(super) input: Input,
     decoded: Vec<DecodedKey>,
     undo: Vec<(Bytes, Option<Bytes>)>,
     pub(super) bytes: usize,
@@ -266,6 +266,14 @@ impl Transaction {
         self.replace(source.clone(), self.partition_of(source), record.clone(), None)?;
         self.notify(b'n', "new", destination)?;
         self.replace(destination.clone(), self.partition_of(destination), None, record)
+    }
+
+    /// Creates an absent key from a record whose pages are stored already.
+    pub(super) fn insert_stored(&mut self, name: &Bytes, record: StoredRecord) -> Result<(), Abort> {
+        self.encode_all()?;
+        self.notify(b'n', "new", name)?;
+        self.notify(b'$', "set", name)?;
+        self.replace(name.clone(), self.partition_of(name), None, Some(record))
     }
 
     /// Deletes all keys in constant time.
