@@ -35,7 +35,17 @@ pub fn is_flushed(key: &[u8], namespace: u64) -> bool {
 }
 
 pub fn record(namespace: u64, partition: Partition, name: &[u8]) -> Vec<u8> {
-    [&section(namespace, RECORD)[..], &partition.0.to_be_bytes(), name].concat()
+    let mut key = Vec::with_capacity(size_of::<Section>() + size_of::<Partition>() + name.len());
+    write_record(&mut key, namespace, partition, name);
+    key
+}
+
+/// Like [`record`], into a buffer that is reused.
+pub fn write_record(key: &mut Vec<u8>, namespace: u64, partition: Partition, name: &[u8]) {
+    key.clear();
+    key.extend(section(namespace, RECORD));
+    key.extend(partition.0.to_be_bytes());
+    key.extend_from_slice(name);
 }
 
 pub fn parse_record(key: &Bytes) -> (Partition, Bytes) {

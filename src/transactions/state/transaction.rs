@@ -132,6 +132,7 @@ pub struct Transaction {
     earlier_header: Header,
     pub(super) input: Input,
     decoded: Vec<DecodedKey>,
+    key_buffer: Vec<u8>,
     undo: Vec<(Bytes, Option<Bytes>)>,
     pub(super) bytes: usize,
     adds_data: bool,
@@ -155,6 +156,7 @@ impl Transaction {
             earlier_header: Header::default(),
             input: Input::default(),
             decoded: vec![],
+            key_buffer: vec![],
             undo: vec![],
             bytes: 0,
             adds_data: false,
@@ -375,7 +377,8 @@ impl Transaction {
         }
         allowance::spend(ENTRY_COST)?;
         let partition = self.partition_of(name);
-        let encoded = self.layers.lock().get(&keys::record(self.header.namespace, partition, name))?;
+        keys::write_record(&mut self.key_buffer, self.header.namespace, partition, name);
+        let encoded = self.layers.lock().get(&self.key_buffer)?;
         let stored = encoded.map(|encoded| StoredRecord::decode(name, encoded)).transpose()?;
         let live = stored.as_ref().filter(|stored| !stored.is_expired(self.now_ms()));
         let current = live.map(|stored| self.decode(stored)).transpose()?;
