@@ -41,14 +41,46 @@ pub fn rename(arguments: &mut Arguments, session: &Session, existing: Existing) 
         let is_moved = if source == destination {
             client.get(&source).await?.single(client.on_siblings())?.map(|_| false)
         } else {
-            let held_move = async |client: &Client| {
-                client.holding(&source, async |client| move_value(client, &source, &destination, existing).await).await
-            };
-            if source < destination { held_move(&client).await } else { client.holding(&destination, held_move).await }?
+            held_move(&client, &source, &destination, existing).await?
         };
         let is_moved = is_moved.ok_or(CommandError::other("no such key"))?;
         Ok(if existing == Existing::Keep { Reply::Integer(is_moved.into()) } else { Reply::OK })
     }))
+}
+
+/// `MOVE` is `RENAMENX` to another database.
+pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    let source = client.key(arguments.bytes()?.clone());
+    let destination = Key { bucket: bucket_of(parse_database(arguments, session)?), ..source.clone() };
+    client.require(&[Right::Read, Right::Write], &destination)?;
+    if source == destination {
+        return Err(CommandError::other("source and destination objects are the same"));
+    }
+    Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
+        let is_moved = held_move(&client, &source, &destination, Existing::Keep).await?;
+        Ok(Reply::Integer((is_moved == Some(true)).into()))
+    }))
+}
+
+async fn held_move(
+    client: &Client,
+    source: &Key,
+    destination: &Key,
+    existing: Existing,
+) -> CommandResult<Option<bool>> {
+    // The keys of a transactional bucket have no queue to hold.
+    let has_queue = |key: &Key| client.node().ring.load().buckets.group(&key.bucket).is_none();
+    let run = async |client: &Client| move_value(client, source, destination, existing).await;
+    if !has_queue(source) {
+        return run(client).await;
+    }
+    let held = async |client: &Client| client.holding(source, run).await;
+    if source < destination || !has_queue(destination) {
+        held(client).await
+    } else {
+        client.holding(destination, held).await
+    }
 }
 
 /// Returns whether the destination was written, or `None` if the source is missing.

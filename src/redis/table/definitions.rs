@@ -172,6 +172,9 @@ const SEVERAL_KEYS: &[Command] = &[
         .atomic(|args, database| atomic::rename(args, database, Existing::Keep))
         .keys(1, 2, 1)
         .note("Like `RENAME`."),
+    Command::new("move", 3, Update, "key database", Task(cross_key::move_key))
+        .keys(1, 1, 1)
+        .note("Both keys exist for a moment, also in transactional buckets."),
     Command::new("copy", -3, Update, "key newkey [DB database] [REPLACE]", Task(cross_key::copy))
         .atomic(atomic::copy)
         .flags(&[Flag::AuthorizesKeys])
