@@ -144,6 +144,8 @@ pub fn copy(arguments: &mut Arguments, database: &mut Database) -> CommandResult
         allowance::spend(collection.bytes())?;
         *collection = collection.detached()?;
     }
+    // A replaced key counts as new in notifications.
+    database.access(|transaction| transaction.set(destination, None))?;
     database.access(|transaction| transaction.set(destination, Some(record)))?;
     database.notify(b'g', "copy_to", destination).map(|()| Reply::Integer(1))
 }

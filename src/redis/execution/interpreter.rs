@@ -157,10 +157,6 @@ pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<C
     match call.command.handler {
         Handler::Stateless(_) => return Ok(call),
         _ if let [Flag::Publishes(_)] = call.command.flags => return Ok(call),
-        _ if call.stream_read().is_some_and(|read| read.blocks) => {
-            let name = words[0].escape_ascii();
-            return Err(CommandError::other(format!("{name} command is not allowed with BLOCK option from scripts")));
-        }
         // Redis 7.0 allows only two of the blocking commands.
         _ if call.command.has(Flag::Blocks) && !matches!(call.command.name, "blmpop" | "bzmpop") => {
             return Err(not_allowed);
@@ -170,6 +166,10 @@ pub fn resolve_in_script(words: &[Bytes], is_read_only: bool) -> CommandResult<C
     }
     if is_read_only && call.command.access != Access::Read {
         return Err(CommandError::other(READ_ONLY_SCRIPT));
+    }
+    if call.stream_read().is_some_and(|read| read.blocks) {
+        let name = words[0].escape_ascii();
+        return Err(CommandError::other(format!("{name} command is not allowed with BLOCK option from scripts")));
     }
     Ok(call)
 }

@@ -72,25 +72,33 @@ impl Operation {
         self.wrap(self.bits.clone().fold(0, |number, at| number << 1 | i128::from(bit(at))))
     }
 
-    /// `value` must be long enough for a write.
-    fn apply(&self, value: &mut [u8]) -> Reply {
+    /// The reply, and the new number if it differs.
+    fn evaluate(&self, value: &[u8]) -> (Reply, Option<i128>) {
         let (old, range) = (self.read(value), self.range());
         let wanted = match self.action {
-            Action::Get => return Reply::Integer(old as i64),
+            Action::Get => old,
             Action::Set(number) if self.is_signed => number.into(),
             Action::Set(number) => number.cast_unsigned().into(),
             Action::Add(increment) => old + i128::from(increment),
         };
         let new = match self.overflow {
-            Overflow::Fail if !range.contains(&wanted) => return Reply::Null,
+            Overflow::Fail if !range.contains(&wanted) => return (Reply::Null, None),
             Overflow::Saturate => wanted.clamp(range.start, range.end - 1),
             _ => self.wrap(wanted),
         };
+        let reply = Reply::Integer(if matches!(self.action, Action::Set(_)) { old } else { new } as i64);
+        (reply, (new != old).then_some(new))
+    }
+
+    /// `value` must be long enough for a write.
+    fn apply(&self, value: &mut [u8]) -> Reply {
+        let (reply, new) = self.evaluate(value);
+        let Some(new) = new else { return reply };
         for (shift, at) in self.bits.clone().rev().enumerate() {
             let (byte, mask) = (&mut value[at / 8], 0x80 >> (at % 8));
             *byte = if new >> shift & 1 == 1 { *byte | mask } else { *byte & !mask };
         }
-        Reply::Integer(if matches!(self.action, Action::Set(_)) { old } else { new } as i64)
+        reply
     }
 }
 
@@ -112,12 +120,17 @@ pub fn bitfield(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         }
     }
     let writes = operations.iter().filter(|operation| operation.action != Action::Get);
-    let Some(end) = writes.map(|write| write.bits.end.div_ceil(8)).max() else {
-        let value = entry.string()?.map_or(&[][..], |value| value);
-        return Ok(Reply::Array(operations.iter().map(|get| Reply::Integer(get.read(value) as i64)).collect()));
-    };
-    if arguments.command() == "bitfield_ro" {
+    let end = writes.map(|write| write.bits.end.div_ceil(8)).max().unwrap_or(0);
+    if end > 0 && arguments.command() == "bitfield_ro" {
         return Err(CommandError::other("BITFIELD_RO only supports the GET subcommand"));
+    }
+    let value = entry.string()?.map_or(&[][..], |value| value);
+    let unchanged =
+        operations.iter().map(|operation| operation.evaluate(value)).map(|(reply, new)| new.is_none().then_some(reply));
+    if end <= value.len()
+        && let Some(replies) = unchanged.collect()
+    {
+        return Ok(Reply::Array(replies));
     }
     let mut replies = vec![];
     entry.update_string(length(entry)?.max(end), |value| {

@@ -6,6 +6,8 @@ const HINTS: &[(&str, &str)] = &[
     ("acknowledged writes are already stored; use kv-cli backup for a copy", "save bgsave bgrewriteaof lastsave"),
     ("the node logs slow requests, and kv-cli stats shows the load", "slowlog latency monitor"),
     ("every node accepts and replicates writes", "replicaof slaveof failover"),
+    ("use COPY, kv-cli export or kv-cli import", "dump restore migrate"),
+    ("use EVAL or EVALSHA", "function fcall fcall_ro"),
     ("use WAIT, which counts stored copies", "waitaof"),
     ("settings are read only at startup", "config|rewrite"),
     ("manage users with kv-cli user", "acl|setuser acl|getuser acl|deluser acl|list acl|users"),

@@ -105,7 +105,10 @@ pub fn resolve(words: Vec<Bytes>) -> CommandResult<Call> {
     let mut command = find(name).filter(|_| !name.contains(&b'|')).ok_or_else(|| unknown_command(name, arguments))?;
     if let (Handler::Container(subcommands), Some(name)) = (command.handler, arguments.first()) {
         let is_named = |sub: &&Command| sub.name.as_bytes()[command.name.len() + 1..].eq_ignore_ascii_case(name);
-        let help = (arguments.len() == 1 && name.eq_ignore_ascii_case(b"help")).then_some(&HELP);
+        let help = name.eq_ignore_ascii_case(b"help").then_some(&HELP);
+        if help.is_some() && arguments.len() > 1 {
+            return Err(CommandError::other(format!("wrong number of arguments for '{}|help' command", command.name)));
+        }
         command = subcommands.iter().find(is_named).or(help).ok_or_else(|| unknown_subcommand(command, name))?;
     }
     if !command.accepts(words.len()) {

@@ -58,16 +58,14 @@ impl<'a> Sort<'a> {
         is_set: bool,
         keyspace: &dyn Keyspace,
     ) -> CommandResult<Vec<Bytes>> {
-        // A set has no order to keep, and a stored result should not be arbitrary.
-        if !self.keeps_order || is_set && self.destination.is_some() {
+        // A set has no order to keep, and what a script sees or a command stores should not be arbitrary.
+        if !self.keeps_order || is_set {
             let weights = match self.by.filter(|_| !self.keeps_order) {
                 Some(pattern) => look_up_all(&elements, &[pattern], keyspace).await?,
                 None => elements.iter().cloned().map(Some).collect(),
             };
             let (is_alphabetic, cost) = (self.is_alphabetic || self.keeps_order, ELEMENT_COST * elements.len());
             elements = compute(keyspace, cost, move || sort_by(elements, weights, is_alphabetic)).await??;
-        } else if is_set {
-            return Ok(elements);
         }
         if self.is_descending {
             elements.reverse();
