@@ -1,5 +1,6 @@
 //! The servers that the tests start: KV nodes with Redis and HTTP listeners, and the reference `redis-server`.
 
+use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 use crate::http::Http;
 use crate::process::{Cluster, Setup};
 use crate::redis::{Redis, Reply};
-use crate::skip::skip_unless_required;
+use crate::skip::{skip, skip_unless_required};
 use crate::wait::{until, until_ok};
 
 /// The tests allow no errors, so a busy test machine must not look like a failed node.
@@ -61,6 +62,15 @@ impl Nodes {
     /// Starts three replicas and the [`GATEWAY`], and waits until the transactional `databases` are healthy.
     pub async fn start_transactional(databases: &[u32]) -> Nodes {
         Nodes::prepare(GATEWAY, "").run_transactional(databases).await
+    }
+
+    /// One node whose database 0 is transactional.
+    pub async fn start_single_transactional() -> Nodes {
+        let mut nodes = Nodes::prepare(1, "");
+        let mut config = OpenOptions::new().append(true).open(nodes.cluster.path("cluster.toml")).unwrap();
+        writeln!(config, "[buckets.default]\ntransactions = true").unwrap();
+        nodes.run_all().await;
+        nodes
     }
 
     /// Like [`Nodes::start_transactional`], for four prepared nodes.
@@ -189,9 +199,24 @@ pub struct RedisServer {
 impl RedisServer {
     /// Returns `None`, and reports the test as skipped, if Redis is not installed.
     pub async fn start() -> Option<RedisServer> {
+        RedisServer::run("redis-server".as_ref()).await
+    }
+
+    /// Likewise for Redis 7.4.
+    pub async fn start_newer() -> Option<RedisServer> {
+        let Some(program) = std::env::var_os("KV_NEWER_REDIS") else {
+            skip("KV_NEWER_REDIS is not set");
+            return None;
+        };
+        RedisServer::run(&program).await
+    }
+
+    async fn run(program: &OsStr) -> Option<RedisServer> {
         let (address, directory) = (free_addresses(1).unwrap().remove(0), TempDir::new().unwrap());
         let (host, port) = address.rsplit_once(':').unwrap();
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
+        // `SORT ALPHA` follows the locale.
+        command.env("LC_ALL", "C");
         command.args(["--bind", host, "--port", port, "--save", ""]).current_dir(&directory).stdout(Stdio::null());
         // KV's default `limits.value_bytes_max`.
         command.args(["--proto-max-bulk-len", "1048576"]);

@@ -5,13 +5,14 @@ use super::grammar::Class::{Cursor, Key, Sample};
 use super::grammar::Definition;
 
 /// The commands on one type, and how to fill a key for them.
+#[derive(Clone, Copy)]
 pub struct Family {
     pub commands: &'static [Definition],
-    /// The command that adds elements, and the template of one element. `$next` is the element's name.
+    /// The command or script that adds elements, and the template of one element. `$next` is the element's name.
     pub fill: (&'static str, &'static str),
 }
 
-pub const FAMILIES: &[Family] = &[
+const FAMILIES: [Family; 5] = [
     Family { commands: HASH, fill: ("HSET", "$next $index") },
     Family { commands: SET, fill: ("SADD", "$next") },
     Family { commands: SORTED_SET, fill: ("ZADD", "$quarter $next") },
@@ -20,7 +21,10 @@ pub const FAMILIES: &[Family] = &[
 ];
 
 /// The families whose commands may meet on one key.
-pub const MIXABLE: &[Family] = FAMILIES.split_at(4).0;
+pub type Theme = &'static [Family];
+
+pub const THEMES: &[Theme] =
+    &[&[FAMILIES[0]], &[FAMILIES[1]], &[FAMILIES[2]], &[FAMILIES[3]], &[FAMILIES[4]], FAMILIES.split_at(4).0];
 
 const HASH: &[Definition] = &[
     ("HSET", Key, Exact, "$key $fields"),

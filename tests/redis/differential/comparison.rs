@@ -34,6 +34,8 @@ pub enum Comparison {
     SameType,
     /// A size. Redis may include expired keys that it has not removed yet.
     Estimate,
+    /// Exact, except for the times and the radix tree in a description of a stream.
+    StreamState,
 }
 
 impl Comparison {
@@ -46,12 +48,13 @@ impl Comparison {
                 depends_on_clock && (a - b).abs() <= TOLERANCE_S * per_second
             }
             (Comparison::Estimate, Value::Line(':', _), Value::Line(':' | '$' | '_', _)) => true,
+            (Comparison::StreamState, ..) => stream_state(redis) == stream_state(kv),
             (Comparison::Unordered, ..) => is_permutation(redis, kv, 1),
             (Comparison::UnorderedPairs, ..) => is_permutation(redis, kv, 2),
             (Comparison::Page { width }, Value::Aggregate('*', left), Value::Aggregate('*', right)) => {
                 matches!((&left[..], &right[..]), ([a, left], [b, right]) if a == b && is_permutation(left, right, width))
             }
-            (Comparison::Random, Value::Aggregate(a, left), Value::Aggregate(b, right)) => {
+            (Comparison::Random | Comparison::Time { .. }, Value::Aggregate(a, left), Value::Aggregate(b, right)) => {
                 a == b && left.len() == right.len() && left.iter().zip(right).all(|(a, b)| self.agrees(a, b))
             }
             (Comparison::Random, Value::Blob('$', _), Value::Blob('$', _))
@@ -71,6 +74,27 @@ fn is_permutation(redis: &Value, kv: &Value, width: usize) -> bool {
     left.sort();
     right.sort();
     a == b && left == right
+}
+
+/// Rounds times down, and sorts named fields, which lose their order in a script.
+fn stream_state(value: &Value) -> Value {
+    let Value::Aggregate(marker, items) = value else { return value.clone() };
+    let mut items = Vec::from_iter(items.iter().map(stream_state));
+    let round = |ms: &mut String| *ms = (ms.parse::<i64>().unwrap() / 1000 / TOLERANCE_S).min(1000).to_string();
+    if items.iter().step_by(2).any(|name| matches!(name.bytes(), b"name" | b"length")) {
+        let (fields, _) = items.as_chunks_mut();
+        for [name, value] in &mut *fields {
+            match (name.bytes(), value) {
+                (b"idle" | b"seen-time", Value::Line(':', ms)) => round(ms),
+                (b"radix-tree-keys" | b"radix-tree-nodes", Value::Line(':', count)) => count.clear(),
+                _ => {}
+            }
+        }
+        fields.sort();
+    } else if let [.., Value::Line(':', ms), Value::Line(':', _)] = &mut items[..] {
+        round(ms);
+    }
+    Value::Aggregate(*marker, items)
 }
 
 /// Writes every number of 10^17 or more in one notation.
@@ -102,6 +126,12 @@ pub enum Allowance {
     PartialScan,
     /// `ZSCAN` writes a score of 10^17 or more with an exponent. Whether Redis does depends on its internal encoding.
     ScoreNotation,
+    /// `XSETID` and changes to a consumer group abort a transaction that watches the stream.
+    GroupWriteUnderWatch,
+    /// A read-only script may call `PFCOUNT`, and `SORT` and `GEORADIUS` without `STORE`.
+    ReadWithoutStore,
+    /// KV checks all of a HyperLogLog on each use. Redis overlooks some damage.
+    DamagedHyperLogLog,
 }
 
 impl Allowance {
@@ -115,6 +145,33 @@ impl Allowance {
         };
         let is_known = command.label == "EXEC" && only_redis_aborted && earlier[watch?..].iter().any(sets_expired);
         is_known.then_some(Allowance::ExpiredWriteUnderWatch)
+    }
+
+    pub fn of_specialized(command: &Command, redis: &Value, kv: &Value, earlier: &[Exchange]) -> Option<Allowance> {
+        let mentions = |command: &Command, names: &str| {
+            command.words.iter().any(|word| names.split(' ').any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
+        };
+        match (redis, kv) {
+            (Value::Aggregate('*', _), Value::Line('*' | '_', _)) if command.label == "EXEC" => {
+                let (connection, ..) = earlier.last()?;
+                let start = earlier.iter().rposition(|(own, command, _)| own == connection && command.label == "EXEC");
+                let commands = earlier[start.unwrap_or(0)..].iter().map(|(_, command, _)| command);
+                commands
+                    .skip_while(|command| command.label != "WATCH")
+                    .any(|command| mentions(command, "XSETID XGROUP XREADGROUP XACK XCLAIM XAUTOCLAIM"))
+                    .then_some(Allowance::GroupWriteUnderWatch)
+            }
+            (Value::Line('-', error), _) if error.starts_with("ERR Write commands are not allowed") => {
+                mentions(command, "PFCOUNT SORT GEORADIUS GEORADIUSBYMEMBER").then_some(Allowance::ReadWithoutStore)
+            }
+            (_, Value::Line('-', error)) if error.starts_with("INVALIDOBJ") => earlier
+                .iter()
+                .map(|(_, command, _)| *command)
+                .chain([command])
+                .any(|command| mentions(command, "APPEND SETRANGE SETBIT") || command.to_string().contains("'append'"))
+                .then_some(Allowance::DamagedHyperLogLog),
+            _ => None,
+        }
     }
 
     pub fn of_scan(command: &Command, redis: &Value, kv: &Value) -> Option<Allowance> {

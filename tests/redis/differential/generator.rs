@@ -11,9 +11,10 @@ use sha1::{Digest, Sha1};
 
 use self::transactional::INTERPRETER;
 use super::CONNECTIONS;
-use super::collections::{self, FAMILIES, Family, MIXABLE};
+use super::collections::{self, Theme};
 use super::comparison::Comparison;
 use super::grammar::{COMMANDS, Class, Definition, FORWARDING_SCRIPTS, RULES, SCRIPTS};
+use super::specialized::{self, NEVER_MUTATED};
 
 type Keys = [&'static str; 4];
 
@@ -100,6 +101,7 @@ fn dump(keys: Keys, connection: usize, has_collections: bool) -> Pipeline {
                 Command::new(&["SMEMBERS", key]).compared(Comparison::Unordered),
                 Command::new(&["ZRANGE", key, "0", "-1", "WITHSCORES"]),
                 Command::new(&["LRANGE", key, "0", "-1"]),
+                Command::new(&["XINFO", "STREAM", key, "FULL", "COUNT", "0"]).compared(Comparison::StreamState),
             ]);
         }
     }
@@ -114,7 +116,9 @@ pub struct Generator {
     pinned_key: Option<&'static str>,
     ttls_generated: u64,
     /// The types of collection in the latest episode; none if it has only strings.
-    families: &'static [Family],
+    families: Theme,
+    themes: &'static [Theme],
+    ids_generated: i64,
     size: Size,
     /// The index of the element that `$next` names.
     next: i64,
@@ -122,30 +126,50 @@ pub struct Generator {
 }
 
 impl Generator {
-    pub fn new(seed: u64) -> Generator {
+    pub fn new(seed: u64, themes: &'static [Theme]) -> Generator {
         Generator {
             rng: SmallRng::seed_from_u64(seed),
             keys: KEY_SETS[0],
             pinned_key: None,
             ttls_generated: 0,
             families: &[],
+            themes,
+            ids_generated: 0,
             size: SIZES[0],
             next: 0,
             collection_episodes: 0,
         }
     }
 
-    /// An episode on collections. Consecutive calls go through each family and their mixture, in each size.
+    /// An episode on collections. Consecutive calls go through each theme, in each size.
     pub fn collection_episode(&mut self) -> Vec<Pipeline> {
         self.choose_collections();
         self.episode()
     }
 
+    /// An episode without the general commands whose replies have changed since Redis 7.0.
+    pub fn newer_episode(&mut self) -> Vec<Pipeline> {
+        const UNCHANGED: &[&str] = &["RENAME", "EXPIREAT", "PERSIST", "PEXPIRETIME", "DEL", "INCR", "TYPE"];
+        self.choose_collections();
+        let mut episode = self.start_episode();
+        for connection in (0..CONNECTIONS).cycle().take(SCENARIOS_PER_EPISODE) {
+            let commands = self.repeat(1, 6, |generator| match generator.rng.random_range(0..8) {
+                0 => generator.named(|name, _| UNCHANGED.contains(&name)),
+                1 => generator.script_for(true),
+                _ => generator.on_collection(&[Class::Key]),
+            });
+            let commands = if self.rng.random_ratio(1, 4) { self.transaction_of(commands) } else { commands };
+            episode.push(Pipeline { connection, commands });
+        }
+        episode.push(dump(self.keys, 0, true));
+        episode
+    }
+
     fn choose_collections(&mut self) {
         let (theme, round) =
-            (self.collection_episodes % (FAMILIES.len() + 1), self.collection_episodes / (FAMILIES.len() + 1));
+            (self.collection_episodes % self.themes.len(), self.collection_episodes / self.themes.len());
         self.collection_episodes += 1;
-        self.families = FAMILIES.get(theme..=theme).unwrap_or(MIXABLE);
+        self.families = self.themes[theme];
         self.size = SIZES[round % SIZES.len()];
     }
 
@@ -178,7 +202,7 @@ impl Generator {
                     let key = self.key();
                     vec![Command::new(&["DEL", key]), self.fill(key)]
                 }
-                11..16 if has_collections => vec![self.on_collection(&[Class::Cursor, Class::Sample])],
+                11..16 if has_collections => vec![self.on_collection(&[Class::Cursor, Class::Sample, Class::General])],
                 8..24 => vec![self.command()],
                 _ => self.repeat(2, 16, Generator::pipeline_entry).concat(),
             };
@@ -191,7 +215,8 @@ impl Generator {
     /// Adds about three quarters of the episode's elements to a key.
     fn fill(&mut self, key: &str) -> Command {
         let (name, template) = self.families.choose(&mut self.rng).unwrap().fill;
-        let mut command = Command::new(&[name, key]);
+        let mut command =
+            if name.contains(' ') { Command::new(&["EVAL", name, "1", key]) } else { Command::new(&[name, key]) };
         for index in 0..self.size.elements {
             if index == 0 || self.rng.random_ratio(3, 4) {
                 self.next = index;
@@ -261,9 +286,13 @@ impl Generator {
     }
 
     fn scripted(&mut self) -> Command {
+        let on_collection = !self.families.is_empty() && self.rng.random_ratio(9, 10);
+        self.script_for(on_collection)
+    }
+
+    fn script_for(&mut self, on_collection: bool) -> Command {
         let key = self.key();
         let outer = self.pinned_key.replace(key);
-        let on_collection = !self.families.is_empty() && self.rng.random_ratio(9, 10);
         let inner = if on_collection { self.on_collection(&[Class::Key]) } else { self.of_class(Class::Key) };
         self.pinned_key = outer;
         let name = self.pick(&["EVAL", "EVAL", "EVAL", "EVAL_RO"]);
@@ -296,6 +325,7 @@ impl Generator {
         // mutation shifts arguments, which could turn a small number into a TTL.
         let (position, invalid) = (self.rng.random_range(0..command.words.len()), self.key().into());
         match self.rng.random_range(0..50) {
+            0..3 if NEVER_MUTATED.contains(&name) => {}
             0 if (name, class) != ("SPOP", Class::Key) => command.words.truncate(position + 1),
             // Redis 7.0 applies the `SETNAME` of a `HELLO` that then fails. In KV a failed `HELLO` has no effect.
             1 if name != "HELLO" => command.words.push(invalid),
@@ -308,7 +338,8 @@ impl Generator {
 
     fn expand(&mut self, template: &str, words: &mut Vec<Vec<u8>>) {
         for word in template.split('|').choose(&mut self.rng).unwrap().split_ascii_whitespace() {
-            match RULES.iter().chain(collections::RULES).find(|(name, _)| *name == word) {
+            match RULES.iter().chain(collections::RULES).chain(specialized::RULES).find(|(name, _)| *name == word) {
+                Some(("$lookup", _)) if self.pinned_key.is_some() => {}
                 Some((_, rule)) => self.expand(rule, words),
                 None => words.push(self.terminal(word)),
             }
@@ -332,11 +363,18 @@ impl Generator {
             "$index" => self.index().to_string().into(),
             "$quarter" => (self.index() as f64 / 4.0).to_string().into(),
             "$open_quarter" => format!("({}", self.index() as f64 / 4.0).into(),
+            "$natural" => self.index().abs().to_string().into(),
+            "$new_id" => {
+                self.ids_generated += 1;
+                format!("{}-{}", 1000 + self.ids_generated / 2, self.ids_generated % 2).into()
+            }
+            "$longitude" => format!("{:.6}", self.rng.random_range(-5.0..5.0)).into(),
+            "$latitude" => format!("{:.6}", self.rng.random_range(38.0..48.0)).into(),
             "$script" => self.pick(SCRIPTS).into(),
             "$digest" => {
                 Sha1::digest(self.pick(SCRIPTS)).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
             }
-            _ if word.starts_with('$') => panic!("the grammar has no rule {word}"),
+            _ if word.starts_with('$') && word != "$" => panic!("the grammar has no rule {word}"),
             _ => word.into(),
         }
     }

@@ -1,5 +1,5 @@
 //! The arguments to generate for each command. A new command needs a line in [`COMMANDS`], in
-//! [`collections`](super::collections) or in [`EXEMPT`].
+//! [`collections`](super::collections), in [`specialized`](super::specialized) or in [`EXEMPT`].
 //!
 //! A template lists alternatives separated by `|`. A word that starts with `$` names one of [`RULES`] or a terminal of
 //! the generator.
@@ -109,6 +109,7 @@ pub const TRANSACTIONAL: [&str; 2] = ["MULTI", "WATCH"];
 /// Commands that are not compared, with the reason.
 pub const EXEMPT: &[(&str, &str)] = &[
     ("QUIT", "closes the connection"),
+    ("WAIT", "depends on the replicas; only its arguments are compared"),
     ("DELEX", "not in Redis 7; checked against the model instead"),
     ("SENTINEL", "describes the topology; see failover.rs"),
     ("CLUSTER", "describes the topology; see failover.rs"),

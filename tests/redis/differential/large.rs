@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use super::collections::FAMILIES;
 use super::generator::{Command, Pipeline};
-use super::{CONNECTIONS, Runner};
+use super::{CONNECTIONS, Runner, themed_commands};
 use crate::numbers::number;
 use crate::servers::{Nodes, RedisServer};
 
 const ELEMENTS_MIN: usize = 10_000;
 const ELEMENTS_MAX: usize = 200_000;
+/// Enough for a dense HyperLogLog.
+const SPECIALIZED_ELEMENTS: usize = 3000;
 
 /// The keys that the cases start from, and never change. The second key of a type shares half of the first's elements.
-const FIXTURES: [(&str, &str); 7] = [
+const FIXTURES: [(&str, &str); 9] = [
     ("hash", "HSET hash $first_fields"),
     ("set", "SADD set $first_names"),
     ("set2", "SADD set2 $names"),
@@ -21,6 +22,8 @@ const FIXTURES: [(&str, &str); 7] = [
     ("zset2", "ZADD zset2 $scored"),
     ("lex", "ZADD lex $first_unscored"),
     ("list", "RPUSH list $first_repeating"),
+    ("places", "GEOADD places $first_places"),
+    ("stream", "XADD stream 1-* field $each"),
 ];
 
 /// A case is a sequence of commands, after which the keys `a` and `b` are compared and deleted. See [`expand`] for the
@@ -66,6 +69,27 @@ const CASES: &[&str] = &[
     "COPY list a; EVAL return_redis.call('ltrim',KEYS[1],ARGV[1],-1) 1 a $half",
 ];
 
+const SPECIALIZED_CASES: &[&str] = &[
+    "XLEN stream; XRANGE stream - +; XREVRANGE stream 1-$half - COUNT 999; XREAD STREAMS a stream 0 1-$half",
+    "COPY stream a; XTRIM a MAXLEN ~ 2050; XDEL a $ids; XSETID a 4000000000000; XADD a MINID 1-1200 * f v",
+    "COPY stream a; XGROUP CREATE a g 0; XREADGROUP GROUP g c STREAMS a >; XCLAIM a g d 0 $ids JUSTID; XPENDING a g; \
+     XTRIM a MINID 1-500; XAUTOCLAIM a g e 0 - COUNT 2000; XPENDING a g - + $size d; XINFO CONSUMERS a g; \
+     XREADGROUP GROUP g e STREAMS a 0; XACK a g $ids; XGROUP DELCONSUMER a g c; RENAME a b",
+    "COPY stream a; MOVE a 1; SET a x; MOVE a 1; DEL a; SELECT 1; MOVE a 0; EXISTS a; SELECT 0",
+    "GEOPOS places $names; GEOHASH places $names; GEODIST places $name element000001; GEOADD a 1 2 x",
+    "GEOSEARCH places FROMMEMBER $name BYBOX 3000 2000 km ASC WITHDIST; GEORADIUS_RO places 179 60 900 km DESC; \
+     GEORADIUSBYMEMBER_RO places $name 2000 km COUNT 50; GEORADIUSBYMEMBER places $name 500 mi ASC WITHCOORD",
+    "GEOSEARCHSTORE a places FROMLONLAT 1 2 BYRADIUS 30000 km; GEORADIUS places 1 2 3000 km STOREDIST b",
+    "PFADD a $first_names; PFADD b $names; GET a; PFCOUNT a b; PFMERGE a b; GET a; PFCOUNT a; PFCOUNT b",
+    "BITFIELD a SET i64 #$size -2; BITPOS a 1; BITOP NOT b a; BITPOS b 0; BITFIELD_RO b GET i64 #$size; GET b",
+    "SORT_RO list ALPHA DESC; SORT list BY nosort LIMIT 9 $half; SORT list ALPHA STORE a; OBJECT ENCODING a",
+];
+
+const FIELD_TTL_CASES: &[&str] = &["HSET a $first_fields; HEXPIREAT a 4000000000 FIELDS $size $names; \
+    HPEXPIRE a 9000000 NX FIELDS $size $first_names; HEXPIRE a 5000 FIELDS 1 $name; HTTL a FIELDS 1 $name; COPY a b; \
+    HPEXPIRETIME b FIELDS $size $first_names; HPERSIST a FIELDS $size $names; HPTTL a FIELDS 1 $name; \
+    HPEXPIREAT b 1 FIELDS $size $names; HEXPIRETIME b FIELDS 1 $name; TTL b"];
+
 /// The cases that run at [`ELEMENTS_MAX`] by default.
 const LARGEST_CASES: &[&str] = &[
     "SINTER set set2; SSCAN set 0 COUNT 10000; SDIFFSTORE a set set2; RENAME a b",
@@ -75,9 +99,13 @@ const LARGEST_CASES: &[&str] = &[
 
 #[test]
 fn every_collection_command_has_a_case() {
-    let names = CASES.iter().flat_map(|case| case.split("; ")).filter_map(|command| command.split(' ').next());
+    let names = [CASES, SPECIALIZED_CASES, FIELD_TTL_CASES]
+        .into_iter()
+        .flatten()
+        .flat_map(|case| case.split("; "))
+        .filter_map(|command| command.split(' ').next());
     let covered = BTreeSet::from_iter(names);
-    for (name, ..) in FAMILIES.iter().flat_map(|family| family.commands) {
+    for (name, ..) in themed_commands() {
         assert!(covered.contains(name), "no case runs {name} on a large collection");
     }
 }
@@ -95,6 +123,25 @@ async fn commands_on_large_collections_match_redis() {
     runner.finish();
 }
 
+#[tokio::test]
+async fn specialized_commands_on_large_values_match_redis() {
+    for is_transactional in [false, true] {
+        let Some(redis) = RedisServer::start().await else { return };
+        let nodes = if is_transactional { Nodes::start_single_transactional().await } else { Nodes::start(3).await };
+        let mut runner = Runner::new(&redis, &nodes.addresses);
+        run_cases(&mut runner, SPECIALIZED_CASES, requested_size());
+        runner.finish();
+    }
+}
+
+pub fn run_field_ttls(runner: &mut Runner) {
+    run_cases(runner, FIELD_TTL_CASES, requested_size());
+}
+
+fn requested_size() -> usize {
+    number("KV_COMPARED_ELEMENTS").map_or(SPECIALIZED_ELEMENTS, |size| size as usize)
+}
+
 fn run_cases(runner: &mut Runner, cases: &[&str], size: usize) {
     let is_used = |key: &str| cases.iter().any(|case| case.split([' ', ';']).any(|word| word == key));
     for (key, fill) in FIXTURES.into_iter().filter(|(key, _)| is_used(key)) {
@@ -104,8 +151,9 @@ fn run_cases(runner: &mut Runner, cases: &[&str], size: usize) {
         let start = Instant::now();
         runner.run(&episode(case, size, index));
         for key in ["a", "b"] {
-            // The three reads for other types must fail alike.
-            let dump = "HGETALL #; SMEMBERS #; ZRANGE # 0 -1 WITHSCORES; LRANGE # 0 -1".replace('#', key);
+            // The reads for other types must fail alike.
+            let dump = "HGETALL #; SMEMBERS #; ZRANGE # 0 -1 WITHSCORES; LRANGE # 0 -1; XINFO STREAM # FULL COUNT 0"
+                .replace('#', key);
             runner.run(&episode(&dump, size, index + 1));
         }
         runner.run(&episode("DEL a b", size, index));
@@ -113,10 +161,18 @@ fn run_cases(runner: &mut Runner, cases: &[&str], size: usize) {
     }
 }
 
-/// Sends each command alone, so that it has its own timeout.
+/// Sends each command alone, so that it has its own timeout. One with `$each` is repeated for every index.
 fn episode(case: &str, size: usize, connection: usize) -> Vec<Pipeline> {
     let (mut pipelines, mut queued) = (vec![], None::<Vec<Command>>);
     for template in case.split("; ") {
+        if template.contains("$each") {
+            for start in (0..size).step_by(1000) {
+                let each = |index: usize| command(&template.replace("$each", &index.to_string()), size);
+                pipelines
+                    .push(Pipeline { connection: 0, commands: (start..size.min(start + 1000)).map(each).collect() });
+            }
+            continue;
+        }
         let mut command = command(template, size);
         match template {
             "MULTI" => queued = Some(vec![]),
@@ -132,7 +188,7 @@ fn command(template: &str, size: usize) -> Command {
     let words = Vec::from_iter(template.split(' ').flat_map(|word| expand(word, size)));
     let command = Command::new(&Vec::from_iter(words.iter().map(String::as_str)));
     // A command's last definition is the one that follows a cursor or checks a sample.
-    match FAMILIES.iter().flat_map(|family| family.commands).rfind(|definition| definition.0 == words[0]) {
+    match themed_commands().rfind(|definition| definition.0 == words[0]) {
         Some(&(_, class, comparison, _)) => Command { class, comparison, ..command },
         None => command,
     }
@@ -144,11 +200,16 @@ fn expand(word: &str, size: usize) -> Vec<String> {
     let (list, start) = word.strip_prefix("$first_").map_or((word.trim_start_matches('$'), size / 2), |list| (list, 0));
     // Scores are in another order than names, and repeat.
     let score = |index: usize| (((index * 7919 + start) % (size / 3)) as f64 / 4.0).to_string();
+    let degrees = |index: usize, limit: f64| (((index * index) as f64).sin() * limit).to_string();
     let indexes = start..start + size;
     match list {
         "names" => indexes.map(name).collect(),
         "fields" => indexes.flat_map(|index| [name(index), (index + start).to_string()]).collect(),
         "scored" => indexes.flat_map(|index| [score(index), name(index)]).collect(),
+        "ids" => indexes.map(|index| format!("1-{index}")).collect(),
+        "places" => {
+            indexes.flat_map(|index| [degrees(index, 179.0), degrees(index + size, 80.0), name(index)]).collect()
+        }
         "unscored" => indexes.flat_map(|index| ["0".into(), name(index)]).collect(),
         "repeating" => indexes.map(|index| if index % 3 == 0 { "again".into() } else { name(index) }).collect(),
         _ => {

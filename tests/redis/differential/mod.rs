@@ -9,7 +9,9 @@ pub mod connection;
 mod generator;
 mod grammar;
 mod large;
+mod notifications;
 mod samples;
+mod specialized;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +20,12 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
 
+use self::collections::Theme;
 use self::comparison::{Allowance, Comparison};
 use self::connection::{Connection, Value};
 use self::generator::{Command, Generator, Pipeline};
-use self::grammar::Class;
+use self::grammar::{Class, Definition};
+use self::notifications::Subscriber;
 use crate::numbers::number;
 use crate::redis::Reply;
 use crate::servers::{GATEWAY, Nodes, RedisServer};
@@ -31,6 +35,11 @@ const CONNECTIONS: usize = 3;
 /// Earlier commands printed with a difference.
 const CONTEXT_COMMANDS: usize = 14;
 
+fn themed_commands() -> impl DoubleEndedIterator<Item = &'static Definition> {
+    let themes = [specialized::NEWER_THEMES, specialized::THEMES, collections::THEMES].concat();
+    themes.into_iter().flatten().flat_map(|family| family.commands)
+}
+
 #[tokio::test]
 async fn every_command_is_generated_or_exempt() {
     let nodes = Nodes::start(1).await;
@@ -38,7 +47,7 @@ async fn every_command_is_generated_or_exempt() {
     let Reply::Array(names) = reply else { panic!("{reply}") };
     let mut served = BTreeSet::from_iter(names.iter().map(|name| name.to_string().trim_matches('"').to_uppercase()));
     served.insert("UNKNOWN".into());
-    let defined = collections::FAMILIES.iter().flat_map(|family| family.commands).chain(grammar::COMMANDS);
+    let defined = themed_commands().chain(grammar::COMMANDS);
     let generated = defined.map(|command| command.0).chain(grammar::TRANSACTIONAL).chain(subscriptions::COMMANDS);
     let listed = generated.chain(grammar::EXEMPT.iter().map(|exempt| exempt.0)).map(String::from).collect();
     let mismatched = Vec::from_iter(served.symmetric_difference(&listed));
@@ -80,6 +89,66 @@ async fn random_transactions_on_transactional_buckets_match_redis() {
 }
 
 #[tokio::test]
+async fn specialized_commands_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start(3).await;
+    let runner = || Runner::new(&redis, &nodes.addresses);
+    runner().run_themes(specialized::THEMES, Generator::collection_episode, 4000);
+    nodes.enable_merging("default").await;
+    runner().run_themes(specialized::THEMES, Generator::collection_episode, 2000);
+}
+
+#[tokio::test]
+async fn specialized_commands_on_transactional_buckets_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start_transactional(&[0, 1]).await;
+    Runner::new(&redis, &nodes.addresses).run_themes(specialized::THEMES, Generator::transactional_episode, 6000);
+}
+
+#[tokio::test]
+async fn notifications_match_redis() {
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start_single_transactional().await;
+    let mut runner = Runner::new(&redis, &nodes.addresses);
+    runner.subscribers = Some([&redis.address, nodes.address(1)].map(Subscriber::start));
+    runner.run_themes([collections::THEMES, specialized::THEMES].concat().leak(), Generator::stepwise_episode, 1000);
+}
+
+#[tokio::test]
+async fn field_ttls_match_a_newer_redis() {
+    let Some(redis) = RedisServer::start_newer().await else { return };
+    for is_transactional in [false, true] {
+        let nodes = if is_transactional { Nodes::start_single_transactional().await } else { Nodes::start(3).await };
+        let mut runner = Runner::new(&redis, &nodes.addresses);
+        large::run_field_ttls(&mut runner);
+        runner.subscribers = is_transactional.then(|| [&redis.address, nodes.address(1)].map(Subscriber::start));
+        runner.run_themes(specialized::NEWER_THEMES, Generator::newer_episode, 1000);
+    }
+}
+
+#[tokio::test]
+async fn connection_commands_match_redis() {
+    const EXACT: &str = "WAIT 0 0; WAIT x 0; WAIT 0 x; WAIT 0 -1; CLIENT REPLY ON; CLIENT REPLY x; CLIENT UNBLOCK 0; \
+        CLIENT UNBLOCK x; CLIENT UNBLOCK 0 x; CLIENT GETREDIR; CLIENT TRACKINGINFO; CLIENT TRACKING OFF; \
+        CLIENT TRACKING x; CLIENT CACHING YES; CONFIG GET notify-keyspace-events; OBJECT FREQ a; XINFO HELP x";
+    const WITH_KEYS: &str = "GET a b; PING a; UNKNOWN a; MSET a 1 b 2; EVAL x 2 a b c; ZUNIONSTORE a 2 b c; BITOP OR a b; \
+        SORT a STORE b; GEORADIUS a 0 0 1 m STORE b; XREAD COUNT 1 STREAMS a b 0 0; XINFO STREAM a; BLPOP a b 0";
+    const CONTAINERS: &str = "ACL CLIENT COMMAND CONFIG MEMORY OBJECT PUBSUB SCRIPT XGROUP XINFO";
+    let Some(redis) = RedisServer::start().await else { return };
+    let nodes = Nodes::start(1).await;
+    let mut runner = Runner::new(&redis, &nodes.addresses);
+    let parse = |line: &str| Command::new(&Vec::from_iter(line.split(' ')));
+    for protocol in ["2", "3"] {
+        let mut commands = vec![Command::new(&["HELLO", protocol]).compared(Comparison::SameType)];
+        commands.extend(EXACT.split("; ").map(parse));
+        commands.extend(WITH_KEYS.split("; ").map(|line| parse(&format!("COMMAND GETKEYS {line}"))));
+        commands.extend(CONTAINERS.split(' ').map(|name| Command::new(&[name, "HELP"]).compared(Comparison::SameType)));
+        commands.into_iter().for_each(|command| runner.run(&[Pipeline { connection: 0, commands: vec![command] }]));
+    }
+    runner.finish();
+}
+
+#[tokio::test]
 async fn a_cluster_with_a_released_node_matches_redis() {
     let Some(released) = std::env::var_os("KV_RELEASED_BIN") else {
         return skip("KV_RELEASED_BIN is not set");
@@ -113,6 +182,8 @@ async fn scripts_match_redis() {
 struct Runner {
     /// Each connection to Redis, with its counterpart to a node.
     connections: Vec<(Connection, Connection)>,
+    /// On Redis and on a node, if notifications are compared.
+    subscribers: Option<[Subscriber; 2]>,
     compared: u64,
     allowed: BTreeMap<Allowance, usize>,
     /// The count and the shortest example of each kind of difference.
@@ -123,12 +194,16 @@ impl Runner {
     fn new(redis: &RedisServer, nodes: &[String]) -> Runner {
         let pair = |node: &String| (Connection::open(&redis.address), Connection::open(node));
         let connections = nodes.iter().cycle().take(CONNECTIONS).map(pair).collect();
-        Runner { connections, compared: 0, allowed: BTreeMap::new(), differences: BTreeMap::new() }
+        Runner { connections, subscribers: None, compared: 0, allowed: BTreeMap::new(), differences: BTreeMap::new() }
     }
 
-    fn run_random(mut self, episode: fn(&mut Generator) -> Vec<Pipeline>) {
-        let mut generator = Generator::new(crate::seed());
-        let goal = number("KV_COMMANDS").unwrap_or(4000);
+    fn run_random(self, episode: fn(&mut Generator) -> Vec<Pipeline>) {
+        self.run_themes(collections::THEMES, episode, 4000);
+    }
+
+    fn run_themes(mut self, themes: &'static [Theme], episode: fn(&mut Generator) -> Vec<Pipeline>, commands: u64) {
+        let mut generator = Generator::new(crate::seed(), themes);
+        let goal = number("KV_COMMANDS").unwrap_or(commands);
         let start = Instant::now();
         while self.compared < goal {
             let tenths = self.compared * 10 / goal;
@@ -137,7 +212,11 @@ impl Runner {
                 println!("{} commands after {:.0?}", self.compared, start.elapsed());
             }
             let compared = self.compared;
+            // The servers may hold different keys by now.
+            let mut subscribers = self.subscribers.take();
             self.run(&generator::cleanup(generator.keys));
+            subscribers.iter_mut().flatten().for_each(|subscriber| drop(subscriber.take()));
+            self.subscribers = subscribers;
             self.compared = compared;
         }
         self.finish();
@@ -158,6 +237,11 @@ impl Runner {
                 }
                 transcript.push((*connection, command, redis));
             }
+            if let Some([redis, kv]) = self.subscribers.as_mut().map(|both| both.each_mut().map(Subscriber::take))
+                && !notifications::agree(commands, &redis, &kv)
+            {
+                self.record(&commands[0], &redis, &kv, &transcript[transcript.len() - commands.len()..]);
+            }
         }
     }
 
@@ -174,6 +258,7 @@ impl Runner {
         }
         let both_failed = redis.error().is_some() && kv.error().is_some();
         match Allowance::find(command.comparison, redis, kv)
+            .or(Allowance::of_specialized(command, redis, kv, earlier))
             .or(Allowance::of_scan(command, redis, kv))
             .or(Allowance::of_transaction(command, redis, kv, earlier))
         {

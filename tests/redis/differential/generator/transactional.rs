@@ -68,12 +68,21 @@ impl Generator {
                 1 => vec![Command::new(&["SET", key, "a", "PXAT", "1"]), Command::new(&["EXISTS", key])],
                 2..8 => self.multi_key_watch(connection, &mut episode),
                 8..12 if has_collections => vec![Command::new(&["DEL", key]), self.fill(key)],
-                12 if has_collections => vec![self.on_collection(&[Class::Cursor, Class::Sample])],
+                12 if has_collections => vec![self.on_collection(&[Class::Cursor, Class::Sample, Class::General])],
                 _ => self.repeat(2, 16, Generator::atomic_step).concat(),
             };
             episode.push(Pipeline { connection, commands });
         }
         episode.push(dump(self.keys, self.rng.random_range(0..CONNECTIONS), has_collections));
+        episode
+    }
+
+    /// An episode in database 0 that sends each command alone.
+    pub fn stepwise_episode(&mut self) -> Vec<Pipeline> {
+        self.choose_collections();
+        let mut episode = self.start_episode();
+        let commands = self.repeat(80, 80, |generator| generator.command_in(Context::Transaction));
+        episode.extend(commands.into_iter().map(|command| Pipeline { connection: 0, commands: vec![command] }));
         episode
     }
 
