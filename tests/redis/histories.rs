@@ -32,7 +32,8 @@ struct Workload {
     divisor: usize,
 }
 
-const WORKLOADS: [Workload; 4] = [
+const WORKLOADS: [Workload; 5] = [
+    Workload { name: "bits", mix: Mix::Bits, rounds: 4, depth: 1, divisor: 4 },
     Workload { name: "basic", mix: Mix::Basic, rounds: 4, depth: 1, divisor: 1 },
     Workload { name: "all", mix: Mix::All, rounds: 4, depth: 1, divisor: 1 },
     Workload { name: "pipelined", mix: Mix::All, rounds: 2, depth: 4, divisor: 2 },
@@ -56,9 +57,14 @@ fn collection_workloads() -> Vec<Workload> {
 }
 
 impl Workload {
+    /// Whether it needs Redis 7.4.
+    fn is_newer(&self) -> bool {
+        matches!(self.mix, Mix::Collection { kind: Kind::ExpiringHash, .. })
+    }
+
     fn label(&self) -> String {
         match self.mix {
-            Mix::Collection { kind, .. } => format!("{}-{}", self.name, kind.name()),
+            Mix::Collection { kind, .. } => format!("{}-{kind:?}", self.name),
             _ => self.name.into(),
         }
     }
@@ -103,8 +109,17 @@ async fn check_during_restarts(workloads: Vec<Workload>) {
 #[tokio::test]
 async fn the_model_accepts_the_histories_of_redis() {
     let Some(redis) = RedisServer::start().await else { return };
-    let workloads = WORKLOADS.map(|workload| Workload { mix: Mix::Redis7, ..workload });
-    let workloads = [workloads.into(), collection_workloads()].concat();
+    let workloads = WORKLOADS
+        .map(|workload| if workload.mix == Mix::Bits { workload } else { Workload { mix: Mix::Redis7, ..workload } });
+    let workloads =
+        workloads.into_iter().chain(collection_workloads()).filter(|workload| !workload.is_newer()).collect();
+    Run::new(std::slice::from_ref(&redis.address), workloads, false).check().await;
+}
+
+#[tokio::test]
+async fn the_model_accepts_the_field_ttls_of_redis() {
+    let Some(redis) = RedisServer::start_newer().await else { return };
+    let workloads = collection_workloads().into_iter().filter(Workload::is_newer).collect();
     Run::new(std::slice::from_ref(&redis.address), workloads, false).check().await;
 }
 

@@ -5,6 +5,8 @@
 
 #[path = "redis_model/collections.rs"]
 mod collections;
+#[path = "redis_model/streams.rs"]
+mod streams;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -43,6 +45,8 @@ const REDIS_7: &str = "GET, MGET, EXISTS, TOUCH, TYPE, STRLEN, GETRANGE 1 3, SUB
     INCRBYFLOAT $digit, EXPIRE -1, EXPIRE $s NX, PEXPIRE $ms XX, EXPIREAT $at_s GT, PEXPIREAT $at_ms LT, PERSIST, \
     EVAL_RO $read, EVAL $swap $value, EVAL $add_two, EVAL $unlock $digit";
 const REDIS_8: &str = "SET $value IFEQ $digit, SET $digit IFNE $digit, DELEX, DELEX IFEQ $digit, DELEX IFNE $digit";
+const BITS: &str = "BITFIELD INCRBY u2 6 $digit, BITFIELD_RO GET u8 0, BITPOS 1, BITOP OR $key $key, \
+    OBJECT ENCODING $key";
 /// The other commands that a history of a collection uses.
 const GENERIC: &str = "DEL, DEL, EXISTS, TYPE, TTL, EXPIRE $s, EXPIRE $s, PERSIST, GET, SET $value";
 
@@ -55,6 +59,9 @@ pub enum Mix {
     Redis7,
     /// Also `DELEX` and the `IFEQ` and `IFNE` conditions.
     All,
+    /// The basic commands, with bit fields, `BITOP`, `BITPOS` and `OBJECT`.
+    #[allow(dead_code, reason = "not used by every test target")]
+    Bits,
     /// The commands of one type of collection, on 24 distinct elements of the given size. `SPOP` is among those of a
     /// set, and the model cannot follow it if its outcome is unknown.
     #[allow(dead_code, reason = "not used by every test target")]
@@ -84,6 +91,7 @@ impl Operation {
             let templates = match (mix, rng.random_range(0..16)) {
                 (Mix::Collection { .. }, _) => GENERIC,
                 (Mix::Basic, _) | (_, 0..4) => BASIC,
+                (Mix::Bits, _) => BITS,
                 (Mix::All, 4) => REDIS_8,
                 _ => REDIS_7,
             };
@@ -97,17 +105,24 @@ impl Operation {
     #[allow(dead_code, reason = "not used by every test target")]
     pub fn fill(rng: &mut impl Rng, mix: Mix) -> Operation {
         let Mix::Collection { kind, element_bytes } = mix else { return Operation::parse("SET 100") };
-        Operation(vec![kind.expand(kind.templates().next().unwrap(), rng, element_bytes)])
+        let mut templates = Vec::from_iter(kind.templates().take(1));
+        if kind == Kind::Stream {
+            templates = [templates.repeat(20), vec!["XGROUP CREATE $key g 0"]].concat();
+        }
+        Operation(templates.into_iter().map(|template| kind.expand(template, rng, element_bytes)).collect())
     }
 
     /// Reads of the whole value that the commands of `mix` leave, and of its expiry.
     #[allow(dead_code, reason = "not used by every test target")]
     pub fn read_all(mix: Mix) -> Vec<Operation> {
         let read = match mix {
-            Mix::Collection { kind: Kind::Hash, .. } => "HGETALL",
+            Mix::Collection { kind: Kind::Hash | Kind::ExpiringHash, .. } => "HGETALL",
             Mix::Collection { kind: Kind::Set, .. } => "SMEMBERS",
             Mix::Collection { kind: Kind::SortedSet, .. } => "ZRANGE 0 -1 WITHSCORES",
             Mix::Collection { kind: Kind::List, .. } => "LRANGE 0 -1",
+            Mix::Collection { kind: Kind::Stream, .. } => "XRANGE - +",
+            Mix::Collection { kind: Kind::Geo, .. } => "GEORADIUS 1 0 150 km",
+            Mix::Collection { kind: Kind::HyperLogLog, .. } => "PFCOUNT",
             _ => "GET",
         };
         vec![Operation::parse(read), Operation::parse("TTL")]
@@ -158,6 +173,9 @@ fn expand(word: &str, rng: &mut impl Rng) -> String {
 /// The replies that the model allows for an operation.
 #[derive(Debug)]
 pub enum Expected {
+    Any,
+    /// Neither null nor an error.
+    NotNull,
     Exactly(Reply),
     Between(RangeInclusive<i64>),
     ErrorContaining(&'static str),
@@ -179,6 +197,8 @@ pub enum Expected {
 impl Expected {
     pub fn matches(&self, reply: &Reply) -> bool {
         match (self, reply) {
+            (Expected::Any, _) => true,
+            (Expected::NotNull, reply) => !matches!(reply, Reply::Null | Reply::Error(_)),
             (Expected::Exactly(expected), reply) => expected == reply,
             (Expected::Between(range), Reply::Integer(number)) => range.contains(number),
             (Expected::ErrorContaining(text), Reply::Error(message)) => message.contains(text),
@@ -239,7 +259,7 @@ impl Expiry {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Model {
     value: Option<Vec<u8>>,
-    /// Never empty, and never present together with `value`.
+    /// Never present together with `value`.
     collection: Option<Collection>,
     expiry: Expiry,
 }
@@ -267,10 +287,10 @@ impl Model {
         let command = command.strip_prefix(&["EVAL", FORWARD_SCRIPT]).unwrap_or(command);
         match (Kind::of(command[0]), self.collection.as_ref().map(|collection| collection.kind)) {
             (Some(kind), held) if self.value.is_none() && held.is_none_or(|held| held == kind) => {
-                let mut collection = self.collection.take().unwrap_or(Collection { kind, entries: vec![] });
+                let mut collection = self.collection.take().unwrap_or(Collection::new(kind));
                 let expected = collection.run(command, observed);
-                self.collection = Some(collection).filter(|collection| !collection.entries.is_empty());
-                if self.collection.is_none() || command[0].ends_with("STORE") {
+                self.collection = Some(collection).filter(Collection::exists);
+                if self.collection.is_none() || command.iter().any(|word| word.ends_with("STORE")) {
                     self.expiry = Expiry::Never;
                 }
                 expected
@@ -278,6 +298,7 @@ impl Model {
             (Some(_), _) => Expected::ErrorContaining("WRONGTYPE"),
             (None, Some(held)) => match command {
                 ["TYPE"] => status(held.name()),
+                ["GET"] if held == Kind::HyperLogLog => Expected::NotNull,
                 ["GET"] => Expected::ErrorContaining("WRONGTYPE"),
                 ["SET", _] => {
                     self.collection = None;
@@ -304,6 +325,17 @@ impl Model {
                 bulk(Some(bytes.iter().take(number(end) as usize + 1).skip(number(start) as usize).copied().collect()))
             }
             ["GETBIT", "7"] => integer(bytes.first().map_or(0, |byte| byte & 1)),
+            ["BITFIELD_RO", "GET", "u8", "0"] => Expected::Array(vec![integer(*bytes.first().unwrap_or(&0))]),
+            ["BITPOS", "1"] => {
+                integer((0..bytes.len() * 8).find(|at| bytes[at / 8] << (at % 8) >= 128).map_or(-1, |at| at as i64))
+            }
+            ["OBJECT", ..] => {
+                if exists {
+                    Expected::NotNull
+                } else {
+                    bulk(None)
+                }
+            }
             ["BITCOUNT"] => integer(bytes.iter().map(|byte| byte.count_ones()).sum::<u32>()),
             [name @ ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME")] => self.read_expiry(name),
 
@@ -317,6 +349,16 @@ impl Model {
             }
             ["APPEND", suffix] => self.overwrite(bytes.len(), suffix.as_bytes()),
             ["SETRANGE", offset, part] => self.overwrite(number(offset) as usize, part.as_bytes()),
+            ["BITOP", "OR", KEY, KEY] => {
+                self.expiry = Expiry::Never;
+                integer(bytes.len() as i64)
+            }
+            ["BITFIELD", "INCRBY", "u2", "6", amount] => {
+                let old = bytes.first().copied().unwrap_or(0);
+                let sum = (old + number(amount) as u8) & 3;
+                self.overwrite(0, &[(old & !3) | sum]);
+                Expected::Array(vec![integer(sum)])
+            }
             ["SETBIT", "7", bit] => {
                 let old = bytes.first().copied().unwrap_or(0);
                 self.overwrite(0, &[(old & !1) | number(bit) as u8]);

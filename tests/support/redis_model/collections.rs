@@ -1,4 +1,4 @@
-//! The model of a hash, set, sorted set or list. Field values and scores are integers.
+//! The model of a collection or HyperLogLog. Field values and scores are integers.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::{Expected, KEY, bulk, integer, leaves, number, status};
+use super::streams::{self, Stream};
+use super::{Expected, Expiry, KEY, Model, bulk, integer, leaves, number, status};
 use crate::redis::Reply;
 
 /// The number of distinct elements that the commands of a history use.
@@ -28,7 +29,19 @@ const SORTED_SET: &str = "ZADD $fill, ZADD $n $e, ZADD $n $e $n $e, ZADD NX $n $
 const LIST: &str = "RPUSH $fill, LPUSH $e, RPUSH $e $e, LPUSHX $e, RPUSHX $e, LPOP, RPOP, LPOP 2, RPOP 2, LLEN, \
     LINDEX $n, LSET $n $e, LRANGE 0 -1, LTRIM 1 -2, LINSERT BEFORE $e $e, LREM 0 $e, LPOS $e, \
     LMOVE $key $key LEFT RIGHT, RPOPLPUSH $key $key, LMPOP 1 $key LEFT, BLPOP 0.002, BRPOP 0.002, \
-    BLMOVE $key $key LEFT RIGHT 0.002, BRPOPLPUSH $key $key 0.002, BLMPOP 0.002 1 $key RIGHT";
+    BLMOVE $key $key LEFT RIGHT 0.002, BRPOPLPUSH $key $key 0.002, BLMPOP 0.002 1 $key RIGHT, \
+    SORT_RO ALPHA, SORT $key ALPHA STORE $key";
+const EXPIRING_HASH: &str = "HSET $fill, HSET $e $n, HINCRBY $e $n, HDEL $e, HGETALL, HEXPIRE $s FIELDS 2 $e $e, \
+    HPEXPIRE $ms NX FIELDS 1 $e, HEXPIREAT $at_s GT FIELDS 1 $e, HPEXPIREAT $at_ms LT FIELDS 2 $e $e, \
+    HEXPIRE 0 FIELDS 1 $e, HPERSIST FIELDS 1 $e, HTTL FIELDS 2 $e $e, HPTTL FIELDS 1 $e, HEXPIRETIME FIELDS 1 $e, \
+    HPEXPIRETIME FIELDS 1 $e";
+/// The points lie on the equator at whole degrees, so a search finds those within one degree.
+const GEO: &str = "GEOADD $fill, GEOADD $n 0 $e, GEOADD $n 0 $e $n 0 $e, GEOPOS $e, GEOHASH $e, GEODIST $e $e, \
+    GEOSEARCH FROMLONLAT $n 0 BYRADIUS 150 km, GEORADIUS $n 0 150 km, GEORADIUS_RO $n 0 150 km, \
+    GEORADIUSBYMEMBER $e 150 km, GEORADIUSBYMEMBER_RO $e 150 km, \
+    GEOSEARCHSTORE $key $key FROMLONLAT $n 0 BYRADIUS 150 km";
+/// The count of so few elements is exact.
+const HYPERLOGLOG: &str = "PFADD $e $e $e, PFADD $e, PFCOUNT, PFMERGE $key $key";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
@@ -36,10 +49,24 @@ pub enum Kind {
     Set,
     SortedSet,
     List,
+    Stream,
+    Geo,
+    HyperLogLog,
+    /// A hash with the commands of Redis 7.4.
+    ExpiringHash,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
+    pub const ALL: [Kind; 8] = [
+        Kind::Hash,
+        Kind::Set,
+        Kind::SortedSet,
+        Kind::List,
+        Kind::Stream,
+        Kind::Geo,
+        Kind::HyperLogLog,
+        Kind::ExpiringHash,
+    ];
 
     /// The kind of key that a command works on, if that is a collection.
     pub fn of(command: &str) -> Option<Kind> {
@@ -47,17 +74,17 @@ impl Kind {
             let names = |kind: Kind| kind.templates().filter_map(move |line| Some((line.split(' ').next()?, kind)));
             Kind::ALL.into_iter().flat_map(names).collect()
         });
-        KINDS.get(command).copied()
+        KINDS.get(command).map(|kind| if *kind == Kind::ExpiringHash { Kind::Hash } else { *kind })
     }
 
     /// The reply of `TYPE`.
     pub fn name(self) -> &'static str {
-        ["hash", "set", "zset", "list"][self as usize]
+        ["hash", "set", "zset", "list", "stream", "zset", "string", "hash"][self as usize]
     }
 
-    /// The first template adds every element.
+    /// The first template adds elements.
     pub fn templates(self) -> impl Iterator<Item = &'static str> {
-        [HASH, SET, SORTED_SET, LIST][self as usize].split(", ")
+        [HASH, SET, SORTED_SET, LIST, streams::TEMPLATES, GEO, HYPERLOGLOG, EXPIRING_HASH][self as usize].split(", ")
     }
 
     pub fn random_command(self, rng: &mut impl Rng, element_bytes: usize) -> Vec<String> {
@@ -67,9 +94,10 @@ impl Kind {
     pub fn expand(self, template: &str, rng: &mut impl Rng, element_bytes: usize) -> Vec<String> {
         let element = |index: usize| format!("{index:02}{}", "_".repeat(element_bytes.saturating_sub(2)));
         let entry = |index: usize| match self {
-            Kind::Hash => vec![element(index), index.to_string()],
+            Kind::Hash | Kind::ExpiringHash => vec![element(index), index.to_string()],
             Kind::SortedSet => vec![(index % 10).to_string(), element(index)],
-            Kind::Set | Kind::List => vec![element(index)],
+            Kind::Geo => vec![(index % 10).to_string(), "0".into(), element(index)],
+            _ => vec![element(index)],
         };
         let expand = |word| match word {
             "$fill" => (0..ELEMENTS).flat_map(entry).collect(),
@@ -77,42 +105,66 @@ impl Kind {
             "$e" if rng.random() => vec![element(rng.random_range(0..3) * 11)],
             "$e" => vec![element(rng.random_range(0..ELEMENTS))],
             "$n" => vec![rng.random_range(0..10).to_string()],
-            word => vec![word.to_string()],
+            "$id" => vec![streams::format_id(rng.random_range(0..6))],
+            word => vec![super::expand(word, rng)],
         };
         template.split(' ').flat_map(expand).collect()
     }
 }
 
-/// An element with its field value or score, which is 0 in sets and lists.
+/// An element with its field value, score or longitude, which is 0 in sets and lists.
 type Entry = (String, i64);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Collection {
     pub kind: Kind,
     /// In the order of a list or sorted set, and otherwise by name.
-    pub entries: Vec<Entry>,
+    entries: Vec<Entry>,
+    field_expiries: BTreeMap<String, Expiry>,
+    stream: Stream,
+    /// `PFMERGE` creates the key even without elements.
+    is_merged: bool,
 }
 
 impl Collection {
+    pub fn new(kind: Kind) -> Collection {
+        Collection {
+            kind,
+            entries: vec![],
+            field_expiries: BTreeMap::new(),
+            stream: Stream::default(),
+            is_merged: false,
+        }
+    }
+
+    pub fn exists(&self) -> bool {
+        !self.entries.is_empty() || self.stream.exists || self.is_merged
+    }
+
     /// `observed` tells which members `SPOP` chose. Without it, the model removes the first ones.
     pub fn run(&mut self, command: &[&str], observed: Option<&Reply>) -> Expected {
         let expected = match self.kind {
-            Kind::Hash => self.hash(command),
+            Kind::Hash | Kind::ExpiringHash => self.hash(command),
+            Kind::Stream => self.stream.run(command),
+            Kind::Geo => self.geo(command),
+            Kind::HyperLogLog => self.hyperloglog(command),
             Kind::Set => self.set(command, observed),
             Kind::SortedSet => self.sorted_set(command),
             Kind::List => self.list(command),
         };
         match self.kind {
-            Kind::Hash | Kind::Set => self.entries.sort(),
             Kind::SortedSet => self.entries.sort_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0))),
             Kind::List => {}
+            _ => self.entries.sort(),
         }
+        self.field_expiries.retain(|field, _| self.entries.iter().any(|entry| entry.0 == *field));
         expected
     }
 
     fn hash(&mut self, command: &[&str]) -> Expected {
         match *command {
             [name @ ("HSET" | "HMSET"), ref pairs @ ..] => {
+                self.field_expiries.retain(|field, _| !pairs.contains(&field.as_str()));
                 let added = pairs.chunks(2).filter(|pair| self.put(pair[0], number(pair[1]))).count();
                 if name == "HSET" { count(added) } else { status("OK") }
             }
@@ -130,6 +182,65 @@ impl Collection {
             ["HINCRBYFLOAT", field, amount] => text(Some(self.add(field, amount))),
             ["HRANDFIELD", wanted] => self.sample(wanted),
             ["HSCAN", ..] => last_page(pairs(&self.entries), 2),
+            _ => {
+                let Some(at) = command.iter().position(|word| *word == "FIELDS") else { return unimplemented(command) };
+                Expected::Array(command[at + 2..].iter().map(|field| self.field_ttl(&command[..at], field)).collect())
+            }
+        }
+    }
+
+    /// Treats the field like a key.
+    fn field_ttl(&mut self, command: &[&str], field: &str) -> Expected {
+        let expiry = self.field_expiries.get(field).copied().unwrap_or_default();
+        match command {
+            _ if self.get(field).is_none() => integer(-2),
+            ["HPERSIST"] if expiry == Expiry::Never => integer(-1),
+            ["HEXPIRE", "0"] => {
+                self.remove(|name, _| name == field);
+                integer(2)
+            }
+            _ => {
+                let mut key = Model { value: Some(vec![]), collection: None, expiry };
+                let expected = key.run_on_string(&[&[&command[0][1..]], &command[1..]].concat());
+                self.field_expiries.insert(field.into(), key.expiry);
+                expected
+            }
+        }
+    }
+
+    fn geo(&mut self, command: &[&str]) -> Expected {
+        let near =
+            |center: i64| Vec::from_iter(self.entries.iter().filter(|entry| (entry.1 - center).abs() <= 1).cloned());
+        let present = |found: Option<i64>| found.map_or(bulk(None), |_| Expected::NotNull);
+        match *command {
+            ["GEOADD", ref places @ ..] => {
+                count(places.chunks(3).filter(|place| self.put(place[2], number(place[0]))).count())
+            }
+            ["GEOPOS" | "GEOHASH", member] => Expected::Array(vec![present(self.get(member))]),
+            ["GEODIST", from, to] => present(self.get(from).and(self.get(to))),
+            ["GEOSEARCH", _, center, ..] | ["GEORADIUS" | "GEORADIUS_RO", center, ..] => {
+                unordered(names(&near(number(center))), 1)
+            }
+            ["GEORADIUSBYMEMBER" | "GEORADIUSBYMEMBER_RO", member, ..] => match self.get(member) {
+                None if self.exists() => Expected::ErrorContaining("could not decode"),
+                center => unordered(names(&near(center.unwrap_or(0))), 1),
+            },
+            ["GEOSEARCHSTORE", KEY, KEY, _, center, ..] => {
+                self.entries = near(number(center));
+                count(self.entries.len())
+            }
+            _ => unimplemented(command),
+        }
+    }
+
+    fn hyperloglog(&mut self, command: &[&str]) -> Expected {
+        match *command {
+            ["PFADD", ref elements @ ..] => integer(elements.iter().filter(|element| self.put(element, 0)).count() > 0),
+            ["PFCOUNT"] => count(self.entries.len()),
+            ["PFMERGE", KEY, KEY] => {
+                self.is_merged = true;
+                status("OK")
+            }
             _ => unimplemented(command),
         }
     }
@@ -222,6 +333,15 @@ impl Collection {
             [name @ ("LPOP" | "RPOP"), wanted] => Expected::Flat(names(&self.pop(name == "LPOP", wanted))),
             ["BLPOP", _] | ["LMPOP" | "BLMPOP", .., "LEFT"] => with_key(names(&self.pop(true, "1"))),
             ["BRPOP", _] | ["LMPOP" | "BLMPOP", .., "RIGHT"] => with_key(names(&self.pop(false, "1"))),
+            ["SORT_RO", "ALPHA"] => {
+                let mut sorted = names(&self.entries);
+                sorted.sort();
+                Expected::Flat(sorted)
+            }
+            ["SORT", KEY, "ALPHA", "STORE", KEY] => {
+                self.entries.sort();
+                count(self.entries.len())
+            }
             ["LLEN"] => count(self.entries.len()),
             ["LINDEX", index] => text(self.entries.get(number(index) as usize).map(|entry| &entry.0)),
             ["LSET", ..] if is_empty => Expected::ErrorContaining("no such key"),
