@@ -97,6 +97,8 @@ const SORTED_SETS: &[(&str, &str)] = &[
 const LISTS: &[(&str, &str)] = &[
     ("RPUSH list <#>", "N"),
     ("LRANGE list 0 -1", "N"),
+    ("SORT list DESC", "N"),
+    ("SORT list ALPHA GET # STORE sorted", "N"),
     ("LPOS list LAST", "N-1"),
     ("LREM list 0 LAST", "1"),
     ("LINSERT list AFTER FIRST LAST", "N"),
@@ -110,11 +112,44 @@ const LISTS: &[(&str, &str)] = &[
     ("LTRIM list H -1", "OK"),
     ("LREM list 0 FIRST", "H"),
 ];
+/// A pending entry takes about as much space as the entry itself.
+const STREAMS: &[(&str, &str)] = &[
+    ("MULTI; <XADD stream 1-% f #; >EXEC", "N"),
+    ("XRANGE stream - +", "N"),
+    ("XREAD STREAMS stream 0", "1"),
+    ("XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >", "1"),
+    ("XPENDING stream g - + N", "N"),
+    ("XCLAIM stream g d 0 <1-%>", "N"),
+    ("XAUTOCLAIM stream g c 0 - COUNT H", "3"),
+    ("XINFO STREAM stream FULL COUNT 0", "18"),
+    ("XGROUP DELCONSUMER stream g c", "H"),
+    ("XACK stream g <1-%>", "H"),
+    ("XTRIM stream MAXLEN H", "H"),
+    ("XDEL stream <1-%>", "H"),
+];
+const FIELD_TTLS: &[(&str, &str)] = &[
+    ("HSET expiring <# v>; HEXPIRE expiring 1000 FIELDS N <#>", "N"),
+    ("HTTL expiring FIELDS N <#>", "N"),
+    ("HPERSIST expiring FIELDS N <#>", "N"),
+    ("HSET expiring kept v; HPEXPIRE expiring 1 FIELDS N <#>", "N"),
+    ("HLEN expiring", "1"),
+];
+const SPECIALIZED: &[(&str, &str)] = &[
+    ("GEOADD places <1.% 2.% #>", "N"),
+    ("GEOPOS places <#>", "N"),
+    ("GEOSEARCH places FROMMEMBER FIRST BYRADIUS 500 km ASC WITHDIST", "N"),
+    ("GEORADIUS places 1 2 500 km STOREDIST distances", "N"),
+    ("PFADD visitors <#>", "1"),
+    ("PFMERGE merged visitors", "OK"),
+    ("BITFIELD fields <INCRBY u8 % 1>", "N"),
+];
 /// Here `N` is the size limit of a value.
 const STRINGS: &[(&str, &str)] = &[
     ("SETRANGE text N-1 x", "N"),
     ("GETRANGE text -1 -1", "\"x"),
     ("BITCOUNT text", "4"),
+    ("BITPOS text 1 0 H", "-1"),
+    ("BITOP XOR combined text text text", "N"),
     ("RENAME text moved; STRLEN moved", "N"),
     ("APPEND moved x", "-ERR"),
     ("SETRANGE left 3999 x; SETRANGE right 3999 y; LCS left right LEN", "3999"),
@@ -251,6 +286,9 @@ async fn commands_at_the_size_limit_do_not_disturb_other_clients() {
         (SETS, count),
         (SORTED_SETS, count),
         (LISTS, count),
+        (STREAMS, count / 5),
+        (FIELD_TTLS, count / 5),
+        (SPECIALIZED, count),
         (STRINGS, value_bytes),
         (MANY_KEYS, count / 10),
         (TRANSACTIONS, count * 2 / 5),

@@ -52,7 +52,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 12] = [
+const RESP: [(Takes, &str); 15] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -91,11 +91,28 @@ const RESP: [(Takes, &str); 12] = [
         RPOPLPUSH q r; BLPOP q r 0.001; BRPOP q r 0.001; BLMPOP 0.001 2 q r LEFT; BLMOVE q r LEFT LEFT 0.001;
         BRPOPLPUSH q r 0.001",
     ),
+    (
+        READ,
+        "BITPOS k 1; BITFIELD_RO k GET u8 0; PFCOUNT p o; OBJECT ENCODING k; SORT q; SORT_RO q BY w*; XLEN e;
+        XRANGE e - +; XREVRANGE e + -; XREAD STREAMS e f 0 0; XREAD BLOCK 1 STREAMS e $; XPENDING e g; XINFO STREAM e;
+        GEOPOS g a; GEOHASH g a; GEODIST g a b; GEOSEARCH g FROMMEMBER a BYRADIUS 1 m; GEORADIUS g 0 0 1 m;
+        GEORADIUS_RO g 0 0 1 m; GEORADIUSBYMEMBER g a 1 m; GEORADIUSBYMEMBER_RO g a 1 m; HTTL h FIELDS 1 a;
+        HPTTL h FIELDS 1 a; HEXPIRETIME h FIELDS 1 a; HPEXPIRETIME h FIELDS 1 a",
+    ),
+    (
+        BOTH,
+        "BITFIELD k SET u8 0 1; BITOP OR l k; PFADD p a; PFMERGE o p; SORT q STORE r; XADD e * f v; XTRIM e MAXLEN 9;
+        XDEL e 1; XSETID e 1; XGROUP CREATE e g 0; XREADGROUP GROUP g c STREAMS e >; XACK e g 1; XCLAIM e g c 0 1;
+        XAUTOCLAIM e g c 0 0; GEOADD g 0 0 a; GEOSEARCHSTORE x g FROMMEMBER a BYRADIUS 1 m; GEORADIUS g 0 0 1 m STORE x;
+        GEORADIUSBYMEMBER g a 1 m STOREDIST x; HEXPIRE h 99 FIELDS 1 a; HPEXPIRE h 99 FIELDS 1 a;
+        HEXPIREAT h 99 FIELDS 1 a; HPEXPIREAT h 99 FIELDS 1 a; HPERSIST h FIELDS 1 a; MOVE k 1",
+    ),
+    (LOGIN, "WAIT 0 1; OBJECT HELP; COMMAND GETKEYS GET k; CLIENT REPLY ON; CLIENT TRACKING OFF"),
     (WRITE, "PUBLISH c m; SPUBLISH c m"),
     (READ, "SUBSCRIBE c; PSUBSCRIBE c*; SSUBSCRIBE c"),
     (LOGIN, "UNSUBSCRIBE; PUNSUBSCRIBE; SUNSUBSCRIBE; PUBSUB CHANNELS"),
     (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *"),
-    (ADMIN, "SCRIPT FLUSH"),
+    (ADMIN, "SCRIPT FLUSH; CONFIG SET notify-keyspace-events Ex"),
     (Takes::Nothing, "AUTH a b; RESET; QUIT"),
 ];
 
