@@ -131,8 +131,9 @@ async fn connection_commands_match_redis() {
     const EXACT: &str = "WAIT 0 0; WAIT x 0; WAIT 0 x; WAIT 0 -1; CLIENT REPLY ON; CLIENT REPLY x; CLIENT UNBLOCK 0; \
         CLIENT UNBLOCK x; CLIENT UNBLOCK 0 x; CLIENT GETREDIR; CLIENT TRACKINGINFO; CLIENT TRACKING OFF; \
         CLIENT TRACKING x; CLIENT CACHING YES; CONFIG GET notify-keyspace-events; OBJECT FREQ a; XINFO HELP x";
-    const WITH_KEYS: &str = "GET a b; PING a; UNKNOWN a; MSET a 1 b 2; EVAL x 2 a b c; ZUNIONSTORE a 2 b c; BITOP OR a b; \
-        SORT a STORE b; GEORADIUS a 0 0 1 m STORE b; XREAD COUNT 1 STREAMS a b 0 0; XINFO STREAM a; BLPOP a b 0";
+    const WITH_KEYS: &str = "GET a b; PING a; UNKNOWN a; MSET a 1 b 2; EVAL x 2 a b c; ZUNIONSTORE a 2 b c; \
+        BITOP OR a b; SORT a STORE b; GEORADIUS a 0 0 1 m STORE b; XREAD COUNT 1 STREAMS a b 0 0; \
+        XINFO STREAM a; BLPOP a b 0";
     const CONTAINERS: &str = "ACL CLIENT COMMAND CONFIG MEMORY OBJECT PUBSUB SCRIPT XGROUP XINFO";
     let Some(redis) = RedisServer::start().await else { return };
     let nodes = Nodes::start(1).await;
