@@ -73,6 +73,8 @@ async fn a_full_stream_can_be_consumed(redis: &mut Redis) {
     let length = redis.last_reply("XREADGROUP GROUP g c STREAMS full >; XLEN full").await;
     assert!(redis.last_reply("XPENDING full g").await.starts_with(&format!("[{length},")));
     redis.expect("XADD full MAXLEN 3 * f v; XLEN full", "3").await;
+    redis.pipeline(&vec![format!("XADD capped MAXLEN ~ 5 * f {}", "v".repeat(10_000)); 45]).await;
+    redis.expect("XLEN capped", "5").await;
 }
 
 async fn a_transactional_stream_may_exceed_a_message(redis: &mut Redis) {

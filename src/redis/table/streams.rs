@@ -20,7 +20,7 @@ pub const COMMANDS: &[Command] = &[
         Key(entries::xadd),
     ),
     Command::new("xtrim", -4, Update, "key MAXLEN | MINID [= | ~] threshold [LIMIT count]", Key(entries::xtrim))
-        .note("`~` removes a multiple of 100 entries, or all."),
+        .note("`~` removes 100 entries or about 6 KiB at a time."),
     Command::new("xdel", -3, Update, "key id [id ...]", Key(entries::xdel)),
     Command::new("xsetid", -3, Update, "key id [ENTRIESADDED count] [MAXDELETEDID id]", Key(entries::xsetid)),
     Command::new("xlen", 2, Read, "key", Key(|_, entry| elements::len(entry, Stream))),

@@ -12,6 +12,8 @@ use crate::semantics::Entry;
 
 /// Approximate trimming removes multiples of this many entries, so most additions change only one end of the tree.
 const TRIM_STEP: usize = 100;
+/// Large entries are removed in smaller steps, so that a capped stream stays near its cap.
+const TRIM_STEP_BYTES_MAX: usize = 6 << 10;
 const TRIM_LIMIT_DEFAULT: usize = 100 * TRIM_STEP;
 
 #[derive(Clone, Copy)]
@@ -72,7 +74,8 @@ impl Trim {
         };
         if self.is_approximate {
             count = count.min(self.limit.map_or(TRIM_LIMIT_DEFAULT, or_unlimited));
-            count -= if count < stream.len() { count % TRIM_STEP } else { 0 };
+            let step = (TRIM_STEP_BYTES_MAX * stream.len() / stream.bytes().max(1)).clamp(1, TRIM_STEP);
+            count -= if count < stream.len() { count % step } else { 0 };
         }
         stream.remove_elements(0..count)?;
         Ok(count)
