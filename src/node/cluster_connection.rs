@@ -260,7 +260,7 @@ impl Listener for ViewListeners {
             };
             if timeout(DEMOTION_TIMEOUT, demoted).await.is_err() {
                 log::warn!(
-                    "this node has left but is still a voter; start it again if the coordination service loses its majority"
+                    "this node has left but is still a voter; restart it if the coordination service loses its majority"
                 );
             }
             end_with(&end, ending);

@@ -238,7 +238,7 @@ impl Supervisor {
     fn on_damage(&self, reason: &str) {
         if !std::mem::replace(&mut lock(&self.group.local).is_damaged, true) {
             log::error!(
-                "bucket {}: this node's replica is damaged: {reason}. It will be rebuilt from the other replicas if they \
+                "bucket {}: this node's replica is damaged: {reason}. It will be rebuilt from the others if they \
                  are healthy; check the disk",
                 self.host.name()
             );

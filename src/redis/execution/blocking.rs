@@ -2,8 +2,6 @@
 //! [woken](kv_node::redis::waiters). Only these attempts remove elements, so a cancelled wait consumes nothing.
 
 use std::cell::Cell;
-use std::future::poll_fn;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,7 +43,7 @@ enum Outcome {
 
 /// Runs a blocking command. The caller sets `is_cancelled`, and polls again, once the client or the node is gone.
 pub async fn run_blocking(mut call: Call, session: &mut Session, is_cancelled: &Cell<bool>) -> CommandResult {
-    let cancelled = || poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending });
+    let cancelled = || forward::cancelled(is_cancelled);
     if call.command.has(Flag::Waits) {
         return wait(call.arguments(), &session.client, cancelled()).await;
     }

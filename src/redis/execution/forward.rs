@@ -50,6 +50,11 @@ pub async fn run_commands(
     Ok(client.submit(steps, kind, None).await?.replies.map(Reply::Encoded).collect())
 }
 
+/// Registers no waker: the connection polls again after it has set the flag.
+pub fn cancelled(is_cancelled: &Cell<bool>) -> impl Future<Output = ()> {
+    poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending })
+}
+
 /// Runs a blocking command, which waits at the leader. See [`super::run_blocking`].
 pub async fn block(
     call: Call,
@@ -65,7 +70,7 @@ pub async fn block(
         let mode = loop {
             tokio::select! {
                 biased;
-                () = poll_fn(|_| if is_cancelled.get() { Poll::Ready(()) } else { Poll::Pending }) => break Mode::Cancel,
+                () = cancelled(is_cancelled) => break Mode::Cancel,
                 () = sleep_until(deadline.unwrap_or_else(now)), if deadline.is_some() => break Mode::Run,
                 () = sleep(AUTHORIZATION_INTERVAL), if !client.caller.is_unrestricted() => {}
             }

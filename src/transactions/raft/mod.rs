@@ -1,7 +1,7 @@
 //! One replica of a group: openraft with its log, state machine and network.
 //!
 //! openraft replicates entries and changes members. Its timers are off, because idle groups must cost nothing and the
-//! links already detect dead peers. Its snapshots are only markers for the last checkpoint: `snapshot` streams the data.
+//! links already detect dead peers. Its snapshots only mark the last checkpoint: `snapshot` streams the data.
 
 mod checkpoint;
 mod log;

@@ -426,7 +426,10 @@ impl Transaction {
             return Ok(());
         }
         let mut old_tree = stored.as_ref().and_then(|stored| stored.tree);
-        let may_share_pages = matches!(&current, Some(Record { value: Value::Collection(new), .. }) if new.has_source() && new.is_paged());
+        let may_share_pages = match &current {
+            Some(Record { value: Value::Collection(new), .. }) => new.has_source() && new.is_paged(),
+            _ => false,
+        };
         if let Some(tree) =
             old_tree.take_if(|_| !may_share_pages && stored.as_ref().is_some_and(|old| old.bytes() > DELETE_BYTES_MAX))
         {
