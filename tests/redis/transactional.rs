@@ -95,7 +95,8 @@ pub async fn until_blocked(nodes: &Nodes, node: u32, count: u32) {
 async fn watches_and_blocked_clients_survive_a_failover(nodes: &mut Nodes, redis: &mut Redis) {
     block(nodes, GATEWAY, &mut nodes.connect(GATEWAY).await, "BLPOP queue 0").await;
     until_blocked(nodes, GATEWAY, 0).await;
-    redis.expect("RPUSH queue unclaimed; LPOP queue", "unclaimed").await;
+    redis.expect("RPUSH queue unclaimed; WATCH queue; LTRIM queue 0 -1; MULTI; EXEC", "nil").await;
+    redis.expect("LPOP queue", "unclaimed").await;
 
     let (mut unchanged, mut changed, mut blocked) =
         (nodes.connect(GATEWAY).await, nodes.connect(GATEWAY).await, nodes.connect(GATEWAY).await);

@@ -25,7 +25,7 @@ impl Executed<'_> {
     pub fn events(&self, entry: &Entry) -> Vec<Event> {
         let record = entry.peek().ok().flatten();
         let Some(type_name) = record.map(|record| record.value.type_name()).or(self.old_type) else { return vec![] };
-        if !entry.is_modified() && self.command != "ltrim" {
+        if !entry.is_modified() {
             return vec![];
         }
         let class = match type_name {

@@ -88,7 +88,9 @@ pub fn ltrim(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         list.remove_elements(kept.end..list.len())?;
         list.remove_elements(0..kept.start)?;
         Ok(Reply::OK)
-    })
+    })?;
+    entry.touch();
+    Ok(Reply::OK)
 }
 
 pub fn linsert(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {

@@ -163,7 +163,7 @@ impl Entry<'_> {
         elements: impl Iterator<Item = (&'e [u8], usize)> + Clone,
     ) -> CommandResult<()> {
         let size = |(name, value_bytes): (&[u8], usize)| ELEMENT_OVERHEAD_MIN + name.len() + value_bytes;
-        if self.is_unlimited() || elements.clone().map(size).sum::<usize>() <= self.collection_bytes_max() {
+        if self.is_transactional() || elements.clone().map(size).sum::<usize>() <= self.collection_bytes_max() {
             return Ok(());
         }
         let (mut names, mut bytes) = (HashSet::new(), 0);
@@ -173,7 +173,12 @@ impl Entry<'_> {
         })
     }
 
-    fn is_unlimited(&self) -> bool {
+    /// Counts as a write for `WATCH`, as in Redis. In an ordinary bucket that is not worth a round of replication.
+    pub fn touch(&mut self) {
+        self.is_modified |= self.is_transactional() && self.exists() == Ok(true);
+    }
+
+    fn is_transactional(&self) -> bool {
         self.environment.as_ref().is_some_and(|environment| environment.bytes_max == usize::MAX)
     }
 
@@ -244,7 +249,7 @@ impl Entry<'_> {
 
     fn check_size(&self, kind: Kind, bytes: usize, qualifier: &str) -> CommandResult<()> {
         let limit = self.collection_bytes_max();
-        if self.is_unlimited() {
+        if self.is_transactional() {
             return if bytes as u64 <= BYTES_MAX {
                 Ok(())
             } else {
