@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::error::{CommandError, CommandResult};
 
-/// Longer than any command name or option.
-const KEYWORD_BYTES_MAX: usize = 24;
+/// Enough for every command name and option.
+const KEYWORD_BYTES_MAX: usize = 32;
 
 #[derive(Debug)]
 pub struct Arguments<'a> {

@@ -201,13 +201,13 @@ impl Command {
 /// A single-key handler with one more argument.
 macro_rules! key {
     ($function:path, $extra:expr) => {
-        $crate::table::Handler::Key(|arguments, entry| $function(arguments, entry, $extra))
+        $crate::table::command::Handler::Key(|arguments, entry| $function(arguments, entry, $extra))
     };
 }
 
 macro_rules! multi {
     ($function:path $(, $extra:expr)*) => {
-        $crate::table::Handler::Multi(|arguments, keyspace| Box::pin($function(arguments, keyspace $(, $extra)*)))
+        $crate::table::command::Handler::Multi(|arguments, keyspace| Box::pin($function(arguments, keyspace $(, $extra)*)))
     };
 }
 
