@@ -22,7 +22,6 @@ const RULES: [Rule; 4] = [
             "kv_node",
             "kv_storage",
             "openraft",
-            "rand",
             "tokio",
             "std::fs",
             "std::time::Instant",

@@ -240,6 +240,9 @@ pages! {
     scaling_examples "docs/scaling.md"
     siblings_examples "docs/siblings.md"
     security_examples "docs/security.md"
+    streams_examples "docs/streams.md"
+    transactions_examples "docs/transactions.md"
+    notifications_examples "docs/notifications.md"
 }
 
 #[test]

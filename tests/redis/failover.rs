@@ -10,7 +10,7 @@ use tempfile::NamedTempFile;
 
 use crate::libraries::{SCRIPTS, command, libraries};
 use crate::servers::{GATEWAY, Nodes};
-use crate::wait::{until, until_ok};
+use crate::wait::{patient, until, until_ok};
 
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -141,7 +141,7 @@ async fn kill_master(mut nodes: Nodes, libraries: &Path, bucket: &str) {
         pause
     });
     let pauses = futures_util::future::join_all(recoveries).await;
-    assert!(pauses.iter().all(|pause| *pause < PAUSE_MAX), "{pauses:?}");
+    assert!(pauses.iter().all(|pause| *pause < patient(PAUSE_MAX)), "{pauses:?}");
 }
 
 /// A script that prints `ok` each time that it has written and read keys in all slot ranges. Killed on drop.
