@@ -111,7 +111,7 @@ struct DecodedKey {
     is_changed: bool,
 }
 
-/// Reused from step to step, between [`Transaction::begin`] and a commit or rollback.
+/// Reused from step to step, between `begin` and a commit or rollback.
 pub struct Transaction {
     pub settings: Arc<Settings>,
     /// Set when a blocked step runs again: the key that has become ready.
