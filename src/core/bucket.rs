@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::msgpack::SelfDescribing;
 use crate::group::{GroupSpec, GroupSpecs};
+use crate::policy::{BucketPolicy, Policies};
 
 /// A quorum size as configured: a number, or a name whose value depends on N.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -241,6 +242,9 @@ pub struct Buckets {
     default: Bucket,
     named: BTreeMap<Vec<u8>, Bucket>,
     groups: GroupSpecs,
+    policies: Policies,
+    /// What the buckets without a table inherit.
+    default_policy: BucketPolicy,
 }
 
 impl Buckets {
@@ -249,7 +253,7 @@ impl Buckets {
     pub fn new<'a>(tables: impl IntoIterator<Item = (&'a String, &'a Bucket)>) -> Buckets {
         let named: BTreeMap<_, _> = tables.into_iter().map(|(n, b)| (n.clone().into_bytes(), b.clone())).collect();
         let default = named.get(super::key::DEFAULT_BUCKET.as_bytes()).cloned().unwrap_or_default();
-        Buckets { default: default.with_transactions(false), named, groups: GroupSpecs::new() }
+        Buckets { default: default.with_transactions(false), named, ..Buckets::default() }
     }
 
     /// The groups are not part of the serialized form.
@@ -263,6 +267,34 @@ impl Buckets {
     #[inline]
     pub fn groups(&self) -> &GroupSpecs {
         &self.groups
+    }
+
+    /// The policies are not part of the serialized form. A bucket with a table but no entry has the built-in policy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_policies(self, mut policies: Policies) -> Buckets {
+        let default_policy = policies.get(super::key::DEFAULT_BUCKET).cloned().unwrap_or_default();
+        if default_policy != BucketPolicy::default() {
+            for name in self.named.keys() {
+                policies.entry(String::from_utf8_lossy(name).into_owned()).or_default();
+            }
+        }
+        Buckets { policies, default_policy, ..self }
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn policies(&self) -> &Policies {
+        &self.policies
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn policy(&self, name: &[u8]) -> &BucketPolicy {
+        if self.policies.is_empty() {
+            return &self.default_policy;
+        }
+        str::from_utf8(name).ok().and_then(|name| self.policies.get(name)).unwrap_or(&self.default_policy)
     }
 
     /// The Raft group of a transactional bucket.

@@ -32,6 +32,7 @@ pub mod merkle;
 pub mod msgpack;
 pub mod mutants;
 pub mod path;
+pub mod policy;
 pub mod quorum;
 pub mod reap;
 pub mod request;
