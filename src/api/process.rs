@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use actix_rt::System;
 use kv_common::signals;
-use kv_config::{Config, EngineKind, FailoverConfig};
+use kv_config::{Config, EngineKind, ExtraConfig};
 use kv_core::id::{NodeId, StoreId};
 use kv_node::bootstrap::{Ending, SharedHome};
 use kv_node::env::Env;
@@ -45,17 +45,17 @@ pub enum RunError {
 
 /// Runs a node until a signal stops it, or until it has left the cluster.
 pub fn run(config: Config) -> Result<(), RunError> {
-    run_with(config, &FailoverConfig::default())
+    run_with(config, &ExtraConfig::default())
 }
 
 /// Like [`run`], with the settings that [`Config`] has no field for.
-pub fn run_with(config: Config, failover: &FailoverConfig) -> Result<(), RunError> {
+pub fn run_with(config: Config, extra: &ExtraConfig) -> Result<(), RunError> {
     // Pending handshakes alone can exceed the usual 1024 descriptors, which would leave none for storage.
     let allowed = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed }) {
         log::debug!("cannot raise the limit on open files: {error}");
     }
-    run_with_restarts(config, failover, &mut |_| (), &mut || Box::pin(signals::told_to_stop()))
+    run_with_restarts(config, extra, &mut |_| (), &mut || Box::pin(signals::told_to_stop()))
 }
 
 /// Blocks while the node runs. Calls `started` when it is ready, and stops when the future from `stop` resolves. Both
@@ -65,7 +65,7 @@ pub fn run_until<F: Future<Output = io::Result<()>>>(
     mut started: impl FnMut(&Server),
     mut stop: impl FnMut() -> F,
 ) -> Result<(), RunError> {
-    run_with_restarts(config, &FailoverConfig::default(), &mut started, &mut || Box::pin(stop()))
+    run_with_restarts(config, &ExtraConfig::default(), &mut started, &mut || Box::pin(stop()))
 }
 
 type Stop<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
@@ -73,7 +73,7 @@ type Stop<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
 /// Not generic, because every caller's crate would otherwise compile the whole start-up of a node again.
 fn run_with_restarts<'a>(
     config: Config,
-    failover: &FailoverConfig,
+    extra: &ExtraConfig,
     started: &mut dyn FnMut(&Server),
     stop: &mut dyn FnMut() -> Stop<'a>,
 ) -> Result<(), RunError> {
@@ -90,7 +90,7 @@ fn run_with_restarts<'a>(
             Err(error) => return Err(error.into()),
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
-        let result = System::new().block_on(serve(&config, failover, &home, started, stop()));
+        let result = System::new().block_on(serve(&config, extra, &home, started, stop()));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
@@ -118,7 +118,7 @@ fn run_with_restarts<'a>(
 /// Serves until `stop`. Returns the reason if the node ended by itself.
 async fn serve(
     config: &Config,
-    failover: &FailoverConfig,
+    extra: &ExtraConfig,
     home: &SharedHome,
     started: &mut dyn FnMut(&Server),
     stop: impl Future<Output = io::Result<()>>,
@@ -128,13 +128,13 @@ async fn serve(
         0 => cores,
         arbiters => arbiters as usize,
     };
-    let env = Env::real(arbiters);
+    let env = Env::real(arbiters).with_policies(extra.policies.clone());
     let mut stop = std::pin::pin!(stop);
     let result = tokio::select! {
         biased;
         stopped = &mut stop => stopped.map(|()| None).map_err(RunError::Signals),
         () = mounted_over(home) => Ok(Some(Ending::Covered)),
-        server = Server::start_with(config.clone(), failover, home.clone(), None, env.clone()) => match server {
+        server = Server::start_with(config.clone(), &extra.failover, home.clone(), None, env.clone()) => match server {
             Ok(server) => {
                 if let Some(address) = server.address() {
                     log::info!("serving on {address} with {arbiters} event-loop thread(s)");

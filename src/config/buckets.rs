@@ -1,26 +1,58 @@
 //! The `[buckets.NAME]` tables. Other buckets inherit the properties of `default` that they do not set, except
-//! for `transactions`.
+//! for `transactions`, `leader_zone`, `max_bytes` and `eviction`.
 
 use std::collections::BTreeMap;
 
 use kv_core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, QuorumSize};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::policy::{BucketPolicy, Locality, Policies};
 use toml::de::DeValue;
 
+use super::cluster::NodeEntry;
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-pub(super) fn read(buckets: &mut BTreeMap<String, Bucket>, table: &mut Table) {
-    let mut default = Bucket::default();
-    table.section(DEFAULT_BUCKET, |table| read_bucket(&mut default, table));
-    for name in table.keys_left() {
-        let mut bucket = default.with_transactions(false);
-        table.section(&name, |table| read_bucket(&mut bucket, table));
+/// Returns the policy of each bucket.
+pub(super) fn read(buckets: &mut BTreeMap<String, Bucket>, nodes: &[NodeEntry], table: &mut Table) -> Policies {
+    let (mut inherited, mut policies) = ((Bucket::default(), Locality::default()), Policies::new());
+    let others = table.keys_left().into_iter().filter(|name| name != DEFAULT_BUCKET);
+    for name in [DEFAULT_BUCKET.to_owned()].into_iter().chain(others) {
+        let (mut bucket, mut policy) = (inherited.0.clone(), BucketPolicy::of(inherited.1).clone());
+        table.section(&name, |table| {
+            read_bucket(&mut bucket, table);
+            read_policy(&mut policy, bucket.is_transactional(), nodes, table);
+        });
+        if name == DEFAULT_BUCKET {
+            inherited = (bucket.with_transactions(false), policy.locality);
+        }
+        policies.insert(name.clone(), policy);
         buckets.insert(name, bucket);
     }
-    buckets.insert(DEFAULT_BUCKET.into(), default);
+    policies
+}
+
+fn read_policy(policy: &mut BucketPolicy, is_transactional: bool, nodes: &[NodeEntry], table: &mut Table) {
+    *policy = policy.fitted(is_transactional);
+    for &key in BucketPolicy::PROPERTIES {
+        let expected = match (key, is_transactional) {
+            ("locality", true) => "\"cluster\", unless transactions is false",
+            ("leader_zone" | "eviction", false) => "\"none\", unless transactions is true",
+            ("leader_zone", true) => "the zone of one of the nodes, or \"none\"",
+            _ => BucketPolicy::expected(key),
+        };
+        let mut new = policy.clone();
+        table.value(key, policy, expected, |value| {
+            let text = match value {
+                DeValue::Integer(digits) => u64::from_str_radix(digits.as_str(), digits.radix()).ok()?.to_string(),
+                word => word.as_str()?.into(),
+            };
+            new.set(key, &text).ok()?;
+            let has_zone = new.leader_zone.iter().all(|zone| nodes.iter().any(|node| node.zone == *zone));
+            (has_zone && new == new.fitted(is_transactional)).then_some(new)
+        });
+    }
 }
 
 fn read_bucket(bucket: &mut Bucket, table: &mut Table) {

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use kv_core::bucket::Bucket;
 use kv_core::id::NodeId;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::policy::Policies;
 use kv_core::ring::{PARTITIONS_DEFAULT, PARTITIONS_MAX, REPLICATION_DEFAULT};
 use kv_wire::servers::{is_same_place, split_address};
 
@@ -89,14 +90,14 @@ impl ClusterConfig {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    pub(super) fn read(&mut self, table: &mut Table) {
+    pub(super) fn read(&mut self, policies: &mut Policies, table: &mut Table) {
         table.text("name", &mut self.name);
         table.require("name", "a cluster name, identical on every node");
         table.number("partitions", &mut self.partitions, 1..=PARTITIONS_MAX.into(), "a power of two");
         table.number("replication", &mut self.replication, 1..=255, "a number of replicas");
         self.nodes.clear();
         table.sections("nodes", |_, entry| self.nodes.push(read_node(entry)));
-        table.section("buckets", |table| buckets::read(&mut self.buckets, table));
+        table.section("buckets", |table| *policies = buckets::read(&mut self.buckets, &self.nodes, table));
         table.section("coordination", |table| self.coordination.read(table));
     }
 

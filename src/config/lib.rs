@@ -54,7 +54,7 @@ pub use failover::FailoverConfig;
 pub use hints::HintsConfig;
 pub use http::HttpConfig;
 pub use limits::NodeLimits;
-pub use loader::{Loader, StartMode};
+pub use loader::{ExtraConfig, Loader, StartMode};
 pub use network::{ListenError, Port};
 pub use node::NodeConfig;
 pub use paths::resolve;

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use kv_core::id::NodeId;
+use kv_core::policy::Policies;
 use kv_core::ring::REPLICATION_DEFAULT;
 use kv_wire::servers::{parse_servers, split_address};
 use kv_wire::tls::Tls;
@@ -25,7 +26,16 @@ const DEV_HTTP: &str = "127.0.0.1:8098";
 /// Next to Redis's 6379, which may be in use.
 const DEV_RESP: &str = "127.0.0.1:6380";
 
-type Loaded = Result<(Config, FailoverConfig), ConfigError>;
+type Loaded = Result<(Config, ExtraConfig), ConfigError>;
+
+/// The settings that the released [`Config`] has no field for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct ExtraConfig {
+    pub failover: FailoverConfig,
+    /// One for each of [`ClusterConfig::buckets`].
+    pub policies: Policies,
+}
 
 /// The ways to start a node. Each has a method of [`Loader`] that describes it.
 #[derive(Clone, Copy)]
@@ -209,6 +219,7 @@ impl Loader {
 struct Draft {
     config: Config,
     extra: ExtraKeys,
+    policies: Policies,
     source: Source,
     problems: Problems,
 }
@@ -216,7 +227,13 @@ struct Draft {
 impl Draft {
     fn new() -> Draft {
         let source = Source::new(COMMAND_LINE);
-        Draft { config: Config::default(), extra: ExtraKeys::default(), source, problems: Problems::default() }
+        Draft {
+            config: Config::default(),
+            extra: ExtraKeys::default(),
+            policies: Policies::new(),
+            source,
+            problems: Problems::default(),
+        }
     }
 
     fn resolve_paths(&mut self, folder: &Path) {
@@ -255,7 +272,7 @@ impl Draft {
             }
         };
         let (cluster, mut own) = (&mut self.config.cluster, Problems::default());
-        if let Some(source) = read_file(&file, &text, &mut own, |table| cluster.read(table)) {
+        if let Some(source) = read_file(&file, &text, &mut own, |table| cluster.read(&mut self.policies, table)) {
             cluster.check(&source, &mut own);
         }
         self.problems.extend(own)
@@ -278,7 +295,7 @@ impl Draft {
         all.set("coordination.bootstrap", "true", COMMAND_LINE);
         all.extend(settings);
         let (cluster, mut source, mut own) = (&mut self.config.cluster, Source::new(COMMAND_LINE), Problems::default());
-        all.read(&mut source, &mut own, |table| cluster.read(table));
+        all.read(&mut source, &mut own, |table| cluster.read(&mut self.policies, table));
         cluster.check(&source, &mut own);
         self.problems.extend(own)
     }
@@ -303,7 +320,7 @@ impl Draft {
     }
 
     fn finish(self) -> Loaded {
-        self.problems.into_result((self.config, self.extra.failover))
+        self.problems.into_result((self.config, ExtraConfig { failover: self.extra.failover, policies: self.policies }))
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::msgpack::SelfDescribing;
 use crate::group::{GroupSpec, GroupSpecs};
-use crate::policy::{BucketPolicy, Policies};
+use crate::policy::{BucketPolicy, Locality, Policies};
 
 /// A quorum size as configured: a number, or a name whose value depends on N.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -243,8 +243,8 @@ pub struct Buckets {
     named: BTreeMap<Vec<u8>, Bucket>,
     groups: GroupSpecs,
     policies: Policies,
-    /// What the buckets without a table inherit.
-    default_policy: BucketPolicy,
+    /// The policy of each configured bucket, with what its type adds. Empty if `policies` is.
+    effective: BTreeMap<Vec<u8>, BucketPolicy>,
 }
 
 impl Buckets {
@@ -272,29 +272,43 @@ impl Buckets {
     /// The policies are not part of the serialized form. A bucket with a table but no entry has the built-in policy.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_policies(self, mut policies: Policies) -> Buckets {
-        let default_policy = policies.get(super::key::DEFAULT_BUCKET).cloned().unwrap_or_default();
-        if default_policy != BucketPolicy::default() {
-            for name in self.named.keys() {
-                policies.entry(String::from_utf8_lossy(name).into_owned()).or_default();
+    pub fn with_policies(mut self, policies: Policies) -> Buckets {
+        self.policies = policies;
+        let tables = self.named.keys().map(|name| (name.clone(), BucketPolicy::default()));
+        let own = self.policies.iter().map(|(name, policy)| (name.clone().into_bytes(), policy.clone()));
+        let mut effective: BTreeMap<_, _> = tables.filter(|_| !self.policies.is_empty()).chain(own).collect();
+        for (name, policy) in &mut effective {
+            if self.has_local_type(name) && !self.get(name).is_transactional() {
+                policy.locality = Locality::Zone;
             }
         }
-        Buckets { policies, default_policy, ..self }
+        Buckets { effective, ..self }
     }
 
+    fn has_local_type(&self, name: &[u8]) -> bool {
+        let of_type = type_of(name).and_then(|of_type| self.policies.get(str::from_utf8(of_type).ok()?));
+        of_type.is_some_and(|policy| policy.locality == Locality::Zone)
+    }
+
+    /// The policies as they were set, without inheritance.
     #[doc(hidden)]
     #[inline]
     pub fn policies(&self) -> &Policies {
         &self.policies
     }
 
+    /// A bucket without a table has the `locality` of `default`. `types/TYPE` can also set that to `zone`.
     #[doc(hidden)]
     #[inline]
     pub fn policy(&self, name: &[u8]) -> &BucketPolicy {
-        if self.policies.is_empty() {
-            return &self.default_policy;
-        }
-        str::from_utf8(name).ok().and_then(|name| self.policies.get(name)).unwrap_or(&self.default_policy)
+        if self.effective.is_empty() { BucketPolicy::of(Locality::Cluster) } else { self.find_policy(name) }
+    }
+
+    fn find_policy(&self, name: &[u8]) -> &BucketPolicy {
+        self.effective.get(name).unwrap_or_else(|| {
+            let default = self.policies.get(super::key::DEFAULT_BUCKET).map(|default| default.locality);
+            BucketPolicy::of(if self.has_local_type(name) { Locality::Zone } else { default.unwrap_or_default() })
+        })
     }
 
     /// The Raft group of a transactional bucket.

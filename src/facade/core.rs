@@ -95,6 +95,11 @@ pub mod msgpack {
     pub use kv_core::msgpack::{DecodeError, decode};
 }
 
+/// The bucket properties `locality`, `leader_zone`, `max_bytes` and `eviction`.
+pub mod policy {
+    pub use kv_core::policy::{BadLocality, BadPolicy, BucketPolicy, Eviction, Locality, Policies};
+}
+
 /// Quorum logic: which replicas a request contacts, and when it has succeeded or failed.
 pub mod quorum {
     pub use kv_core::quorum::Shortfall;

@@ -5,19 +5,20 @@
 //!
 //! `allow_mult = false` sets `conflict = "lww"`. `allow_mult = true` sets `conflict = "siblings"` and also
 //! `blind_write = "sibling"`, because in Riak a write without a context creates a sibling. `datatype` sets
-//! `collections = "merge"`. It is the only property of a bucket type.
+//! `collections = "merge"`. It and `locality` are the only properties of a bucket type.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_coordination::registry::properties;
+use kv_coordination::registry::{decode_policies, policy_json, properties};
 use kv_core::access::Need;
 use kv_core::bucket::{Bucket, Buckets, Conflict, QuorumSize, TYPES, type_of};
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::policy::BucketPolicy;
 use kv_node::access::Caller;
 use kv_node::gateway::GatewayConnection;
-use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::tree::{POLICIES, TreeAnswer, TreeFailure, TreeRequest};
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
@@ -33,6 +34,7 @@ const ALLOW_MULT: &str = "allow_mult";
 const LAST_WRITE_WINS: &str = "last_write_wins";
 const TRANSACTIONS: &str = "transactions";
 const DATATYPE: &str = "datatype";
+const LOCALITY: &str = "locality";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts of a contended update of the Riak-only properties.
 const ATTEMPTS: u32 = 5;
@@ -43,30 +45,39 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> Result<Value, HttpError> {
     caller.may(Need::Properties(bucket))?;
     let gateway = gateway(backend)?;
-    let known = gateway.perform(TreeRequest::Buckets, TIMEOUT).await;
-    let (properties, n) = match known {
-        Ok(TreeAnswer::Buckets(report)) => {
-            let all = Buckets::new(report.buckets.iter().map(|(name, bucket)| (name, bucket)));
-            let properties = all.get(bucket).clone();
-            (properties.clone(), properties.n.unwrap_or(report.replication))
-        }
-        // Without the coordination service, use this node's copy.
-        _ => backend.with_node(|node| {
-            let view = node.ring.load();
-            let properties = view.buckets.get(bucket).clone();
-            (properties.clone(), properties.n.unwrap_or(view.ring.replication))
-        })?,
-    };
+    let (all, replication) = load_buckets(backend, &gateway).await?;
+    let properties = all.get(bucket);
+    let n = properties.n.unwrap_or(replication);
     let riak_only = load_riak_only(&gateway, bucket).await.map_or_else(|_| Map::new(), |(riak_only, _)| riak_only);
-    let implemented = implemented(bucket, &properties, n, &riak_only);
+    let implemented = implemented(bucket, properties, n, &riak_only).into_iter().chain(policy_json(all.policy(bucket)));
     Ok(Value::Object(ignored_defaults().into_iter().chain(riak_only).chain(implemented).collect()))
+}
+
+/// All buckets and the replication factor. Without the coordination service, returns this node's copy.
+async fn load_buckets(backend: &Backend, gateway: &GatewayConnection) -> Result<(Buckets, u8), HttpError> {
+    let get_policies = TreeRequest::Get { path: POLICIES.into(), sync: false };
+    if let Ok(TreeAnswer::Buckets(report)) = gateway.perform(TreeRequest::Buckets, TIMEOUT).await
+        && let Ok(TreeAnswer::Node(node)) = gateway.perform(get_policies, TIMEOUT).await
+        && let Some(policies) = decode_policies(&node.data)
+    {
+        let all = Buckets::new(report.buckets.iter().map(|(name, bucket)| (name, bucket)));
+        return Ok((all.with_policies(policies), report.replication));
+    }
+    backend.with_node(|node| {
+        let view = node.ring.load();
+        (view.buckets.clone(), view.ring.replication)
+    })
 }
 
 /// The properties of the bucket type whose own are stored under `name`.
 pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> Result<Value, HttpError> {
     let mut properties = get(backend, caller, DEFAULT_BUCKET.as_bytes()).await?;
     properties[TRANSACTIONS] = false.into();
-    if let Some(data_type) = data_type(backend, &[name, b"/"].concat()).await? {
+    let any_bucket = [name, b"/"].concat();
+    for (property, value) in backend.with_node(|node| policy_json(node.ring.load().buckets.policy(&any_bucket)))? {
+        properties[property] = value;
+    }
+    if let Some(data_type) = data_type(backend, &any_bucket).await? {
         properties[DATATYPE] = data_type;
     }
     Ok(properties)
@@ -75,11 +86,12 @@ pub async fn get_type(backend: &Backend, caller: &Caller, name: &[u8]) -> Result
 pub async fn change_type(backend: &Backend, caller: &Caller, name: &[u8], body: &[u8]) -> Result<(), HttpError> {
     caller.may(Need::to_configure(name))?;
     let given = serde_json::from_slice::<Value>(body).unwrap_or_default();
-    let is_valid = given["props"].as_object().is_some_and(|all| all.keys().all(|name| name == DATATYPE));
+    let is_valid =
+        given["props"].as_object().is_some_and(|all| all.keys().all(|name| name == DATATYPE || name == LOCALITY));
     if !is_valid || [&b""[..], DEFAULT_BUCKET.as_bytes()].contains(&&name[TYPES.len()..]) {
         return Err(HttpError::bad_request(
-            "only a named bucket type has a property of its own: {\"props\":{\"datatype\":\"counter|set|map\"}}; set \
-             the others on its buckets",
+            "only a named bucket type has properties of its own: {\"props\":{\"datatype\":\"counter|set|map\"}} and \
+             locality; set the others on its buckets",
         ));
     }
     change(backend, caller, name, Some(body)).await
@@ -136,7 +148,7 @@ async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> Result<(), HttpEr
 /// Restores the properties of the `default` bucket. `transactions` stays as it is.
 async fn reset(backend: &Backend, bucket: &[u8]) -> Result<(), HttpError> {
     let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
-    let (default, has_fewer) = backend.with_node(|node| {
+    let (default, policy, has_fewer) = backend.with_node(|node| {
         let view = node.ring.load();
         let n = |bucket: &Bucket| bucket.n.unwrap_or(view.ring.replication);
         let default = match bucket == DEFAULT_BUCKET.as_bytes() {
@@ -144,11 +156,14 @@ async fn reset(backend: &Backend, bucket: &[u8]) -> Result<(), HttpError> {
             false => view.buckets.get(DEFAULT_BUCKET.as_bytes()).clone(),
         };
         let has_fewer = n(view.buckets.get(bucket)) < n(&default);
-        (default, has_fewer)
+        let inherits = bucket != DEFAULT_BUCKET.as_bytes() && !view.buckets.get(bucket).is_transactional();
+        let locality = inherits.then(|| view.buckets.policy(DEFAULT_BUCKET.as_bytes()).locality);
+        (default, BucketPolicy::of(locality.unwrap_or_default()), has_fewer)
     })?;
-    let all = properties(&default).map(|(name, value)| (name.to_string(), value));
+    let all =
+        properties(&default).into_iter().chain(policy.properties()).map(|(name, value)| (name.to_string(), value));
     // `n` can only be lowered, because additional primaries would have none of the bucket's data.
-    let changes = all.into_iter().filter(|(name, _)| name != "n" || !has_fewer).collect();
+    let changes = all.filter(|(name, _)| name != "n" || !has_fewer).collect();
     apply(backend, &gateway, bucket_name, changes).await?;
     match gateway.perform(TreeRequest::Delete { path: path(bucket), expected: None }, TIMEOUT).await {
         Ok(_) | Err(TreeFailure::NoNode { .. }) => Ok(()),
@@ -261,6 +276,11 @@ fn changes(given: &Map<String, Value>, present: &Bucket, n: u8, is_single: bool)
                 set("collections", "merge".into());
                 riak_only.insert(name.clone(), value.clone());
             }
+            _ if BucketPolicy::PROPERTIES.contains(&name.as_str()) => match value {
+                Value::Null => set(name, "none".into()),
+                Value::String(text) => set(name, text.clone()),
+                other => set(name, other.to_string()),
+            },
             ALLOW_MULT | LAST_WRITE_WINS => _ = riak_only.insert(name.clone(), flag()?.into()),
             _ => {
                 if name == "dw" || name == "node_confirms" {

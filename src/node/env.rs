@@ -13,6 +13,7 @@ use actix::prelude::*;
 use kv_coordination::clock;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
+use kv_core::policy::Policies;
 use kv_core::reap::horizon::Horizon;
 use kv_core::ring::{Member, Ring};
 use kv_core::version::{Dot, Object, Timestamp};
@@ -115,6 +116,7 @@ pub struct Env {
     hybrid: Arc<HybridClock>,
     watchdog: Arc<Watchdog>,
     workers: Workers,
+    policies: Arc<Policies>,
 }
 
 /// The parameters that a simulation controls.
@@ -153,6 +155,7 @@ impl Env {
             hybrid: Arc::default(),
             watchdog,
             workers: Workers::with_threads(arbiters, computations),
+            policies: Arc::default(),
         }
     }
 
@@ -170,7 +173,19 @@ impl Env {
             hybrid: Arc::default(),
             watchdog: Arc::default(),
             workers: Workers::simulated(),
+            policies: Arc::default(),
         }
+    }
+
+    /// Sets the policies of the configured buckets, which the released `Config` has no field for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_policies(self, policies: Policies) -> Env {
+        Env { policies: Arc::new(policies), ..self }
+    }
+
+    pub(crate) fn configured_policies(&self) -> &Policies {
+        &self.policies
     }
 
     pub fn arbiters(&self) -> usize {

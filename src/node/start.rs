@@ -223,6 +223,7 @@ impl Node {
             Gateway::new(config.node.id, session, status, move || env.wall_ms())
         };
         gateway.groups.get_or_init(|| redis.groups.clone());
+        gateway.redis.get_or_init(|| Arc::downgrade(&redis));
         let archivist = ArchivistParts {
             node: config.node.id,
             cluster,

@@ -15,6 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::change::{ChangeAnswer, ChangeRequest};
 
+/// Not a znode: a [`TreeRequest::Get`] of this path returns the buckets' policies as JSON, because the released
+/// [`BucketsReport`] has no field for them. Any user may read it, and sees the same buckets as in that report.
+pub const POLICIES: &str = "/kv/policies";
+
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum TreeRequest {
     /// Reads a znode. Answered by [`TreeAnswer::Node`].
@@ -157,7 +161,7 @@ pub struct TreeNode {
 }
 
 /// A znode's metadata.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeStat {
     /// The revision that created it.
     pub created: u64,

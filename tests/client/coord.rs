@@ -183,6 +183,10 @@ async fn buckets_are_listed_set_and_shown() {
             ["resp_siblings", "error", "default"],
             ["collections", "atomic", "default"],
             ["transactions", "false", "default"],
+            ["locality", "cluster", "default"],
+            ["leader_zone", "none", "default"],
+            ["max_bytes", "none", "default"],
+            ["eviction", "none", "default"],
         ]
     );
     let list = cli(&cluster, &["bucket", "list"]).await;
@@ -200,6 +204,8 @@ async fn what_no_bucket_can_have_is_refused() {
     for (property, told) in [
         ("r=many", "invalid value 'many' for r"),
         ("w=4", "must be from 1 to n"),
+        ("max_bytes=lots", "invalid value 'lots' for max_bytes"),
+        ("eviction=lru", "eviction=lru needs transactions=true"),
         ("colour=red", "unknown bucket property"),
     ] {
         let set = cli(&cluster, &["bucket", "set", "carts", property]).await;

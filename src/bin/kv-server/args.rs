@@ -7,7 +7,7 @@ use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use kv_config::{Config, ConfigError, FailoverConfig, Loader, Overrides, StartMode};
+use kv_config::{Config, ConfigError, ExtraConfig, Loader, Overrides, StartMode};
 use kv_core::id::NodeId;
 use kv_wire::servers::entries;
 use tempfile::TempDir;
@@ -232,7 +232,7 @@ fn id_from_hostname() -> u32 {
 
 pub struct Start {
     pub config: Config,
-    pub failover: FailoverConfig,
+    pub extra: ExtraConfig,
     pub log_format: LogFormat,
     /// The temporary data directory of a `--dev` node, deleted on drop.
     pub scratch: Option<TempDir>,
@@ -267,7 +267,7 @@ impl Arguments {
     pub fn start(self) -> Result<Start, StartError> {
         let (joins, has_data_dir) = (!self.overrides.join.is_empty(), self.overrides.data_dir.is_some());
         let (loader, mut scratch) = (self.overrides.loader(), None);
-        let (config, failover) = match (&self.short[..], self.dev, &self.config, &self.nodes) {
+        let (config, extra) = match (&self.short[..], self.dev, &self.config, &self.nodes) {
             ([id, listen, servers], ..) => loader.load(StartMode::ShortForm { id: short_id(id), listen, servers }),
             // The container image passes --dev by default. Each member would become a separate, insecure cluster.
             (_, true, _, Some(_)) => usage(
@@ -287,7 +287,7 @@ impl Arguments {
                 "no configuration given: use --config FILE, --nodes LIST, ID LISTEN SERVERS, --join HOST:PORT or --dev",
             ),
         }?;
-        Ok(Start { config, failover, log_format: self.log_format, scratch })
+        Ok(Start { config, extra, log_format: self.log_format, scratch })
     }
 
     /// The node's HTTP address. `--http` alone is enough, and otherwise the configuration has it.

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let Start { config, failover, log_format, scratch } = match arguments.start() {
+    let Start { config, extra, log_format, scratch } = match arguments.start() {
         Ok(start) => start,
         Err(error) => {
             eprintln!("{error}");
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     for warning in config.warnings().into_iter().chain(files::raise_limit(&config.node)) {
         log::warn!("{warning}");
     }
-    match kv_api::process::run_with(config, &failover) {
+    match kv_api::process::run_with(config, &extra) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::error!("{error}");

@@ -8,6 +8,7 @@ use kv_core::bucket::Bucket;
 use kv_core::collection::patch::Segment;
 use kv_core::collection::{Collection, value_of};
 use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_core::policy::Policies;
 use kv_core::version::Object;
 use kv_wire::report::SnapshotReport;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,9 @@ pub struct Manifest {
     /// Those of `buckets` that had `transactions = true`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactional_buckets: Vec<String>,
+    /// The policies of `buckets` that differ from the built-in one.
+    #[serde(default, skip_serializing_if = "Policies::is_empty")]
+    pub policies: Policies,
     /// Number of keys, including tombstones.
     pub keys: u64,
     /// Size of the `objects` file.
@@ -90,7 +94,7 @@ pub struct NodeSnapshot {
 
 impl Manifest {
     /// Creates the manifest for a backup that has just started. The totals and the checksum are filled in at the end.
-    pub fn begin(backup: &Backup, cluster: &str, buckets: &[(String, Bucket)]) -> Manifest {
+    pub fn begin(backup: &Backup, cluster: &str, buckets: &[(String, Bucket)], policies: Policies) -> Manifest {
         let snapshots = backup.snapshots();
         let part = |snapshot: &SnapshotReport| NodeSnapshot {
             node: snapshot.node,
@@ -111,6 +115,7 @@ impl Manifest {
             missing: backup.missing().iter().map(|(node, _)| *node).collect(),
             buckets: buckets.iter().map(|(name, bucket)| (name.clone(), bucket.with_transactions(false))).collect(),
             transactional_buckets: transactional.map(|(name, _)| name.clone()).collect(),
+            policies,
             keys: 0,
             bytes: 0,
             checksum: String::new(),

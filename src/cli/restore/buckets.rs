@@ -12,6 +12,7 @@ use kv_coordination::registry::{BUCKETS, BucketRecord, all_properties, propertie
 use kv_core::bucket::{Bucket, CollectionMode, Conflict, QuorumSize};
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::policy::{BucketPolicy, Policies};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use percent_encoding::percent_decode_str;
 
@@ -19,6 +20,7 @@ use super::checks::has_siblings;
 use super::{Policy, Report, propagation};
 use crate::backup::Manifest;
 use crate::backup::tree::{BATCH, Tree, child};
+use crate::bucket::read_policies;
 use crate::exit::CliError;
 use crate::interrupt::Interrupt;
 use crate::output::note;
@@ -32,6 +34,8 @@ pub type ByName = BTreeMap<String, Bucket>;
 pub struct CurrentBuckets {
     replication: u8,
     records: BTreeMap<String, BucketRecord>,
+    policies: Policies,
+    zones: Vec<String>,
 }
 
 /// What a bucket of the target cluster already contains.
@@ -46,6 +50,8 @@ enum Contents {
 #[derive(Default)]
 pub struct Plan {
     changes: Vec<(String, Bucket)>,
+    /// The policies of `changes`.
+    policies: Policies,
     kept: Vec<String>,
     /// Describes each property that will differ from the backup's.
     adjustments: Vec<String>,
@@ -62,7 +68,8 @@ impl CurrentBuckets {
                 );
             }
         }
-        Ok(CurrentBuckets { replication, records })
+        let zones = tree.client.ring().ring.members().iter().map(|member| member.zone.clone()).collect();
+        Ok(CurrentBuckets { replication, records, policies: read_policies(tree).await?, zones })
     }
 
     /// Reads the cluster's keys only if a change could lose some of them.
@@ -74,15 +81,15 @@ impl CurrentBuckets {
         interrupt: &mut Interrupt,
     ) -> Result<Plan, CliError> {
         let backup = &self.with_possible_modes(client, manifest).await?;
-        let plan = self.plan_for(backup, policy, |_| Contents::Nothing);
-        if plan.changes == self.plan_for(backup, policy, |_| Contents::Siblings).changes {
+        let plan = self.plan_for(backup, &manifest.policies, policy, |_| Contents::Nothing);
+        if plan.changes == self.plan_for(backup, &manifest.policies, policy, |_| Contents::Siblings).changes {
             return Ok(plan);
         }
         let mut snapshot = client.backup(&[]).await?;
         let contents = self.contents(&mut snapshot, backup, interrupt).await;
         snapshot.release().await;
         let contents = contents?;
-        Ok(self.plan_for(backup, policy, |name| contents.get(name).copied().unwrap_or_default()))
+        Ok(self.plan_for(backup, &manifest.policies, policy, |name| contents.get(name).copied().unwrap_or_default()))
     }
 
     /// The backup's buckets, which are transactional only where no existing key prevents it.
@@ -105,32 +112,48 @@ impl CurrentBuckets {
         self.records.get(name).map(|record| record.properties.clone()).or_else(inherited).unwrap_or_default()
     }
 
-    fn plan_for(&self, backup: &ByName, policy: Policy, contents: impl Fn(&str) -> Contents) -> Plan {
+    fn plan_for(
+        &self,
+        backup: &ByName,
+        policies: &Policies,
+        policy: Policy,
+        contents: impl Fn(&str) -> Contents,
+    ) -> Plan {
         let mut plan = Plan::default();
         for (name, wanted) in backup {
             let record = self.records.get(name);
-            let is_current = |bucket: &Bucket| record.is_some_and(|record| record.properties == *bucket);
             let is_later = match policy {
                 Policy::Keep => true,
                 Policy::Fill => record.is_some_and(|record| record.epoch != BOOTSTRAP),
                 Policy::Overwrite => false,
             };
             let fitted = fit(wanted, &self.get(name), self.replication, contents(name));
+            let wanted_policy = policies.get(name).cloned().unwrap_or_default();
+            let mut fitted_policy = wanted_policy.fitted(fitted.is_transactional());
+            fitted_policy.leader_zone.take_if(|zone| !self.zones.contains(zone));
+            let is_current = record.is_some_and(|record| record.properties == fitted)
+                && self.policies.get(name).cloned().unwrap_or_default() == fitted_policy;
             if is_later {
-                plan.kept.extend((!is_current(&fitted)).then(|| name.clone()));
+                plan.kept.extend((!is_current).then(|| name.clone()));
                 continue;
             }
             let both = all_properties(wanted).into_iter().zip(all_properties(&fitted));
+            let both = both.chain(wanted_policy.properties().into_iter().zip(fitted_policy.properties()));
+            let is_transactional = fitted.is_transactional();
             for ((property, wanted), (_, fitted)) in both.filter(|(wanted, fitted)| wanted != fitted) {
                 let reason = match property {
                     "conflict" => "it already has siblings",
                     "n" => "n cannot exceed the replication factor, be raised, or be lowered on existing keys",
                     "pr" | "pw" | "collections" if self.get(name).is_transactional() => "it is transactional",
+                    "locality" => "it is transactional",
+                    "leader_zone" if is_transactional => "no node is in that zone",
+                    "leader_zone" | "eviction" => "it is not transactional",
                     _ => "it must fit n",
                 };
                 plan.adjustments.push(format!("bucket {name} gets {property}={fitted}, not {wanted}: {reason}"));
             }
-            if !is_current(&fitted) {
+            if !is_current {
+                plan.policies.insert(name.clone(), fitted_policy);
                 plan.changes.push((name.clone(), fitted));
             }
         }
@@ -187,6 +210,10 @@ impl Plan {
             interrupt.check().await?;
             let mut properties = if uses_merge { all_properties(&bucket) } else { properties(&bucket).into() };
             properties.extend(bucket.is_transactional().then(|| ("transactions", "true".into())));
+            // Nodes of older releases reject these names.
+            if self.policies[&name] != BucketPolicy::default() || !current.policies.is_empty() {
+                properties.extend(self.policies[&name].properties());
+            }
             let properties = properties.into_iter().map(|(property, value)| (property.to_string(), value)).collect();
             let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
             let TreeAnswer::BucketSet { epoch, .. } = client.tree(set).await? else {
@@ -271,10 +298,10 @@ mod tests {
             rest: Default::default(),
         };
         let records = [("default", record(1)), ("later", record(2))].map(|(name, record)| (name.to_string(), record));
-        let current = CurrentBuckets { replication: 3, records: records.into() };
+        let current = CurrentBuckets { replication: 3, records: records.into(), policies: [].into(), zones: vec![] };
         let backup: ByName = ["default", "later", "new"].map(|name| (name.to_string(), lww(None))).into();
         let planned = |policy| {
-            let plan = current.plan_for(&backup, policy, |_| Contents::Nothing);
+            let plan = current.plan_for(&backup, &Policies::new(), policy, |_| Contents::Nothing);
             (Vec::from_iter(plan.changes.into_iter().map(|(name, _)| name)).join(" "), plan.kept.join(" "))
         };
         assert_eq!(planned(Policy::Fill), ("new default".into(), "later".into()));

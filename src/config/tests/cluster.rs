@@ -126,6 +126,7 @@ fn quorums_can_be_met() {
             "12: buckets.b.r: found \"most\", expected a number from 0 to 255, or \"one\", \"quorum\" or \"all\"",
         ),
         ("r = 256", "12: buckets.b.r: found 256, expected a number from 0 to 255, or \"one\", \"quorum\" or \"all\""),
+        ("eviction = \"lru\"", "12: buckets.b.eviction: found \"lru\", expected \"none\", unless transactions is true"),
         ("sloppy = 1", "12: buckets.b.sloppy: found 1, expected true or false"),
         ("conflict = \"crdt\"", "12: buckets.b.conflict: found \"crdt\", expected \"siblings\" or \"lww\""),
         ("blind_write = 0", "12: buckets.b.blind_write: found 0, expected \"supersede\" or \"sibling\""),

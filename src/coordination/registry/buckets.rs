@@ -2,7 +2,7 @@
 //!
 //! The `default` bucket always exists, and applies to bare keys and to buckets without their own properties. A bucket
 //! copies its unspecified properties from `default` when it is first configured, and does not follow later changes.
-//! The property `transactions` is never inherited.
+//! The properties `transactions`, `leader_zone`, `max_bytes` and `eviction` are never inherited.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use kv_core::bucket::{BlindWrite, Bucket, CollectionMode, Conflict, OnSiblings, 
 use kv_core::group::{GroupSpec, Phase};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::limits::Limits;
+use kv_core::policy::BucketPolicy;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
@@ -89,8 +90,8 @@ impl BucketChanges {
                 });
             }
             _ => {
-                let names =
-                    Vec::from_iter(all_properties(&Bucket::default()).into_iter().map(|(name, _)| name)).join(", ");
+                let all = [all_properties(&Bucket::default()), BucketPolicy::default().properties()].concat();
+                let names = Vec::from_iter(all.into_iter().map(|(name, _)| name)).join(", ");
                 return Err(Error::Invalid {
                     reason: format!("unknown bucket property '{property}': expected one of {names}, transactions"),
                 });
@@ -220,15 +221,16 @@ pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, B
 /// # Errors
 /// [`Error::Invalid`] for unsatisfiable quorums, and for raising `n`, since the added replicas would have no data.
 pub async fn set_bucket(session: &dyn Session, name: &str, changes: &BucketChanges) -> Result<Bucket, Error> {
-    update_bucket(session, name, changes, None).await
+    update_bucket(session, name, changes, &[], None).await
 }
 
 /// Like [`set_bucket`]. If `transactions` differs from the bucket's mode, this also begins the change of mode, which
-/// the nodes then finish or revert.
+/// the nodes then finish or revert. `policy_changes` has arguments for [`BucketPolicy::set`].
 pub async fn update_bucket(
     session: &dyn Session,
     name: &str,
     changes: &BucketChanges,
+    policy_changes: &[(&str, &str)],
     transactions: Option<bool>,
 ) -> Result<Bucket, Error> {
     let (cluster_path, ring_path, path) =
@@ -268,10 +270,21 @@ pub async fn update_bucket(
             );
             return Err(Error::Invalid { reason });
         }
-        if group.is_none() && own.as_ref().is_some_and(|record| record.value.properties == properties) {
-            return Ok(properties);
+        let policies = ring.value.policies();
+        let inherited = policies.get(DEFAULT_BUCKET).filter(|_| own.is_none() && !properties.is_transactional());
+        let inherited = inherited.map(|default| BucketPolicy::of(default.locality));
+        let mut policy = policies.get(name).or(inherited).cloned().unwrap_or_default();
+        for (property, value) in policy_changes {
+            policy.set(property, value).map_err(|error| Error::Invalid { reason: error.to_string() })?;
         }
         let mut new_ring = ring.value;
+        new_ring.set_policy(name, policy, properties.is_transactional())?;
+        if group.is_none()
+            && new_ring.policies() == policies
+            && own.as_ref().is_some_and(|record| record.value.properties == properties)
+        {
+            return Ok(properties);
+        }
         new_ring.epoch.counter += 1;
         if group.is_some() {
             new_ring.set_group(name, group);

@@ -2,6 +2,7 @@
 
 use kv_config::{ClusterConfig, CoordinationConfig};
 use kv_core::bucket::Buckets;
+use kv_core::policy::Policies;
 
 use super::records::RingMember;
 use super::view::View;
@@ -36,6 +37,17 @@ pub fn differences(view: &View, config: &ClusterConfig) -> Vec<String> {
     for name in config.buckets.keys() {
         let (ours, theirs) = (config.bucket(name.as_bytes()), kept.get(name.as_bytes()));
         for (property, configured, kept) in super::buckets::differences(ours, theirs) {
+            compare(&mut messages, &format!("{property} of bucket '{name}'"), configured, kept);
+        }
+    }
+    messages
+}
+
+/// Like [`differences`], for the policies of the buckets that the configuration mentions.
+pub fn policy_differences(view: &View, configured: &Policies) -> Vec<String> {
+    let (mut messages, mut kept) = (vec![], view.ring.policies());
+    for (name, policy) in configured {
+        for (property, configured, kept) in policy.differences(&kept.remove(name).unwrap_or_default()) {
             compare(&mut messages, &format!("{property} of bucket '{name}'"), configured, kept);
         }
     }

@@ -8,6 +8,7 @@ use kv_core::bucket::Bucket;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::policy::Policies;
 use kv_core::ring::{Ring, Slice};
 
 use super::access::{self, Attempts, WriteOutcome};
@@ -49,7 +50,18 @@ pub async fn found(
     now_ms: u64,
     draw: &mut (dyn FnMut() -> StoreId + Send),
 ) -> Result<ClusterRecord, Error> {
-    let records = records(founding, now_ms, draw)?;
+    found_with(session, founding, &Policies::new(), now_ms, draw).await
+}
+
+/// Like [`found`], with policies for the buckets of `founding`.
+pub async fn found_with(
+    session: &dyn Session,
+    founding: &Founding,
+    policies: &Policies,
+    now_ms: u64,
+    draw: &mut (dyn FnMut() -> StoreId + Send),
+) -> Result<ClusterRecord, Error> {
+    let records = records(founding, policies, now_ms, draw)?;
     let cluster = paths::path(paths::CLUSTER)?;
     let mut attempts = Attempts::at(paths::CLUSTER);
     loop {
@@ -101,7 +113,12 @@ pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Err
 }
 
 /// The operations that create a new cluster's records.
-fn records(founding: &Founding, now_ms: u64, draw: &mut (dyn FnMut() -> StoreId + Send)) -> Result<Vec<Change>, Error> {
+fn records(
+    founding: &Founding,
+    policies: &Policies,
+    now_ms: u64,
+    draw: &mut (dyn FnMut() -> StoreId + Send),
+) -> Result<Vec<Change>, Error> {
     let cluster = ClusterRecord {
         id: founding.id,
         name: founding.name.clone(),
@@ -137,6 +154,7 @@ fn records(founding: &Founding, now_ms: u64, draw: &mut (dyn FnMut() -> StoreId 
     buckets.entry(DEFAULT_BUCKET.into()).or_default();
     for (name, properties) in buckets {
         super::buckets::check(&name, &properties, founding.replication)?;
+        ring.set_policy(&name, policies.get(&name).cloned().unwrap_or_default(), properties.is_transactional())?;
         if properties.is_transactional() {
             let home = home_partition(name.as_bytes(), founding.partitions);
             let founders = target_voters(&ring.named_slices()[usize::from(home.0)], &properties);

@@ -45,6 +45,11 @@ pub async fn replace_group(
         }
         ring.value.epoch.counter += 1;
         ring.value.set_group(bucket, next.clone());
+        if next.is_none()
+            && let Some(policy) = ring.value.policies().get(bucket)
+        {
+            ring.value.set_policy(bucket, policy.fitted(false), false)?;
+        }
         let mut changes = vec![access::set(ring_path.clone(), &ring.value, &ring.stat)?];
         if next.is_none()
             && let Some(record) = access::read::<BucketRecord>(session, &path).await?

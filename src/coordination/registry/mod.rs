@@ -54,6 +54,7 @@ mod judge;
 mod paths;
 mod place;
 mod plan;
+mod policies;
 mod predecessor;
 mod reading;
 mod records;
@@ -66,12 +67,13 @@ mod view;
 
 pub use alarms::{dismiss, raise};
 pub use buckets::{BucketChanges, all_properties, buckets, properties, set_bucket, update_bucket};
-pub use differences::differences;
+pub use differences::{differences, policy_differences};
 pub use error::{Error, Verdict};
-pub use founding::{Founding, found, recovered};
+pub use founding::{Founding, found, found_with, recovered};
 pub use groups::replace_group;
 pub use judge::{judge, judge_by};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};
+pub use policies::{decode_policies, encode_policies, policy_json};
 pub use predecessor::{Predecessor, predecessor};
 pub use reading::{Reader, read};
 pub use records::{

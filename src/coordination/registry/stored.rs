@@ -4,6 +4,7 @@
 
 use kv_core::access::Users;
 use kv_core::group::GroupSpecs;
+use kv_core::policy::Policies;
 use serde::{Deserialize, Serialize};
 
 use crate::Membership;
@@ -32,11 +33,13 @@ struct StoredFile<M, U> {
     users: Option<U>,
     #[serde(default, skip_serializing_if = "GroupSpecs::is_empty")]
     groups: GroupSpecs,
+    #[serde(default, skip_serializing_if = "Policies::is_empty")]
+    policies: Policies,
 }
 
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
-    let groups = membership.buckets.groups().clone();
-    Ok(serde_json::to_vec_pretty(&StoredFile { format: FORMAT, membership, users: Some(users), groups })?)
+    let (groups, policies) = (membership.buckets.groups().clone(), membership.buckets.policies().clone());
+    Ok(serde_json::to_vec_pretty(&StoredFile { format: FORMAT, membership, users: Some(users), groups, policies })?)
 }
 
 pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredError> {
@@ -45,7 +48,7 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
         return Err(StoredError::Newer { found: format });
     }
     let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
-    let buckets = stored.membership.buckets.with_groups(stored.groups);
+    let buckets = stored.membership.buckets.with_groups(stored.groups).with_policies(stored.policies);
     Ok((Membership { buckets, ..stored.membership }, stored.users.unwrap_or_default()))
 }
 
@@ -56,6 +59,7 @@ mod tests {
     use kv_core::access::{Grant, Right, Scope, UserChange};
     use kv_core::bucket::Bucket;
     use kv_core::id::{Epoch, NodeId, StoreId};
+    use kv_core::policy::{BucketPolicy, Locality};
     use kv_core::ring::Member;
 
     use super::*;
@@ -84,6 +88,8 @@ mod tests {
         let users = users.changed("web", &UserChange::Grant(vec![Grant { scope, right: Right::Read }])).unwrap();
         let released = serde_json::to_vec(&serde_json::json!({ "format": 1, "membership": membership })).unwrap();
         assert_eq!(decode_membership(&released).unwrap(), (membership.clone(), Users::default()));
+        let policies = Policies::from([("ü".into(), BucketPolicy::of(Locality::Zone).clone())]);
+        let membership = Membership { buckets: membership.buckets.with_policies(policies), ..membership };
         let content = encode_membership(&membership, &users).unwrap();
         assert_eq!(decode_membership(&content).unwrap(), (membership, users));
         for cut in 0..content.len() {

@@ -50,7 +50,7 @@ impl View {
             replication: self.cluster.replication,
             members: self.ring.placed(),
             slices: self.ring.slices.clone(),
-            buckets: Buckets::new(&self.buckets).with_groups(self.ring.groups()),
+            buckets: Buckets::new(&self.buckets).with_groups(self.ring.groups()).with_policies(self.ring.policies()),
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_coordination::registry::{decode_policies, encode_policies};
 use kv_core::access::{Denied, Need, Right};
 use kv_core::bucket::Bucket;
 use kv_core::id::{NodeId, Partition};
@@ -17,7 +18,7 @@ use kv_wire::group::GroupReport;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use kv_wire::sample::Sample;
-use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::tree::{POLICIES, TreeAnswer, TreeFailure, TreeRequest};
 
 use super::Caller;
 use crate::NodeHandle;
@@ -218,6 +219,7 @@ impl NodeHandle {
         // The audit text omits znode data, which may be secret.
         let (need, change) = match &request {
             TreeRequest::Buckets => (Need::Login, None),
+            TreeRequest::Get { path, .. } if path == POLICIES => (Need::Login, None),
             TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
             TreeRequest::Create { path, .. } => (ADMIN, Some(format!("coord create {path}"))),
             TreeRequest::Set { path, .. } => (ADMIN, Some(format!("coord set {path}"))),
@@ -233,6 +235,11 @@ impl NodeHandle {
         match (&mut answer, change) {
             (answer, Some(change)) => caller.changed(&change, answer),
             (Ok(TreeAnswer::Buckets(report)), _) => hide_others(caller, &mut report.buckets),
+            (Ok(TreeAnswer::Node(node)), _) if node.path == POLICIES => {
+                let mut policies = decode_policies(&node.data).unwrap_or_default();
+                policies.retain(|name, _| caller.could(Need::Properties(name.as_bytes())));
+                node.data = encode_policies(&policies);
+            }
             // The permission may have been revoked while the watch was waiting.
             (Ok(TreeAnswer::Watched(_)), _) => caller.may(ADMIN)?,
             _ => {}

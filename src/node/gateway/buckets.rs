@@ -1,17 +1,20 @@
 //! Reads and sets bucket properties in the coordination service. The registry validates them.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use kv_coordination::api::Session;
 use kv_coordination::registry::{self, BucketChanges, View};
 use kv_core::group::Phase;
+use kv_core::policy::BucketPolicy;
 use kv_core::request::Failure;
-use kv_wire::tree::{BucketsReport, TreeAnswer, TreeFailure};
+use kv_wire::tree::{BucketsReport, NodeStat, POLICIES, TreeAnswer, TreeFailure, TreeNode};
 
 use super::Gateway;
+use crate::redis::Feature;
 
 /// More than the number of properties that a bucket has.
-const PROPERTIES_MAX: usize = 16;
+const PROPERTIES_MAX: usize = 32;
 
 /// How often a request checks whether its change of mode has ended.
 const POLL: Duration = Duration::from_millis(20);
@@ -29,6 +32,12 @@ impl Gateway {
         }))
     }
 
+    /// Answers a read of [`POLICIES`].
+    pub(super) async fn policies(&self, session: &dyn Session) -> Result<TreeAnswer, TreeFailure> {
+        let data = registry::encode_policies(&self.view(session).await?.ring.policies());
+        Ok(TreeAnswer::Node(TreeNode { path: POLICIES.into(), data, stat: NodeStat::default(), revision: 0 }))
+    }
+
     pub(super) async fn set_bucket(
         &self,
         session: &dyn Session,
@@ -40,10 +49,14 @@ impl Gateway {
             return Err(TreeFailure::Invalid { reason });
         }
         let (mut changes, mut transactions) = (BucketChanges::default(), None);
+        let mut policy_changes = vec![];
         for (property, value) in properties {
             if property == "transactions" {
                 let reason = format!("invalid value '{value}' for transactions: expected true or false");
                 transactions = Some(value.parse().map_err(|_| TreeFailure::Invalid { reason })?);
+            } else if BucketPolicy::PROPERTIES.contains(&property.as_str()) {
+                self.check_supported(property, value).await?;
+                policy_changes.push((property.as_str(), value.as_str()));
             } else {
                 changes.add(property, value).map_err(|error| self.registry_failure(error))?;
             }
@@ -52,7 +65,7 @@ impl Gateway {
         if transactions == Some(true) && !self.view(session).await?.ring.groups().contains_key(bucket) {
             self.check_empty(bucket).await?;
         }
-        let set = registry::update_bucket(session, bucket, &changes, transactions).await;
+        let set = registry::update_bucket(session, bucket, &changes, &policy_changes, transactions).await;
         let set = set.map_err(|error| self.registry_failure(error))?;
         let (view, bucket) = match transactions {
             Some(is_enabled) => {
@@ -61,6 +74,25 @@ impl Gateway {
             None => (self.view(session).await?, set),
         };
         Ok(TreeAnswer::BucketSet { epoch: view.ring.epoch, replication: view.cluster.replication, bucket })
+    }
+
+    /// A node of an older release would ignore a policy.
+    async fn check_supported(&self, property: &str, value: &str) -> Result<(), TreeFailure> {
+        let mut policy = BucketPolicy::default();
+        policy.set(property, value).map_err(|error| TreeFailure::Invalid { reason: error.to_string() })?;
+        if policy != BucketPolicy::default()
+            && let Some(redis) = self.redis.get().and_then(Weak::upgrade)
+        {
+            redis.gate.settled().await;
+            if !redis.gate.allows(Feature::Streams) {
+                let reason = format!(
+                    "{property}={value} needs release 0.1.3 on every member; start, upgrade or remove the others, \
+                     then set it again"
+                );
+                return Err(TreeFailure::Invalid { reason });
+            }
+        }
+        Ok(())
     }
 
     async fn view(&self, session: &dyn Session) -> Result<View, TreeFailure> {

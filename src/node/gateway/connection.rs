@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_coordination::api::Session;
 use kv_coordination::tree::{CreateMode, Path, Stat};
-use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
+use kv_wire::tree::{POLICIES, Seen, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -85,6 +85,10 @@ impl GatewayConnection {
         let session = self.gateway.session()?;
         let session = &**session;
         let answer = match request {
+            TreeRequest::Get { path: at, sync } if at == POLICIES => {
+                self.sync_if(session, sync).await?;
+                return self.gateway.policies(session).await;
+            }
             TreeRequest::Get { path: at, sync } => {
                 let at = path(&at)?;
                 self.sync_if(session, sync).await?;

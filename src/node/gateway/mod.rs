@@ -21,7 +21,7 @@ mod tests;
 mod users;
 mod watching;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 pub use connection::GatewayConnection;
 pub use knowledge::{Knowledge, Registry};
@@ -45,6 +45,7 @@ pub struct Gateway {
     status: SharedStatus,
     admission: Arc<Admission>,
     pub(crate) groups: OnceLock<GroupsHandle>,
+    pub(crate) redis: OnceLock<Weak<crate::redis::RedisState>>,
     wall_ms: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 
@@ -62,6 +63,7 @@ impl Gateway {
             status,
             admission: Admission::new(REQUESTS_MAX),
             groups: OnceLock::new(),
+            redis: OnceLock::new(),
             wall_ms: Box::new(wall_ms),
         })
     }

@@ -210,7 +210,9 @@ impl Watcher {
                 self.published = Some(epoch);
             }
             if !std::mem::replace(&mut self.compared, true) {
-                registry::differences(&view, &parts.config.cluster).iter().for_each(|told| log::warn!("{told}"));
+                let mut differences = registry::differences(&view, &parts.config.cluster);
+                differences.extend(registry::policy_differences(&view, parts.env.configured_policies()));
+                differences.iter().for_each(|told| log::warn!("{told}"));
             }
             parts.listener.seen(&view);
             if self.adopted != Some(epoch) && !mutant!(AcknowledgeWithWritesInFlight) {
