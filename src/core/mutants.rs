@@ -140,6 +140,9 @@ pub enum Mutant {
     /// A checkpoint includes changes that are not committed.
     #[cfg(feature = "mutants")]
     CheckpointAheadOfLog,
+    /// A replica that a higher replication factor adds is read before its transfer.
+    #[cfg(feature = "mutants")]
+    ReadAddedReplicaEarly,
 }
 
 #[cfg(feature = "mutants")]

@@ -2,6 +2,9 @@
 //!
 //! The coordinator asks every live primary. Each grant carries the replica's object, so a granted claim is also a
 //! quorum read. [`crate::version::fence`] is the replica's side.
+//!
+//! A transfer copies objects but not promises. While the replication factor changes, a majority of the other set of
+//! primaries must therefore grant the claim too.
 
 use bytes::Bytes;
 
@@ -19,6 +22,12 @@ enum Vote {
     Failed,
 }
 
+impl Vote {
+    fn counts(&self) -> bool {
+        matches!(self, Vote::Granted { leased: true, .. })
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub enum ClaimOutcome {
     Granted,
@@ -32,7 +41,11 @@ pub struct ClaimMachine {
     coordinator: StoreId,
     needed: u8,
     conflict: Conflict,
+    /// The first `readable` are those of the primaries that serve reads.
     votes: Vec<(StoreId, Vote)>,
+    readable: usize,
+    /// A second set in which the claim needs a majority, or empty.
+    others: Vec<StoreId>,
     waits_for_all: bool,
     merged: Option<Object>,
 }
@@ -41,7 +54,26 @@ impl ClaimMachine {
     pub fn new(coordinator: StoreId, primaries: &[StoreId], needed: u8, conflict: Conflict, live: Live) -> Self {
         let vote = |&store: &StoreId| (store, if live(store) { Vote::Pending } else { Vote::Failed });
         let votes = primaries.iter().map(vote).collect();
-        ClaimMachine { coordinator, needed, conflict, votes, waits_for_all: false, merged: None }
+        ClaimMachine {
+            coordinator,
+            needed,
+            conflict,
+            votes,
+            readable: primaries.len(),
+            others: vec![],
+            waits_for_all: false,
+            merged: None,
+        }
+    }
+
+    /// Also requires the promises of a majority of `others`. Their objects are not read.
+    pub fn include(&mut self, others: &[StoreId], live: Live) {
+        for &store in others {
+            if self.votes.iter().all(|(known, _)| *known != store) {
+                self.votes.push((store, if live(store) { Vote::Pending } else { Vote::Failed }));
+            }
+        }
+        self.others = others.to_vec();
     }
 
     /// Sets whether a claim that has its quorum still waits for the remaining primaries.
@@ -57,6 +89,7 @@ impl ClaimMachine {
         if self.pending().all(|store| store != from) {
             return Ok(());
         }
+        let object = object.filter(|_| self.votes[..self.readable].iter().any(|(store, _)| *store == from));
         if let Some(bytes) = object.as_ref().filter(|_| self.objects().all(|(_, known)| *known != object)) {
             let mut theirs = Object::decode(bytes)?;
             theirs.settle(self.conflict);
@@ -79,11 +112,12 @@ impl ClaimMachine {
 
     /// `None` while outstanding votes can change the outcome.
     pub fn outcome(&self) -> Option<ClaimOutcome> {
-        let (granted, pending, needed) = (self.leased(), self.pending().count(), usize::from(self.needed));
+        let is_possible = self.has_quorums(|vote| vote.counts() || *vote == Vote::Pending);
         // The coordinator's replica mints the write, so the claim is useless without it.
         let is_open = |vote: &Vote| matches!(vote, Vote::Pending | Vote::Granted { .. });
-        if self.voters(is_open).any(|store| store == self.coordinator) && granted + pending >= needed {
-            return (granted >= needed && (pending == 0 || !self.waits_for_all)).then_some(ClaimOutcome::Granted);
+        if self.voters(is_open).any(|store| store == self.coordinator) && is_possible {
+            let waits = self.waits_for_all && self.pending().next().is_some();
+            return (self.has_quorums(Vote::counts) && !waits).then_some(ClaimOutcome::Granted);
         }
         let refusals = self.votes.iter().filter_map(|(_, vote)| match vote {
             Vote::Refused { ballot } => Some(*ballot),
@@ -93,11 +127,16 @@ impl ClaimMachine {
     }
 
     pub fn shortfall(&self, timed_out: bool) -> Shortfall {
+        let (promised, majority) = (self.among_others(Vote::counts), self.others.len() / 2 + 1);
+        let (needed, got, leased) = match !self.others.is_empty() && promised < majority {
+            true => (majority as u8, promised, promised),
+            false => (self.needed, self.objects().count(), self.among_readable(Vote::counts)),
+        };
         Shortfall {
-            needed: self.needed,
-            got: self.objects().count() as u8,
-            primaries_needed: self.needed,
-            primaries_got: self.leased() as u8,
+            needed,
+            got: got as u8,
+            primaries_needed: needed,
+            primaries_got: leased as u8,
             missing: self.voters(|vote| *vote == Vote::Failed || timed_out && *vote == Vote::Pending).collect(),
             unleased: self.voters(|vote| matches!(vote, Vote::Granted { leased: false, .. })).collect(),
             applied: false,
@@ -112,19 +151,28 @@ impl ClaimMachine {
 
     /// Whether every primary granted the claim, so that none can hold a write that [`Self::merged`] lacks.
     pub fn is_complete(&self) -> bool {
-        self.leased() == self.votes.len()
+        self.among_readable(Vote::counts) == self.votes.len()
     }
 
     /// The replicas that granted the claim, each with its encoded object.
     pub fn objects(&self) -> impl Iterator<Item = (StoreId, &Option<Bytes>)> + Clone {
-        self.votes.iter().filter_map(|(store, vote)| match vote {
+        self.votes[..self.readable].iter().filter_map(|(store, vote)| match vote {
             Vote::Granted { object, .. } => Some((*store, object)),
             _ => None,
         })
     }
 
-    fn leased(&self) -> usize {
-        self.voters(|vote| matches!(vote, Vote::Granted { leased: true, .. })).count()
+    fn has_quorums(&self, counts: impl Fn(&Vote) -> bool) -> bool {
+        self.among_readable(&counts) >= self.needed.into()
+            && (self.others.is_empty() || self.among_others(&counts) > self.others.len() / 2)
+    }
+
+    fn among_readable(&self, counts: impl Fn(&Vote) -> bool) -> usize {
+        self.votes[..self.readable].iter().filter(|(_, vote)| counts(vote)).count()
+    }
+
+    fn among_others(&self, counts: impl Fn(&Vote) -> bool) -> usize {
+        self.voters(counts).filter(|store| self.others.contains(store)).count()
     }
 
     fn voters(&self, matches: impl Fn(&Vote) -> bool) -> impl Iterator<Item = StoreId> {
@@ -185,5 +233,19 @@ mod tests {
         assert_eq!(machine.outcome(), None);
         machine.on_granted(C, None, true).unwrap();
         assert_eq!((machine.outcome(), machine.is_complete()), (Some(ClaimOutcome::Granted), true));
+    }
+
+    #[test]
+    fn a_second_set_promises_but_is_not_read() {
+        let six = [1, 2, 3, 4, 5, 6].map(StoreId);
+        for (grants, read) in [(&[1, 2, 3, 4][..], 3), (&[1, 4, 5, 6, 2], 2)] {
+            let mut claim = ClaimMachine::new(six[0], &six[..3], 2, Conflict::default(), &|_| true);
+            claim.include(&six, &|_| true);
+            for store in grants {
+                assert_eq!(claim.outcome(), None);
+                claim.on_granted(StoreId(*store), None, true).unwrap();
+            }
+            assert_eq!((claim.outcome(), claim.objects().count()), (Some(ClaimOutcome::Granted), read));
+        }
     }
 }

@@ -15,6 +15,7 @@ use super::tally::{Tally, Verdict};
 use crate::bucket::{Bucket, Conflict};
 use crate::id::StoreId;
 use crate::request::Options;
+use crate::ring::Route;
 use crate::version::{Malformed, Object};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -93,6 +94,9 @@ pub struct ReadMachine {
     /// primary, which may be the only live one that has the latest write.
     #[doc(hidden)]
     pub prefers_primaries: bool,
+    /// The most primaries to use after the replication factor has risen.
+    #[doc(hidden)]
+    pub n_max: u8,
     contacts: Vec<Contact>,
     /// Live primaries that have not been contacted yet.
     next: VecDeque<StoreId>,
@@ -118,6 +122,7 @@ impl ReadMachine {
             conflict,
             not_found: NotFound::default(),
             prefers_primaries: false,
+            n_max: sizes.n,
             contacts: Vec::with_capacity(sizes.needed.into()),
             next: live.into(),
             spare: if sizes.sloppy { fallbacks.into() } else { VecDeque::new() },
@@ -140,10 +145,17 @@ impl ReadMachine {
         ReadMachine { not_found, ..self }
     }
 
+    /// Adapts the sizes to a new route. [`ReadMachine::restart`] must follow.
+    #[doc(hidden)]
+    pub fn resize(&mut self, from: &Route, to: &Route) {
+        self.sizes = self.sizes.for_list(from.owners.len(), to.owners.len(), self.n_max);
+    }
+
     /// Starts the read again after a ring change. Replies from the old primaries are discarded.
     pub fn restart(&self, candidates: Candidates) -> Result<(ReadMachine, Vec<ReadAction>), Shortfall> {
         let (machine, actions) = ReadMachine::start(self.sizes, self.conflict, candidates)?;
-        Ok((ReadMachine { not_found: self.not_found, prefers_primaries: self.prefers_primaries, ..machine }, actions))
+        let ReadMachine { not_found, prefers_primaries, n_max, .. } = *self;
+        Ok((ReadMachine { not_found, prefers_primaries, n_max, ..machine }, actions))
     }
 
     /// `from` replied with its encoded object; `leased` if it held a lease. If the object is malformed, the caller must

@@ -1,6 +1,6 @@
 //! Resolves a request's options and its bucket's defaults to quorum sizes.
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, QuorumSize};
 use crate::request::{Failure, Options};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,6 +21,37 @@ impl QuorumSizes {
     pub fn is_strict(&self) -> bool {
         self.primaries > 0
     }
+
+    /// The corresponding sizes for `n` primaries. All stays all and a majority stays a majority, so quorums that are
+    /// given by name overlap under any replication factor. Other numbers stay, as far as `n` allows.
+    #[must_use]
+    pub fn resized(self, n: u8) -> QuorumSizes {
+        let primaries = resize(self.primaries, self.n, n);
+        QuorumSizes { n, needed: resize(self.needed, self.n, n).max(primaries), primaries, ..self }
+    }
+
+    /// The sizes for a list of `to` primaries, if these are for a list of `from`.
+    #[inline]
+    pub(super) fn for_list(self, from: usize, to: usize, n_max: u8) -> QuorumSizes {
+        if from == to { self } else { self.resized(to.min(n_max.into()) as u8) }
+    }
+}
+
+/// `size` out of `n`, by name if it is all or the smallest majority.
+pub fn named(size: u8, n: u8) -> QuorumSize {
+    [QuorumSize::All, QuorumSize::Quorum].into_iter().find(|name| name.of(n) == size).unwrap_or(size.into())
+}
+
+/// One size of [`QuorumSizes::resized`].
+pub fn resize(size: u8, from: u8, to: u8) -> u8 {
+    let least = if size > from / 2 { QuorumSize::Quorum.of(to) } else { 0 };
+    named(size, from).of(to).min(to).max(least)
+}
+
+/// How many primaries of any list a request may use. Unlike N, this does not depend on the replication factor.
+#[inline]
+pub fn n_max(options: &Options, bucket: &Bucket) -> u8 {
+    options.n.or(bucket.n).unwrap_or(u8::MAX)
 }
 
 /// Fails if the sizes are impossible with this replication factor.
@@ -112,5 +143,18 @@ mod tests {
             refused(Options { n: Some(4), ..Options::default() }),
             "n=4, but the bucket keeps 3 replicas; a request may only lower n"
         );
+    }
+
+    #[test]
+    fn resizing_keeps_majorities_and_all() {
+        for (from, to) in (1..10).flat_map(|from| (1..10).map(move |to| (from, to))) {
+            assert_eq!((resize(0, from, to), resize(from, from, to)), (0, to));
+            for size in 1..=from {
+                let resized = resize(size, from, to);
+                assert!((1..=to).contains(&resized) && (size <= from / 2 || resized > to / 2));
+                assert_eq!(resize(size, from, from), size);
+            }
+        }
+        assert_eq!([resize(1, 3, 6), resize(2, 3, 6), resize(4, 6, 3), resize(2, 6, 3)], [1, 4, 2, 2]);
     }
 }

@@ -8,17 +8,18 @@
 //!
 //! During a rebalance a key has two sets of primaries: the one that serves reads, and the other one. The write needs W
 //! and PW in both, so that later reads see it whichever set they use. A primary in both sets has one share that counts
-//! in each, also when a fallback holds it.
+//! in each, also when a fallback holds it. If the replication factor changes, each set has its own sizes.
 //!
 //! If the ring changes in flight, [`WriteMachine::rebase`] reassigns the shares and keeps the dot.
 
 use std::sync::Arc;
 
 use super::Shortfall;
-use super::size::QuorumSizes;
+use super::size::{QuorumSizes, named};
 use super::tally::{Tally, Verdict};
 use crate::id::StoreId;
 use crate::mutant;
+use crate::request::Options;
 use crate::ring::Route;
 
 /// What the coordinator does next. A `hint` is the primary for which the receiving store is a fallback.
@@ -77,6 +78,9 @@ pub type Live<'a> = &'a dyn Fn(StoreId) -> bool;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteMachine {
     sizes: QuorumSizes,
+    /// The length of the list of primaries that `sizes` are for. `None` if they apply to any.
+    listed: Option<usize>,
+    n_max: u8,
     route: Arc<Route>,
     coordinator: StoreId,
     shares: Vec<Share>,
@@ -99,9 +103,34 @@ impl WriteMachine {
         coordinator: StoreId,
         live: Live,
     ) -> Result<(WriteMachine, Vec<WriteAction>), Shortfall> {
-        let shares = shares(&route, sizes.n);
+        WriteMachine::plan(None, sizes, route, coordinator, live)
+    }
+
+    /// Like [`WriteMachine::start`], but resizes the quorums for a set of another size, up to `n_max` primaries.
+    #[doc(hidden)]
+    pub fn start_up_to(
+        n_max: u8,
+        sizes: QuorumSizes,
+        route: Arc<Route>,
+        coordinator: StoreId,
+        live: Live,
+    ) -> Result<(WriteMachine, Vec<WriteAction>), Shortfall> {
+        WriteMachine::plan(Some(n_max), sizes, route, coordinator, live)
+    }
+
+    fn plan(
+        n_max: Option<u8>,
+        sizes: QuorumSizes,
+        route: Arc<Route>,
+        coordinator: StoreId,
+        live: Live,
+    ) -> Result<(WriteMachine, Vec<WriteAction>), Shortfall> {
+        let (listed, n_max) = (n_max.map(|_| route.owners.len()), n_max.unwrap_or(sizes.n));
+        let shares = shares(&route, n_max);
         let mut machine = WriteMachine {
             sizes,
+            listed,
+            n_max,
             route,
             coordinator,
             shares,
@@ -127,7 +156,7 @@ impl WriteMachine {
     /// Continues along a newer route with the same dot. Copies on the new primaries or their fallbacks still count, and
     /// the other holders are sent the object again. The caller must discard replies to earlier sends.
     pub fn rebase(&mut self, route: Arc<Route>, live: Live) -> Vec<WriteAction> {
-        let n = self.sizes.n;
+        let n = self.n_max;
         let before = std::mem::replace(&mut self.shares, shares(&route, n));
         (self.route, self.next_fallback) = (route, 0);
         for share in &mut self.shares {
@@ -155,7 +184,7 @@ impl WriteMachine {
 
     /// A coordinating fallback takes the share of the first primary that is down, or of the last one if all are up.
     fn take_a_share(&mut self, live: Live) {
-        if !self.sizes.sloppy || self.route.is_owner(self.coordinator, self.sizes.n) {
+        if !self.sizes.sloppy || self.route.is_owner(self.coordinator, self.n_max) {
             return;
         }
         let last = self.shares.len().saturating_sub(1);
@@ -222,8 +251,25 @@ impl WriteMachine {
         self.sizes.is_strict()
     }
 
+    /// The sizes for the primaries that serve reads.
     pub fn sizes(&self) -> QuorumSizes {
-        self.sizes
+        self.sizes_of(Set::Owners)
+    }
+
+    /// Options that give another write the same quorums, even if the replication factor changes before it starts.
+    #[doc(hidden)]
+    pub fn options(&self) -> Options {
+        let QuorumSizes { n, needed, primaries, sloppy } = self.sizes();
+        let (w, pw) = (Some(named(needed, n)), Some(named(primaries, n)));
+        Options { n: (n == self.n_max).then_some(n), w, pw, sloppy: Some(sloppy), ..Options::default() }
+    }
+
+    fn sizes_of(&self, set: Set) -> QuorumSizes {
+        let list = match set {
+            Set::Owners => &self.route.owners,
+            Set::Others => &self.route.others,
+        };
+        self.listed.map_or(self.sizes, |listed| self.sizes.for_list(listed, list.len(), self.n_max))
     }
 
     /// The stores that have persisted the write.
@@ -234,7 +280,7 @@ impl WriteMachine {
     /// Passes share `i` to the next live fallback that has none, or marks it as failed.
     fn pass_on(&mut self, i: usize, live: Live) {
         let is_free = |store: StoreId| store != self.coordinator && self.shares.iter().all(|s| s.holder != store);
-        let mut rest = self.route.fallbacks(self.sizes.n).enumerate().skip(self.next_fallback);
+        let mut rest = self.route.fallbacks(self.n_max).enumerate().skip(self.next_fallback);
         match rest.find(|&(_, store)| self.sizes.sloppy && is_free(store) && live(store)) {
             Some((at, holder)) => (self.shares[i].holder, self.next_fallback) = (holder, at + 1),
             None => self.shares[i].state = State::Failed,
@@ -263,8 +309,8 @@ impl WriteMachine {
         if !self.prefers_primaries || self.shares.iter().all(|share| share.hint().is_none()) {
             return false;
         }
-        let half = usize::from(self.sizes.n / 2);
         self.sets().any(|set| {
+            let half = usize::from(self.sizes_of(set).n / 2);
             let primaries = || self.shares_of(set).filter(|s| s.hint().is_none() && s.state != State::Failed);
             primaries().count() > half && primaries().filter(|s| s.is_stored()).count() <= half
         })
@@ -279,8 +325,8 @@ impl WriteMachine {
 
     fn shares_of(&self, set: Set) -> impl Iterator<Item = &Share> {
         let members = match set {
-            Set::Owners => self.route.owners(self.sizes.n),
-            Set::Others => self.route.others(self.sizes.n),
+            Set::Owners => self.route.owners(self.n_max),
+            Set::Others => self.route.others(self.n_max),
         };
         let is_only_set = self.route.others.is_empty();
         self.shares.iter().filter(move |s| is_only_set || members.contains(&s.owner))
@@ -288,7 +334,8 @@ impl WriteMachine {
 
     /// The stored shares of a set, and the verdict with those that are outstanding.
     fn tally(&self, set: Set) -> (Tally, Verdict) {
-        let (mut tally, mut open, mut primaries_open) = (Tally::new(self.sizes.needed, self.sizes.primaries), 0, 0);
+        let sizes = self.sizes_of(set);
+        let (mut tally, mut open, mut primaries_open) = (Tally::new(sizes.needed, sizes.primaries), 0, 0);
         for share in self.shares_of(set) {
             let is_primary = share.holder == share.owner;
             match share.state {

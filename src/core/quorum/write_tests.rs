@@ -481,3 +481,27 @@ fn an_ordered_write_waits_for_a_live_primary_although_a_fallback_has_answered() 
     assert_eq!(machine.clone().on_failed(slow, &live), success);
     assert_eq!(machine.on_deadline(), success);
 }
+
+#[test]
+fn each_set_has_its_own_majority() {
+    let stores = |count| Vec::from_iter((1..=count).map(StoreId));
+    let route = |(owners, others)| Arc::new(Route { owners: stores(owners), others: stores(others), ..at_rest() });
+    // The list lengths at the start and after a ring change, and the stores that it takes to acknowledge the write.
+    for (n_max, first, then, holders) in [
+        (u8::MAX, (3, 6), (3, 6), &[1, 2, 3, 4][..]),
+        (u8::MAX, (3, 6), (3, 6), &[1, 4, 5, 6, 2]),
+        (u8::MAX, (6, 3), (6, 3), &[1, 4, 5, 6, 2]),
+        (u8::MAX, (3, 0), (6, 0), &[1, 2, 5, 6]),
+        (u8::MAX, (6, 0), (3, 0), &[1, 2]),
+        (3, (3, 0), (3, 6), &[1, 2]),
+    ] {
+        let n = first.0 as u8;
+        let sizes = QuorumSizes { n, needed: n / 2 + 1, primaries: n / 2 + 1, sloppy: false };
+        let (mut write, _) = WriteMachine::start_up_to(n_max, sizes, route(first), StoreId(1), &|_| true).unwrap();
+        write.on_minted();
+        write.rebase(route(then), &|_| true);
+        let answered =
+            holders.iter().find(|store| write.on_stored(StoreId(**store), true) == [WriteAction::Answer(Ok(()))]);
+        assert_eq!(answered, holders.last(), "{first:?}, {then:?}");
+    }
+}

@@ -67,7 +67,7 @@ pub enum StandIn {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ring {
     pub epoch: Epoch,
-    /// The replication factor.
+    /// The replication factor. While a rebalance changes it, the lower of the old and the new one.
     pub replication: u8,
     /// Sorted by store.
     members: Vec<Member>,
@@ -132,6 +132,12 @@ impl Ring {
 
     pub fn partition_of(&self, key: &Key) -> Partition {
         key.token().partition(self.partitions())
+    }
+
+    /// The replication factor that a partition's quorums refer to. It changes when reads switch to new primaries.
+    #[inline]
+    pub fn replication_of(&self, partition: Partition) -> u8 {
+        self.replication.max(self.numbered(partition).owners.len() as u8)
     }
 
     /// The primaries that serve reads, in preference order.

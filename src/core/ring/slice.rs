@@ -63,6 +63,11 @@ impl<M> Slice<M> {
         self.motion.as_ref().map_or(&[], Motion::others)
     }
 
+    /// Whether the partition is pending to fewer primaries than it has.
+    pub(crate) fn is_shrinking(&self) -> bool {
+        matches!(&self.motion, Some(Motion::Pending(others)) if others.len() < self.owners.len())
+    }
+
     /// Every member that the slice mentions, possibly with duplicates.
     pub fn named(&self) -> impl Iterator<Item = &M> {
         self.owners.iter().chain(self.others()).chain(&self.draining)

@@ -4,10 +4,14 @@
 //! acknowledged. It copies from the predecessor if possible. Otherwise it copies from all other primaries, because it
 //! is unknown which of them also acknowledged each write. A permanently lost store is not waited for, and data that
 //! only it had is gone. An empty set of sources never completes a transfer to a store that has no copy.
+//!
+//! If the list gets shorter, each remaining primary inherits the role of all others, and copies from all of them. It
+//! can do without one departing primary that is not usable, just as a new primary can do without its predecessor.
 
 use std::collections::BTreeSet;
 
 use crate::id::StoreId;
+use crate::mutant;
 use crate::ring::{Motion, Slice};
 
 /// Whether a store can be a source.
@@ -36,12 +40,16 @@ pub enum Sources {
 pub fn arrival_place(slice: &Slice, store: StoreId) -> Option<usize> {
     let Some(Motion::Pending(arriving)) = &slice.motion else { return None };
     let place = arriving.iter().position(|&member| member == store)?;
-    (slice.owners.get(place) != Some(&store)).then_some(place)
+    (slice.owners.get(place) != Some(&store) || slice.is_shrinking()).then_some(place)
 }
 
 /// The sources for `store`, which is moving into position `place`.
 pub fn sources(slice: &Slice, store: StoreId, place: usize, condition: impl Fn(StoreId) -> Condition) -> Sources {
-    let predecessor = predecessor(slice, store, place);
+    let is_unusable = |owner: &StoreId| matches!(condition(*owner), Condition::Down | Condition::NeedsSync);
+    let predecessor = match slice.is_shrinking() {
+        true => slice.owners.iter().copied().filter(is_unusable).find(|owner| !slice.others().contains(owner)),
+        false => predecessor(slice, store, place),
+    };
     if let Some(predecessor) = predecessor
         && condition(predecessor) == Condition::Good
     {
@@ -73,7 +81,9 @@ pub fn has_arrived(
     is_lost: impl Fn(StoreId) -> bool,
 ) -> bool {
     let predecessor = predecessor(slice, store, place);
-    if predecessor.is_some_and(|owner| done.contains(&owner)) {
+    if predecessor.is_some_and(|owner| done.contains(&owner))
+        || place >= slice.owners.len() && mutant!(ReadAddedReplicaEarly)
+    {
         return true;
     }
     // A primary moves up when the list gets shorter. If all others are lost, it already has everything that is left.
@@ -84,9 +94,9 @@ pub fn has_arrived(
     !remaining.is_empty() && remaining.iter().all(|owner| done.contains(owner))
 }
 
-/// The store currently at `place`. A newly added position has none.
+/// The store currently at `place`. A newly added position has none, nor has one of a shorter list.
 fn predecessor(slice: &Slice, store: StoreId, place: usize) -> Option<StoreId> {
-    slice.owners.get(place).copied().filter(|&owner| owner != store)
+    slice.owners.get(place).copied().filter(|&owner| owner != store && !slice.is_shrinking())
 }
 
 fn remaining(
@@ -187,5 +197,20 @@ mod tests {
         };
         assert_eq!([arrived(&[], &[]), arrived(&[1], &[]), arrived(&[3], &[2])], [false; 3]);
         assert_eq!([arrived(&[2], &[]), arrived(&[1, 3], &[2]), arrived(&[1], &[2, 3])], [true; 3]);
+    }
+
+    #[test]
+    fn a_shorter_list_copies_from_all_primaries() {
+        for slice in [pending(&[9, 2, 3, 4], &[9, 2]), pending(&[2, 3, 4, 9], &[2, 9])] {
+            assert_eq!(from(&slice, &[]), Sources::From(stores(&[2, 3, 4])));
+            assert_eq!(from(&slice, &[(4, Down)]), Sources::From(stores(&[2, 3])));
+            assert_eq!(from(&slice, &[(3, Lost), (4, Down)]), Sources::From(stores(&[2])));
+            assert!(matches!(from(&slice, &[(3, Down), (4, Down)]), Sources::Waiting(_)));
+            assert!(matches!(from(&slice, &[(2, NeedsSync)]), Sources::Waiting(_)));
+            let place = arrival_place(&slice, NEW).unwrap();
+            let arrived =
+                |done: &[u128]| has_arrived(&slice, NEW, place, &stores(done).into_iter().collect(), |_| false);
+            assert_eq!([arrived(&[3]), arrived(&[2, 3]), arrived(&[2, 3, 4])], [false, false, true]);
+        }
     }
 }

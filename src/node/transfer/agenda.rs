@@ -146,8 +146,11 @@ impl AgendaInputs<'_> {
             }
         }
         match sources(slice, self.own, place, |store| presence.condition(store, partition)) {
+            Sources::From(sources) if sources.iter().all(|source| done.contains(source)) => ArrivalState::Complete,
             Sources::From(sources) => {
-                let missing = sources.into_iter().filter(|source| !done.contains(source));
+                // A new replication factor makes every primary a source. All but the first send only what differs.
+                let at_once = if slice.others().len() == slice.owners.len() { sources.len() } else { 1 };
+                let missing = sources.into_iter().filter(|source| !done.contains(source)).take(at_once);
                 ArrivalState::From(missing.map(|source| TransferId { partition, since, source }).collect())
             }
             Sources::Waiting(unfit) => {

@@ -48,11 +48,11 @@ fn said(marks: &BTreeMap<StoreId, Marks>, store: StoreId, partition: Partition, 
     marks.get(&store).and_then(|marks| marks.get(&partition)) == Some(&since)
 }
 
-/// For a pending partition, yields each position whose store changes, with the new store and the old one. A store that
-/// moves up because the list got shorter also counts: it has no data for buckets that use only the first positions.
+/// For a pending partition, yields each position whose store changes, with the new store and the old one. If the list
+/// gets shorter, every position counts, because most of a past write's quorum may be among the departing stores.
 pub fn arrivals<M: Copy + PartialEq>(slice: &Slice<M>) -> impl Iterator<Item = (usize, M, Option<M>)> {
     let places = slice.others().iter().enumerate();
     places
         .map(|(place, &store)| (place, store, slice.owners.get(place).copied()))
-        .filter(|(_, s, old)| *old != Some(*s))
+        .filter(|(_, s, old)| *old != Some(*s) || slice.is_shrinking())
 }

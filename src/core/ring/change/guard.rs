@@ -1,7 +1,8 @@
 //! Safety checks for the automatic removal of a node that is down.
 //!
 //! A failure alone never moves data; only a membership change does. A node is removed automatically only if it has been
-//! down long enough, the other primaries of its partitions are live and in sync, and no rebalance is running.
+//! down long enough, the other primaries of its partitions are live and in sync, its zone has no outage, and no
+//! rebalance is running.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +26,8 @@ pub enum Hold {
     NotYet { left_ms: u64 },
     #[error("rebalance {number} is in progress")]
     ChangeRuns { number: u64 },
-    /// Data that only those primaries hold could not be copied.
-    #[error("other primaries of its partitions are down: nodes {}", list(.nodes))]
+    /// Data that only those primaries hold could not be copied, or the node's zone has an outage.
+    #[error("other primaries of its partitions or in its zone are down: nodes {}", list(.nodes))]
     OthersDown { nodes: Vec<NodeId> },
     /// Those primaries may lack data that only this node holds.
     #[error("other primaries of its partitions need repair: nodes {}", list(.nodes))]
@@ -71,6 +72,9 @@ pub fn may_remove(
         let (before, after, replication) = (owners as u8, stay as u8, situation.replication);
         return Err(Hold::Refused(Refusal::FewerOwners { before, after, replication }));
     }
+    if let Some(nodes) = zone_outage(situation, suspect.node) {
+        return Err(Hold::OthersDown { nodes });
+    }
     if suspect.down_ms < after_ms {
         return Err(Hold::NotYet { left_ms: after_ms - suspect.down_ms });
     }
@@ -95,4 +99,16 @@ pub fn may_remove(
         Some(refusal) => Err(Hold::Refused(refusal.clone())),
         None => Ok(plan),
     }
+}
+
+/// The other nodes that are down in the zone of `node`, if the cluster has several zones and at least half of this one
+/// is down. They need not share a partition with it.
+fn zone_outage(situation: &Situation, node: NodeId) -> Option<Vec<NodeId>> {
+    let owners = || situation.parties.iter().filter(|party| party.share() > 0);
+    let zone = &owners().find(|party| party.node == node)?.zone;
+    let (inside, outside): (Vec<_>, Vec<_>) = owners().partition(|party| party.zone == *zone);
+    let others = inside.iter().filter(|party| !party.is_live && party.node != node);
+    let others: BTreeSet<NodeId> = others.map(|party| party.node).collect();
+    let is_outage = !outside.is_empty() && !others.is_empty() && 2 * (others.len() + 1) >= inside.len();
+    is_outage.then(|| others.into_iter().collect())
 }

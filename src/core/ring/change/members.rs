@@ -84,6 +84,7 @@ impl ActionOutcome {
             }
             Action::Remove { node } => self.remove(*node),
             Action::Replace { node, by } => self.replace(*node, *by),
+            Action::Set { .. } if action.as_replication().is_some() => Ok(()),
             Action::Set { node, weight, zone } => {
                 let party = self.member(*node)?;
                 party.weight = weight.unwrap_or(party.weight);

@@ -21,6 +21,11 @@
 //! Primaries that stay keep their positions. If a node returns with a new store, that store is the lost store's *heir*
 //! and replaces it throughout the target. A partition that is already pending is then redirected in the next ring, and
 //! stores that arrive under both targets must report a complete copy again.
+//!
+//! A new *replication factor* is a target with longer or shorter lists. Each set of primaries has its own N and its own
+//! majority ([`QuorumSizes::resized`](crate::quorum::size::QuorumSizes::resized)). An added position copies from all
+//! old primaries, and so does every position of a list that gets shorter. A write is therefore missing on no more
+//! primaries after the switch than before it, and quorums that overlapped still do.
 
 mod action;
 mod advance;

@@ -68,14 +68,16 @@ pub fn plan(situation: &Situation, actions: &[Action]) -> Plan {
     }
     let present: Vec<Vec<StoreId>> = situation.owners.iter().map(|o| inherited(o, &situation.heirs)).collect();
     let swapped: Vec<Vec<StoreId>> = present.iter().map(|owners| inherited(owners, &swaps)).collect();
+    let replication = actions.iter().find_map(Action::as_replication).unwrap_or(situation.replication);
     let only_swaps = actions.iter().all(|action| matches!(action, Action::Replace { .. }));
-    let owners = if only_swaps { Some(swapped.clone()) } else { assigned(situation, &parties, &swapped) };
+    let owners = if only_swaps { Some(swapped.clone()) } else { assigned(replication, &parties, &swapped) };
     let owners = owners.unwrap_or_else(|| {
         refusals.push(Refusal::NoOwners);
         situation.owners.clone()
     });
-    refusals.extend(against(situation, &parties, &owners));
-    if owners == situation.owners && parties == situation.parties && refusals.is_empty() {
+    refusals.extend(against(situation, replication, &parties, &owners));
+    let is_same = owners == situation.owners && parties == situation.parties && replication == situation.replication;
+    if is_same && refusals.is_empty() {
         refusals.push(Refusal::Nothing);
     }
     let nodes = nodes(situation, &parties, &owners);
@@ -83,13 +85,9 @@ pub fn plan(situation: &Situation, actions: &[Action]) -> Plan {
 }
 
 /// The balanced assignment with the fewest moves, or `None` if no member can hold partitions.
-pub(super) fn assigned(
-    situation: &Situation,
-    parties: &[Party],
-    previous: &[Vec<StoreId>],
-) -> Option<Vec<Vec<StoreId>>> {
+pub(super) fn assigned(replication: u8, parties: &[Party], previous: &[Vec<StoreId>]) -> Option<Vec<Vec<StoreId>>> {
     let members: Vec<Member> = parties.iter().map(Party::placed).collect();
-    let mut owners = assign(previous.len() as u32, situation.replication, &members, Some(previous)).ok()?;
+    let mut owners = assign(previous.len() as u32, replication, &members, Some(previous)).ok()?;
     if mutant!(SurvivorsChangePlace) {
         owners.iter_mut().for_each(|owners| owners.sort_unstable());
     }
@@ -97,16 +95,17 @@ pub(super) fn assigned(
 }
 
 /// The refusals that follow from the new assignment.
-fn against(situation: &Situation, parties: &[Party], owners: &[Vec<StoreId>]) -> Vec<Refusal> {
+fn against(situation: &Situation, replication: u8, parties: &[Party], owners: &[Vec<StoreId>]) -> Vec<Refusal> {
     let mut refusals = vec![];
     let fewest = |owners: &[Vec<StoreId>]| owners.iter().map(Vec::len).min().unwrap_or(0) as u8;
     let (before, after) = (fewest(&situation.owners), fewest(owners));
-    let replication = situation.replication;
-    if after < before && after < replication {
+    if after < replication && replication != situation.replication {
+        refusals.push(Refusal::FewerOwners { before: replication, after, replication });
+    } else if after < before && after < replication {
         refusals.push(Refusal::FewerOwners { before, after, replication });
     }
     let (before, after) = (zones(&situation.parties, &situation.owners), zones(parties, owners));
-    if after < before {
+    if after < before.min(replication) {
         refusals.push(Refusal::FewerZones { before, after });
     }
     let live: BTreeSet<StoreId> = parties.iter().filter(|party| party.is_live).map(|party| party.store).collect();

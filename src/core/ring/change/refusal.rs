@@ -24,10 +24,10 @@ pub enum Refusal {
     Alive { node: NodeId },
     #[error("node {node} is down, so it can neither receive nor transfer partitions")]
     Down { node: NodeId },
-    /// The replica count would fall, and end up below the replication factor.
+    /// The replica count would fall below the replication factor, or would not reach a new one.
     #[error("each partition would have {after} replicas instead of {before}; the replication factor is {replication}")]
     FewerOwners {
-        /// The current minimum over all partitions.
+        /// The current minimum over all partitions, or the new replication factor.
         before: u8,
         after: u8,
         replication: u8,
