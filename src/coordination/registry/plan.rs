@@ -60,7 +60,7 @@ pub(super) fn plan(
         down_since_ms: None,
         was: None,
         since_ms: before.filter(|record| record.state == StoreState::Member).map_or(now_ms, |record| record.since_ms),
-        rest: before.map(|record| record.rest.clone()).unwrap_or_default(),
+        rest: before.map(|record| record.rest_after_return(&registered.ring.value, now_ms)).unwrap_or_default(),
     };
     let path = paths::store(store)?;
     match record {

@@ -1,11 +1,14 @@
 //! Operator requests to stage, commit and inspect rebalances. The registry validates them.
 
+use std::sync::Weak;
+
 use kv_coordination::api::Session;
 use kv_coordination::registry::{self, change};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::tree::{TreeAnswer, TreeFailure};
 
 use super::Gateway;
+use crate::redis::Feature;
 
 impl Gateway {
     pub(super) async fn change(
@@ -17,8 +20,17 @@ impl Gateway {
         Ok(TreeAnswer::Change(Box::new(answer)))
     }
 
+    /// Whether every member has started with this release, after which no older one is accepted.
+    fn is_cluster_upgraded(&self) -> bool {
+        self.redis.get().and_then(Weak::upgrade).is_some_and(|redis| redis.gate.allows(Feature::Streams))
+    }
+
     async fn changed(&self, session: &dyn Session, request: ChangeRequest) -> Result<ChangeAnswer, registry::Error> {
         Ok(match request {
+            ChangeRequest::Stage(action) if action.as_replication().is_some() && !self.is_cluster_upgraded() => {
+                let reason = "a new replication factor needs every node to have started with release 0.1.3 or newer";
+                return Err(registry::Error::Invalid { reason: reason.into() });
+            }
             ChangeRequest::Stage(action) => ChangeAnswer::Staged(change::stage(session, action).await?),
             ChangeRequest::Clear => ChangeAnswer::Staged(change::clear(session).await?),
             ChangeRequest::Plan => ChangeAnswer::Plan(change::plan_report(&current(session).await?)),

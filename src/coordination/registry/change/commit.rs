@@ -13,7 +13,7 @@ use super::super::reading::{Versions, read_with_versions};
 use super::super::view::View;
 use super::records::{ChangeRecord, MemberChange, PlanRecord, Terms};
 use super::situation::situation;
-use super::staging;
+use super::{replication, staging};
 use crate::api::Session;
 use crate::tree::{Change, CreateMode};
 
@@ -40,14 +40,19 @@ pub async fn commit(
         if let Some(ours) = tried.take_if(|tried| view.change.as_ref() == Some(tried)) {
             return Ok(ours);
         }
-        let change = committed(&view, version, force, through, now_ms)?;
+        let mut change = committed(&view, version, force, through, now_ms)?;
+        let lowered = replication::begin(&view, &mut change)?;
         let staged = versions.plan.clone().map(|stat| staging::of(&view, stat));
         let nothing = PlanRecord { actions: vec![], ..view.staged.record.clone() };
-        let writes = vec![
-            written(&change, &versions)?,
-            staging::replaced(&nothing, staged.as_ref())?,
-            Change::Check { path: paths::path(paths::RING)?, expected: Some(versions.ring.version) },
-        ];
+        let mut writes = vec![written(&change, &versions)?, staging::replaced(&nothing, staged.as_ref())?];
+        if let Some(cluster) = lowered {
+            let mut ring = view.ring;
+            ring.epoch.counter += 1;
+            writes.push(access::set(paths::path(paths::RING)?, &ring, &versions.ring)?);
+            writes.push(access::set(paths::path(paths::CLUSTER)?, &cluster, &versions.cluster)?);
+        } else {
+            writes.push(Change::Check { path: paths::path(paths::RING)?, expected: Some(versions.ring.version) });
+        }
         if access::write(session, writes).await? == WriteOutcome::Applied {
             return Ok(change);
         }
@@ -78,7 +83,7 @@ fn committed(
     }
     let forward = situation(view, Direction::Forward);
     let plan = change::plan(&forward, actions);
-    if plan.refusals.iter().any(|refusal| !force || !refusal.can_be_forced()) {
+    if plan.refusals.iter().any(|refusal| !force || !replication::can_be_forced(view, refusal)) {
         return Err(ChangeFailure::Refused(plan.refusals));
     }
     Ok(match view.running() {

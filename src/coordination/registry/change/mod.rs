@@ -30,6 +30,7 @@ mod marks;
 mod next;
 mod records;
 mod removal;
+mod replication;
 mod report;
 mod situation;
 mod staging;

@@ -8,14 +8,18 @@ use kv_core::ring::change::{
     copying_goes_on, may_remove,
 };
 
-use super::super::records::{ClusterRecord, RingMember, RingRecord, StoreRecord, StoreState, Was};
+use super::super::records::{ClusterRecord, Rest, RingMember, RingRecord, StoreRecord, StoreState, Was};
 use super::super::view::View;
 use super::commit::begun;
 use super::records::{ChangeRecord, Terms, TransferRecord};
+use super::replication;
 use super::situation::{facts, has_heirs_waiting, inheritances, leaving, situation, target};
 
 /// The most records that one write updates. The rest follow in the next write.
 const RECORDS_MAX: usize = 256;
+
+/// The field of a [`StoreRecord`] with the Unix time at which the node last came back, in a cluster with several zones.
+const RETURNED_MS: &str = "returned_ms";
 
 /// The settings of a rebalance driver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,7 +48,7 @@ pub enum Next {
         change: Box<ChangeRecord>,
         /// The updated records of the departed stores.
         stores: Vec<(StoreId, StoreRecord)>,
-        /// The updated voter list, if a voter departed.
+        /// The updated record, if a voter departed or the replication factor rises.
         cluster: Option<Box<ClusterRecord>>,
     },
     /// Starts an automatic rebalance.
@@ -77,6 +81,17 @@ impl Next {
     }
 }
 
+impl StoreRecord {
+    /// `rest`, with the time of the node's return if it is recorded as down.
+    pub(in super::super) fn rest_after_return(&self, ring: &RingRecord, now_ms: u64) -> Rest {
+        let mut rest = self.rest.clone();
+        if self.down_since_ms.is_some() && ring.members.windows(2).any(|pair| pair[0].zone != pair[1].zone) {
+            rest.insert(RETURNED_MS.into(), now_ms.into());
+        }
+        rest
+    }
+}
+
 /// The members whose recorded liveness is out of date.
 fn noticed(view: &View, now_ms: u64) -> Vec<(StoreId, StoreRecord)> {
     let present = view.ring.members.iter().filter(|member| member.is_present());
@@ -87,7 +102,8 @@ fn noticed(view: &View, now_ms: u64) -> Vec<(StoreId, StoreRecord)> {
             (true, Some(_)) => None,
             _ => return None,
         };
-        Some((member.store, StoreRecord { down_since_ms, ..record.clone() }))
+        let rest = record.rest_after_return(&view.ring, now_ms);
+        Some((member.store, StoreRecord { down_since_ms, rest, ..record.clone() }))
     });
     changed.take(RECORDS_MAX).collect()
 }
@@ -154,16 +170,18 @@ fn end(view: &View, change: &ChangeRecord, now_ms: u64) -> Option<Next> {
             stores.push((member.store, StoreRecord { state, since_ms: now_ms, was, ..record.clone() }));
         }
     }
-    if !gone.is_empty() {
+    let replication = replication::target(view, change.direction);
+    if !gone.is_empty() || replication != view.cluster.replication {
         ring.epoch.counter += 1;
     }
     let change = ChangeRecord { ended_ms: Some(now_ms), ..change.clone() };
-    let cluster = voting_without(view, &gone).map(Box::new);
+    let cluster = ClusterRecord { replication, ..voting_without(view, &gone) };
+    let cluster = (cluster != view.cluster).then(|| cluster.into());
     Some(Next::End { ring, change: change.into(), stores, cluster })
 }
 
-/// Replaces departed voters with live owners. Returns `None` if no voter departed or there is no candidate.
-fn voting_without(view: &View, gone: &[RingMember]) -> Option<ClusterRecord> {
+/// Replaces departed voters with live owners, preferably from the zone with the fewest voters.
+fn voting_without(view: &View, gone: &[RingMember]) -> ClusterRecord {
     let mut cluster = view.cluster.clone();
     let has_gone = |node: NodeId| {
         let is_gone = |member: &&RingMember| gone.iter().any(|gone| gone.store == member.store);
@@ -175,12 +193,14 @@ fn voting_without(view: &View, gone: &[RingMember]) -> Option<ClusterRecord> {
         }
         let owners =
             view.ring.members.iter().filter(|member| member.standing == Standing::Owner && view.is_live(member));
-        let others = owners.map(|member| member.node).filter(|node| !cluster.voters.contains(node) && !has_gone(*node));
-        if let Some(node) = others.min() {
-            cluster.voters[i] = node;
+        let others = owners.filter(|member| !cluster.voters.contains(&member.node) && !has_gone(member.node));
+        let voters = cluster.voters.iter().filter(|node| !has_gone(**node)).filter_map(|node| view.present(*node));
+        let voters_in = |zone: &str| voters.clone().filter(|voter| voter.zone == zone).count();
+        if let Some(member) = others.min_by_key(|member| (voters_in(&member.zone), member.node)) {
+            cluster.voters[i] = member.node;
         }
     }
-    (cluster != view.cluster).then_some(cluster)
+    cluster
 }
 
 /// Starts a rebalance in which replacement stores take over from lost ones.
@@ -232,7 +252,17 @@ pub(super) fn suspects(view: &View, now_ms: u64) -> Vec<(StoreId, Suspect)> {
 pub(super) fn judged(view: &View, situation: &Situation, suspect: Suspect, after_ms: u64) -> Result<Plan, Hold> {
     let unsynced = view.transfers.iter().flat_map(|(store, record)| record.needs_sync.iter().map(|p| (*store, *p)));
     let running = view.running().map(|change| change.number);
+    let after_ms = after_ms.saturating_add(postponement_ms(view, suspect.node).unwrap_or(0));
     may_remove(situation, suspect, &unsynced.collect(), running, after_ms)
+}
+
+/// How long `node` had been down when another node of its zone last came back. Its timer starts again then, because
+/// the nodes of a zone may return from an outage one after another.
+fn postponement_ms(view: &View, node: NodeId) -> Option<u64> {
+    let member = view.present(node)?;
+    let zone = view.ring.members.iter().filter(|other| other.zone == member.zone);
+    let returned_ms = zone.filter_map(|other| view.stores.get(&other.store)?.rest.get(RETURNED_MS)?.as_u64()).max()?;
+    returned_ms.checked_sub(view.stores.get(&member.store)?.down_since_ms?)
 }
 
 fn tidy(view: &View) -> Option<Next> {

@@ -13,6 +13,7 @@ use kv_wire::change::{
 use super::super::view::View;
 use super::next::{judged, suspects};
 use super::records::ChangeRecord;
+use super::replication::can_be_forced;
 use super::situation::{facts, leaving, plan, situation, target};
 
 /// Describes what the staged actions would move. The caller fills in the byte estimates.
@@ -30,7 +31,7 @@ pub fn plan_report(view: &View) -> PlanReport {
         nodes: nodes.into_iter().map(node_report).collect(),
         moved,
         replicas,
-        refusals: refusals.map(|r| RefusalReport { can_be_forced: r.can_be_forced(), refusal: r }).collect(),
+        refusals: refusals.map(|r| RefusalReport { can_be_forced: can_be_forced(view, &r), refusal: r }).collect(),
         running: view.running().map(|change| change.number),
     }
 }

@@ -8,6 +8,7 @@ use kv_core::ring::change::{self, Action, Direction, Facts, Party, Plan, Situati
 use super::super::records::{RingRecord, StoreState};
 use super::super::view::View;
 use super::records::ChangeRecord;
+use super::replication;
 
 /// Plans the staged actions. During a rebalance, the plan starts from that rebalance's target.
 pub fn plan(view: &View) -> Plan {
@@ -72,7 +73,8 @@ pub(super) fn situation(view: &View, direction: Direction) -> Situation {
             is_live: live.get(&member.node) == Some(&member.store),
         }
     });
-    Situation { replication: view.cluster.replication, owners, parties: parties.collect(), heirs: heirs(view) }
+    let replication = replication::target(view, direction);
+    Situation { replication, owners, parties: parties.collect(), heirs: heirs(view) }
 }
 
 /// Maps each lost store to its node's current store.

@@ -9,6 +9,7 @@ use super::super::paths;
 use super::super::reading::read;
 use super::super::view::View;
 use super::records::PlanRecord;
+use super::replication::check_buckets;
 use super::situation::situation;
 use crate::api::Session;
 use crate::tree::{Change, CreateMode, Stat};
@@ -20,9 +21,14 @@ const ACTIONS_MAX: usize = 4096;
 ///
 /// # Errors
 /// [`ChangeFailure::Refused`] if a node is not a member or has the wrong standing for the action.
+/// [`Error::Invalid`] if a bucket's properties rule out a replication factor.
 pub async fn stage(session: &dyn Session, action: Action) -> Result<StagedReport, Error> {
     session.sync().await?;
-    let parties = situation(&read(session).await?, Direction::Forward).parties;
+    let view = read(session).await?;
+    if let Some(factor) = action.as_replication() {
+        check_buckets(&view, factor)?;
+    }
+    let parties = situation(&view, Direction::Forward).parties;
     if let Some(refusal) = change::senseless(&parties, &action) {
         return Err(ChangeFailure::Refused(vec![refusal]).into());
     }

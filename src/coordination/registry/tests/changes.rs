@@ -496,3 +496,78 @@ fn the_largest_ring_in_motion_can_be_kept() {
     let bytes = serde_json::to_vec(&ring).unwrap().len() as u64;
     assert!(bytes < crate::tree::Limits::default().write_bytes_max, "{bytes} bytes");
 }
+
+fn factor(factor: u8) -> Action {
+    Action::replication(factor.try_into().unwrap())
+}
+
+/// The stored replication factor, and the lengths of the lists of primaries.
+fn factors(view: &View) -> (u8, BTreeSet<usize>) {
+    (view.cluster.replication, view.ring.slices.iter().map(|slice| slice.owners.len()).collect())
+}
+
+fn joins_in(zone: &str, nodes: &[u32]) -> Vec<Action> {
+    let join = |node| [Action::Join { node }, Action::Set { node, weight: None, zone: Some(zone.into()) }];
+    nodes.iter().copied().map(n).flat_map(join).collect()
+}
+
+#[tokio::test]
+async fn the_replication_factor_changes_and_is_rolled_back() {
+    let nodes = Nodes::new(6).await;
+    let grow = [joins_in("b", &[4, 5, 6]), vec![factor(6)]].concat();
+    for (actions, from, to) in [(grow, 3, 6), (vec![factor(4)], 6, 4)] {
+        let number = nodes.commit(&actions).await.unwrap().number;
+        nodes.drive().await;
+        nodes.acknowledge().await;
+        assert_eq!(nodes.drive().await, Driven::Nothing, "either direction needs transfers");
+        nodes.work().await;
+        nodes.drive().await;
+        assert_eq!(factors(&nodes.view().await), (u8::min(from, to), [from.into(), to.into()].into()));
+        turn_back(nodes.any(), number).await.unwrap();
+        assert_eq!(factors(&nodes.settle().await), (from, [from.into()].into()));
+        nodes.commit(&actions).await.unwrap();
+        assert_eq!(factors(&nodes.settle().await), (to, [to.into()].into()));
+    }
+}
+
+#[tokio::test]
+async fn a_replication_factor_must_suit_the_nodes_and_buckets() {
+    let nodes = Nodes::new(4).await;
+    let too_few = Refusal::FewerOwners { before: 4, after: 3, replication: 4 };
+    assert_eq!(failure(nodes.commit(&[factor(4)]).await), ChangeFailure::Refused(vec![too_few]));
+    assert_eq!(failure(nodes.commit(&[factor(3)]).await), ChangeFailure::Refused(vec![Refusal::Nothing]));
+    let set = async |property, value| {
+        let mut changes = BucketChanges::default();
+        changes.add(property, value).unwrap();
+        set_bucket(nodes.any(), "b", &changes).await
+    };
+    for (property, value, refused) in [("w", "3", 2), ("w", "2", 4), ("n", "3", 2)] {
+        set(property, value).await.unwrap();
+        let error = stage(nodes.any(), factor(refused)).await.unwrap_err();
+        assert!(error.to_string().contains("bucket 'b' has"), "{error}");
+    }
+    nodes.commit(&[Action::Join { node: n(4) }, factor(4)]).await.unwrap();
+    nodes.drive().await;
+    assert!(set("n", "default").await.unwrap_err().to_string().contains("cannot be raised"));
+}
+
+#[tokio::test]
+async fn a_zone_outage_removes_no_node() {
+    // With one replica in each zone, the nodes of a zone share no partition.
+    let mut nodes = Nodes::new(7).await;
+    nodes.commit(&[joins_in("b", &[4]), joins_in("c", &[5, 6, 7])].concat()).await.unwrap();
+    nodes.settle().await;
+    for node in 5..=7 {
+        nodes.kill(node).await;
+    }
+    nodes.settle().await;
+    for node in [5, 6] {
+        nodes.now_ms += 600_000;
+        assert_eq!(nodes.settle().await.change.unwrap().number, 1);
+        nodes.restart(node, 2).await.unwrap();
+        assert_eq!(nodes.settle().await.change.unwrap().number, 1);
+    }
+    assert_eq!(down_report(&nodes.view().await, nodes.now_ms)[0].hold, Some(Hold::NotYet { left_ms: 60_000 }));
+    nodes.now_ms += 60_000;
+    assert_eq!(nodes.settle().await.change.unwrap().actions, [Action::Remove { node: n(7) }]);
+}
