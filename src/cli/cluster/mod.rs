@@ -1,7 +1,8 @@
 //! `kv-cli cluster`: cluster health and membership changes.
 //!
-//! `join`, `leave`, `remove`, `replace` and `set` stage actions in the coordination service. `plan` previews them,
-//! `commit` starts the rebalance, `watch` follows it and `turn-back` rolls it back. Any node can serve these commands.
+//! `join`, `leave`, `remove`, `replace`, `set` and `replication` stage actions in the coordination service. `plan`
+//! previews them, `commit` starts the rebalance, `watch` follows it and `turn-back` rolls it back. Any node can serve
+//! these commands.
 
 mod auto_remove;
 mod commit;
@@ -12,6 +13,7 @@ mod stage;
 mod status;
 mod stores;
 mod turn_back;
+mod voters;
 mod waits;
 mod watch;
 
@@ -31,6 +33,7 @@ pub enum Cluster {
     Remove(stage::Remove),
     Replace(stage::Replace),
     Set(stage::Set),
+    Replication(stage::Replication),
     Plan(plan::Plan),
     Commit(commit::Commit),
     Clear(stage::Clear),
@@ -38,6 +41,7 @@ pub enum Cluster {
     TurnBack(turn_back::TurnBack),
     AutoRemove(auto_remove::AutoRemove),
     Forget(forget::Forget),
+    Voters(voters::Voters),
 }
 
 impl Cluster {
@@ -50,6 +54,8 @@ impl Cluster {
                 vec![Action::Replace { node: NodeId(node), by: NodeId(by) }]
             }
             Cluster::Set(stage::Set { node, weight, zone }) => vec![Action::Set { node: NodeId(node), weight, zone }],
+            Cluster::Replication(stage::Replication { factor }) => vec![Action::replication(factor)],
+            Cluster::Voters(voters) => return voters.run(connection, output).await,
             Cluster::Status(status) => return status.run(connection, output).await,
             Cluster::Plan(plan) => return plan.run(connection, output).await,
             Cluster::Commit(commit) => return commit.run(connection, output).await,

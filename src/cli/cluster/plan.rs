@@ -2,7 +2,7 @@
 
 use clap::Args;
 use kv_common::advice::remedies;
-use kv_core::ring::change::{Action, Standing};
+use kv_core::ring::change::{Action, Refusal, Standing};
 use kv_wire::change::{NodePlanReport, PlanReport};
 use serde_json::{Value, json};
 
@@ -53,6 +53,9 @@ pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
         output.line("");
         actions.iter().filter_map(|action| inheritance(action, nodes)).for_each(|text| output.line(text));
         output.lines(totals(planned));
+        if actions.iter().any(|action| action.as_replication().is_some()) {
+            output.line("Buckets with their own n keep it, and quorums that are given as numbers stay the same.");
+        }
     }
     if let Some(number) = running {
         output.line("");
@@ -65,7 +68,14 @@ pub fn print(planned: &Preview, cluster: &str, output: &mut Output) {
         let kind = if refusal.can_be_forced { "Rejected" } else { "Impossible" };
         output.line("");
         output.line(format_args!("* {kind}: {}.", refusal.refusal));
-        output.line(format_args!("  {}", remedies::for_refusal(&refusal.refusal, cluster)));
+        let remedy = match &refusal.refusal {
+            Refusal::FewerOwners { after, .. } if !refusal.can_be_forced => format!(
+                "Add nodes in the same plan (`kv-cli{cluster} cluster join`), or stage `kv-cli{cluster} cluster \
+                 replication {after}`."
+            ),
+            other => remedies::for_refusal(other, cluster),
+        };
+        output.line(format_args!("  {remedy}"));
     }
 }
 
@@ -147,6 +157,7 @@ fn totals(planned: &Preview) -> String {
 pub fn as_json(planned: &Preview) -> Value {
     let mut document = json!(planned.plan);
     document["epoch"] = json!(planned.plan.epoch.to_string());
+    document["replication"] = json!(planned.plan.actions.iter().find_map(Action::as_replication));
     document["fewest"] = json!(planned.explanation.as_ref().map(|explanation| explanation.fewest));
     document["unfairness"] = json!(planned.explanation.as_ref().map(|explanation| explanation.unfairness));
     document["bytes"] = json!(planned.bytes(planned.plan.replicas as usize));
@@ -207,7 +218,7 @@ mod tests {
         assert!(text.contains("\n  Add a node in the same plan (`kv-cli -x cluster join`)"), "{text}");
         assert!(!text.contains("starts the rebalance"), "{text}");
         let text = shown(&planned(&[]));
-        let reason = kv_core::ring::change::Refusal::Nothing;
+        let reason = Refusal::Nothing;
         assert!(text.starts_with(&format!("\n* Impossible: {reason}.\n  Stage a change first")), "{text}");
     }
 

@@ -1,6 +1,9 @@
-//! The `kv-cli cluster` commands that edit the staged changes: `join`, `leave`, `remove`, `replace`, `set` and `clear`.
+//! The `kv-cli cluster` commands that edit the staged changes.
+
+use std::num::NonZeroU8;
 
 use clap::Args;
+use clap::builder::TypedValueParser;
 use kv_core::ring::change::Action;
 use kv_wire::change::{ChangeRequest, StagedReport};
 use serde_json::json;
@@ -91,6 +94,7 @@ Examples:
 #[group(id = "what", required = true, multiple = true, args = ["weight", "zone"])]
 pub struct Set {
     /// Node ID
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub node: u32,
     /// Share of the partitions, relative to other nodes' weights
     #[arg(long, value_name = "W", value_parser = clap::value_parser!(u32).range(1..))]
@@ -98,6 +102,24 @@ pub struct Set {
     /// Failure domain, such as a rack or availability zone
     #[arg(long, value_name = "Z")]
     pub zone: Option<String>,
+}
+
+const REPLICATION_HELP: &str = "\
+The cluster needs at least this many nodes with partitions, so stage joins or leaves in the same plan. Buckets with \
+their own n keep it. The quorums `quorum` and `all` follow the new factor, but numbers do not. No data moves until \
+`kv-cli cluster commit`.
+
+Examples:
+  kv-cli cluster replication 5
+  kv-cli cluster join 4 5 6 && kv-cli cluster replication 6";
+
+/// Stage changing the replication factor
+#[derive(Args, Debug)]
+#[command(after_help = REPLICATION_HELP)]
+pub struct Replication {
+    /// Replicas of each partition, from 1 to 255
+    #[arg(value_parser = clap::value_parser!(u8).range(1..).try_map(NonZeroU8::try_from))]
+    pub factor: NonZeroU8,
 }
 
 const CLEAR_HELP: &str = "\

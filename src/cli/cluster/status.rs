@@ -163,6 +163,7 @@ fn under_replicated(report: &ClusterReport) -> String {
                 "Under-replicated: partitions have only {have} of {wanted} primaries, because too few nodes have \
                  partitions. Join another node."
             ),
+            (have, wanted) if have > wanted.into() => "Every partition has all of its primaries.".into(),
             (_, wanted) => format!("Every partition has all {wanted} of its primaries."),
         };
     }

@@ -2,6 +2,8 @@
 
 use kv_client::{Client, ClientError};
 use kv_common::advice::remedies;
+use kv_core::id::NodeId;
+use kv_core::ring::change::Refusal;
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use kv_wire::tree::TreeFailure;
 
@@ -39,9 +41,16 @@ impl RebalanceClient {
     }
 
     pub async fn stage(&self, request: ChangeRequest) -> Result<StagedReport, CliError> {
-        match self.ask(request).await? {
-            ChangeAnswer::Staged(staged) => Ok(staged),
-            _ => Err(CliError::unexpected_response()),
+        let is_factor = matches!(&request, ChangeRequest::Stage(action) if action.as_replication().is_some());
+        // An older node takes the action for one about node 0.
+        let unsupported = ChangeFailure::Refused(vec![Refusal::Unknown { node: NodeId(0) }]);
+        match self.client.change(request).await {
+            Ok(ChangeAnswer::Staged(staged)) => Ok(staged),
+            Ok(_) => Err(CliError::unexpected_response()),
+            Err(ClientError::Tree(TreeFailure::Change(failure))) if is_factor && failure == unsupported => {
+                Err(CliError::Usage("a new replication factor needs release 0.1.3 or newer on every node".into()))
+            }
+            Err(error) => Err(advised(error, &self.cluster)),
         }
     }
 }
@@ -72,8 +81,7 @@ fn advised(error: ClientError, cluster: &str) -> CliError {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::NodeId;
-    use kv_core::ring::change::{Origin, Refusal};
+    use kv_core::ring::change::Origin;
 
     use super::*;
     use crate::exit::Exit;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::ring::assign::{Explanation, explain};
+use kv_core::ring::change::Action;
 use kv_core::ring::{Member, Ring};
 use kv_wire::change::PlanReport;
 
@@ -40,7 +41,8 @@ pub fn planned(plan: &PlanReport, ring: &Ring) -> Option<Explanation> {
             stands_in: Default::default(),
         })
         .collect();
-    explain(ring.replication, &members, Some(&owners), &then).ok()
+    let replication = plan.actions.iter().find_map(Action::as_replication).unwrap_or(ring.replication);
+    explain(replication, &members, Some(&owners), &then).ok()
 }
 
 /// Explains the assignment that currently serves reads.

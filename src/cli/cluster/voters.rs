@@ -1,0 +1,71 @@
+//! `kv-cli cluster voters`: chooses the voters of the coordination service.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use kv_coordination::registry::{CLUSTER, ClusterRecord};
+use kv_core::id::NodeId;
+use kv_core::ring::change::Standing;
+use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
+use serde_json::json;
+
+use crate::connection::ConnectOptions;
+use crate::exit::{CliError, Exit};
+use crate::output::Output;
+use crate::table::list;
+
+const AFTER_HELP: &str = "\
+Membership changes and strict requests need a majority of the voters. To survive the loss of any zone, choose voters \
+in at least three zones. The change needs no commit: the cluster replaces one voter at a time, and `kv-cli cluster \
+status` shows the current ones.
+
+Examples:
+  kv-cli cluster voters 1 4 7";
+
+/// Choose the nodes that vote in the coordination service
+#[derive(Args, Debug)]
+#[command(after_help = AFTER_HELP)]
+pub struct Voters {
+    /// IDs of 3 or 5 nodes that are up
+    #[arg(required = true, value_name = "NODE")]
+    nodes: Vec<u32>,
+}
+
+impl Voters {
+    pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
+        let voters = Vec::from_iter(BTreeSet::from_iter(self.nodes).into_iter().map(NodeId));
+        let client = connection.connect(None).await?;
+        let TreeAnswer::Node(stored) = client.tree(TreeRequest::Get { path: CLUSTER.into(), sync: true }).await? else {
+            return Err(CliError::unexpected_response());
+        };
+        let Inspection::Cluster(report) = client.inspect_any(Inspect::Cluster).await? else {
+            return Err(CliError::unexpected_response());
+        };
+        check(&voters, &report).map_err(|reason| CliError::Usage(format!("the voters are unchanged: {reason}")))?;
+        let record = serde_json::from_slice(&stored.data).map_err(|_| CliError::unexpected_response())?;
+        let data = json!(ClusterRecord { voters: voters.clone(), ..record }).to_string().into();
+        client.tree(TreeRequest::Set { path: CLUSTER.into(), data, expected: Some(stored.stat.version) }).await?;
+        if output.is_json() {
+            output.json(&json!({ "voters": voters }));
+        } else {
+            output.line(format_args!("the voters become nodes {}", list(&voters)));
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn check(voters: &[NodeId], report: &ClusterReport) -> Result<(), String> {
+    if !matches!(report.service, Some(ServiceReport::Nookeeper(_))) {
+        return Err("this cluster uses an external coordination service".into());
+    }
+    if ![3, 5].contains(&voters.len()) {
+        return Err("name 3 or 5 different nodes".into());
+    }
+    voters.iter().try_for_each(|node| match report.members.iter().find(|member| member.node == *node) {
+        None => Err(format!("node {node} is not a cluster member")),
+        Some(member) if !member.up => Err(format!("node {node} is down")),
+        Some(member) if matches!(member.standing, Standing::Owner | Standing::Guest) => Ok(()),
+        Some(_) => Err(format!("node {node} is leaving the cluster")),
+    })
+}
