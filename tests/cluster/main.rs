@@ -102,6 +102,7 @@ mod readiness;
 mod reaped;
 mod recovered;
 mod repaired;
+mod replication_factor;
 mod resp;
 mod restored;
 mod rolled_back;

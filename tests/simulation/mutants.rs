@@ -23,7 +23,7 @@ const SEARCH: u64 = 200;
 const ENOUGH: usize = 5;
 
 /// The seeds that catch each mutant. There are several where unrelated code changes easily invalidate one.
-const RECORDED: [(Mutant, &[u64]); 57] = [
+const RECORDED: [(Mutant, &[u64]); 58] = [
     (Mutant::AnswerBeforeDurable, &[0]),
     (Mutant::CountWithoutStoring, &[0]),
     (Mutant::DropDot, &[0]),
@@ -50,6 +50,7 @@ const RECORDED: [(Mutant, &[u64]); 57] = [
     (Mutant::WriteQuorumInNewSetOnly, &[2, 3, 4]),
     (Mutant::AcknowledgeWithWritesInFlight, &[2, 16]),
     (Mutant::ReadFromNewOwnersEarly, &[0, 1, 2]),
+    (Mutant::ReadAddedReplicaEarly, &[2, 3]),
     (Mutant::DropBeforeDrained, &[1]),
     (Mutant::LeaveBeforeEmpty, &[37]),
     (Mutant::ReportArrivedEarly, &[3, 7, 8]),
@@ -96,7 +97,7 @@ const TRANSACTIONS: [Mutant; 5] = [
 
 /// A plan that exercises the mutated code. The seed determines the rest.
 fn plan(mutant: Mutant, seed: u64) -> Plan {
-    if Mutant::MOVING.contains(&mutant) {
+    if Mutant::MOVING.contains(&mutant) || mutant == Mutant::ReadAddedReplicaEarly {
         return moving_plan(mutant, seed);
     }
     if let Some(plan) = ordering_plan(mutant, seed) {
@@ -231,6 +232,13 @@ fn moving_plan(mutant: Mutant, seed: u64) -> Plan {
         Mutant::SwitchBeforeProof | Mutant::ReadFromNewOwnersEarly | Mutant::ReportArrivedEarly => {
             plan.deeds = vec![Deed::Replace; 2];
             plan.habits.quorums = Some(READ_ONE);
+            plan.habits.keys = 24;
+        }
+        // The same for a primary that replaces no other.
+        Mutant::ReadAddedReplicaEarly => {
+            plan.deeds = [Deed::RaiseReplication, Deed::LowerReplication].repeat(2);
+            (plan.habits.quorums, plan.habits.names_quorums) = (Some(READ_ONE), true);
+            plan.habits.duration = Duration::from_secs(8);
             plan.habits.keys = 24;
         }
         // The outgoing primary learns late that reads have switched, and alone accepts a write that those reads miss.
@@ -491,6 +499,7 @@ fn every_mutant_is_found() {
         .chain(Mutant::PROGRAMS)
         .chain(Mutant::PLAIN)
         .chain(Mutant::MOVING)
+        .chain([Mutant::ReadAddedReplicaEarly])
         .chain(Mutant::ACCESS)
         .chain(Mutant::ORDERING)
         .chain(Mutant::STRICT_ORDERING)

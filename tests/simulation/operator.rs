@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::num::NonZeroU8;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +28,8 @@ use crate::recorder::Recorder;
 const AGAIN: Duration = Duration::from_millis(300);
 /// A node's default weight.
 const WEIGHT: u32 = 100;
-/// The number of owners that must remain after one is killed.
-const REPLICATION: usize = 3;
+/// The lowest replication factor, which the workloads rely on.
+const REPLICATION_MIN: usize = 3;
 
 /// An operator action. An owner is a member with partitions, and a guest is a member without any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,9 +46,16 @@ pub enum Deed {
     TurnBack,
     /// An owner is killed, then removed.
     Remove,
+    /// The replication factor rises, and guests join. It falls instead if it cannot rise.
+    RaiseReplication,
+    /// The replication factor falls, and an owner may leave. It rises instead if it cannot fall.
+    LowerReplication,
+    /// A change of the replication factor is committed, then rolled back after a delay.
+    TurnBackReplication,
 }
 
 impl Deed {
+    /// The actions that keep the replication factor.
     pub const ALL: [Deed; 6] = [Deed::Join, Deed::Leave, Deed::Replace, Deed::SetWeight, Deed::TurnBack, Deed::Remove];
 }
 
@@ -135,7 +143,8 @@ impl Operator {
             self.tell(format!("wants to {deed:?}"));
             match deed {
                 Deed::Remove => self.kill_and_remove().await,
-                Deed::TurnBack => self.turn_back().await,
+                Deed::TurnBack => self.turn_back(&[Deed::Join, Deed::Leave, Deed::Replace]).await,
+                Deed::TurnBackReplication => self.turn_back(&[Deed::RaiseReplication, Deed::LowerReplication]).await,
                 deed => drop(self.commit(deed).await),
             }
         }
@@ -164,7 +173,7 @@ impl Operator {
             Ok(report) => report,
             Err(error) => return error.into(),
         };
-        match self.actions(deed, &report.nodes) {
+        match self.actions(deed, &report) {
             Some(actions) => self.stage_and_commit(actions).await.unwrap_or_else(Attempt::from),
             None => Attempt::Impossible,
         }
@@ -193,7 +202,8 @@ impl Operator {
     }
 
     /// The actions to stage, or `None` if no suitable node exists.
-    fn actions(&mut self, deed: Deed, nodes: &[NodePlanReport]) -> Option<Vec<Action>> {
+    fn actions(&mut self, deed: Deed, report: &PlanReport) -> Option<Vec<Action>> {
+        let (nodes, factor) = (&report.nodes, replication(report));
         let of = |standing| nodes.iter().filter(move |node| node.is_live && node.standing.0 == standing);
         let guests: Vec<&NodePlanReport> = of(Standing::Guest).collect();
         let owners: Vec<&NodePlanReport> = of(Standing::Owner).collect();
@@ -202,7 +212,7 @@ impl Operator {
         Some(match deed {
             Deed::Join => joins(guest?),
             // With no spare owner, a guest must join in the same change.
-            Deed::Leave if owners.len() <= REPLICATION => [vec![Action::Leave { node: owner }], joins(guest?)].concat(),
+            Deed::Leave if owners.len() <= factor => [vec![Action::Leave { node: owner }], joins(guest?)].concat(),
             Deed::Leave => vec![Action::Leave { node: owner }],
             Deed::Replace => {
                 let by = guest?;
@@ -214,12 +224,24 @@ impl Operator {
                 let weight = *[WEIGHT / 2, WEIGHT, WEIGHT * 3].choose(&mut self.rng)?;
                 vec![Action::Set { node: owner, weight: Some(weight), zone: None }]
             }
-            Deed::TurnBack | Deed::Remove => return None,
+            Deed::RaiseReplication | Deed::LowerReplication => {
+                let members = nodes.iter().filter(|node| matches!(node.standing.0, Standing::Owner | Standing::Guest));
+                let (higher, lower) = (factor + 1..members.count() + 1, REPLICATION_MIN..factor);
+                let rises = lower.is_empty() || deed == Deed::RaiseReplication && !higher.is_empty();
+                let new = *Vec::from_iter(if rises { higher } else { lower }).choose(&mut self.rng)?;
+                let mut actions = vec![Action::replication(NonZeroU8::new(new as u8)?)];
+                let is_combined = self.rng.random_bool(0.5);
+                let joining = new.saturating_sub(owners.len()) + usize::from(is_combined);
+                actions.extend(guests.iter().copied().take(joining).flat_map(joins));
+                actions.extend((is_combined && !rises).then_some(Action::Leave { node: owner }));
+                actions
+            }
+            Deed::TurnBack | Deed::TurnBackReplication | Deed::Remove => return None,
         })
     }
 
-    async fn turn_back(&mut self) {
-        let deed = *[Deed::Join, Deed::Leave, Deed::Replace].choose(&mut self.rng).expect("some");
+    async fn turn_back(&mut self, deeds: &[Deed]) {
+        let deed = *deeds.choose(&mut self.rng).expect("some");
         let Some(number) = self.commit(deed).await else { return };
         let pause = self.rng.random_range(0..1500);
         sleep(Duration::from_millis(pause)).await;
@@ -278,7 +300,7 @@ impl Operator {
                 let is_owner = |node: &&NodePlanReport| node.is_live && node.standing.0 == Standing::Owner;
                 let owners: Vec<&NodePlanReport> = report.nodes.iter().filter(is_owner).collect();
                 let victim = owners.choose(&mut self.rng).copied().cloned();
-                return victim.filter(|_| owners.len() > REPLICATION);
+                return victim.filter(|_| owners.len() > replication(&report));
             }
             sleep(AGAIN).await;
         }
@@ -312,6 +334,12 @@ pub struct OperatorHabits {
     pub returns: bool,
     /// Whether the operator relies on the cluster to remove dead nodes automatically.
     pub is_automatic: bool,
+}
+
+/// The replication factor after the running change, if any.
+fn replication(report: &PlanReport) -> usize {
+    let replicas: u32 = report.nodes.iter().map(|node| node.owned.0).sum();
+    REPLICATION_MIN.max(replicas.div_ceil(report.partitions) as usize)
 }
 
 /// Makes a guest an owner. Also sets its weight, which is zero if it has never been an owner.

@@ -122,6 +122,7 @@ impl Plan {
             characters: Character::USUAL,
             forgetful: forget.is_some(),
             quorums: None,
+            names_quorums: false,
             apart: false,
         };
         let skew_max_ms = if rng.random_bool(0.5) { 0 } else { 500 };
@@ -264,6 +265,21 @@ impl Plan {
             plan.habits.forgetful = true;
         }
         plan
+    }
+
+    /// Makes the operator of any plan change the replication factor in both directions, among its other actions. Adds
+    /// guests to reach five or six nodes.
+    pub fn with_replication_changes(mut self) -> Plan {
+        let mut rng = StdRng::seed_from_u64(self.seed ^ 0x6661_6374_6f72);
+        self.guests = self.guests.max(rng.random_range(5..=6_u32).saturating_sub(self.nodes));
+        let others = std::mem::replace(&mut self.deeds, [Deed::RaiseReplication, Deed::LowerReplication].repeat(2));
+        for deed in others.into_iter().take(2).chain([Deed::TurnBackReplication]) {
+            self.deeds.insert(rng.random_range(1..=self.deeds.len()), deed);
+        }
+        self.operator.pause_max = self.operator.pause_max.min(Duration::from_secs(1));
+        self.habits.duration = self.habits.duration.max(Duration::from_secs(25));
+        self.habits.names_quorums = true;
+        self
     }
 }
 

@@ -31,6 +31,23 @@ fn seeds_pass_while_the_ring_changes() {
     pass(Plan::moving, "seeds_pass_while_the_ring_changes");
 }
 
+/// The replication factor rises and falls. The seed selects the workload.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]
+fn seeds_pass_while_the_replication_factor_changes() {
+    const PLANS: [fn(u64) -> Plan; 7] = [
+        Plan::moving,
+        Plan::all,
+        Plan::counting,
+        Plan::redis_strict,
+        Plan::collections,
+        Plan::merging,
+        Plan::transactions,
+    ];
+    let plan = |seed| PLANS[seed as usize % PLANS.len()](seed).with_replication_changes();
+    pass(plan, "seeds_pass_while_the_replication_factor_changes");
+}
+
 /// Every mechanism against every fault.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimization: `make sim`")]

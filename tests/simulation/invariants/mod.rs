@@ -12,7 +12,7 @@
 //! | [`phantoms`] | P2 | a returned value comes from an earlier put to that key that did not fail, and appears once | RetryPut |
 //! | [`resurrection`] | P2 | no final read returns a value that an acknowledged write surely covered | ReapWithoutAskingAll, MergeOutdated |
 //! | [`dot_uniqueness`] | P2 | a key's dots and writes correspond one to one, and every stored dot was minted | ContinueAfterWipe, ContinueForeignMark, ContinueAfterHandoff |
-//! | [`strict_recency`] | P6 | with PR + PW > N, a read sees every write acknowledged before it started, and nothing that such a write covered | SwitchBeforeProof, SwitchBeforeAcknowledged, RetireBeforeAcknowledged, AcknowledgeWithWritesInFlight, ReadFromNewOwnersEarly, ReportArrivedEarly, ReapUnconditionally |
+//! | [`strict_recency`] | P6 | with PR + PW > N, a read sees every write acknowledged before it started, and nothing that such a write covered | SwitchBeforeProof, SwitchBeforeAcknowledged, RetireBeforeAcknowledged, AcknowledgeWithWritesInFlight, ReadFromNewOwnersEarly, ReadAddedReplicaEarly, ReportArrivedEarly, ReapUnconditionally |
 //! | [`context_monotonicity`] | P6 | a session's reads are monotonic where its quorums guarantee it | |
 //! | [`convergence`] | P7 | at the end, a key's primaries are identical and no other store has a copy | SkipLastLeaf |
 //! | [`quorum_honesty`] | P5 | an acknowledged write was durable on W stores, including PW primaries; a failed write is stored nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
