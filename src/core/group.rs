@@ -52,7 +52,11 @@ pub fn home_partition(bucket: &[u8], partitions: u32) -> Partition {
 }
 
 /// The stores that should be voters, given the slice of the home partition. The group moves while that is pending.
+/// It shrinks only after the switch, because a rollback would leave it with too few voters to serve.
 pub fn target_voters(slice: &Slice, bucket: &Bucket) -> Vec<StoreId> {
-    let stores = if let Some(Motion::Pending(target)) = &slice.motion { target } else { &slice.owners };
+    let stores = match &slice.motion {
+        Some(Motion::Pending(target)) if !slice.is_shrinking() => target,
+        _ => &slice.owners,
+    };
     stores.iter().copied().take(bucket.n.unwrap_or(u8::MAX).into()).collect()
 }

@@ -97,9 +97,11 @@ impl Parameters {
     /// The write options. Acknowledged writes are durable, so W is the largest of `w`, `dw` and `node_confirms`.
     pub fn write(&self, bucket: &Bucket, n: u8) -> Result<Options, HttpError> {
         self.check(n, [self.w, self.pw, self.dw, self.node_confirms])?;
-        let minimum = [self.dw, self.node_confirms].into_iter().flatten().map(|size| size.of(n)).max();
+        // A size keeps its name, because the key has more than `n` replicas during some changes of the factor.
+        let rank = |size: &QuorumSize| (size.of(n), size.of(u8::MAX));
+        let minimum = [self.dw, self.node_confirms].into_iter().flatten().max_by_key(rank);
         let w = match minimum {
-            Some(least) => Some(QuorumSize::Count(self.w.unwrap_or(bucket.w).of(n).max(least))),
+            Some(least) => Some(std::cmp::max_by_key(self.w.unwrap_or(bucket.w), least, rank)),
             None => self.w,
         };
         Ok(Options { w: w.map(at_least_one), pw: self.pw, ..self.common(n) })
@@ -112,7 +114,7 @@ impl Parameters {
     }
 
     fn common(&self, n: u8) -> Options {
-        let n = self.n_val.map(|asked| asked.of(n));
+        let n = self.n_val.filter(|asked| *asked != QuorumSize::All).map(|asked| asked.of(n));
         Options { n, sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() }
     }
 
@@ -165,9 +167,9 @@ mod tests {
     fn dw_and_node_confirms_raise_w() {
         assert_eq!(write("").w, None);
         assert_eq!(write("w=1").w, Some(Count(1)));
-        assert_eq!(write("w=1&dw=quorum").w, Some(Count(2)));
-        assert_eq!(write("w=all&dw=1&node_confirms=2").w, Some(Count(3)));
-        assert_eq!(write("dw=1").w, Some(Count(2)), "the bucket's w stays");
+        assert_eq!(write("w=1&dw=quorum").w, Some(QuorumSize::Quorum));
+        assert_eq!(write("w=all&dw=1&node_confirms=2").w, Some(QuorumSize::All));
+        assert_eq!(write("dw=1").w, Some(QuorumSize::Quorum), "the bucket's w stays");
         assert_eq!((write("w=0").w, write("w=default&pw=one").pw), (Some(One), Some(One)));
     }
 

@@ -222,6 +222,8 @@ impl Observer for Recorder {
 /// Whether the key's writes are not recorded as operations, so that its dots cannot be traced to them.
 fn is_edited(key: &Key) -> bool {
     ["counter", "lock", KEY_PREFIX, expiring::KEY_PREFIX].iter().any(|prefix| key.name.starts_with(prefix.as_bytes()))
+// A pop with an unknown outcome makes the next command write a tombstone.
+|| key.name == crate::collection_workload::requests::ABSENT_KEY
 }
 
 /// The current virtual time. Outside a simulated host, the time of the last event.

@@ -39,6 +39,8 @@ pub struct Habits {
     pub deletes: u32,
     /// Whether a store will lose its data. If so, no write uses W = 1.
     pub forgetful: bool,
+    /// Whether two and three of [`N`] are requested as `quorum` and `all`, which overlap under any replication factor.
+    pub names_quorums: bool,
     /// Overrides the quorums that each key's character would select.
     pub quorums: Option<Quorums>,
     /// Whether each client can reach only one node, however stale. Otherwise all clients prefer the same primary of a
@@ -168,10 +170,18 @@ impl Worker {
         *choice.expect("some")
     }
 
+    fn size(&self, count: u8) -> QuorumSize {
+        match count {
+            2 if self.habits.names_quorums => QuorumSize::Quorum,
+            N if self.habits.names_quorums => QuorumSize::All,
+            _ => QuorumSize::Count(count),
+        }
+    }
+
     async fn get(&mut self, key: &Key, quorums: Quorums) {
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Get);
         let get = self.client.get(&key.name).bucket(&key.bucket);
-        let result = get.r(quorums.r).pr(quorums.pr).sloppy(quorums.sloppy).await;
+        let result = get.r(self.size(quorums.r)).pr(self.size(quorums.pr)).sloppy(quorums.sloppy).await;
         let outcome = match result {
             Ok(read) => {
                 if let Some(context) = read.context {
@@ -196,7 +206,7 @@ impl Worker {
         let (covering, context, blind) = self.covering(key, character);
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Put { write, covering });
         let mut put = self.client.put(&key.name, write.to_value()).bucket(&key.bucket);
-        put = put.w(quorums.w).pw(QuorumSize::Count(quorums.pw)).sloppy(quorums.sloppy);
+        put = put.w(self.size(quorums.w)).pw(self.size(quorums.pw)).sloppy(quorums.sloppy);
         if let Some(context) = &context {
             put = put.context(context);
         }
@@ -219,7 +229,7 @@ impl Worker {
         let covering = seen.as_ref().map_or(Covering::WhatIsHeld, |(answer, _)| Covering::Answer(*answer));
         let operation = self.recorder.invoke(self.id, key, quorums, Call::Delete { write, covering });
         let mut delete = self.client.delete(&key.name).bucket(&key.bucket);
-        delete = delete.w(quorums.w).pw(QuorumSize::Count(quorums.pw)).sloppy(quorums.sloppy);
+        delete = delete.w(self.size(quorums.w)).pw(self.size(quorums.pw)).sloppy(quorums.sloppy);
         if let Some((_, context)) = &seen {
             delete = delete.context(context);
         }

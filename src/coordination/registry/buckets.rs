@@ -238,9 +238,9 @@ pub async fn update_bucket(
     let mut attempts = Attempts::at(paths::RING);
     loop {
         attempts.another()?;
-        let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?.value;
         // Read the ring first: a later bucket update then fails the ring's version check.
         let ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
+        let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?.value;
         let own = access::read::<BucketRecord>(session, &path).await?;
         let before = match &own {
             Some(record) => record.value.properties.clone(),
@@ -262,7 +262,7 @@ pub async fn update_bucket(
         }
         let properties = properties.with_transactions(before.is_transactional() || group.is_some());
         check(name, &properties, cluster.replication)?;
-        let replicas = |bucket: &Bucket| bucket.n.unwrap_or(cluster.replication);
+        let replicas = |bucket: &Bucket| bucket.n.unwrap_or(cluster.replication.max(ring.value.longest_list()));
         if replicas(&properties) > replicas(&before) {
             let (from, to) = (replicas(&before), replicas(&properties));
             let reason = format!(

@@ -86,8 +86,9 @@ impl Reader {
     /// that had a session before that ring was written. A node that registers later loads that ring or a newer one.
     async fn read_once(&mut self, session: &dyn Session) -> Result<Option<(View, Versions)>, Error> {
         let (cluster_path, ring_path) = (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?);
-        let cluster = access::read(session, &cluster_path).await?.ok_or(Error::NotFounded)?;
         let ring = read_if_changed(session, &ring_path, &mut self.ring).await?.ok_or(Error::NotFounded)?;
+        // The replication factor changes in the same write as the ring.
+        let cluster = access::read(session, &cluster_path).await?.ok_or(Error::NotFounded)?;
         let buckets = super::buckets::read_all(session).await?;
         let again = session.exists(&ring_path).await?;
         if again.value.as_ref().is_none_or(|stat| stat.version != ring.stat.version) {

@@ -6,7 +6,7 @@ use super::{NodeState, Source};
 use crate::bucket::{BlindWrite, Buckets, QuorumSize};
 use crate::id::{Epoch, StoreId};
 use crate::mutant;
-use crate::quorum::size::{QuorumSizes, read_sizes, write_sizes};
+use crate::quorum::size::{QuorumSizes, read_sizes, resize, write_sizes};
 use crate::request::{Change, Condition, Edit, Failure, Kind, Operation, Options, Request};
 use crate::ring::{Ring, Route};
 use crate::version::Timestamp;
@@ -99,7 +99,9 @@ impl Path {
             }
         }
         let unordered = if is_plain_write(operation) { Path::Sloppy } else { quorum };
-        let Some(needs) = Requirements::of(node, buckets, ring.replication, routed)? else { return Ok(unordered) };
+        let Some(needs) = Requirements::of(node, buckets, ring.replication_of(route.partition), routed)? else {
+            return Ok(unordered);
+        };
         if let Operation::Put { value, metadata, .. } = operation {
             node.limits().check_value(value, metadata.as_deref())?;
         }
@@ -187,6 +189,17 @@ impl Requirements {
             }
             Operation::Put { .. } | Operation::Delete { .. } | Operation::Merge { .. } => None,
         })
+    }
+
+    /// The requirements for `n` primaries. The replication factor can change while a request is queued.
+    #[inline]
+    pub fn resized(self, n: u8) -> Requirements {
+        if n == self.n {
+            return self;
+        }
+        let merge =
+            self.merge.map(|old| MergeQuorums { read: old.read.resized(n), write: old.write.resized(n), ..old });
+        Requirements { n, r: resize(self.r, self.n, n), w: resize(self.w, self.n, n), merge, ..self }
     }
 
     /// Whether a queued `operation` may use a sloppy quorum when it cannot be ordered.

@@ -11,7 +11,7 @@ use kv_core::key::Key;
 use kv_core::mutant;
 use kv_core::path::{Placement, Source};
 use kv_core::quorum::read::{ReadAction, ReadMachine};
-use kv_core::quorum::size::write_sizes;
+use kv_core::quorum::size::{n_max, write_sizes};
 use kv_core::quorum::write::{WriteAction, WriteMachine};
 use kv_core::request::{Failure, Kind};
 use kv_core::ring::Route;
@@ -126,15 +126,21 @@ impl Operations {
     /// Starts a write here, forwards it, or parks it until a newer ring arrives.
     pub fn start_write(&mut self, view: &RingView, term: Term, header: Header, job: Box<Job>) -> Result<u64, Failure> {
         let (own, bucket) = (self.cluster.store(), view.buckets.get(&header.key.bucket));
-        let sizes = write_sizes(&job.request.options, bucket, view.ring.replication)?;
+        // The quorum of an outdated round may be impossible with the partition's new replication factor.
+        if job.mode.depends_on_read() && job.source.assigned_at() != Some(header.route.since) {
+            return Err(Failure::Moved { epoch: header.route.since });
+        }
+        let sizes = write_sizes(&job.request.options, bucket, view.ring.replication_of(header.route.partition))?;
+        let n_max = n_max(&job.request.options, bucket);
         let content = Content::of(&self.cluster, &job, bucket)?;
         match Placement::choose(&self.cluster, &header.route, sizes, job.source, &job.mode)? {
             Placement::Local => self.cluster.check_lease(view, term, sizes, Kind::Write)?,
             Placement::Remote(targets) => return Ok(self.forward(header, ForwardOp::new(job, targets))),
             Placement::AwaitRing(epoch) => return Ok(self.await_ring(header, job, epoch)),
         }
-        let (mut machine, actions) = WriteMachine::start(sizes, header.route.clone(), own, &self.cluster.live())
-            .map_err(|shortfall| self.cluster.failure(&header, Kind::Write, shortfall))?;
+        let (mut machine, actions) =
+            WriteMachine::start_up_to(n_max, sizes, header.route.clone(), own, &self.cluster.live())
+                .map_err(|shortfall| self.cluster.failure(&header, Kind::Write, shortfall))?;
         machine.prefers_primaries = job.source.is_round();
         let hint = actions.iter().find_map(|action| match action {
             WriteAction::Mint { hint } => *hint,

@@ -6,7 +6,6 @@
 //! above it. This happens only while replicas disagree or when two writes race; other writes pay nothing for it.
 
 use bytes::Bytes;
-use kv_core::bucket::QuorumSize;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
@@ -30,7 +29,7 @@ impl Overtaken {
     pub fn new(
         header: &Header,
         source: Source,
-        sizes: QuorumSizes,
+        options: Options,
         object: &Bytes,
         at: StoreId,
         until: Option<Timestamp>,
@@ -38,7 +37,7 @@ impl Overtaken {
     ) -> Option<Overtaken> {
         let object = Object::decode(object).ok()?;
         let written = object.latest_command().filter(|_| !mutant!(StayOvertaken))?;
-        let mut job = Job::new(request_for(&header.key, written, sizes, now_ms), source.repeated(header.route.since));
+        let mut job = Job::new(request_for(&header.key, written, options, now_ms), source.repeated(header.route.since));
         (job.expires_ms, job.constraints.until) = (written.expires_ms, until);
         let sizes = QuorumSizes { n: 1, needed: 1, primaries: 0, sloppy: false };
         let candidates = Candidates { live: vec![at], ..Candidates::default() };
@@ -62,8 +61,8 @@ impl Overtaken {
 }
 
 /// Reconstructs the request that wrote `sibling`.
-fn request_for(key: &Key, sibling: &Sibling, sizes: QuorumSizes, now_ms: u64) -> Request {
-    let (key, QuorumSizes { n, needed, primaries, sloppy }) = (key.clone(), sizes);
+fn request_for(key: &Key, sibling: &Sibling, options: Options, now_ms: u64) -> Request {
+    let key = key.clone();
     let operation = match &sibling.payload {
         Payload::Value(value) => Operation::Put {
             key,
@@ -75,6 +74,5 @@ fn request_for(key: &Key, sibling: &Sibling, sizes: QuorumSizes, now_ms: u64) ->
         },
         Payload::Tombstone => Operation::Delete { key, context: None },
     };
-    let (w, pw) = (Some(QuorumSize::Count(needed)), Some(QuorumSize::Count(primaries)));
-    Request { operation, options: Options { n: Some(n), w, pw, sloppy: Some(sloppy), ..Options::default() } }
+    Request { operation, options }
 }

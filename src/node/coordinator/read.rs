@@ -7,7 +7,7 @@ use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_core::quorum::age::Reading;
 use kv_core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
-use kv_core::quorum::size::{QuorumSizes, read_sizes};
+use kv_core::quorum::size::{QuorumSizes, n_max, read_sizes};
 use kv_core::quorum::write_back::WriteBack;
 use kv_core::request::{Answer, Failure, Kind, Options, Value};
 use kv_core::ring::{Motion, Route};
@@ -34,12 +34,13 @@ pub fn plan(
     options: &Options,
 ) -> Result<(ReadMachine, Vec<ReadAction>), Failure> {
     let bucket = view.buckets.get(&header.key.bucket);
-    let sizes = read_sizes(options, bucket, view.ring.replication)?;
+    let sizes = read_sizes(options, bucket, view.ring.replication_of(header.route.partition))?;
     cluster.check_lease(view, term, sizes, Kind::Read)?;
     let (machine, actions) =
         ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, &header.route, sizes))
             .map_err(|shortfall| cluster.failure(header, Kind::Read, shortfall))?;
     let mut machine = machine.valuing(NotFound::of(options, bucket));
+    machine.n_max = n_max(options, bucket);
     machine.prefers_primaries = header.is_ordered && sizes.needed > sizes.n / 2 && !mutant!(HedgeToFallback);
     Ok((machine, actions))
 }
@@ -122,7 +123,7 @@ pub fn plan_write_back(header: &Header, machine: &ReadMachine) -> Option<WriteBa
     }
     // The reader of an incomplete value goes through the key's queue, which does the write-back.
     let merged = machine.merged().filter(|merged| !merge::is_incomplete(merged))?;
-    WriteBack::plan(&header.route, n, merged, machine.objects())
+    WriteBack::plan(&header.route, machine.n_max, merged, machine.objects())
 }
 
 /// Limits read repair with a token bucket that holds one second's worth of bytes.

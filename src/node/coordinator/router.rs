@@ -200,6 +200,7 @@ impl<'a> Router<'a> {
         match kind {
             OperationKind::Read(machine) if is_newer && !machine.is_answered() => {
                 let route = view.route(partition).clone();
+                machine.resize(&header.route, &route);
                 match machine.restart(read::candidates(&self.ops.cluster, &view, &route, machine.sizes())) {
                     Ok((restarted, actions)) => {
                         self.ops.cluster.stats().count(Counter::Rebased);

@@ -351,6 +351,14 @@ impl WriteOp {
     /// `Some` if a successful write must be repeated before it is answered.
     pub fn overtaken(&self, header: &Header, now_ms: u64) -> Option<Overtaken> {
         let at = self.conflict_at.filter(|_| self.on_conflict == OnConflict::Repeat)?;
-        Overtaken::new(header, self.source, self.machine.sizes(), &self.minted.as_ref()?.object, at, self.until, now_ms)
+        Overtaken::new(
+            header,
+            self.source,
+            self.machine.options(),
+            &self.minted.as_ref()?.object,
+            at,
+            self.until,
+            now_ms,
+        )
     }
 }

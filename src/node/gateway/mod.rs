@@ -34,6 +34,7 @@ use kv_wire::tree::TreeFailure;
 
 use super::admission::{Admission, Permit};
 use super::groups::GroupsHandle;
+use super::redis::RedisState;
 
 /// Concurrent requests across all connections. Each may hold a watch in the coordination service.
 const REQUESTS_MAX: u32 = 256;
@@ -45,7 +46,7 @@ pub struct Gateway {
     status: SharedStatus,
     admission: Arc<Admission>,
     pub(crate) groups: OnceLock<GroupsHandle>,
-    pub(crate) redis: OnceLock<Weak<crate::redis::RedisState>>,
+    pub(crate) redis: OnceLock<Weak<RedisState>>,
     wall_ms: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 

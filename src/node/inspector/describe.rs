@@ -63,7 +63,7 @@ pub fn replica(
     partition: Partition,
     answer: Result<Examined, String>,
 ) -> ReplicaReport {
-    let owner = view.ring.owns(member.store, partition, view.ring.replication);
+    let owner = view.ring.owns(member.store, partition, u8::MAX);
     let (holds, hints) = match answer {
         Err(error) => (Err(error), vec![]),
         Ok(Examined { object, hints }) => {

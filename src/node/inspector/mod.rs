@@ -134,7 +134,7 @@ impl Inspector {
         let view = self.parts.ring.load_full();
         let partition = view.ring.partition_of(&key);
         let slice = view.ring.slice(partition);
-        let roles = describe::roles(&slice, view.route(partition), view.ring.replication);
+        let roles = describe::roles(&slice, view.route(partition), u8::MAX);
         let member = |(store, role): (StoreId, Role)| Some((view.ring.member(store)?.clone(), role));
         let members: Vec<(Member, Role)> = roles.into_iter().filter_map(member).collect();
         let asked: Vec<_> = members.iter().map(|(member, _)| self.examine(member.store, partition, &key)).collect();

@@ -121,7 +121,7 @@ impl Lister {
     ) {
         let view = self.parts.ring.load_full();
         let bucket = view.buckets.get(&asked.request.bucket);
-        let sizes = match read_sizes(&Options::default(), bucket, view.ring.replication) {
+        let sizes = match read_sizes(&Options::default(), bucket, view.ring.replication_of(asked.cursor.partition)) {
             Ok(sizes) => sizes,
             // Here and below, the requester may have disconnected.
             Err(failure) => return drop(answer.send(Err(failure))),

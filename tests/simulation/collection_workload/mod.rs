@@ -7,7 +7,7 @@ mod connection;
 mod keys;
 pub mod pages;
 mod plans;
-mod requests;
+pub mod requests;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

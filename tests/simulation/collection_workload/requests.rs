@@ -13,7 +13,7 @@ use crate::redis::Reply;
 /// that its tree has several levels.
 const PREFIX_BYTES: usize = 300;
 /// A key that is never written. Blocking pops name it too, in order to wait for several keys.
-const ABSENT_KEY: &str = "absent";
+pub const ABSENT_KEY: &str = "absent";
 const TTL_MS: u32 = 500;
 
 pub struct Request {

@@ -36,6 +36,8 @@ pub(super) struct Round {
     key: Key,
     route: Arc<Route>,
     needs: Requirements,
+    /// The most primaries that the bucket uses of any list.
+    n_max: u8,
     /// Fixed before the claim is sent: a later request must not be answered from an earlier read.
     batch: Vec<u64>,
     /// The strictest constraints of the batch.
@@ -95,6 +97,8 @@ impl Round {
         committed: Option<Committed>,
     ) -> Round {
         let route = view.route(view.ring.partition_of(&key)).clone();
+        let n_max = view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX);
+        let needs = needs.resized(view.ring.replication_of(route.partition).min(n_max));
         let bucket_merges = cluster.merges(&view.buckets, &key);
         let each = batch.iter().filter_map(|id| table.queued(*id)).map(|queued| queued.job.constraints);
         let constraints = each.fold(Constraints::default(), |all, one| Constraints {
@@ -107,6 +111,7 @@ impl Round {
             constraints,
             route,
             needs,
+            n_max,
             batch,
             results: vec![],
             claim: ClaimState::None,
@@ -220,7 +225,7 @@ impl Round {
     pub fn hint(&self, cluster: &ClusterView) -> Option<StoreId> {
         let (primaries, is_live) = (self.route.owners(self.needs.n), cluster.live());
         let replaced = primaries.iter().find(|store| !is_live(**store)).or(primaries.last());
-        replaced.copied().filter(|_| !self.route.is_owner(cluster.store(), self.needs.n))
+        replaced.copied().filter(|_| !self.route.is_owner(cluster.store(), self.n_max))
     }
 
     /// The write of [`RoundPath::PlainWrite`].
@@ -260,6 +265,7 @@ impl Round {
         let conflict = cluster.ring().load().buckets.get(&self.key.bucket).conflict;
         let (primaries, partition, epoch) = (self.route.owners(self.needs.n), self.route.partition, self.route.since);
         let mut machine = ClaimMachine::new(cluster.store(), primaries, self.needs.r, conflict, &cluster.live());
+        machine.include(self.other_acceptors(), &cluster.live());
         if machine.outcome().is_none() {
             for to in machine.pending() {
                 let (key, deadline_ms) = (self.key.clone(), millis_left(header.deadline));
@@ -270,6 +276,11 @@ impl Round {
         // The last primary's answer can save a strict round its rewrite.
         machine.wait_for_all(self.needs.is_strict);
         machine
+    }
+
+    /// The second set of primaries, if the number of primaries is changing.
+    fn other_acceptors(&self) -> &[StoreId] {
+        if self.route.others.len() == self.route.owners.len() { &[] } else { self.route.others(self.n_max) }
     }
 
     /// The version that a granted claim has read. If the round may write a mergeable value, returns instead the
@@ -331,7 +342,7 @@ impl Round {
         let Some(object) = object.filter(|_| self.committed.is_none()) else { return base };
         if self.needs.is_strict && !are_complete && !base.is_causal && !mutant!(SkipStrictRewrite) {
             base.confirmation = Confirmation::Rewrite;
-        } else if let Some(plan) = WriteBack::plan(&self.route, self.needs.n, object, granted) {
+        } else if let Some(plan) = WriteBack::plan(&self.route, self.n_max, object, granted) {
             base.confirmation = Confirmation::WriteBack(plan);
         }
         base
@@ -466,7 +477,8 @@ impl Round {
         let (ClaimState::Locked(Claim { ballot, .. }) | ClaimState::Proposed(Claim { ballot, .. })) = self.claim else {
             return;
         };
-        for &to in self.route.owners(self.needs.n) {
+        let primaries = self.route.owners(self.needs.n);
+        for &to in primaries.iter().chain(self.other_acceptors().iter().filter(|store| !primaries.contains(store))) {
             stores.ask(to, self.route.partition, ToReplica::Release { key: self.key.clone(), ballot });
         }
     }
