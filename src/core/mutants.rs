@@ -122,6 +122,12 @@ pub enum Mutant {
     ReviveRemovedElements,
     /// A mergeable write with an unknown outcome is applied again.
     RepeatIncrements,
+    /// A replica joins a delta although it has not seen its base.
+    #[cfg(feature = "mutants")]
+    JoinDeltaAcrossGap,
+    /// A primary of another zone counts towards a local quorum.
+    #[cfg(feature = "mutants")]
+    CountRemoteReplica,
     /// A link between nodes sends a large message in one piece, so small ones wait behind it.
     #[cfg(feature = "mutants")]
     SendLargeMessagesWhole,

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 pub use segment::{PageCursor, Segment};
 
+use super::page::Leaf;
 use super::page::{self, PageId, Reader, Reference, put_number, put_string};
 use super::root::Parts;
 use super::tree::Load;
@@ -137,21 +138,35 @@ pub(super) fn walk(
     value: &[u8],
     mut visit: impl FnMut(&Reference, bool) -> PageResult<Option<Bytes>>,
 ) -> PageResult<()> {
-    fn descend(
-        page: &[u8],
-        parent_height: Option<u8>,
-        visit: &mut impl FnMut(&Reference, bool) -> PageResult<Option<Bytes>>,
-    ) -> PageResult<()> {
-        let (height, mut reader) = page::open(page)?;
-        if parent_height.is_some_and(|parent| parent != height + 1) {
-            return Err(PageError::Corrupt);
-        }
-        while height > 0 && !reader.is_empty() {
-            if let Some(child) = visit(&Reference::read(&mut reader)?, height == 1)? {
-                descend(&child, Some(height), visit)?;
-            }
-        }
-        Ok(())
-    }
     Parts::of(value)?.trees.into_iter().try_for_each(|root| descend(root, None, &mut visit))
+}
+
+/// The leaves of the element tree, in order. `load` returns `None` to skip a page and all below it.
+pub(super) fn element_leaves(
+    value: &Bytes,
+    mut load: impl FnMut(&Reference) -> PageResult<Option<Bytes>>,
+) -> PageResult<Vec<Leaf>> {
+    let root = Parts::of(value)?.trees[0];
+    let mut leaves = Vec::from_iter((page::open(root)?.0 == 0).then(|| value.slice_ref(root)));
+    descend(root, None, &mut |reference, is_leaf| {
+        Ok(load(reference)?.inspect(|page| leaves.extend(is_leaf.then(|| page.clone()))))
+    })?;
+    leaves.into_iter().map(|page| Leaf::decode(page.slice(1..))).collect()
+}
+
+fn descend(
+    page: &[u8],
+    parent_height: Option<u8>,
+    visit: &mut impl FnMut(&Reference, bool) -> PageResult<Option<Bytes>>,
+) -> PageResult<()> {
+    let (height, mut reader) = page::open(page)?;
+    if parent_height.is_some_and(|parent| parent != height + 1) {
+        return Err(PageError::Corrupt);
+    }
+    while height > 0 && !reader.is_empty() {
+        if let Some(child) = visit(&Reference::read(&mut reader)?, height == 1)? {
+            descend(&child, Some(height), visit)?;
+        }
+    }
+    Ok(())
 }

@@ -13,6 +13,7 @@ use super::Shortfall;
 use super::size::QuorumSizes;
 use super::tally::{Tally, Verdict};
 use crate::bucket::{Bucket, Conflict};
+use crate::collection::merge::is_same_version;
 use crate::id::StoreId;
 use crate::request::Options;
 use crate::ring::Route;
@@ -307,9 +308,11 @@ impl ReadMachine {
     fn repairs(&self) -> Vec<ReadAction> {
         let Some(merged) = self.merged.as_ref().filter(|_| self.is_divergent) else { return vec![] };
         let whole = merged.encode();
-        let behind = self.contacts.iter().filter(|a| {
-            a.primary && matches!(&a.state, State::Answered { object, .. } if object.as_ref() != Some(&whole))
-        });
+        let is_current = |object: &Option<Bytes>| object.as_ref().is_some_and(|held| is_same_version(held, &whole));
+        let behind = self
+            .contacts
+            .iter()
+            .filter(|a| a.primary && matches!(&a.state, State::Answered { object, .. } if !is_current(object)));
         behind.map(|a| ReadAction::Repair { to: a.store }).collect()
     }
 

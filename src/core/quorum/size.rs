@@ -71,7 +71,7 @@ pub fn write_sizes(options: &Options, bucket: &Bucket, replication: u8) -> Resul
 #[inline(always)]
 fn replicas(options: &Options, bucket: &Bucket, replication: u8) -> Result<u8, Failure> {
     let most = bucket.n.unwrap_or(replication).min(replication);
-    match options.n {
+    match options.n.filter(|_| options.locality().is_none()) {
         Some(0) => Err(Failure::Invalid("n=0: at least one replica must be used".into())),
         Some(n) if n > most => {
             Err(Failure::Invalid(format!("n={n}, but the bucket keeps {most} replicas; a request may only lower n")))

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::tally::Verdict;
 use super::write::Live;
+use crate::collection::merge::is_same_version;
 use crate::id::StoreId;
 use crate::ring::Route;
 use crate::version::Object;
@@ -35,7 +36,10 @@ impl WriteBack {
             return None;
         }
         let object = merged.encode();
-        let holders = answers.filter(|(_, held)| held.as_ref() == Some(&object)).map(|(store, _)| store).collect();
+        let holders = answers
+            .filter(|(_, held)| held.as_ref().is_some_and(|held| is_same_version(held, &object)))
+            .map(|(store, _)| store)
+            .collect();
         let plan = WriteBack { route: route.clone(), n, object, holders, pending: vec![] };
         (plan.verdict() != Verdict::Met).then_some(plan)
     }

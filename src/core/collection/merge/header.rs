@@ -6,6 +6,8 @@ use super::Stamp;
 use super::entry::{Effect, Entry};
 use crate::collection::page::{Reader, put_number, put_string};
 use crate::collection::root::{PAGED, is_paged};
+use crate::collection::typed::name_of;
+use crate::collection::{End, Reservation};
 use crate::collection::{Kind, PageError, PageResult};
 use crate::version::{Actor, Dot, Timestamp, wall_ms};
 
@@ -57,7 +59,14 @@ pub(super) struct Shown {
     pub created: Timestamp,
     pub expires_ms: Option<u64>,
     /// Older entries had expired when the key was created again.
-    since: Timestamp,
+    pub since: Timestamp,
+}
+
+impl Element {
+    pub fn reservation(&self) -> Option<Reservation> {
+        let Effect::Reserve { id, deadline_ms } = self.entry.effect else { return None };
+        Some(Reservation { id, deadline_ms, end: End::Front, element: Bytes::copy_from_slice(name_of(&self.key)) })
+    }
 }
 
 impl Shown {
@@ -91,6 +100,12 @@ pub(in crate::collection) fn body_of(value: &[u8]) -> PageResult<&[u8]> {
     let mut reader = Reader(&value[1..]);
     reader.string()?;
     if is_incomplete(value) { Err(PageError::Missing) } else { Ok(reader.0) }
+}
+
+/// What follows the header of an incomplete value.
+pub(super) fn delta_of(value: &[u8]) -> Option<&[u8]> {
+    let mut reader = Reader(value.get(1..).filter(|_| is_incomplete(value))?);
+    reader.string().ok().map(|_| reader.0)
 }
 
 impl Header {
@@ -131,8 +146,11 @@ impl Header {
 
     /// An incomplete value with these heads. Like a root, it counts as paged, so it is not stored without pages.
     pub fn outline(&self, is_empty: bool) -> Bytes {
-        let heads = Header { heads: self.heads.clone(), ..Header::default() };
-        heads.encode_with(PAGED | INCOMPLETE | if is_empty { EMPTY } else { 0 }, &[])
+        Header { heads: self.heads.clone(), ..Header::default() }.encode_delta(&[], is_empty)
+    }
+
+    pub fn encode_delta(self, body: &[u8], is_empty: bool) -> Bytes {
+        Header { actors: vec![], ..self }.encode_with(PAGED | INCOMPLETE | if is_empty { EMPTY } else { 0 }, body)
     }
 
     fn encode_with(&self, flags: u8, body: &[u8]) -> Bytes {
@@ -206,12 +224,12 @@ fn read_actor(from: &mut Reader) -> PageResult<Actor> {
     Ok(Actor { incarnation: u64::from_be_bytes(incarnation), birth: from.number()? })
 }
 
-fn put_stamp(out: &mut Vec<u8>, stamp: &Stamp) {
+pub(super) fn put_stamp(out: &mut Vec<u8>, stamp: &Stamp) {
     put_actor(out, &stamp.dot.actor);
     stamp.write_without_actor(out);
 }
 
-fn read_stamp(from: &mut Reader) -> PageResult<Stamp> {
+pub(super) fn read_stamp(from: &mut Reader) -> PageResult<Stamp> {
     Stamp::read_without_actor(read_actor(from)?, from)
 }
 

@@ -9,8 +9,8 @@ use super::header::{DataType, Element, Head, Header, body_of, is_mergeable};
 use super::{Stamp, Tracker, find, is_whole, value_of};
 use crate::collection::page::Item;
 use crate::collection::patch::Attachments;
-use crate::collection::typed::{join_field, name_of, score_keys};
-use crate::collection::{self, Collection, End, Kind, MARKER, PageResult, PageSource, Reservation, root};
+use crate::collection::typed::{join_field, score_keys};
+use crate::collection::{self, Collection, Kind, MARKER, PageResult, PageSource, root};
 use crate::key::Key;
 use crate::mutant;
 use crate::version::{Context, Object, Payload, Sibling};
@@ -77,7 +77,7 @@ pub(crate) fn without_seen(object: &Object, seen: &Context) -> Option<Sibling> {
 }
 
 /// An object has the pages of only one collection.
-fn may_page(object: &Object) -> bool {
+pub(super) fn may_page(object: &Object) -> bool {
     object.siblings.iter().filter_map(collection::value_of).all(|value| !root::is_paged(value) || is_mergeable(value))
 }
 
@@ -166,11 +166,7 @@ fn build(mut header: Header, mut elements: Vec<Element>, may_page: bool) -> Byte
         scores.iter().map(|key| Item { key, value: &[] }),
         may_page,
     );
-    for element in header.inline.iter().filter(|element| shown.includes(element)) {
-        if let Effect::Reserve { id, deadline_ms } = element.entry.effect {
-            let element = Bytes::copy_from_slice(name_of(&element.key));
-            collection.reserve(Reservation { id, deadline_ms, end: End::Front, element });
-        }
-    }
+    collection.reservations =
+        header.inline.iter().filter(|e| shown.includes(e)).filter_map(Element::reservation).collect();
     Header { actors: tracker.actors, ..header }.encode(&collection.encode(), is_empty)
 }

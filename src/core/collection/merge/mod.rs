@@ -16,8 +16,11 @@
 //! If one object descends from the other, a merge takes the newer value as it is. Only concurrent values are joined
 //! element by element (`join`), which needs all pages of both. Without them the result is *incomplete*: it has the
 //! right heads, but can be neither read nor stored. The key's queue then has a replica fetch and join the whole values.
+//! With local quorums concurrent writes are normal, so large collections exchange [`delta`]s instead.
 
+mod change_log;
 mod counter;
+pub mod delta;
 mod entry;
 mod header;
 mod join;
@@ -26,6 +29,7 @@ mod tests;
 mod tracker;
 
 use bytes::Bytes;
+pub use change_log::ChangeLog;
 pub use counter::Counter;
 pub(super) use entry::Update;
 pub(super) use header::body_of;
@@ -86,6 +90,12 @@ pub fn find(object: &Object) -> Option<(&Sibling, &Bytes)> {
 /// Whether a merge lacked the pages to compute the object's elements.
 pub fn is_incomplete(object: &Object) -> bool {
     find(object).is_some_and(|(_, value)| header::is_incomplete(value))
+}
+
+/// Whether two encoded objects are the same version. Replicas may lay out a mergeable value differently.
+pub fn is_same_version(one: &Bytes, other: &Bytes) -> bool {
+    let clock = |encoded| Object::decode(encoded).ok().filter(|object| find(object).is_some()).map(|o| o.clock());
+    one == other || clock(one).is_some_and(|one| Some(one) == clock(other))
 }
 
 /// The value without its elements. `None` if it is not mergeable.

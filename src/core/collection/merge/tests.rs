@@ -1,3 +1,5 @@
+mod deltas;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -40,6 +42,8 @@ use Kind::{Hash, Set, SortedSet};
 struct Replica {
     record: Record,
     life: Life,
+    /// The value of its last write, with only the changed pages.
+    patch: Option<Bytes>,
 }
 
 struct NoPages;
@@ -65,7 +69,7 @@ fn add(collection: &mut Collection, number: u32, value: u64) {
 
 impl Replica {
     fn new(incarnation: u64) -> Replica {
-        Replica { record: Record::default(), life: Life::begin(incarnation) }
+        Replica { record: Record::default(), life: Life::begin(incarnation), patch: None }
     }
 
     fn object(&self) -> &Object {
@@ -105,6 +109,7 @@ impl Replica {
         let (is_stamped, expires_ms) = (state.is_mergeable() || state.is_absent(), state.expires_ms());
         let (payload, metadata) = match state.write(now_ms) {
             Operation::Put { value, metadata: Some(marker), .. } if root::is_paged(&value) => {
+                self.patch = Some(value.clone());
                 let changed = Attachments::of(&value).unwrap();
                 let load = |slot| Ok(changed.page(&key, slot)?.or(pages.page(&key, slot)?));
                 (Payload::Value(patch::attach_all(&value, &load).unwrap()), Some(marker))

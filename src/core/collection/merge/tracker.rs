@@ -71,6 +71,15 @@ impl Tracker {
         Ok(entries)
     }
 
+    pub(super) fn entries(&self, kind: Kind, stored: &[u8]) -> PageResult<Vec<Entry>> {
+        Ok(self.read(kind, stored)?.into_iter().map(|(_, entry)| entry).collect())
+    }
+
+    /// Whether each position that both use has the same actor.
+    pub(super) fn has_positions_of(&self, other: &Tracker) -> bool {
+        self.actors.iter().zip(&other.actors).all(|(one, other)| one.0 == other.0 || one.1 == 0 || other.1 == 0)
+    }
+
     /// The entries of an item that is being replaced or removed.
     pub(super) fn release(&mut self, kind: Kind, stored: &[u8]) -> PageResult<Vec<Entry>> {
         let entries = self.read(kind, stored)?.into_iter().map(|(position, entry)| {
@@ -159,19 +168,26 @@ impl Collection {
 
     /// Removes only those entries of a field or member that `seen` covers. Returns whether the element is gone.
     pub fn remove_observed(&mut self, name: &[u8], seen: &Context) -> PageResult<bool> {
-        let (kind, key) = (self.kind(), member_key(name));
-        let (Some(tracker), Some(stored)) = (&self.tracker, self.search_stored(&key)?) else {
-            return self.remove_member(name);
-        };
-        let entries = tracker.read(kind, stored)?.into_iter().map(|(_, entry)| entry);
-        let unseen: Vec<_> = entries.filter(|entry| !seen.covers(entry.stamp.dot)).collect();
-        match kind {
-            _ if unseen.is_empty() => return self.remove_member(name),
-            Kind::Hash => self.set_field(name, &entry::text(&unseen)).map(drop)?,
-            Kind::SortedSet => self.set_score(name, decode_score(&entry::encoded_score(&unseen)))?,
-            Kind::Set | Kind::List | Kind::Stream => {}
+        let mut unseen = self.entries_of(&member_key(name))?;
+        unseen.retain(|entry| !seen.covers(entry.stamp.dot));
+        if unseen.is_empty() { self.remove_member(name) } else { self.set_entries(name, unseen).map(|()| false) }
+    }
+
+    /// The entries of the element with this key in the tree. An atomic collection has none.
+    pub(super) fn entries_of(&self, key: &[u8]) -> PageResult<Vec<Entry>> {
+        let found = self.tracker.as_ref().zip(self.search_stored(key)?);
+        found.map_or(Ok(vec![]), |(tracker, stored)| tracker.entries(self.kind(), stored))
+    }
+
+    /// Gives a field or member these entries, and the value that they add up to.
+    pub(super) fn set_entries(&mut self, name: &[u8], entries: Vec<Entry>) -> PageResult<()> {
+        match self.kind() {
+            _ if entries.is_empty() => return self.remove_member(name).map(drop),
+            Kind::Hash => self.set_field(name, &entry::text(&entries)).map(drop)?,
+            Kind::SortedSet => self.set_score(name, decode_score(&entry::encoded_score(&entries)))?,
+            Kind::Set | Kind::List | Kind::Stream => return self.put_entries(&member_key(name), &[], |_| entries),
         }
         let plain = self.member(name)?.unwrap_or_default().to_vec();
-        self.put_entries(&key, &plain, |_| unseen).map(|()| false)
+        self.put_entries(&member_key(name), &plain, |_| entries)
     }
 }
