@@ -16,6 +16,7 @@ use kv_core::key::Key;
 use kv_core::transfer::Whom;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::env::{Moment, now};
 use super::replica::Replica;
@@ -181,6 +182,11 @@ impl Stores {
         self.local_batch(partition).push(Envelope::own(partition, question));
     }
 
+    /// Queues a request to the local store that has no reply.
+    pub(crate) fn tell_own(&mut self, partition: Partition, key: Key, request: PageRequest) {
+        self.ask(self.own, partition, ToReplica::Redis { id: 0, request: RedisRequest::Pages { key, request } });
+    }
+
     fn remote_batch(&mut self, store: StoreId) -> &mut Vec<ToReplica> {
         self.remote.entry(store).or_insert_with(|| Vec::with_capacity(self.batch_length))
     }
@@ -250,4 +256,28 @@ pub fn millis_left(deadline: Moment) -> u32 {
 /// Saturates at `u32::MAX`.
 pub fn millis(left: Duration) -> u32 {
     u32::try_from(left.as_millis()).unwrap_or(u32::MAX)
+}
+
+/// Passes the replies of the local store to a task.
+pub(crate) struct ChannelSink {
+    store: StoreId,
+    answers: UnboundedSender<ToCoordinator>,
+}
+
+impl ReplicaSink for ChannelSink {
+    fn answer(&self, answers: Vec<ToCoordinator>) {
+        // The caller may have timed out.
+        answers.into_iter().for_each(|answer| _ = self.answers.send(answer));
+    }
+
+    fn asker(&self) -> StoreId {
+        self.store
+    }
+}
+
+impl ChannelSink {
+    pub fn open(store: StoreId) -> (Arc<dyn ReplicaSink>, UnboundedReceiver<ToCoordinator>) {
+        let (answers, receiver) = unbounded_channel();
+        (Arc::new(ChannelSink { store, answers }), receiver)
+    }
 }

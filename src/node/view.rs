@@ -3,6 +3,7 @@
 //! The [`super::ring_manager`] publishes the ring, and each [`super::connection_pool`] the health of its links. Each
 //! snapshot is immutable and swapped atomically, so the request path reads it without a lock or a message.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -10,6 +11,8 @@ use kv_core::access::Users;
 use kv_core::bucket::Buckets;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_core::path::zone_route;
+use kv_core::policy::Locality;
 use kv_core::ring::{Ring, Route};
 
 #[derive(Debug)]
@@ -18,12 +21,43 @@ pub struct RingView {
     pub buckets: Buckets,
     /// Each partition's route, computed on first use.
     routes: Vec<OnceLock<Arc<Route>>>,
+    /// Likewise within the zone of the node that has this view. Empty if all members are in one zone.
+    zone_routes: Vec<OnceLock<Option<Arc<Route>>>>,
+    /// Whether any bucket uses local quorums.
+    has_zoned_buckets: bool,
 }
 
 impl RingView {
     pub fn new(ring: Ring, buckets: Buckets) -> RingView {
         let routes = (0..ring.partitions()).map(|_| OnceLock::new()).collect();
-        RingView { ring, buckets, routes }
+        let has_zones = ring.members().windows(2).any(|pair| pair[0].zone != pair[1].zone);
+        let zone_routes = vec![OnceLock::new(); if has_zones { ring.partitions() as usize } else { 0 }];
+        let has_zoned_buckets =
+            has_zones && buckets.policies().values().any(|policy| policy.locality == Locality::Zone);
+        RingView { ring, buckets, routes, zone_routes, has_zoned_buckets }
+    }
+
+    /// Whether the bucket uses local quorums by default.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_zoned(&self, bucket: &[u8]) -> bool {
+        self.has_zoned_buckets && self.buckets.policy(bucket).locality == Locality::Zone
+    }
+
+    /// The route of a local quorum. `own` is the local store.
+    pub(crate) fn zone_route(&self, partition: Partition, bucket: &[u8], own: StoreId) -> Option<Arc<Route>> {
+        let cached = self.zone_routes.get(usize::from(partition.0))?;
+        let compute = |n| zone_route(&self.ring, self.route(partition), n, own).map(Arc::new);
+        self.buckets.get(bucket).n.map_or_else(|| cached.get_or_init(|| compute(u8::MAX)).clone(), compute)
+    }
+
+    /// The fewest primaries that a local quorum of `own` may refer to, in a bucket with `n` replicas.
+    #[doc(hidden)]
+    pub fn fewest_zone_primaries(&self, own: StoreId, n: u8) -> u8 {
+        let zone = self.ring.member(own).map(|member| &member.zone);
+        let is_near = Vec::from_iter(self.ring.members().iter().map(|member| Some(&member.zone) == zone));
+        let count = |owners: &[u16]| owners.iter().take(n.into()).filter(|at| is_near[usize::from(**at)]).count() as u8;
+        self.ring.slices().iter().map(|slice| count(&slice.owners)).filter(|count| *count > 0).min().unwrap_or(n)
     }
 
     /// The nodes that the default bucket's reads and writes need. A quorum above a majority does not count, because the
@@ -32,7 +66,12 @@ impl RingView {
     pub fn default_quorum(&self) -> usize {
         let bucket = self.buckets.get(DEFAULT_BUCKET.as_bytes());
         let primaries = self.ring.slices().first().map_or(1, |slice| slice.owners.len() as u8);
-        let n = bucket.n.unwrap_or(primaries).min(primaries);
+        let mut n = bucket.n.unwrap_or(primaries).min(primaries);
+        // An isolated zone still serves the buckets with local quorums.
+        if self.has_zoned_buckets {
+            let zones = BTreeSet::from_iter(self.ring.owners(Partition(0)).map(|member| &member.zone));
+            n = n.min(primaries / zones.len() as u8);
+        }
         bucket.r.of(n).max(bucket.w.of(n)).min(n / 2 + 1).into()
     }
 

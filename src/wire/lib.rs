@@ -37,3 +37,4 @@ pub mod servers;
 pub mod stranger;
 pub mod tls;
 pub mod tree;
+pub mod zones;

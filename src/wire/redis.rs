@@ -5,6 +5,7 @@ use kv_core::collection::Kind;
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::key::Key;
 use kv_core::request::{Failure, Request, Value};
+use kv_core::version::Context;
 use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -71,19 +72,40 @@ pub fn is_master_name(name: &str) -> bool {
     (1..=255).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// The requests with which one replica copies a large collection from another.
+/// The requests with which replicas bring each other up to date on one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum PageRequest {
     /// Like `ToReplica::Store` of the newest object on `source`, from which the receiver fetches the pages that it
     /// lacks. The key's later writes wait for it. [`RedisResponse::Copied`] precedes the answer. If the receiver is the
     /// source, it verifies its pages instead.
-    Copy { epoch: Epoch, source: StoreId, hint: Option<StoreId> },
+    Copy {
+        epoch: Epoch,
+        source: StoreId,
+        hint: Option<StoreId>,
+    },
     /// Answered by `Opened` once the newest object is durable.
     Open,
     /// Requests pages of a snapshot by slot and hash. Answered by `Pages`, which may have only the first of them.
-    Read { snapshot: u64, pages: Vec<(u64, u64)> },
+    Read {
+        snapshot: u64,
+        pages: Vec<(u64, u64)>,
+    },
     /// Not answered. If it is lost, the snapshot times out.
-    Close { snapshot: u64 },
+    Close {
+        snapshot: u64,
+    },
+    /// Like `Open`, but the object may be a delta for a replica that has seen this context.
+    Changes {
+        seen: Box<Context>,
+    },
+    /// Holds back other nodes' writes until `Unpin`, and replicates local ones as deltas. This and the following
+    /// requests go only to the local store, and are not answered.
+    Pin,
+    Unpin,
+    /// Keeps the key's record as a hint for a primary that has missed a write.
+    Hint {
+        target: StoreId,
+    },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -36,6 +36,8 @@ pub struct Backlog {
     pub bytes: u64,
     /// The number of hints by the minute in which they were first stored.
     ages: BTreeMap<u64, u64>,
+    /// The earliest time of any hint since the backlog was last empty.
+    began_ms: Option<u64>,
 }
 
 /// The hints stored for all targets.
@@ -46,6 +48,12 @@ pub struct Backlogs {
 }
 
 impl Backlog {
+    /// Like [`Backlog::oldest_ms`], but exact until hints are delivered.
+    #[doc(hidden)]
+    pub fn since_ms(&self) -> u64 {
+        self.oldest_ms().max(self.began_ms.unwrap_or(0))
+    }
+
     /// When the oldest hint was stored, in Unix milliseconds rounded down to a minute. Zero if its entry has no time.
     pub fn oldest_ms(&self) -> u64 {
         self.ages.keys().next().map_or(0, |step| step * AGE_STEP_MS)
@@ -90,6 +98,7 @@ impl Backlogs {
         }
         if let Some(Entry { kept_ms, bytes }) = after {
             backlog.keys += 1;
+            backlog.began_ms = Some(backlog.began_ms.map_or(kept_ms, |began| began.min(kept_ms)));
             backlog.bytes += bytes;
             self.bytes += bytes;
             *backlog.ages.entry(kept_ms / AGE_STEP_MS).or_default() += 1;

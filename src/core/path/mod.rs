@@ -5,18 +5,20 @@
 //!
 //! | decision | question |
 //! |---|---|
+//! | [`Scope`] | Does the request count the replicas of its zone, or those of the cluster? |
 //! | [`Path`] | Does the request run on a quorum or in its key's queue, and on which primary? |
 //! | [`RoundPath`] | How does a batch from the queue obtain the version that it starts from? |
 //! | [`WriteMode`] | Which timestamp does a write get, and do replicas check its ballot? |
 //! | [`Placement`] | Which node coordinates a quorum write? |
 //! | [`OnConflict`], [`MintRecovery`] | What follows if the write meets another, or if the local replica refuses it? |
 //!
-//! A request that does not queue skips the second, and its write is [`WriteMode::Ordinary`]. Counting the replies is
+//! A request that does not queue has no `RoundPath`, and its write is [`WriteMode::Ordinary`]. Counting the replies is
 //! the job of [`super::quorum`].
 
 mod placement;
 mod request;
 mod round;
+mod scope;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -26,6 +28,7 @@ use std::time::Duration;
 pub use self::placement::Placement;
 pub use self::request::{MergeQuorums, Path, ProgramKind, Requirements, RoutedRequest};
 pub use self::round::{Batch, BatchEntry, BatchQuorum, CachedClaim, RoundPath};
+pub use self::scope::{Scope, fits_zone, zone_route};
 pub use self::write::{MintRecovery, MintRefusal, OnConflict, WriteMode};
 use super::bucket::Buckets;
 use super::id::{Epoch, NodeId, StoreId};

@@ -44,6 +44,8 @@ pub struct RoutedRequest<'a> {
     pub after: Option<Timestamp>,
     /// Primaries that refused to queue the request.
     pub declined: &'a [(StoreId, Failure)],
+    /// Whether its route has only the primaries of this node's zone.
+    pub is_zonal: bool,
 }
 
 /// All that the coordinator knows about the program of an edit.
@@ -66,6 +68,8 @@ pub struct Requirements {
     pub is_strict: bool,
     /// Set if the request needs no majority, provided that its key is mergeable.
     pub merge: Option<MergeQuorums>,
+    /// Whether the numbers refer to the primaries of this zone. Such a round never claims its key.
+    pub is_zonal: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,7 +103,11 @@ impl Path {
             }
         }
         let unordered = if is_plain_write(operation) { Path::Sloppy } else { quorum };
-        let Some(needs) = Requirements::of(node, buckets, ring.replication_of(route.partition), routed)? else {
+        let needs = match routed.is_zonal {
+            true => Requirements::in_zone(buckets, route.owners.len() as u8, routed.request)?,
+            false => Requirements::of(node, buckets, ring.replication_of(route.partition), routed)?,
+        };
+        let Some(needs) = needs else {
             return Ok(unordered);
         };
         if let Operation::Put { value, metadata, .. } = operation {
@@ -157,7 +165,7 @@ impl Requirements {
         let bucket = buckets.get(&operation.key().bucket);
         let n = bucket.n.unwrap_or(replication).min(replication);
         let majority = QuorumSize::Quorum.of(n);
-        let needs = Requirements { n, r: majority, w: majority, is_strict: false, merge: None };
+        let needs = Requirements { n, r: majority, w: majority, is_strict: false, merge: None, is_zonal: false };
         Ok(match operation {
             Operation::Get { .. } => {
                 let sizes = read_sizes(options, bucket, replication)?;
@@ -191,6 +199,23 @@ impl Requirements {
         })
     }
 
+    /// Likewise for a request that [fits](super::fits_zone) a zone with `n` primaries. One live primary can order it.
+    fn in_zone(
+        buckets: &Buckets,
+        n: u8,
+        Request { operation, options }: &Request,
+    ) -> Result<Option<Requirements>, Failure> {
+        let bucket = buckets.get(&operation.key().bucket);
+        let read = match operation {
+            Operation::Put { context: None, .. } if bucket.blind_write == BlindWrite::Supersede => None,
+            Operation::Delete { context: None, .. } | Operation::Edit { .. } => Some(read_sizes(options, bucket, n)?),
+            _ => return Ok(None),
+        };
+        let write = write_sizes(options, bucket, n)?;
+        let merge = read.map(|read| MergeQuorums { read, write, claims: false });
+        Ok(Some(Requirements { n, r: 1, w: write.needed, is_strict: false, merge, is_zonal: true }))
+    }
+
     /// The requirements for `n` primaries. The replication factor can change while a request is queued.
     #[inline]
     pub fn resized(self, n: u8) -> Requirements {
@@ -216,7 +241,7 @@ fn is_plain_write(operation: &Operation) -> bool {
 }
 
 /// Whether the edit promises no exclusivity, so that it needs no majority if its key is mergeable.
-fn is_mergeable(edit: &Edit, program: Option<ProgramKind>) -> bool {
+pub(super) fn is_mergeable(edit: &Edit, program: Option<ProgramKind>) -> bool {
     let is_unconditional = edit.condition == Condition::Always && !edit.fetch;
     is_unconditional
         && match edit.change {

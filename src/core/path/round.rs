@@ -76,13 +76,13 @@ impl RoundPath {
         ring: &Ring,
         batch: &Batch<'a, impl Iterator<Item = BatchEntry<'a>> + Clone>,
     ) -> RoundPath {
-        if let Some(obstacle) = batch.obstacle(node, has_lease, ring) {
+        if let Some(obstacle) = batch.obstacle(node, has_lease || batch.needs.is_zonal, ring) {
             RoundPath::without_claim(batch.needs, obstacle)
         } else if batch.changes_hold {
             RoundPath::ChangeHold
         } else if batch.needs.merge.is_some_and(|merge| !merge.claims) {
             RoundPath::Unclaimed(None)
-        } else if batch.is_plain_write(node) {
+        } else if batch.needs.is_zonal || batch.is_plain_write(node) {
             RoundPath::PlainWrite
         } else if batch.cached.is_some_and(|claim| batch.can_continue(node, ring, claim)) {
             RoundPath::Cached
@@ -188,7 +188,7 @@ impl<'a> BatchQuorum<'a> {
 
     /// The options for reading and writing a mergeable value, which is stored on all `n` primaries.
     pub fn merge_options(self) -> Option<Options> {
-        let BatchQuorum::Mergeable(options) = self else { return None };
+        let (BatchQuorum::Mergeable(options) | BatchQuorum::Sloppy(options)) = self else { return None };
         Some(Options { n: None, alone: false, ..options.clone() })
     }
 }

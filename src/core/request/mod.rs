@@ -17,6 +17,7 @@ use super::collection::merge::{self, Counter};
 use super::id::NodeId;
 use super::key::Key;
 use super::version::{Object, Payload, Sibling};
+use crate::policy::Locality;
 
 /// A request's consistency level and timeout. `None` selects the bucket's setting.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -44,6 +45,29 @@ pub struct Options {
     pub alone: bool,
     /// `None` selects the node's `request_timeout_ms`.
     pub timeout_ms: Option<u32>,
+}
+
+/// `Options` is released and cannot gain a field. A locality also chooses among the primaries, so it takes the place of
+/// `n`. An older node refuses these values.
+const LOCALITIES: [(Locality, u8); 2] = [(Locality::Cluster, 253), (Locality::Zone, 254)];
+
+impl Options {
+    /// Overrides the bucket's `locality`. This replaces any `n`, and setting `n` replaces it.
+    pub fn set_locality(&mut self, locality: Locality) {
+        self.n = LOCALITIES.into_iter().find(|(known, _)| *known == locality).map(|(_, n)| n);
+    }
+
+    #[inline]
+    pub fn locality(&self) -> Option<Locality> {
+        let n = self.n?;
+        LOCALITIES.into_iter().find(|(_, known)| *known == n).map(|(locality, _)| locality)
+    }
+
+    /// Removes the override, so that `n` is a number of primaries.
+    #[inline]
+    pub fn take_locality(&mut self) -> Option<Locality> {
+        self.locality().inspect(|_| self.n = None)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -89,6 +89,7 @@ impl Dialer {
                 }
                 Err(error) => error,
             };
+            self.parts.stats.zones.set_round_trip(self.callee.store, None);
             self.pool.do_send(LinkEvent::Down { store: self.callee.store, reason: error.to_string() });
             let jittered = self.rng.random_range(pause_ms / 2..=pause_ms);
             let is_called = timeout(Duration::from_millis(jittered), self.called.notified()).await.is_ok();
@@ -188,8 +189,12 @@ impl Dialer {
                 for answer in batch {
                     match answer? {
                         ToCoordinator::Pong(pong) => {
-                            let reading = heartbeat::told(pong, self.beat());
-                            reading.inspect(|reading| self.parts.env.tell_clock(&self.callee, *reading));
+                            let Some(reading) = heartbeat::told(pong, self.beat()) else { continue };
+                            self.parts.env.tell_clock(&self.callee, reading);
+                            self.parts
+                                .stats
+                                .zones
+                                .set_round_trip(self.callee.store, Some(Duration::from_millis(reading.round_trip_ms)));
                         }
                         answer => answers.push(answer),
                     }

@@ -6,7 +6,9 @@
 
 use bytes::Bytes;
 use kv_core::id::StoreId;
+use kv_core::path::Scope;
 use kv_core::version::Context;
+use kv_wire::redis::PageRequest;
 
 use super::request::Header;
 use crate::replica::messages::OwnQuestion;
@@ -42,9 +44,12 @@ impl CatchUpOp {
         self.awaited == store
     }
 
-    /// Asks the local replica for its version.
+    /// Asks the local replica for its version. Writes from other zones then wait until the round unpins the key.
     pub fn open(&mut self, id: u64, header: &Header, own: StoreId, stores: &mut Stores) {
         self.awaited = own;
+        if header.scope != Scope::Cluster {
+            stores.tell_own(header.route.partition, header.key.clone(), PageRequest::Pin);
+        }
         stores.ask_own(header.route.partition, OwnQuestion::Open { id, key: header.key.clone() });
     }
 
@@ -55,6 +60,9 @@ impl CatchUpOp {
         self.sources.retain(|(_, context)| !local.dominates(context));
         let Some((source, _)) = self.sources.pop() else { return Progress::Exhausted };
         self.awaited = source;
+        if header.scope != Scope::Cluster {
+            stores.tell_own(header.route.partition, header.key.clone(), PageRequest::Unpin);
+        }
         stores.ask(source, header.route.partition, header.pull_message(id));
         Progress::Fetching
     }

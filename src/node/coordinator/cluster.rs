@@ -6,11 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_config::{Config, NodeConfig};
 use kv_core::collection::diff;
+use kv_core::id::Partition;
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::key::Key;
+use kv_core::path::Scope;
 use kv_core::quorum::Shortfall;
 use kv_core::quorum::size::QuorumSizes;
 use kv_core::request::{Failure, Interpret, Kind};
+use kv_core::ring::Route;
 use kv_core::version::{Timestamp, wall_ms};
 use kv_wire::handshake::VERSION_OF_PAGE_COPIES;
 use kv_wire::message::ReplicaError;
@@ -23,6 +26,7 @@ use crate::disk::Gate;
 use crate::env::Env;
 use crate::lease::{Lease, Term};
 use crate::pages::whole_object;
+use crate::redis::Feature;
 use crate::redis::RedisState;
 use crate::stats::Stats;
 use crate::view::{RingView, SharedHealth, SharedRing};
@@ -130,6 +134,23 @@ impl ClusterView {
     /// Whether `store` fetches the pages of this object that it lacks, and so must not be sent all of them.
     pub fn fetches_pages(&self, store: StoreId, object: &Bytes) -> bool {
         !self.peers.predates(store, VERSION_OF_PAGE_COPIES) && diff::has_large_collection(object)
+    }
+
+    /// The scope and route of an operation, within this node's zone if it asks for that and the ring allows it.
+    #[inline]
+    pub fn route(&self, view: &RingView, key: &Key, partition: Partition, is_zonal: bool) -> (Scope, Arc<Route>) {
+        // Older nodes cannot join deltas.
+        let is_zonal = is_zonal && self.redis.as_ref().is_some_and(|redis| redis.gate.allows(Feature::Streams));
+        match is_zonal.then(|| view.zone_route(partition, &key.bucket, self.store())).flatten() {
+            Some(local) => (Scope::Zone, local),
+            None if view.is_zoned(&key.bucket) => (Scope::AllZones, view.route(partition).clone()),
+            None => (Scope::Cluster, view.route(partition).clone()),
+        }
+    }
+
+    /// How long an operation waits for replicas that its quorum does not need, but whose zones' quorums do.
+    pub fn zone_wait(&self) -> Duration {
+        self.config().timing.request_timeout() / 5
     }
 
     /// A node with a lease may serve strict requests, and will promptly learn of any newer ring.

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use kv_core::id::StoreId;
+use kv_core::path::Scope;
+use kv_core::policy::Locality;
 use kv_core::version::{Timestamp, from_wall_us};
 use kv_wire::handshake::VERSION_OF_CONSTRAINTS;
 use kv_wire::message::ToReplica;
@@ -58,8 +60,11 @@ impl ForwardOp {
     }
 
     pub fn send(&mut self, id: u64, header: &Header, cluster: &ClusterView, stores: &mut Stores) {
-        let (epoch, deadline_ms, request) =
+        let (epoch, deadline_ms, mut request) =
             (header.route.since, millis_left(header.deadline), self.job.request.clone());
+        if header.scope == Scope::Zone {
+            request.options.set_locality(Locality::Zone);
+        }
         let Job { source, expires_ms, .. } = *self.job;
         let is_ordered = source.is_ordered();
         let message = if source.is_local_command() && !cluster.peers.predates(self.target, VERSION_OF_CONSTRAINTS) {

@@ -107,7 +107,7 @@ impl Handler<Drain> for Coordinator {
     fn handle(&mut self, _: Drain, ctx: &mut Context<Self>) -> Self::Result {
         let (done, drained) = tokio::sync::oneshot::channel();
         (self.drained, self.is_stopping) = (Some(done), !mutant!(StopWithoutHandover));
-        self.turn(ctx, |_| {});
+        self.turn(ctx, |this| this.ops.remote.stop(&mut this.ops.stores));
         // A second call to drain replaces the first; the first then counts as done.
         Box::pin(async move { drained.await.unwrap_or(()) })
     }

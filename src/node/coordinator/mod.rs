@@ -15,6 +15,7 @@
 //! | `Operations` | executes the state machines' actions and delivers results |
 //! | `Table` | the operations in flight and their alarms |
 //! | `read`, `WriteOp`, `ForwardOp`, `WriteBackOp`, `CatchUpOp` | the state, messages and result of one operation |
+//! | `RemoteWrites` | the writes of local quorums on their way to other zones |
 //! | `ClusterView` | the ring, the lease, and what is known about peers |
 //!
 //! These parts do not choose a request's path. They execute the decisions of [`kv_core::path`].
@@ -37,6 +38,7 @@ mod ordering;
 mod overtaken;
 mod peers;
 mod read;
+mod remote;
 mod request;
 mod router;
 mod shedding;
@@ -49,6 +51,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use kv_core::policy::Locality;
 
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
@@ -209,6 +212,7 @@ impl Coordinator {
             (Some(epoch), true) => Source::ForwardedCommand(epoch),
         };
         let mut job = Job::new(request, source);
+        job.locality = job.request.options.take_locality().or(forwarded.map(|_| Locality::Cluster));
         (job.expires_ms, job.constraints, job.needs_context) = (expires_ms, constraints, needs_context);
         let command_key = job.may_be_outranked().then(|| job.request.operation.key().token());
         let reply_to = ReplyTo::Caller { id, answers: caller, permit, is_forwarded: forwarded.is_some(), command_key };
@@ -263,8 +267,10 @@ impl Coordinator {
             (OperationKind::Write(write), Alarm::Deadline) => {
                 let actions = write.on_deadline();
                 self.ops.apply_write(id, actions);
+                self.ops.stop_waiting(id);
                 self.ops.table.remove(id);
             }
+            (OperationKind::Write(_), Alarm::Hedge) => self.ops.stop_waiting(id),
             (OperationKind::Write(_), Alarm::Retry) => self.ops.resend_write(id),
             (OperationKind::Forward(forward), Alarm::Deadline) => {
                 let failure = self.ops.cluster.timeout(header, forward.job().kind(), Some(forward.target()));
@@ -298,12 +304,10 @@ impl Coordinator {
     fn on_own_answer(&mut self, answer: OwnAnswer) {
         match answer {
             OwnAnswer::Minted { id, object, context, siblings, met } => {
-                let conflict_at = met.then_some(self.ops.cluster.store());
-                let minted = Minted { object, context, siblings };
-                let actions = self.ops.table.write(id).map(|(_, write)| write.on_minted(minted, conflict_at));
+                let actions = self.ops.on_minted(id, Minted { object, context, siblings }, met);
                 // If the ring has changed meanwhile, the write is sent along the new route instead.
                 if !self.router().rebase(id) {
-                    self.ops.apply_write(id, actions.unwrap_or_default());
+                    self.ops.apply_write(id, actions);
                 }
             }
             OwnAnswer::Opened { id, object, dot } => self.sequencer.on_opened(&mut self.ops, id, object, dot),
@@ -377,6 +381,9 @@ impl Coordinator {
     /// Store `from` failed or refused its part of operation `id`.
     fn on_failed(&mut self, id: u64, from: StoreId, error: ReplicaError) {
         log::debug!("operation {id} failed on store {from:?}: {error}");
+        if self.ops.remote.on_reply(id, from, false, &mut self.ops.stores) {
+            return;
+        }
         if error == ReplicaError::MissingPages && self.ops.resend_with_pages(id, from) {
             return;
         }
@@ -454,6 +461,7 @@ impl Coordinator {
     /// The link to `peer` broke, so none of its outstanding replies will arrive.
     fn on_lost(&mut self, peer: StoreId) {
         self.ops.cluster.peers.on_lost(peer);
+        self.ops.remote.on_lost(peer, &mut self.ops.stores);
         for id in self.ops.table.ids() {
             if !self.router().give_up_forward(id, peer, "disconnected before it replied") {
                 self.on_failed(id, peer, ReplicaError::Unreachable);

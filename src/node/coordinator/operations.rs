@@ -9,6 +9,7 @@ use kv_core::collection;
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::Scope;
 use kv_core::path::{Placement, Source};
 use kv_core::quorum::read::{ReadAction, ReadMachine};
 use kv_core::quorum::size::{n_max, write_sizes};
@@ -24,8 +25,10 @@ use super::forward::ForwardOp;
 use super::lagging::LaggingReplicas;
 use super::metrics::RequestMetrics;
 use super::read::{self, ReadRepairer};
+use super::remote::RemoteWrites;
 use super::request::{Continuation, Header, Job, Outcome, ReplyTo};
 use super::table::{Alarm, Operation, OperationKind, Table};
+use super::write::Minted;
 use super::write::{Content, RESEND_PAUSE, WriteOp};
 use super::write_back::WriteBackOp;
 use crate::admission::Room;
@@ -46,6 +49,7 @@ pub struct Operations {
     /// Requests to replicas, until the next flush.
     pub stores: Stores,
     pub table: Table,
+    pub remote: RemoteWrites,
     /// When the Coordinator began to handle the current message.
     pub turn_start: Moment,
     continuations: VecDeque<(Continuation, Outcome)>,
@@ -63,6 +67,7 @@ impl Operations {
             cluster,
             stores,
             table: Table::default(),
+            remote: RemoteWrites::default(),
             turn_start: now(),
             continuations: VecDeque::new(),
             repairer,
@@ -87,7 +92,7 @@ impl Operations {
                 read::fetch(id, header, deadline_ms, machine.sizes(), *from, &mut self.stores);
             }
         }
-        let hedge_at = header.sent + read::hedge_delay(&self.cluster, &actions);
+        let hedge_at = header.sent + read::hedge_delay(&self.cluster, header, &actions);
         self.table.set_alarm(hedge_at, id, Alarm::Hedge);
     }
 
@@ -130,7 +135,7 @@ impl Operations {
         if job.mode.depends_on_read() && job.source.assigned_at() != Some(header.route.since) {
             return Err(Failure::Moved { epoch: header.route.since });
         }
-        let sizes = write_sizes(&job.request.options, bucket, view.ring.replication_of(header.route.partition))?;
+        let sizes = write_sizes(&job.request.options, bucket, header.replication(&view.ring))?;
         let n_max = n_max(&job.request.options, bucket);
         let content = Content::of(&self.cluster, &job, bucket)?;
         match Placement::choose(&self.cluster, &header.route, sizes, job.source, &job.mode)? {
@@ -184,31 +189,68 @@ impl Operations {
                         self.stores.ask(to, header.route.partition, message);
                     }
                 }
-                WriteAction::Answer(Ok(())) => match write.answer(&self.cluster) {
-                    Ok(answer)
-                        if let Some(overtaken) = write.overtaken(header, self.cluster.env().wall_ms())
-                            && let Some(reply_to) = header.reply_to.take() =>
-                    {
-                        let (header, machine, actions) = overtaken.into_read(header, reply_to, answer);
-                        self.table.remove(id);
-                        self.start_read(header, machine, actions);
-                        return;
-                    }
-                    result => self.answer(id, result),
-                },
+                WriteAction::Answer(Ok(())) if write.awaits_replicas(header.scope, self.cluster.store()) => {
+                    write.is_postponed = true;
+                    self.table.set_alarm(now() + self.cluster.zone_wait(), id, Alarm::Hedge);
+                }
+                WriteAction::Answer(Ok(())) => self.acknowledge(id),
                 WriteAction::Answer(Err(shortfall)) => {
                     let failure = self.cluster.failure(header, Kind::Write, shortfall);
                     self.answer(id, Err(failure));
                 }
             }
         }
-        if self.table.write(id).is_some_and(|(_, write)| write.is_done()) {
+        let Some((header, write)) = self.table.write(id) else { return };
+        let is_done = write.is_done();
+        if write.is_postponed && !write.awaits_replicas(header.scope, self.cluster.store()) {
+            self.acknowledge(id);
+        }
+        if is_done {
             self.table.remove(id);
         }
     }
 
+    /// Answers a write that has its quorum, unless it must be repeated.
+    #[inline]
+    fn acknowledge(&mut self, id: u64) {
+        let Some((header, write)) = self.table.write(id) else { return };
+        write.is_postponed = false;
+        match write.answer(&self.cluster) {
+            Ok(answer)
+                if let Some(overtaken) = write.overtaken(header, self.cluster.env().wall_ms())
+                    && let Some(reply_to) = header.reply_to.take() =>
+            {
+                let (header, machine, actions) = overtaken.into_read(header, reply_to, answer);
+                self.table.remove(id);
+                self.start_read(header, machine, actions);
+            }
+            result => self.answer(id, result),
+        }
+    }
+
+    /// Answers a write if it only waits for replicas beyond its quorum.
+    pub fn stop_waiting(&mut self, id: u64) {
+        if self.table.write(id).is_some_and(|(_, write)| write.is_postponed) {
+            self.acknowledge(id);
+        }
+    }
+
+    /// The local replica has minted write `id`. Returns what its quorum needs next.
+    pub fn on_minted(&mut self, id: u64, minted: Minted, has_conflict: bool) -> Vec<WriteAction> {
+        let Some((header, write)) = self.table.write(id) else { return vec![] };
+        let remote = (header.scope == Scope::Zone).then(|| (header.for_background(), minted.object.clone()));
+        let actions = write.on_minted(minted, has_conflict.then_some(self.cluster.store()));
+        if let Some((header, object)) = remote {
+            self.remote.send(self.table.next_id(), &header, &object, &self.cluster, &mut self.stores);
+        }
+        actions
+    }
+
     /// Replica `by` has persisted the object of a write or a write-back.
     pub fn on_stored(&mut self, id: u64, by: StoreId, leased: bool, has_conflict: bool) {
+        if self.remote.on_reply(id, by, true, &mut self.stores) {
+            return;
+        }
         self.record_reply(id, by);
         let own = self.cluster.store();
         if let Some(Operation { header, kind: OperationKind::CatchUp(catch_up) }) = self.table.get(id) {
@@ -217,7 +259,8 @@ impl Operations {
         let Some((header, write)) = self.table.write(id) else { return self.on_written_back(id, by, Ok(())) };
         let actions = write.on_stored(by, leased, has_conflict);
         // Until the local store has that replica's writes too, the replica can apply none of its patches.
-        if has_conflict && write.is_mergeable() && header.route.owners.contains(&own) {
+        if has_conflict && write.is_mergeable() && header.scope == Scope::Cluster && header.route.owners.contains(&own)
+        {
             let header = header.for_background();
             self.pull(header, by);
         }
@@ -308,6 +351,9 @@ impl Operations {
         let Some((header, write)) = self.table.write(id) else { return };
         header.route = route.clone();
         let actions = write.replan(route, &self.cluster.live());
+        if write.is_postponed {
+            self.table.set_alarm(now() + self.cluster.zone_wait(), id, Alarm::Hedge);
+        }
         self.apply_write(id, actions);
     }
 
@@ -410,6 +456,7 @@ impl Operations {
             _ => (None, 0),
         };
         if let Some(after) = job.filter(|job| job.source == Source::Command).and_then(|job| job.constraints.after)
+            && header.scope != Scope::Zone
             && let (Some(redis), Ok(_)) = (&self.cluster.redis, &result)
         {
             redis.unresolved.resolve(header.key.token(), after);

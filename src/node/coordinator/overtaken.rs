@@ -15,6 +15,7 @@ use kv_core::quorum::size::QuorumSizes;
 use kv_core::request::{Answer, Operation, Options, Request};
 use kv_core::version::{Object, Payload, Sibling, Timestamp};
 
+use super::request::locality_of;
 use super::request::{Continuation, Header, Job, PendingRequest, ReplyTo};
 
 /// The write to repeat, and the read of the newer version that precedes it.
@@ -39,6 +40,7 @@ impl Overtaken {
         let written = object.latest_command().filter(|_| !mutant!(StayOvertaken))?;
         let mut job = Job::new(request_for(&header.key, written, options, now_ms), source.repeated(header.route.since));
         (job.expires_ms, job.constraints.until) = (written.expires_ms, until);
+        job.locality = locality_of(header.scope);
         let sizes = QuorumSizes { n: 1, needed: 1, primaries: 0, sloppy: false };
         let candidates = Candidates { live: vec![at], ..Candidates::default() };
         let (read, actions) = ReadMachine::start(sizes, Default::default(), candidates).ok()?;

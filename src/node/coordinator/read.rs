@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv_core::collection::{self, merge};
 use kv_core::id::StoreId;
 use kv_core::mutant;
+use kv_core::path::Scope;
 use kv_core::quorum::age::Reading;
 use kv_core::quorum::read::{Candidates, NotFound, ReadAction, ReadMachine};
 use kv_core::quorum::size::{QuorumSizes, n_max, read_sizes};
@@ -30,14 +31,19 @@ pub fn plan(
     cluster: &ClusterView,
     view: &RingView,
     term: Term,
-    header: &Header,
+    header: &mut Header,
     options: &Options,
 ) -> Result<(ReadMachine, Vec<ReadAction>), Failure> {
     let bucket = view.buckets.get(&header.key.bucket);
-    let sizes = read_sizes(options, bucket, view.ring.replication_of(header.route.partition))?;
+    let sizes = read_sizes(options, bucket, header.replication(&view.ring))?;
+    header.has_preferred_replicas = match header.scope {
+        Scope::Cluster => false,
+        Scope::Zone => options.w.unwrap_or(bucket.w).of(sizes.n) <= sizes.n - sizes.needed,
+        Scope::AllZones => true,
+    };
     cluster.check_lease(view, term, sizes, Kind::Read)?;
     let (machine, actions) =
-        ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, &header.route, sizes))
+        ReadMachine::start(sizes, bucket.conflict, candidates(cluster, view, header, &header.route, sizes))
             .map_err(|shortfall| cluster.failure(header, Kind::Read, shortfall))?;
     let mut machine = machine.valuing(NotFound::of(options, bucket));
     machine.n_max = n_max(options, bucket);
@@ -46,7 +52,13 @@ pub fn plan(
 }
 
 /// Live primaries, the local one first and then by latency, and live fallbacks if the read is sloppy.
-pub fn candidates(cluster: &ClusterView, view: &RingView, route: &Route, sizes: QuorumSizes) -> Candidates {
+pub fn candidates(
+    cluster: &ClusterView,
+    view: &RingView,
+    header: &Header,
+    route: &Route,
+    sizes: QuorumSizes,
+) -> Candidates {
     let (own, is_live) = (cluster.store(), cluster.live());
     let primaries = match &view.ring.slices()[route.partition.0 as usize].motion {
         Some(Motion::Pending(_)) if mutant!(ReadFromNewOwnersEarly) => route.others(sizes.n),
@@ -57,6 +69,12 @@ pub fn candidates(cluster: &ClusterView, view: &RingView, route: &Route, sizes: 
     let own_position = live.iter().position(|store| *store == own);
     (0..own_position.unwrap_or(0)).rev().for_each(|index| live.swap(index, index + 1));
     live[usize::from(own_position.is_some())..].sort_by_key(|store| cluster.latencies.p50_us(*store));
+    if header.has_preferred_replicas {
+        // They have this zone's writes even if the quorums do not overlap. The first one orders those writes.
+        let zone = |store| view.ring.member(store).map(|member| &member.zone);
+        let near = |store| primaries.iter().position(|primary| *primary == store).filter(|_| zone(store) == zone(own));
+        live.sort_by_key(|store| near(*store).unwrap_or(usize::MAX));
+    }
     let fallbacks = if sizes.sloppy {
         route.fallbacks(sizes.n).filter(|&store| is_live(store)).take(sizes.n as usize).collect()
     } else {
@@ -66,7 +84,10 @@ pub fn candidates(cluster: &ClusterView, view: &RingView, route: &Route, sizes: 
 }
 
 /// The 95th percentile latency of the slowest contacted peer, within the configured bounds.
-pub fn hedge_delay(cluster: &ClusterView, actions: &[ReadAction]) -> Duration {
+pub fn hedge_delay(cluster: &ClusterView, header: &Header, actions: &[ReadAction]) -> Duration {
+    if header.has_preferred_replicas {
+        return cluster.zone_wait();
+    }
     let timing = &cluster.config().timing;
     let (min, max) = (Duration::from_millis(timing.hedge_min_ms), Duration::from_millis(timing.hedge_max_ms));
     let usual = actions.iter().filter_map(|action| match action {
@@ -118,7 +139,7 @@ pub fn answer(cluster: &ClusterView, header: &Header, machine: &ReadMachine) -> 
 /// The write-back that an ordered read of a majority needs before it answers, if any.
 pub fn plan_write_back(header: &Header, machine: &ReadMachine) -> Option<WriteBack> {
     let QuorumSizes { n, needed, .. } = machine.sizes();
-    if !header.is_ordered || needed <= n / 2 || mutant!(SkipWriteBack) {
+    if !header.is_ordered || needed <= n / 2 || header.scope == Scope::Zone || mutant!(SkipWriteBack) {
         return None;
     }
     // The reader of an incomplete value goes through the key's queue, which does the write-back.

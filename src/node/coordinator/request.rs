@@ -6,8 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::{Key, Token};
+use kv_core::path::Scope;
 use kv_core::path::{Requirements, RoutedRequest, Source, WriteMode};
+use kv_core::policy::Locality;
 use kv_core::request::{Answer, Edited, Failure, Kind, Request};
+use kv_core::ring::Ring;
 use kv_core::ring::Route;
 use kv_core::version::Timestamp;
 use kv_wire::compat;
@@ -31,20 +34,31 @@ pub struct Job {
     pub needs_context: bool,
     /// Primaries that refused to queue the request.
     pub declined: Vec<(StoreId, Failure)>,
+    /// `None` selects the bucket's, unless the request was assigned to this node.
+    pub locality: Option<Locality>,
 }
 
 impl Job {
     #[inline(always)]
     pub fn new(request: Request, source: Source) -> Box<Job> {
         let (mode, constraints) = (WriteMode::Ordinary, Constraints::default());
-        Box::new(Job { request, source, mode, constraints, expires_ms: None, needs_context: true, declined: vec![] })
+        Box::new(Job {
+            request,
+            source,
+            mode,
+            constraints,
+            expires_ms: None,
+            needs_context: true,
+            declined: vec![],
+            locality: None,
+        })
     }
 
     /// The part of the job that decides its path.
     pub fn routed(&self) -> RoutedRequest<'_> {
         let Job { request, source, constraints, declined, .. } = self;
         let program = compat::program_kind(&request.operation);
-        RoutedRequest { request, source: *source, program, after: constraints.after, declined }
+        RoutedRequest { request, source: *source, program, after: constraints.after, declined, is_zonal: false }
     }
 
     /// Whether the key's next command must outrank this request if its outcome is unknown.
@@ -100,6 +114,9 @@ pub enum Continuation {
 pub struct Header {
     pub key: Key,
     pub route: Arc<Route>,
+    pub scope: Scope,
+    /// Whether a read needs the replicas that it asks first, and not just any R of them.
+    pub has_preferred_replicas: bool,
     /// `None` once the operation is answered.
     pub reply_to: Option<ReplyTo>,
     pub lingering: Option<Lingering>,
@@ -135,7 +152,19 @@ impl Header {
             sent: now(),
             slow_replies,
             is_ordered: false,
+            scope: Scope::Cluster,
+            has_preferred_replicas: false,
             needs_context: true,
+        }
+    }
+
+    /// The number of primaries that quorum sizes refer to.
+    #[inline]
+    pub fn replication(&self, ring: &Ring) -> u8 {
+        if self.scope == Scope::Zone {
+            self.route.owners.len() as u8
+        } else {
+            ring.replication_of(self.route.partition)
         }
     }
 
@@ -181,6 +210,11 @@ impl Queued {
 }
 
 pub type Outcome = Result<Answer, Failure>;
+
+/// The locality of a request that continues one with this scope.
+pub fn locality_of(scope: Scope) -> Option<Locality> {
+    Some(if scope == Scope::Zone { Locality::Zone } else { Locality::Cluster })
+}
 
 /// The answer to an ordered `SET` or `DEL`.
 pub fn changed(done: bool) -> Answer {

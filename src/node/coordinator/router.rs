@@ -16,6 +16,8 @@
 use kv_core::id::{Epoch, StoreId};
 use kv_core::mutant;
 use kv_core::path::{Path, Requirements, Source, WriteMode};
+use kv_core::path::{Scope, fits_zone};
+use kv_core::policy::Locality;
 use kv_core::request::{self, Answer, Failure, Kind, Request};
 use kv_core::version::Context;
 use kv_wire::message::ReplicaError;
@@ -45,14 +47,23 @@ impl<'a> Router<'a> {
         let PendingRequest { reply_to, job, arrived, deadline } = pending;
         let (term, view) = self.ops.cluster.leased_ring();
         let key = job.request.operation.key().clone();
-        let route = view.route(view.ring.partition_of(&key)).clone();
-        let (kind, path) =
-            (job.kind(), Path::choose(&self.ops.cluster, &view.ring, &view.buckets, &route, job.routed()));
+        let (cluster, partition, mut routed) = (&self.ops.cluster, view.ring.partition_of(&key), job.routed());
+        let is_zonal = match job.locality {
+            Some(locality) => locality == Locality::Zone,
+            None => view.is_zoned(&key.bucket) && job.source.assigned_at().is_none(),
+        };
+        let (mut scope, mut route) = cluster.route(&view, &key, partition, is_zonal && job.constraints.hold.is_none());
+        if scope == Scope::Zone && !fits_zone(cluster, &view.buckets, [view.route(partition), &route], routed) {
+            (scope, route) = cluster.route(&view, &key, partition, false);
+        }
+        routed.is_zonal = scope == Scope::Zone;
+        let (kind, path) = (job.kind(), Path::choose(cluster, &view.ring, &view.buckets, &route, routed));
         let mut header = Header::new(key, route, arrived, deadline);
+        header.scope = scope;
         (header.is_ordered, header.needs_context) = (job.source.is_ordered(), job.needs_context);
         let started = match path {
             Ok(Path::Read) => {
-                let planned = read::plan(&self.ops.cluster, &view, term, &header, &job.request.options);
+                let planned = read::plan(&self.ops.cluster, &view, term, &mut header, &job.request.options);
                 planned.map(|(machine, actions)| self.ops.start_read(header, machine, actions))
             }
             Ok(Path::Write) => self.ops.start_write(&view, term, header, job),
@@ -93,6 +104,14 @@ impl<'a> Router<'a> {
     /// Starts a request again that has had no effect.
     pub fn relaunch(&mut self, id: u64) {
         if let Some(pending) = self.ops.table.withdraw(id) {
+            self.launch(pending);
+        }
+    }
+
+    /// Starts a request again that its zone cannot serve alone.
+    pub fn widen(&mut self, id: u64) {
+        if let Some(mut pending) = self.ops.table.withdraw(id) {
+            pending.job.locality = Some(Locality::Cluster);
             self.launch(pending);
         }
     }
@@ -149,7 +168,8 @@ impl<'a> Router<'a> {
             return self.launch(pending);
         }
         let operation = request::Operation::Get { key: job.request.operation.key().clone() };
-        let job = Job::new(Request { operation, options: job.request.options.clone() }, Source::Client);
+        let mut job = Job::new(Request { operation, options: job.request.options.clone() }, Source::Client);
+        job.locality = pending.job.locality;
         let (arrived, deadline) = (pending.arrived, pending.deadline);
         let reply_to = ReplyTo::Internal(Continuation::DeleteRead(Box::new(pending)));
         self.launch(PendingRequest { reply_to, job, arrived, deadline });
@@ -197,11 +217,16 @@ impl<'a> Router<'a> {
         let Some(Operation { header, kind }) = self.ops.table.get(id) else { return false };
         let (partition, since) = (header.route.partition, view.ring.since(header.route.partition));
         let is_newer = since > header.route.since;
+        let reroute = |header: &mut Header| {
+            let (scope, route) = self.ops.cluster.route(&view, &header.key, partition, header.scope == Scope::Zone);
+            header.scope = scope;
+            route
+        };
         match kind {
             OperationKind::Read(machine) if is_newer && !machine.is_answered() => {
-                let route = view.route(partition).clone();
+                let route = reroute(header);
                 machine.resize(&header.route, &route);
-                match machine.restart(read::candidates(&self.ops.cluster, &view, &route, machine.sizes())) {
+                match machine.restart(read::candidates(&self.ops.cluster, &view, header, &route, machine.sizes())) {
                     Ok((restarted, actions)) => {
                         self.ops.cluster.stats().count(Counter::Rebased);
                         (*machine, header.route, header.sent) = (restarted, route, now());
@@ -217,7 +242,8 @@ impl<'a> Router<'a> {
             OperationKind::Write(_) if mutant!(AcknowledgeWithWritesInFlight) => return false,
             OperationKind::Write(write) if is_newer && write.is_minted() => {
                 self.ops.cluster.stats().count(Counter::Rebased);
-                self.ops.replan_write(id, view.route(partition).clone());
+                let route = reroute(header);
+                self.ops.replan_write(id, route);
             }
             OperationKind::Waiting { until, .. } if since >= *until => self.restart_on_new_ring(id),
             _ => return false,

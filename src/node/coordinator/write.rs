@@ -13,6 +13,7 @@ use kv_core::collection::{self, Collection, diff, merge, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::Scope;
 use kv_core::path::{MintRecovery, MintRefusal, OnConflict, Source, WriteMode};
 use kv_core::quorum::write::{Live, WriteAction, WriteMachine};
 use kv_core::request::{Answer, Failure, Kind, Operation};
@@ -146,6 +147,8 @@ pub struct WriteOp {
     superseded: u8,
     /// The fallbacks that were sent the object, and the primaries that they stand in for.
     hints: Vec<(StoreId, StoreId)>,
+    /// Whether the write has its quorum, and only [`WriteOp::awaits_replicas`].
+    pub is_postponed: bool,
 }
 
 /// The one chance of a write to be sent again after its links broke.
@@ -176,6 +179,7 @@ impl WriteOp {
             resend: Resend::Unused,
             superseded: 0,
             hints: vec![],
+            is_postponed: false,
         }
     }
 
@@ -196,6 +200,18 @@ impl WriteOp {
 
     pub fn is_done(&self) -> bool {
         self.machine.is_done()
+    }
+
+    /// Whether a write that has its quorum still lacks replicas that local reads rely on: those of every zone, or the
+    /// one that orders this zone's writes.
+    #[inline]
+    pub fn awaits_replicas(&self, scope: Scope, own: StoreId) -> bool {
+        let is_needed = match scope {
+            Scope::Cluster => false,
+            Scope::Zone => self.source.is_round() && self.machine.holders().all(|store| store != own),
+            Scope::AllZones => self.machine.sizes().needed > self.machine.sizes().n / 2,
+        };
+        is_needed && !self.is_done()
     }
 
     pub fn object_bytes(&self) -> u64 {

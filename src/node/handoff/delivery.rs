@@ -17,6 +17,10 @@ const RESCAN_DELAY_MIN: Duration = Duration::from_secs(10);
 /// The rescan delay is also at least this multiple of the last scan's duration.
 const RESCAN_DELAY_FACTOR: u32 = 20;
 
+/// The hints in flight to another zone, beyond which no further page is read.
+const WINDOW_HINTS: usize = 2048;
+const WINDOW_BYTES: u64 = 1 << 20;
+
 /// One pass over a target's hints, a page at a time.
 pub(super) struct Delivery {
     /// The ring epoch at the start of the pass.
@@ -36,6 +40,8 @@ pub(super) struct Delivery {
     pub leaves_some: bool,
     /// Hints that are only waiting for their unreachable target.
     pub kept: u64,
+    /// Whether the next page is being read, or waits for the rate limit.
+    pub is_scanning: bool,
 }
 
 /// A full pass over a target's hints that left none to redirect.
@@ -63,13 +69,28 @@ pub(super) struct SentHint {
 impl Delivery {
     pub fn new(epoch: Epoch, begun: Moment, deadline: Moment) -> Delivery {
         let (waiting, leaves_some) = (BTreeMap::new(), false);
-        Delivery { epoch, arbiter: 0, after: None, waiting, deadline, begun, bytes: 0, leaves_some, kept: 0 }
+        Delivery {
+            epoch,
+            arbiter: 0,
+            after: None,
+            waiting,
+            deadline,
+            begun,
+            bytes: 0,
+            leaves_some,
+            kept: 0,
+            is_scanning: true,
+        }
     }
 
     /// Finishes the pass. Returns `None` if some hints need another one.
     pub fn ended(&self, now: Moment) -> Option<CompletedScan> {
         let again = now + RESCAN_DELAY_MIN.max(now.duration_since(self.begun).saturating_mul(RESCAN_DELAY_FACTOR));
         (!self.leaves_some).then_some(CompletedScan { epoch: self.epoch, kept: self.kept, again })
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.waiting.len() < WINDOW_HINTS && self.waiting.values().map(|hint| hint.bytes).sum::<u64>() < WINDOW_BYTES
     }
 
     pub fn waits_for(&self, store: StoreId) -> bool {

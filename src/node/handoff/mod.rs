@@ -129,6 +129,18 @@ impl Handoff {
         self.retries.insert(target, retry);
     }
 
+    /// Continues a delivery once its page is acknowledged. Another zone may be far away, so it gets several at a time.
+    fn proceed(&mut self, target: StoreId, ctx: &mut Context<Self>) {
+        let Some(delivery) = self.deliveries.get_mut(&target).filter(|delivery| !delivery.is_scanning) else { return };
+        let view = self.parts.ring.load();
+        let zone = |store| view.ring.member(store).map(|member| &member.zone);
+        let is_far = zone(target).is_some() && zone(target) != zone(self.parts.own);
+        if delivery.waiting.is_empty() || is_far && delivery.arbiter < self.stores.arbiters() && delivery.has_room() {
+            delivery.is_scanning = true;
+            self.advance(target, ctx);
+        }
+    }
+
     /// Reads a target's next page as soon as the rate limit allows.
     fn advance(&mut self, target: StoreId, ctx: &mut Context<Self>) {
         let wait = self.pace.wait(self.began.elapsed());
@@ -173,7 +185,7 @@ impl Handoff {
         if next.is_none() {
             delivery.arbiter += 1;
         }
-        delivery.after = next;
+        (delivery.after, delivery.is_scanning) = (next, false);
         let mut settled = vec![];
         let presence = self.parts.presence.borrow().clone();
         let leaves = view.ring.stands_in(self.parts.own) != StandIn::InTurn;
@@ -209,11 +221,8 @@ impl Handoff {
             }
             delivery.waiting.insert(id, waiting);
         }
-        let is_empty = self.stores.is_empty();
         self.settle(target, settled);
-        if is_empty {
-            self.advance(target, ctx);
-        }
+        self.proceed(target, ctx);
     }
 
     /// Drops hints that all their recipients have persisted.
@@ -265,8 +274,8 @@ impl Handoff {
             if let Some(reason) = refused.remove(&target) {
                 log::info!("{reason}");
                 self.give_up(target, reason);
-            } else if self.deliveries.get(&target).is_some_and(|delivery| delivery.waiting.is_empty()) {
-                self.advance(target, ctx);
+            } else {
+                self.proceed(target, ctx);
             }
         }
     }

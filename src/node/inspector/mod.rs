@@ -20,6 +20,7 @@ use kv_wire::report::{
     AntiEntropyReport, BackupAnswer, BackupRequest, HintsReport, Inspect, Inspection, LocateReport, PeerReport,
     RingReport, Role, StatsReport, StatusReport, TransfersReport,
 };
+use kv_wire::zones::ZoneLink;
 use tokio::sync::oneshot;
 
 use self::cluster::Facts;
@@ -286,6 +287,8 @@ impl InspectorParts {
         counters.push(("calls_bytes".into(), self.admission.bytes()));
         counters.push(("hints".into(), backlogs.targets().map(|(_, waiting)| waiting.keys).sum()));
         counters.push(("hint_bytes".into(), backlogs.bytes()));
+        let zones = self.stats.zones.links(&self.ring.load().ring, self.store, &backlogs, self.env.wall_ms());
+        counters.extend(zones.into_iter().flat_map(ZoneLink::into_counters));
         counters.extend(self.stats.gauges());
         counters.push(("disk_bytes".into(), self.engine.disk_bytes()));
         let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());

@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -13,12 +12,12 @@ use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::version::{Context, Object};
 use kv_wire::message::{ToCoordinator, ToReplica};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
 use crate::NodeHandle;
 use crate::env::now;
-use crate::replica::messages::{Envelope, ReplicaBatch, ReplicaSink};
+use crate::replica::messages::{Envelope, ReplicaBatch};
+use crate::stores::ChannelSink;
 use crate::stores::{Origin, arbiter_of};
 
 /// Both are small, because each answer carries a whole value.
@@ -100,9 +99,9 @@ impl NodeHandle {
         let (partition, limit) = (self.ring.load().ring.partition_of(&key), self.config.node.timing.request_timeout());
         let request = move |id| ToReplica::Examine { id, key };
         let mut answers = if store == self.start.store {
-            let (answers, receiver) = unbounded_channel();
+            let (sink, receiver) = ChannelSink::open(store);
             let questions = vec![Envelope::new(partition, now(), request(Origin::Scripts.number(0)))];
-            let batch = ReplicaBatch { questions, sink: Arc::new(ChannelSink { store, answers }) };
+            let batch = ReplicaBatch { questions, sink };
             self.replicas[arbiter_of(partition, self.replicas.len())].do_send(batch);
             receiver
         } else {
@@ -113,21 +112,5 @@ impl NodeHandle {
             Some(object) => Some(Object::decode(&object.0).ok()?.context),
             None => Some(Context::default()),
         }
-    }
-}
-
-struct ChannelSink {
-    store: StoreId,
-    answers: UnboundedSender<ToCoordinator>,
-}
-
-impl ReplicaSink for ChannelSink {
-    fn answer(&self, answers: Vec<ToCoordinator>) {
-        // The caller may have timed out.
-        answers.into_iter().for_each(|answer| _ = self.answers.send(answer));
-    }
-
-    fn asker(&self) -> StoreId {
-        self.store
     }
 }

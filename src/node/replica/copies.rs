@@ -54,8 +54,8 @@ pub(super) struct Copies {
     /// The number and size of the copies and waiting requests.
     requests: usize,
     bytes: usize,
-    memory: Arc<Semaphore>,
-    peers: Option<PeerCaller>,
+    pub memory: Arc<Semaphore>,
+    pub peers: Option<PeerCaller>,
 }
 
 impl Copies {
@@ -98,22 +98,29 @@ fn written_key(question: &Question) -> Option<&Key> {
             | ToReplica::Propose { key, .. }
             | ToReplica::Claim { key, .. }
             | ToReplica::Release { key, .. }
-            | ToReplica::Redis { request: RedisRequest::Pages { key, request: PageRequest::Copy { .. } }, .. },
+            | ToReplica::Redis {
+                request:
+                    RedisRequest::Pages { key, request: PageRequest::Copy { .. } | PageRequest::Pin | PageRequest::Unpin },
+                ..
+            },
         ) => Some(key),
         _ => None,
     }
 }
 
 impl Replica {
-    pub(super) fn start_copy(&mut self, store: PendingStore, kind: CopyKind, ctx: &Context<Self>) -> Outcome {
-        let key = store.key.clone();
+    pub(super) fn copy_task(&mut self, partition: Partition, key: &Key) -> Result<CopyTask, ReplicaError> {
         // A corrupt record counts as absent, and is replaced.
-        let slot = self.records.load(store.partition, &key).ok();
-        let slot = slot.filter(|slot| self.records.decode_newest(*slot).is_ok());
+        let slot = self.records.load(partition, key).ok().filter(|slot| self.records.decode_newest(*slot).is_ok());
         let ours = slot.map(|slot| self.records.newest_root(slot)).transpose()?.flatten();
         let (pages, workers) = (self.records.pages().clone(), self.parts.env.workers().clone());
         let conflict = self.parts.ring.load().buckets.get(&key.bucket).conflict;
-        let task = CopyTask { key: key.clone(), ours: ours.clone(), conflict, pages, workers };
+        Ok(CopyTask { key: key.clone(), ours, conflict, pages, workers })
+    }
+
+    pub(super) fn start_copy(&mut self, store: PendingStore, kind: CopyKind, ctx: &Context<Self>) -> Outcome {
+        let task = self.copy_task(store.partition, &store.key)?;
+        let (key, ours) = (store.key.clone(), task.ours.clone());
         let (peers, memory) = (self.copies.peers.clone(), self.copies.memory.clone());
         let bytes = if let CopyKind::Join(theirs) = &kind { theirs.value_bytes() } else { 0 };
         self.copies.reserve(bytes, &self.parts.limits)?;
@@ -178,8 +185,11 @@ impl Handler<CopyEnded> for Replica {
                     result: Ok(()),
                 }]);
             }
-            Ok(Prepared { object: Some(object), fetched_bytes }) => {
+            Ok(Prepared { object: Some(object), fetched_bytes, step }) => {
                 let PendingStore { id, partition, epoch, expires, key, hint, sink } = store;
+                if let Some((before, after, changed)) = step {
+                    self.changes.record(&key, &before, after, changed);
+                }
                 if fetched_bytes > 0 {
                     let response = RedisResponse::Copied { bytes: fetched_bytes as u64 };
                     sink.answer(vec![ToCoordinator::Redis { id, response }]);

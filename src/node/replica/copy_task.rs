@@ -8,17 +8,21 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kv_core::bucket::Conflict;
 use kv_core::collection::diff::PageDiff;
+use kv_core::collection::merge::delta::{self, Delta, ElementKeys, Pages};
 use kv_core::collection::{self, PageError, PageSource, merge, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
+use kv_core::version::Clock;
 use kv_core::version::Object;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::redis::{PageRequest, RedisRequest, RedisResponse};
 use tokio::sync::Semaphore;
 
+use super::pages::replica_error;
 use super::snapshots::READ_BYTES_MAX;
+use super::sync::SyncMode;
 use super::turn::malformed;
-use crate::pages::{PageStore, whole_object};
+use crate::pages::whole_object;
 use crate::peer_calls::PeerCaller;
 use crate::workers::Workers;
 
@@ -46,14 +50,22 @@ pub(super) struct Prepared {
     /// `None` if there is nothing to store.
     pub object: Option<Bytes>,
     pub fetched_bytes: usize,
+    /// For the change log, if the object results from a delta.
+    pub step: Option<(Object, Clock, ElementKeys)>,
+}
+
+impl Prepared {
+    fn of(object: Option<Bytes>) -> Prepared {
+        Prepared { object, ..Prepared::default() }
+    }
 }
 
 pub(super) struct CopyTask {
     pub key: Key,
-    /// The local object. Neither it nor its pages are written while the task runs.
+    /// The local object. `pages` keeps its pages while the task runs.
     pub ours: Option<Bytes>,
     pub conflict: Conflict,
-    pub pages: Arc<PageStore>,
+    pub pages: Arc<dyn PageSource>,
     pub workers: Workers,
 }
 
@@ -63,15 +75,25 @@ impl CopyTask {
         self.workers.clone().run(move || self.whole_ours().map(|_| Prepared::default())).await
     }
 
-    /// Merges the local object with a whole one whose mergeable value is concurrent.
+    /// Merges the local object with a delta, or with a whole one whose mergeable value is concurrent.
     pub async fn join(self, theirs: Object) -> Result<Prepared, CopyError> {
         let workers = self.workers.clone();
         let join = move || {
+            if let Some(delta) = Delta::of(&self.key, &theirs) {
+                let (ours, pages) = (self.decode_ours()?, Pages { key: &self.key, source: &self.pages });
+                let (joined, changed) = delta.join(&ours, self.conflict, pages).map_err(replica_error)?;
+                let step = changed.map(|changed| (ours, joined.clock(), changed));
+                return Ok(Prepared { step, ..Prepared::of(Some(joined.encode())) });
+            }
             let mut joined = self.whole_ours()?;
             joined.merge(&theirs, self.conflict);
-            Ok(Prepared { object: Some(joined.encode()), fetched_bytes: 0 })
+            Ok(Prepared::of(Some(joined.encode())))
         };
         workers.run(join).await
+    }
+
+    fn decode_ours(&self) -> Result<Object, ReplicaError> {
+        self.ours.as_ref().map_or(Ok(Object::default()), Object::decode).map_err(malformed)
     }
 
     fn whole_ours(&self) -> Result<Object, CopyError> {
@@ -83,14 +105,40 @@ impl CopyTask {
     /// Gets the newest object of a peer, with the pages that a merge needs. `memory` has [`FETCH_BYTES_MAX`] permits.
     pub async fn fetch(self, peers: PeerCaller, store: StoreId, memory: Arc<Semaphore>) -> Result<Prepared, CopyError> {
         let source = Source { peers, store, key: self.key.clone() };
-        let RedisResponse::Opened { object, snapshot } = source.ask(PageRequest::Open).await? else {
+        self.fetch_from(source, PageRequest::Open, memory, None).await
+    }
+
+    /// Like [`CopyTask::fetch`], but the result does not depend on the local pages, which may change meanwhile.
+    pub async fn sync(
+        self,
+        peers: PeerCaller,
+        store: StoreId,
+        memory: Arc<Semaphore>,
+        mode: SyncMode,
+    ) -> Result<Prepared, CopyError> {
+        let request = match mode {
+            SyncMode::Changes => PageRequest::Changes { seen: Box::new(self.decode_ours()?.context) },
+            SyncMode::Whole => PageRequest::Open,
+        };
+        let source = Source { peers, store, key: self.key.clone() };
+        self.fetch_from(source, request, memory, Some(mode)).await
+    }
+
+    async fn fetch_from(
+        self,
+        source: Source,
+        request: PageRequest,
+        memory: Arc<Semaphore>,
+        sync: Option<SyncMode>,
+    ) -> Result<Prepared, CopyError> {
+        let RedisResponse::Opened { object, snapshot } = source.ask(request).await? else {
             return Err(unexpected_reply().into());
         };
         let (Some(root), Some(snapshot)) = (&object, snapshot) else {
-            return Ok(Prepared { object, fetched_bytes: 0 });
+            return Ok(Prepared::of(object));
         };
-        let result = self.fetch_pages(&source, snapshot, root, &memory).await;
-        source.peers.tell(store, source.message(0, PageRequest::Close { snapshot }));
+        let result = self.fetch_pages(&source, snapshot, root, &memory, sync).await;
+        source.peers.tell(source.store, source.message(0, PageRequest::Close { snapshot }));
         result
     }
 
@@ -100,9 +148,10 @@ impl CopyTask {
         snapshot: u64,
         encoded: &Bytes,
         memory: &Semaphore,
+        sync: Option<SyncMode>,
     ) -> Result<Prepared, CopyError> {
         let mut theirs = Object::decode(encoded).map_err(malformed)?;
-        let mut merged = self.ours.as_ref().map_or(Ok(Object::default()), Object::decode).map_err(malformed)?;
+        let mut merged = self.decode_ours()?;
         let our_root = collection::paged_value(&merged).cloned();
         let their_root = collection::paged_value(&theirs).cloned().ok_or_else(unexpected_reply)?;
         merged.merge(&theirs, self.conflict);
@@ -110,18 +159,22 @@ impl CopyTask {
         if !needs_join
             && (our_root.as_ref() == Some(&their_root) || collection::paged_value(&merged) != Some(&their_root))
         {
-            return Ok(Prepared { object: Some(encoded.clone()), fetched_bytes: 0 });
+            return Ok(Prepared::of(Some(encoded.clone())));
         }
         let _memory = memory.acquire_many(patch::whole_bytes(&their_root).min(FETCH_BYTES_MAX) as u32).await;
-        let CopyTask { key, pages, workers, .. } = self;
+        let (key, pages, workers) = (self.key.clone(), self.pages.clone(), self.workers.clone());
         let load = Arc::new(move |slot| pages.page(&key, slot));
         let (ours, loader) = (our_root.clone(), load.clone());
         let diff = workers.run(move || PageDiff::new(ours.as_ref(), their_root, &*loader)).await;
         let diff = source.complete(snapshot, diff.map_err(source_error)?).await?;
         let attach = move || {
-            let value = if needs_join { diff.whole(&*load) } else { diff.patch(our_root.as_ref(), &*load) };
+            let value =
+                if needs_join || sync.is_some() { diff.whole(&*load) } else { diff.patch(our_root.as_ref(), &*load) };
             collection::replace_value(&mut theirs, value.map_err(CopyError::Local)?);
-            Ok(Prepared { object: Some(theirs.encode()), fetched_bytes: diff.received_bytes() })
+            if sync == Some(SyncMode::Changes) {
+                theirs = delta::between(&self.key, &self.whole_ours()?, &theirs).unwrap_or(theirs);
+            }
+            Ok(Prepared { fetched_bytes: diff.received_bytes(), ..Prepared::of(Some(theirs.encode())) })
         };
         workers.run(attach).await
     }
@@ -156,6 +209,7 @@ impl Source {
         let message = move |id| ToReplica::Redis { id, request };
         match self.peers.ask(Some(vec![self.store]), READ_TIMEOUT, message).recv().await {
             Some(ToCoordinator::Redis { response, .. }) => Ok(response),
+            Some(ToCoordinator::Failed { error: error @ ReplicaError::MissingPages, .. }) => Err(error),
             Some(ToCoordinator::Failed { error, .. }) => Err(source_error(error)),
             _ => Err(source_error(ReplicaError::Unreachable)),
         }

@@ -2,6 +2,7 @@
 //!
 //! The copy is an ordinary record. Its *hint* is a separate entry in [`Space::Hints`], keyed by target and key.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -25,6 +26,8 @@ use crate::stats::{Counter, Stats};
 
 /// A scan ends with the copy that reaches this size.
 const SCAN_BYTES_MAX: usize = 16 << 20;
+/// Forgetting a scanned version only repeats its delivery.
+const SCANNED_MAX: usize = 16_384;
 
 /// A store's hint backlog per target, and its budget. Shared by the node's replicas.
 #[derive(Debug)]
@@ -91,6 +94,9 @@ pub(super) struct HintStore {
     stats: Arc<Stats>,
     env: Env,
     in_flight: KeyCache,
+    /// By hint: the version in delivery, if it includes every write that the target has missed. A primary's record keeps
+    /// changing, so its newest version may never be the delivered one.
+    scanned: BTreeMap<Bytes, Clock>,
 }
 
 /// The state of the record that a hint refers to.
@@ -109,7 +115,7 @@ impl HintStore {
         stats: Arc<Stats>,
         env: Env,
     ) -> Self {
-        HintStore { engine, gauge, missed, stats, env, in_flight: KeyCache::new(0) }
+        HintStore { engine, gauge, missed, stats, env, in_flight: KeyCache::new(0), scanned: BTreeMap::new() }
     }
 
     /// Checks that a copy for `target` has a hint already or fits the budget. Returns whether its hint would be new. A
@@ -118,14 +124,16 @@ impl HintStore {
     /// # Errors
     /// Names the exceeded limit. The only effect is a note that the target has missed a write.
     pub fn admit(
-        &self,
+        &mut self,
         turn: &mut Turn,
         target: Option<StoreId>,
         partition: Partition,
         key: &Key,
     ) -> Result<bool, ReplicaError> {
         let Some(target) = target else { return Ok(false) };
-        if self.get(&hint::stored(target, &key.stored(partition)))?.is_some() {
+        let stored_hint = hint::stored(target, &key.stored(partition));
+        self.scanned.remove(&stored_hint);
+        if self.get(&stored_hint)?.is_some() {
             return Ok(false);
         }
         let Err(full) = self.gauge.check(target) else { return Ok(true) };
@@ -238,6 +246,12 @@ impl HintStore {
             let Some((_, stored)) = hint::from_stored(&stored_hint) else { continue };
             match hinted_copy(turn, records, placement, &stored) {
                 Ok(HintedCopy::Durable(copy)) => {
+                    if is_zone_primary(turn, placement, &copy.key) {
+                        if self.scanned.len() >= SCANNED_MAX {
+                            self.scanned.clear();
+                        }
+                        self.scanned.insert(Bytes::copy_from_slice(&stored_hint), copy.clock);
+                    }
                     bytes += copy.object.len();
                     hints.push(copy);
                     if bytes >= SCAN_BYTES_MAX {
@@ -267,10 +281,11 @@ impl HintStore {
     ) -> Check {
         let slot = records.load(partition, key)?;
         let (exists, record) = (records.cache().newest(slot).record.is_some(), records.decode_newest(slot)?);
-        if exists && record.object.clock() != clock {
+        let stored = records.key(slot).clone();
+        let is_complete = self.scanned.remove(&hint::stored(target, &stored)) == Some(clock);
+        if exists && record.object.clock() != clock && !(is_complete && is_zone_primary(turn, placement, key)) {
             return Ok(());
         }
-        let stored = records.key(slot).clone();
         if self.remove(turn, target, hint::stored(target, &stored))? {
             self.stats.count(Counter::HintsDelivered);
         }
@@ -282,6 +297,11 @@ impl HintStore {
         }
         Ok(())
     }
+}
+
+/// Whether this store keeps hints of the key for other zones, besides serving it.
+fn is_zone_primary(turn: &Turn, placement: &Placement, key: &Key) -> bool {
+    turn.ring.view.is_zoned(&key.bucket) && placement.is_primary_of(turn.ring.view.ring.partition_of(key), key)
 }
 
 fn hinted_copy(
@@ -296,6 +316,7 @@ fn hinted_copy(
     }
     let slot = records.load_stored(stored)?;
     let object = match records.cache().durable(slot).record.as_deref().is_some_and(Record::is_paged) {
+        _ if is_zone_primary(turn, placement, &key) => records.export_newest(turn, slot, &key)?,
         true if records.cache().ticket(slot).is_some() => return Ok(HintedCopy::Skipped),
         true => records.export_newest(turn, slot, &key)?,
         false => object_of(records.cache().durable(slot))?,

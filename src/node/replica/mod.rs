@@ -19,6 +19,8 @@
 //! | `Placement` | `placement.rs` | this store's role for a partition in the current ring |
 //! | `ParkedRequests` | `parking.rs` | holds requests that were routed by a newer ring |
 //! | `Copies` | `copies.rs` | holds the writes of a large collection while it catches up |
+//! | `HeldRequests` | `held.rs` | holds the writes of other zones during a local round, or until their base arrives |
+//! | `ChangeLog` | `deltas.rs` | the elements that recent writes changed |
 //! | `Snapshots` | `snapshots.rs` | versions of large collections that peers are fetching |
 //! | `Admission` | `admission.rs` | rejects requests that are late or cannot be written |
 //! | `HintStore` | `hints.rs` | hints for unreachable primaries |
@@ -38,9 +40,11 @@ mod copies;
 mod copy_task;
 mod counting;
 mod damage;
+mod deltas;
 mod exchange;
 mod expiry;
 mod gaps;
+mod held;
 mod hints;
 mod listing;
 mod live_listing;
@@ -56,6 +60,7 @@ pub mod reaping;
 mod records;
 mod requests;
 mod snapshots;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -70,6 +75,7 @@ pub(crate) use copies::VerifyPages;
 pub(crate) use exchange::put;
 pub(crate) use expiry::StripExpired;
 pub use hints::HintGauge;
+use kv_core::collection::merge::ChangeLog;
 use kv_core::id::{Partition, StoreId};
 use kv_core::mutant;
 use kv_core::quorum::age::Judgement;
@@ -93,6 +99,7 @@ use self::background::BackgroundQueue;
 use self::commit::CommitQueue;
 use self::copies::Copies;
 use self::expiry::{Cursor, Sweep};
+use self::held::HeldRequests;
 use self::hints::HintStore;
 use self::messages::{Envelope, Flushed, Halt, Question, ReplicaBatch, ReplicaSink, Settle, Unwritten};
 use self::parking::ParkedRequests;
@@ -114,6 +121,8 @@ pub struct Replica {
     placement: Placement,
     parked: ParkedRequests,
     copies: Copies,
+    held: HeldRequests,
+    changes: ChangeLog,
     snapshots: Snapshots,
     admission: Admission,
     hints: HintStore,
@@ -151,6 +160,8 @@ impl Replica {
             placement,
             parked: ParkedRequests::default(),
             copies: Copies::new(),
+            held: HeldRequests::default(),
+            changes: ChangeLog::new(deltas::CHANGE_LOG_BYTES),
             snapshots: Snapshots::default(),
             admission: Admission::open(&parts),
             hints: HintStore::new(
@@ -193,8 +204,15 @@ impl Replica {
         }
     }
 
+    fn execute(&mut self, batch: ReplicaBatch, ctx: &mut Context<Self>) {
+        self.execute_turn(batch, ctx);
+        if self.held.has_released() {
+            self.run_released(ctx);
+        }
+    }
+
     /// Runs a batch of requests as one turn.
-    fn execute(&mut self, ReplicaBatch { mut questions, sink }: ReplicaBatch, ctx: &mut Context<Self>) {
+    fn execute_turn(&mut self, ReplicaBatch { mut questions, sink }: ReplicaBatch, ctx: &mut Context<Self>) {
         if self.is_halting {
             // No reply, as if the node were already down.
             return;
@@ -251,6 +269,9 @@ impl Replica {
         match parking::judge(&envelope, &turn.ring) {
             Judgement::Serve => match self.copies.blocked_key(&envelope) {
                 Some(key) => self.copies.hold(key, envelope, sink, &self.parts.limits).map(|()| Reply::None),
+                None if let Some(key) = self.held.pinned_key(&envelope) => {
+                    self.held.await_unpin(key, (sink.clone(), envelope)).map(|()| Reply::None)
+                }
                 None => self.dispatch(turn, envelope, sink, ctx),
             },
             Judgement::Moved(since) => {
@@ -376,6 +397,8 @@ impl Actor for Replica {
     fn started(&mut self, ctx: &mut Context<Self>) {
         super::periodic::repeat(ctx, expiry::TICK, 50, |this, ctx| {
             this.snapshots.close_idle();
+            this.held.unpin_older_than(this.parts.request_timeout);
+            this.run_released(ctx);
             this.on_expiry_tick(ctx);
         });
     }

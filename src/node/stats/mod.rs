@@ -3,6 +3,7 @@
 mod histogram;
 mod names;
 mod traffic;
+mod zones;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -56,6 +57,7 @@ pub struct Stats {
     expiring_sibling_writes: AtomicU64,
     #[doc(hidden)]
     pub traffic: Traffic,
+    pub(crate) zones: zones::ZoneGauges,
 }
 
 impl Default for Stats {
@@ -69,6 +71,7 @@ impl Default for Stats {
             expired_keys: AtomicU64::new(0),
             expiring_sibling_writes: AtomicU64::new(0),
             traffic: Traffic::default(),
+            zones: Default::default(),
         }
     }
 }

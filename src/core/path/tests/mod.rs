@@ -3,6 +3,7 @@
 mod placement;
 mod request;
 mod round;
+mod scope;
 mod write;
 
 use std::time::Duration;
@@ -23,7 +24,7 @@ const CURRENT: Epoch = Epoch { generation: 0, counter: 2 };
 const NEWER: Epoch = Epoch { generation: 0, counter: 3 };
 /// The scene's clock advances by one each millisecond.
 const NOW: Timestamp = 10_000;
-const MAJORITY: Requirements = Requirements { n: 3, r: 2, w: 2, is_strict: false, merge: None };
+const MAJORITY: Requirements = Requirements { n: 3, r: 2, w: 2, is_strict: false, merge: None, is_zonal: false };
 const MOVED: Failure = Failure::Moved { epoch: CURRENT };
 
 /// By default, store 1 coordinates in a healthy cluster. Stores 1 to 3 are the primaries, and 4 and 5 the fallbacks.

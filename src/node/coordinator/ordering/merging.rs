@@ -16,6 +16,7 @@ use super::round::Round;
 use super::sequencer::Sequencer;
 use crate::coordinator::catch_up::{CatchUpOp, Progress};
 use crate::coordinator::operations::Operations;
+use crate::coordinator::request::locality_of;
 use crate::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo};
 use crate::coordinator::table::{Operation, OperationKind};
 
@@ -25,8 +26,9 @@ impl Sequencer {
         round.give_up_claim(&mut ops.stores, obstacle);
         let Header { key, arrived, deadline, .. } = round.header(&ops.cluster);
         let options = round.quorum(&ops.table).merge_options().unwrap_or_default();
-        let job =
+        let mut job =
             Job::new(Request { operation: request::Operation::Get { key: key.clone() }, options }, Source::Client);
+        job.locality = locality_of(round.scope());
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::RoundRead(key));
         self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });
@@ -46,7 +48,8 @@ impl Sequencer {
         }
     }
 
-    pub(super) fn catch_up(&mut self, ops: &mut Operations, round: Box<Round>, sources: Vec<(StoreId, Context)>) {
+    pub(super) fn catch_up(&mut self, ops: &mut Operations, mut round: Box<Round>, sources: Vec<(StoreId, Context)>) {
+        round.on_catch_up();
         let (id, header, own) = (ops.table.next_id(), round.header(&ops.cluster), ops.cluster.store());
         let mut catch_up = CatchUpOp::new(own, sources, round.hint(&ops.cluster));
         catch_up.open(id, &header, own, &mut ops.stores);
@@ -92,6 +95,9 @@ impl Sequencer {
 
     /// The key of a round without a claim has turned out to be atomic.
     pub(super) fn require_majority(&mut self, ops: &mut Operations, round: Box<Round>) {
+        if round.needs().is_zonal {
+            return self.widen(ops, round);
+        }
         if let Some(failure) = round.claim_obstacle().cloned() {
             return self.decline(ops, round, &failure);
         }

@@ -21,6 +21,9 @@
 //!
 //! Without a majority of primaries, `SET` and `DEL` use the sloppy quorum, and so do the commands that can be merged
 //! (`merging`). Everything else is refused.
+//!
+//! With a [local quorum](kv_core::path::Scope), those same commands queue at the first live primary of their zone, and
+//! their rounds make no claim.
 
 mod base;
 mod cache;

@@ -9,6 +9,7 @@ use kv_core::collection::{self, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::path::Scope;
 use kv_core::path::{
     Batch, BatchEntry, BatchQuorum, CachedClaim, NodeState, Requirements, RoundPath, Source, WriteMode,
 };
@@ -21,6 +22,7 @@ use kv_core::version::{Context, Dot, Object, Timestamp};
 use kv_wire::compat;
 use kv_wire::message::ToReplica;
 use kv_wire::redis::Constraints;
+use kv_wire::redis::PageRequest;
 
 use super::base::{Base, Confirmation, LocalVersion};
 use super::cache::{Claim, Committed};
@@ -35,6 +37,9 @@ use crate::view::RingView;
 pub(super) struct Round {
     key: Key,
     route: Arc<Route>,
+    scope: Scope,
+    /// Whether the local replica may be holding back other writes of the key.
+    is_pinned: bool,
     needs: Requirements,
     /// The most primaries that the bucket uses of any list.
     n_max: u8,
@@ -96,9 +101,12 @@ impl Round {
         batch: Vec<u64>,
         committed: Option<Committed>,
     ) -> Round {
-        let route = view.route(view.ring.partition_of(&key)).clone();
+        let (scope, route) = cluster.route(view, &key, view.ring.partition_of(&key), needs.is_zonal);
+        // The writes of local quorums ignore a retained claim.
+        let committed = committed.filter(|_| scope == Scope::Cluster);
         let n_max = view.buckets.get(&key.bucket).n.unwrap_or(u8::MAX);
-        let needs = needs.resized(view.ring.replication_of(route.partition).min(n_max));
+        let n = if needs.is_zonal { route.owners.len() as u8 } else { view.ring.replication_of(route.partition) };
+        let needs = needs.resized(n.min(n_max));
         let bucket_merges = cluster.merges(&view.buckets, &key);
         let each = batch.iter().filter_map(|id| table.queued(*id)).map(|queued| queued.job.constraints);
         let constraints = each.fold(Constraints::default(), |all, one| Constraints {
@@ -110,6 +118,8 @@ impl Round {
             key,
             constraints,
             route,
+            scope,
+            is_pinned: false,
             needs,
             n_max,
             batch,
@@ -133,6 +143,19 @@ impl Round {
 
     pub fn route(&self) -> &Arc<Route> {
         &self.route
+    }
+
+    pub fn scope(&self) -> Scope {
+        self.scope
+    }
+
+    pub fn on_catch_up(&mut self) {
+        self.is_pinned = self.scope != Scope::Cluster;
+    }
+
+    /// Returns whether the caller must unpin the key.
+    pub fn take_pin(&mut self) -> bool {
+        std::mem::take(&mut self.is_pinned)
     }
 
     pub fn needs(&self) -> Requirements {
@@ -159,7 +182,8 @@ impl Round {
     /// The header of an operation that the round starts. Its deadline is independent of those of the batch.
     pub fn header(&self, cluster: &ClusterView) -> Header {
         let started = now();
-        Header::new(self.key.clone(), self.route.clone(), started, started + Round::timeout(cluster, Duration::ZERO))
+        let deadline = started + Round::timeout(cluster, Duration::ZERO);
+        Header { scope: self.scope, ..Header::new(self.key.clone(), self.route.clone(), started, deadline) }
     }
 
     pub fn timeout(cluster: &ClusterView, extra_time: Duration) -> Duration {
@@ -232,7 +256,7 @@ impl Round {
     pub fn plain_write(&mut self, table: &Table) -> Option<Box<Job>> {
         let last = self.jobs(table).next_back()?;
         let mut job = Job::new(last.request.clone(), Source::Round(self.route.since));
-        (job.expires_ms, job.constraints.until) = (last.expires_ms, self.constraints.until);
+        (job.expires_ms, job.constraints) = (last.expires_ms, Constraints { hold: None, ..self.constraints });
         (self.results, self.committed) = (vec![Ok(changed(true)); self.batch.len()], None);
         Some(job)
     }
@@ -274,7 +298,7 @@ impl Round {
             self.claim = ClaimState::Locked(Claim { ballot, epoch, made: header.arrived });
         }
         // The last primary's answer can save a strict round its rewrite.
-        machine.wait_for_all(self.needs.is_strict);
+        machine.wait_for_all(self.needs.is_strict || self.scope == Scope::AllZones);
         machine
     }
 
@@ -472,8 +496,11 @@ impl Round {
         self.committed.take()
     }
 
-    /// Ends the locks of a round that has not proposed.
+    /// Ends the pin and the locks of a round that has not proposed.
     pub fn release(&self, stores: &mut Stores) {
+        if self.is_pinned {
+            stores.tell_own(self.route.partition, self.key.clone(), PageRequest::Unpin);
+        }
         let (ClaimState::Locked(Claim { ballot, .. }) | ClaimState::Proposed(Claim { ballot, .. })) = self.claim else {
             return;
         };

@@ -7,9 +7,11 @@ use kv_core::collection::Environment;
 use kv_core::key::Key;
 use kv_core::mutant;
 use kv_core::path::RoundPath;
+use kv_core::path::Scope;
 use kv_core::quorum::claim::{ClaimMachine, ClaimOutcome};
 use kv_core::request::{Answer, Failure, KeyState};
 use kv_core::version::{Timestamp, next_edit};
+use kv_wire::redis::PageRequest;
 
 use super::base::{Base, Confirmation};
 use super::cache::VersionCache;
@@ -20,6 +22,7 @@ use super::round::Round;
 use crate::admission::extra_time;
 use crate::coordinator::CoordinatorParts;
 use crate::coordinator::operations::Operations;
+use crate::coordinator::request::locality_of;
 use crate::coordinator::request::{Continuation, Header, Job, Outcome, PendingRequest, ReplyTo, changed};
 use crate::coordinator::router::Router;
 use crate::coordinator::table::{Alarm, Operation, OperationKind};
@@ -85,12 +88,22 @@ impl Sequencer {
         if is_stopping {
             return self.decline(ops, round, &Failure::ShuttingDown);
         }
+        if needs.is_zonal && round.scope() != Scope::Zone {
+            return self.widen(ops, round);
+        }
         let path =
             RoundPath::choose(&ops.cluster, has_lease, &view.ring, &round.describe(&ops.cluster, &ops.table, is_retry));
         self.follow(ops, round, path);
     }
 
     fn follow(&mut self, ops: &mut Operations, mut round: Box<Round>, path: RoundPath) {
+        if path == RoundPath::PlainWrite && round.needs().is_zonal {
+            return_late_requests(ops, &round);
+            round.drop_ended(&ops.table);
+            if round.batch().is_empty() {
+                return self.end(ops, round);
+            }
+        }
         match path {
             RoundPath::PlainWrite if let Some(job) = round.plain_write(&ops.table) => self.write(ops, round, job),
             RoundPath::Cached if let Some(base) = round.continue_from_cache() => self.execute(ops, round, base),
@@ -113,8 +126,10 @@ impl Sequencer {
         let ballot = next_edit(ops.cluster.env().timestamp(), rival);
         let (id, header) = (ops.table.next_id(), round.header(&ops.cluster));
         let machine = round.claim(id, &header, ballot, &ops.cluster, &mut ops.stores);
-        // A strict claim waits for all primaries, but only this long.
-        if round.needs().is_strict {
+        // These claims wait for all primaries, but only this long.
+        if round.scope() == Scope::AllZones {
+            ops.table.set_alarm(now() + ops.cluster.zone_wait(), id, Alarm::Hedge);
+        } else if round.needs().is_strict {
             let wait = Duration::from_millis(ops.cluster.config().timing.hedge_max_ms);
             ops.table.set_alarm(now() + wait, id, Alarm::Hedge);
         }
@@ -172,14 +187,7 @@ impl Sequencer {
             state = state.with_environment(Environment { writer: round.writer(&ops.cluster, &base), ..environment });
             state.set_counter(base.counter());
         }
-        if round.constraints().until.is_some() {
-            let time = round.timestamp(&ops.cluster);
-            for &id in round.batch() {
-                if ops.table.queued(id).is_some_and(|queued| queued.job.is_too_late(time)) {
-                    ops.return_to_sender(id, time);
-                }
-            }
-        }
+        return_late_requests(ops, &round);
         round.drop_ended(&ops.table);
         match self.executor.execute(round.key().clone(), Execution { base, state, now_ms }, round.jobs(&ops.table)) {
             Some(executed) => self.commit(ops, round, executed),
@@ -221,6 +229,9 @@ impl Sequencer {
             }
             Confirmation::Claim => self.claim(ops, round),
             Confirmation::WriteBack(machine) => {
+                if round.take_pin() {
+                    ops.stores.tell_own(round.route().partition, round.key().clone(), PageRequest::Unpin);
+                }
                 let reply_to = Some(ReplyTo::Internal(Continuation::Round(round.key().clone())));
                 let header = Header { reply_to, ..round.header(&ops.cluster) };
                 let reason = "too few primaries could store the value that was read".into();
@@ -251,7 +262,9 @@ impl Sequencer {
         self.decline(ops, round, failure);
     }
 
-    fn write(&mut self, ops: &mut Operations, round: Box<Round>, job: Box<Job>) {
+    fn write(&mut self, ops: &mut Operations, mut round: Box<Round>, mut job: Box<Job>) {
+        job.locality = locality_of(round.scope());
+        let pinned = round.take_pin().then(|| (round.route().partition, round.key().clone()));
         for (id, is_change) in round.changes() {
             if let Some(Operation { kind: OperationKind::Queued(queued), .. }) = ops.table.get(id) {
                 (queued.is_written, queued.ballot) = (is_change, round.ballot().unwrap_or(0));
@@ -262,6 +275,9 @@ impl Sequencer {
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::Round(key));
         self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });
+        if let Some((partition, key)) = pinned {
+            ops.stores.tell_own(partition, key, PageRequest::Unpin);
+        }
     }
 
     /// Drops write `id`, which lost to another write and can never take effect, and retries its round.
@@ -330,6 +346,12 @@ impl Sequencer {
         self.end(ops, round);
     }
 
+    /// Ends a round of one zone that had no effect, and starts its requests again in the whole cluster.
+    pub(super) fn widen(&mut self, ops: &mut Operations, round: Box<Round>) {
+        round.batch().iter().for_each(|id| self.router(ops).widen(*id));
+        self.end(ops, round);
+    }
+
     fn end(&mut self, ops: &mut Operations, round: Box<Round>) {
         round.release(&mut ops.stores);
         self.queues.on_round_ended(round.into_key());
@@ -368,5 +390,18 @@ impl Sequencer {
         let route = view.route(view.ring.partition_of(&key)).clone();
         self.queues.pause(&key);
         ops.table.add(Header::new(key, route, now(), until), OperationKind::Backoff);
+    }
+}
+
+/// Returns the forwarded requests whose senders forbid the timestamp that the round's write would get.
+fn return_late_requests(ops: &mut Operations, round: &Round) {
+    if round.constraints().until.is_none() {
+        return;
+    }
+    let time = round.timestamp(&ops.cluster);
+    for &id in round.batch() {
+        if ops.table.queued(id).is_some_and(|queued| queued.job.is_too_late(time)) {
+            ops.return_to_sender(id, time);
+        }
     }
 }

@@ -19,16 +19,18 @@ use super::copies::{CopyKind, PendingStore};
 use super::merkle::Trees;
 use super::messages::{Envelope, OwnAnswer, OwnQuestion, Question, ReplicaSink};
 use super::records::object_of;
+use super::sync::SyncTarget;
 use super::turn::{Outcome, Reply, Turn};
 use super::{Replica, exchange, listing, live_listing};
 use crate::env::Moment;
 use crate::stats::Counter;
+use crate::stores::copy_request;
 
 /// The fields that all requests have.
 #[derive(Clone, Copy)]
 pub(super) struct Header {
-    id: u64,
-    partition: Partition,
+    pub id: u64,
+    pub partition: Partition,
     expires: Moment,
 }
 
@@ -36,6 +38,10 @@ impl Header {
     #[inline]
     pub fn of(envelope: &Envelope) -> Header {
         Header { id: envelope.id(), partition: envelope.partition, expires: envelope.expires }
+    }
+
+    fn around(self, request: ToReplica) -> Envelope {
+        Envelope { partition: self.partition, expires: self.expires, question: Question::Any(request) }
     }
 }
 
@@ -66,19 +72,33 @@ impl Replica {
         let Header { id, partition, expires } = header;
         let answer = match request {
             ToReplica::Store { epoch, key, object, hint, .. } => {
-                return match self.store(turn, header, &key, &object, hint)? {
-                    Ok(reply) => Ok(reply),
-                    Err(theirs) => {
+                return match self.store(turn, header, &key, &object, hint) {
+                    Ok(Ok(reply)) => Ok(reply),
+                    Ok(Err(theirs)) => {
                         let store = PendingStore { id, partition, epoch, expires, key, hint, sink: sink.clone() };
                         self.start_copy(store, CopyKind::Join(theirs), ctx)
                     }
+                    Err(ReplicaError::MissingPages) => {
+                        let target = SyncTarget { key: key.clone(), partition, source: turn.asker, hint };
+                        let store = ToReplica::Store { id, epoch, deadline_ms: 0, key, object: object.clone(), hint };
+                        self.await_base(turn, target, (&object, (sink.clone(), header.around(store))), ctx)
+                    }
+                    Err(error) => Err(error),
                 };
             }
             ToReplica::Redis { request: RedisRequest::Pages { key, request }, .. } => {
                 return self.dispatch_pages(turn, header, (key, request), sink.clone(), ctx);
             }
             ToReplica::Claim { key, ballot, .. } => return self.claim(turn, header, &key, ballot),
-            ToReplica::Propose { key, object, ballot, .. } => return self.propose(turn, header, &key, &object, ballot),
+            ToReplica::Propose { ref key, ref object, ballot, .. } => {
+                return match self.propose(turn, header, key, object, ballot) {
+                    Err(ReplicaError::MissingPages) => {
+                        let target = SyncTarget { key: key.clone(), partition, source: turn.asker, hint: None };
+                        self.await_base(turn, target, (object, (sink.clone(), header.around(request.clone()))), ctx)
+                    }
+                    outcome => outcome,
+                };
+            }
             ToReplica::Missed { of, .. } => return self.note_missed(turn, header, of),
             ToReplica::Reap { epoch, question, .. } => return self.reap(turn, header, epoch, question),
             ToReplica::Release { key, ballot } => {
@@ -158,7 +178,7 @@ impl Replica {
     fn dispatch_pages(
         &mut self,
         turn: &mut Turn,
-        Header { id, partition, .. }: Header,
+        header @ Header { id, partition, .. }: Header,
         (key, request): (Key, PageRequest),
         sink: Arc<dyn ReplicaSink>,
         ctx: &Context<Self>,
@@ -169,9 +189,23 @@ impl Replica {
                 let expires = turn.now + self.parts.reap.grace.version_age_max();
                 self.admission.check_write(turn, expires)?;
                 self.hints.admit(turn, hint, partition, &key)?;
+                if hint.is_none() && source != self.parts.store && self.is_synced(turn, partition, &key) {
+                    let copy = header.around(copy_request(id, key.clone(), epoch, source, hint));
+                    return self.await_sync(SyncTarget { key, partition, source, hint }, None, (sink, copy), ctx);
+                }
                 let kind = if source == self.parts.store { CopyKind::Verify } else { CopyKind::Fetch(source) };
                 self.start_copy(PendingStore { id, partition, epoch, expires, key, hint, sink }, kind, ctx)
             }
+            PageRequest::Changes { seen } => self.send_changes(turn, header, (key, &seen), sink),
+            PageRequest::Pin => {
+                self.held.pin(key);
+                Ok(Reply::None)
+            }
+            PageRequest::Unpin => {
+                self.held.unpin(&key);
+                Ok(Reply::None)
+            }
+            PageRequest::Hint { target } => self.keep_hint(turn, partition, &key, target).map(|()| Reply::None),
             PageRequest::Open => self.open_snapshot(turn, id, partition, &key),
             PageRequest::Read { snapshot, pages } => self.read_snapshot((id, sink), (key, snapshot), pages, ctx),
             PageRequest::Close { snapshot } => {

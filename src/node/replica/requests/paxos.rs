@@ -18,7 +18,10 @@ impl Replica {
         self.admission.check_write(turn, header.expires)?;
         self.parts.stats.count(Counter::ReplicaFetches);
         let slot = self.records.load(header.partition, key)?;
-        let written = self.records.decode_newest(slot)?.object.context.time;
+        let held = self.records.decode_newest(slot)?.object;
+        // No ballot from another zone could keep up with this zone's writes. They merge with the round's result.
+        let merges = turn.ring.view.is_zoned(&key.bucket) && merge::find(&held).is_some();
+        let written = if merges { held.context.newest_command() } else { held.context.time };
         let cache = self.records.cache();
         Ok(match self.acceptor.grant(turn, cache.key(slot), ballot, written) {
             Ok(ceiling) => Reply::after(ceiling.max(cache.ticket(slot)), self.fetched(header, cache.newest(slot))?),

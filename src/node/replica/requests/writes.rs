@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_core::collection;
+use kv_core::collection::merge::delta::Delta;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::mutant;
@@ -16,6 +17,7 @@ use crate::replica::admission::adds_data;
 use crate::replica::cache::{CachedRecord, Slot};
 use crate::replica::messages::OwnAnswer;
 use crate::replica::pages::PageChanges;
+use crate::replica::pages::replica_error;
 use crate::replica::records::{MergeBase, needs_long_join};
 use crate::replica::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
 use crate::stats::Counter;
@@ -64,6 +66,7 @@ impl Replica {
         }
         let is_delete = write.payload == Payload::Tombstone;
         let held = (self.admission.is_short_of_space() && !is_delete).then(|| record.object.clone());
+        let old = (self.held.is_pinned(key) && matches!(write.time, Time::Stamped(..))).then(|| record.object.clone());
         let mut minted = match record.mint(write, &mut self.life, &self.parts.limits.object) {
             Ok(minted) => minted,
             Err(failure) => {
@@ -73,8 +76,10 @@ impl Replica {
         };
         self.admission
             .check_space(|| held.is_some_and(|held| adds_data(&held, &minted.record.object, turn.wall_ms)))?;
-        // Other replicas get the changed pages of a collection, which the record does not keep.
-        let with_pages = collection::paged_value(&minted.record.object).map(|_| minted.record.object.encode());
+        let delta = old.and_then(|old| self.delta_of_write(key, &old, &minted.record.object));
+        // Other replicas get the changed elements or pages of a collection, which the record does not keep.
+        let sent = delta.as_ref().unwrap_or(&minted.record.object);
+        let with_pages = collection::paged_value(sent).map(|_| sent.encode());
         let pages = self.records.plan_pages(slot, key, &mut minted.record.object, false)?;
         self.report_regression(key, minted.doubt);
         minted.record.renew(turn.wall_ms);
@@ -113,7 +118,7 @@ impl Replica {
         let is_new_hint = self.hints.admit(turn, hint, header.partition, key)?;
         let base = self.records.load_for_merge(header.partition, key)?;
         self.check_space(turn, header.partition, key, &base, &theirs)?;
-        if !base.is_corrupt && needs_long_join(&base.record.object, &theirs) {
+        if !base.is_corrupt && needs_long_join(key, &base.record.object, &theirs) {
             return Ok(Err(theirs));
         }
         let verdict = self.acceptor.judge_store(self.records.key(base.slot), &base.record.object, &theirs);
@@ -130,7 +135,11 @@ impl Replica {
         base: &MergeBase,
         theirs: &Object,
     ) -> Check {
-        self.admission.check_space(|| adds_data(&base.record.object, theirs, turn.wall_ms)).inspect_err(|_| {
+        let adds = || match Delta::of(key, theirs) {
+            Some(delta) => !delta.only_removes(),
+            None => adds_data(&base.record.object, theirs, turn.wall_ms),
+        };
+        self.admission.check_space(adds).inspect_err(|_| {
             if base.is_corrupt {
                 self.records.evict(partition, key);
             }
@@ -145,10 +154,19 @@ impl Replica {
         partition: Partition,
         key: &Key,
         MergeBase { slot, mut record, is_corrupt }: MergeBase,
-        (theirs, encoded): (Object, &Bytes),
+        (mut theirs, encoded): (Object, &Bytes),
         hint: Option<(StoreId, bool)>,
     ) -> Result<Option<Ticket>, ReplicaError> {
         let conflict = turn.ring.view.buckets.get(&key.bucket).conflict;
+        let joined = Delta::of(key, &theirs).map(|delta| self.join_delta(turn, key, &record.object, &delta));
+        let is_delta = joined.is_some();
+        if let Some(joined) = joined {
+            theirs = joined.map_err(replica_error).inspect_err(|_| {
+                if is_corrupt {
+                    self.records.evict(partition, key);
+                }
+            })?;
+        }
         self.records.prepare_join(turn, slot, key, &mut record.object, &theirs)?;
         let (merged, doubt) = record.merge(theirs, conflict, &self.life);
         self.report_regression(key, doubt);
@@ -166,10 +184,25 @@ impl Replica {
         if is_corrupt {
             self.records.on_repaired(slot);
         }
-        let is_as_sent = merged == Merged::Replaced && encoded.len() == record.object.encoded_bytes();
+        self.held.on_merged(key, &record.object.context);
+        let is_as_sent = !is_delta && merged == Merged::Replaced && encoded.len() == record.object.encoded_bytes();
         let encoded = if is_as_sent { record.encode_around(encoded) } else { record.encode().0 };
         self.write(turn, partition, slot, CachedRecord::new(&record, encoded), pages, hint.map(|(target, _)| target))?;
         Ok(Some(turn.ticket))
+    }
+
+    /// Without a record or room for the hint, `target` is told to repair the partition instead.
+    pub(super) fn keep_hint(&mut self, turn: &mut Turn, partition: Partition, key: &Key, target: StoreId) -> Check {
+        self.admission.check_disk()?;
+        self.admission.check_not_departing(turn)?;
+        self.hints.admit(turn, Some(target), partition, key)?;
+        let slot = self.records.load(partition, key)?;
+        match &self.records.cache().newest(slot).record {
+            Some(record) => self.hints.put(turn, target, self.records.key(slot), record)?,
+            None => turn.batch.changes.extend(self.parts.missed.note(target, partition)),
+        }
+        self.reaping.on_hinted_write(partition);
+        Ok(())
     }
 
     /// Adds a record to the turn's batch, with a hint if this store is a fallback for it.

@@ -1,0 +1,67 @@
+//! Whether a request counts the replicas of its own zone or those of the whole cluster.
+//!
+//! A request with a local quorum runs like any other, on a route that has only its zone's primaries.
+
+use super::request::is_mergeable;
+use super::{NodeState, RoutedRequest};
+use crate::bucket::Buckets;
+use crate::id::StoreId;
+use crate::mutant;
+use crate::quorum::size::{QuorumSizes, read_sizes, write_sizes};
+use crate::request::{Failure, Operation, Request};
+use crate::ring::{Ring, Route};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    Cluster,
+    /// The quorum is local. The other zones get a write in the background.
+    Zone,
+    /// A cluster-wide request in a bucket with local quorums. A majority need not overlap with those, so the request
+    /// also waits a while for the remaining primaries.
+    AllZones,
+}
+
+/// The part of `route` in the zone of `own`, for a bucket with up to `n` primaries. Its fallbacks are that zone's other
+/// nodes, and then the other zones' primaries. `None` if a set of primaries has none in the zone.
+pub fn zone_route(ring: &Ring, route: &Route, n: u8, own: StoreId) -> Option<Route> {
+    let zone = &ring.member(own)?.zone;
+    let is_near = |store: &StoreId| ring.member(*store).is_some_and(|member| member.zone == *zone);
+    let (owners, far_owners): (Vec<_>, Vec<_>) = route.owners(n).iter().partition(|store| is_near(store));
+    let others = Vec::from_iter(route.others(n).iter().copied().filter(is_near));
+    if owners.is_empty() || others.is_empty() != route.others.is_empty() {
+        return None;
+    }
+    let (near, far): (Vec<_>, Vec<_>) = route.fallbacks(n).partition(is_near);
+    let mut local = Route { owners, others, strangers: [near, far_owners.clone(), far].concat(), ..*route };
+    if mutant!(CountRemoteReplica)
+        && let Some(remote) = far_owners.first()
+    {
+        local.owners.push(*remote);
+        local.strangers.retain(|store| store != remote);
+    }
+    Some(local)
+}
+
+/// Whether a request that asks for a local quorum can have one on `local`, the [`zone_route`] of `route`.
+pub fn fits_zone(node: &impl NodeState, buckets: &Buckets, [route, local]: [&Route; 2], routed: RoutedRequest) -> bool {
+    let (Request { operation, options }, is_live) = (routed.request, node.live());
+    let (bucket, n) = (buckets.get(&operation.key().bucket), local.owners.len() as u8);
+    let live = local.owners.iter().filter(|store| is_live(**store)).count();
+    // Fallbacks lack the key's data, so distant primaries are better than none.
+    let has_data = live > 0 || !route.owners.iter().any(|store| is_live(*store));
+    let fits = |sizes: Result<QuorumSizes, Failure>| {
+        sizes.is_ok_and(|sizes| !sizes.is_strict() && (live >= sizes.needed.into() || sizes.sloppy && has_data))
+    };
+    let (may_read, may_write) = (|| fits(read_sizes(options, bucket, n)), || fits(write_sizes(options, bucket, n)));
+    options.n.is_none()
+        && !options.alone
+        && match operation {
+            Operation::Get { .. } => may_read(),
+            Operation::Put { .. } | Operation::Delete { context: Some(_), .. } => may_write(),
+            Operation::Delete { context: None, .. } => may_read() && may_write(),
+            Operation::Edit { key, edit } => {
+                is_mergeable(edit, routed.program) && node.merges(buckets, key) && may_read() && may_write()
+            }
+            Operation::Merge { .. } => false,
+        }
+}
