@@ -53,6 +53,7 @@ impl Session {
             bucket: bucket_of(0),
             options: Options::default(),
             hold: None,
+            is_watching: false,
             tracker: None,
         });
         Session {
@@ -111,6 +112,12 @@ impl Session {
     pub fn select(&mut self, database: u32) {
         self.database = database;
         Arc::make_mut(&mut self.client).bucket = bucket_of(database);
+    }
+
+    pub fn set_watching(&mut self, is_watching: bool) {
+        if self.client.is_watching != is_watching {
+            Arc::make_mut(&mut self.client).is_watching = is_watching;
+        }
     }
 
     pub fn set_options(&mut self, options: Options) {

@@ -3,9 +3,10 @@
 //! A context is the hexadecimal text that `kv-cli` prints. An omitted quorum option comes from `KV.QUORUM`, and then
 //! from the bucket.
 
+use std::str::FromStr;
+
 use bytes::Bytes;
 use kv_core::access::Right;
-use kv_core::bucket::QuorumSize;
 use kv_core::key::Key;
 use kv_core::request::{Answer, Operation, Options};
 use kv_resp::Reply;
@@ -86,12 +87,13 @@ impl CausalRequest {
         while let Some(option) = arguments.keyword() {
             let options = &mut self.client.options;
             match &*option {
-                "R" => options.r = Some(size(arguments)?),
-                "W" => options.w = Some(size(arguments)?),
-                "PR" => options.pr = Some(size(arguments)?),
-                "PW" => options.pw = Some(size(arguments)?),
+                "R" => options.r = Some(word(arguments)?),
+                "W" => options.w = Some(word(arguments)?),
+                "PR" => options.pr = Some(word(arguments)?),
+                "PW" => options.pw = Some(word(arguments)?),
                 "STRICT" => (options.strict, options.sloppy) = (true, None),
                 "SLOPPY" => (options.strict, options.sloppy) = (false, Some(true)),
+                "LOCALITY" => options.set_locality(word(arguments)?),
                 "CONTEXT" => self.context = Some(from_hex(arguments.bytes()?)?),
                 other => {
                     let (format, time) = (TimeFormat::from_option(other)?, arguments.bytes()?);
@@ -123,9 +125,9 @@ impl CausalRequest {
     }
 }
 
-fn size(arguments: &mut Arguments) -> CommandResult<QuorumSize> {
+fn word<T: FromStr<Err: ToString>>(arguments: &mut Arguments) -> CommandResult<T> {
     let text = quote(arguments.bytes()?, QUOTE_BYTES_MAX).to_lowercase();
-    text.parse::<QuorumSize>().map_err(|error| CommandError::other(error.to_string()))
+    text.parse::<T>().map_err(|error| CommandError::other(error.to_string()))
 }
 
 fn from_hex(text: &[u8]) -> Result<Bytes, CommandError> {

@@ -63,7 +63,8 @@ fn reply(buckets: &[Progress]) -> Reply {
 /// What the replies to the writes have promised already.
 fn acknowledged(client: &Client) -> Vec<Progress> {
     let (view, mut writes) = (client.node().ring.load(), client.channel.recent_writes());
-    if writes.quorums.is_empty() {
+    let has_written = !writes.quorums.is_empty();
+    if !has_written {
         writes.quorums.push((client.bucket.clone(), Some(QuorumSize::All)));
     }
     let describe = |(bucket, w): (Bytes, Option<QuorumSize>)| {
@@ -72,7 +73,9 @@ fn acknowledged(client: &Client) -> Vec<Progress> {
         let w = if is_transactional { QuorumSize::Quorum } else { w.unwrap_or(properties.w) };
         let keys =
             (!writes.is_incomplete).then(|| writes.keys.iter().filter(|key| key.bucket == bucket).cloned().collect());
-        Progress { bucket, is_transactional, replicas: n.into(), held: Cell::new(w.of(n).min(n).into()), keys }
+        let is_zonal = !is_transactional && has_written && (writes.has_zonal || view.is_zoned(&bucket));
+        let counted = if is_zonal { view.fewest_zone_primaries(client.node().start.store, n) } else { n };
+        Progress { bucket, is_transactional, replicas: n.into(), held: Cell::new(w.of(counted).min(n).into()), keys }
     };
     writes.quorums.into_iter().map(describe).collect()
 }

@@ -1,5 +1,6 @@
 //! Combines the commands that wait for a key into one request. Batching is invisible to the client.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -63,6 +64,16 @@ impl Job {
         if let Work::Forward(call) = &self.work { Some(call) } else { None }
     }
 
+    /// Whether a batch that starts with this job still needs only a local quorum if `other` joins, and the reverse.
+    fn stays_in_zone_with(&self, other: &Job) -> bool {
+        let (Some(first), Some(other)) = (self.step(), other.step()) else { return true };
+        let is_mergeable = |step: &Step| step.is_read_only() || step.is_mergeable() && self.client.merges(&self.key);
+        match [first, other].map(|step| (is_mergeable(step), step.access() == Access::Write)) {
+            [(true, _), (true, _)] | [(false, false), (false, false)] => true,
+            _ => first.is_plain_set() && other.is_plain_set(),
+        }
+    }
+
     fn can_share_request(&self, other: &Job) -> bool {
         let is_mixed = || match (&self.work, &other.work) {
             (Work::Step(one), Work::Step(other)) => Some(one.is_read_only() != other.is_read_only()),
@@ -82,9 +93,13 @@ impl Job {
 /// How many jobs from the front of a non-empty queue form the next batch.
 pub fn length(queue: &VecDeque<Job>) -> usize {
     let (first, mut bytes) = (&queue[0], 0);
+    let is_zonal = LazyCell::new(|| first.client.is_zonal());
     let followers = queue.iter().skip(1).take_while(|job| {
         bytes += job.forwarded().map_or_else(|| job.step().map_or(0, Step::weight), |call| weight(&call.words));
-        !first.runs_alone && bytes <= BATCH_BYTES_MAX && first.can_share_request(job)
+        !first.runs_alone
+            && bytes <= BATCH_BYTES_MAX
+            && first.can_share_request(job)
+            && (!*is_zonal || first.stays_in_zone_with(job))
     });
     1 + followers.count()
 }

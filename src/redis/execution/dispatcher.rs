@@ -89,6 +89,7 @@ impl Dispatcher {
             Handler::Control(Control::Exec) => self.exec().await.map(Plan::Reply),
             Handler::Control(Control::Tracking) => tracking(call.arguments(), &mut self.session).await.map(Plan::Reply),
             Handler::Control(Control::Watch) => {
+                self.session.set_watching(true);
                 self.watched.watch(&self.session.client, call.arguments().rest()).await.map(Plan::Reply)
             }
             _ => {
@@ -199,6 +200,7 @@ impl Dispatcher {
 
     async fn exec(&mut self) -> CommandResult {
         let transaction = self.transaction.take().ok_or(CommandError::other("EXEC without MULTI"))?;
+        self.session.set_watching(false);
         transaction.execute(&mut self.session, std::mem::take(&mut self.watched)).await
     }
 
@@ -210,5 +212,6 @@ impl Dispatcher {
 
     fn discard(&mut self) {
         (self.transaction, self.watched) = (None, WatchedKeys::default());
+        self.session.set_watching(false);
     }
 }

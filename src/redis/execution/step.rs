@@ -109,6 +109,10 @@ impl Step {
         }
     }
 
+    pub fn is_plain_set(&self) -> bool {
+        matches!(self, Step::Command(call) if call.command.name == "set" && call.arguments.len() == 1)
+    }
+
     pub fn is_script(&self) -> bool {
         matches!(self, Step::Script(_))
     }

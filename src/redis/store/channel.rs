@@ -169,7 +169,7 @@ impl Channel {
         };
         let Unsent { ordered, causal, last_length, writes } = &mut *lock(&self.unsent);
         if !matches!(call.request.operation, Operation::Get { .. }) {
-            writes.record(call.request.operation.key(), call.request.options.w);
+            writes.record(call.request.operation.key(), &call.request.options);
         }
         ordered.reserve(std::mem::take(last_length));
         let constraints = Constraints { hold, ..Constraints::default() };

@@ -10,6 +10,7 @@ use kv_core::collection::{Kind, is_marker, kind_of};
 use kv_core::id::NodeId;
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use kv_core::listing::Cursor;
+use kv_core::policy::Locality;
 use kv_core::request::{Answer, Change, Condition, Edit, Edited, Failure, Operation, Options, Request, Setting, Value};
 use kv_node::NodeHandle;
 use kv_node::access::Caller;
@@ -33,6 +34,8 @@ pub struct Client {
     /// Set within [`Client::holding`].
     pub hold: Option<Hold>,
     pub tracker: Option<Tracker>,
+    /// Set from `WATCH` to `EXEC`. A local quorum could return an older version than the watched one.
+    pub is_watching: bool,
 }
 
 /// The result of a read.
@@ -140,7 +143,15 @@ impl Client {
 
     /// A client whose reads see every acknowledged read-modify-write, even if the bucket's `r` is 1.
     pub fn with_majority_reads(&self) -> Client {
-        Client { options: Options { r: Some(QuorumSize::Quorum), pr: None, ..self.options.clone() }, ..self.clone() }
+        let mut options = Options { r: Some(QuorumSize::Quorum), pr: None, ..self.options.clone() };
+        options.set_locality(Locality::Cluster);
+        Client { options, ..self.clone() }
+    }
+
+    /// Whether requests ask for local quorums.
+    pub fn is_zonal(&self) -> bool {
+        let by_bucket = || self.node().ring.load().is_zoned(&self.bucket);
+        self.options.locality().map_or_else(by_bucket, |locality| locality == Locality::Zone)
     }
 
     /// `operation` is called for each attempt.
@@ -149,9 +160,12 @@ impl Client {
         route: Route,
         operation: impl Fn() -> Operation,
     ) -> impl Future<Output = Result<Answer, Failure>> {
-        self.channel.send(&self.caller, route, self.hold, move || Request {
-            operation: operation(),
-            options: self.options.clone(),
+        self.channel.send(&self.caller, route, self.hold, move || {
+            let mut options = self.options.clone();
+            if self.is_watching {
+                options.set_locality(Locality::Cluster);
+            }
+            Request { operation: operation(), options }
         })
     }
 

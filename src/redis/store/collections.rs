@@ -36,8 +36,15 @@ pub(crate) async fn read_collection(
 ) -> Result<Option<(AnyContents, Option<u64>)>, Failure> {
     let shared = Arc::new(Shared::new(&node.config.node.limits));
     let channel = Arc::new(Channel::new(node.clone(), shared, arbiter));
-    let client =
-        Client { channel, caller: caller.clone(), bucket: key.bucket.clone(), options, hold: None, tracker: None };
+    let client = Client {
+        channel,
+        caller: caller.clone(),
+        bucket: key.bucket.clone(),
+        options,
+        hold: None,
+        is_watching: false,
+        tracker: None,
+    };
     let mut read = pin!(async { client.dump(&key, client.get(&key).await?).await });
     let dump = poll_fn(|cx| {
         let result = read.as_mut().poll(cx);

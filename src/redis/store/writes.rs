@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use kv_core::bucket::QuorumSize;
 use kv_core::key::Key;
+use kv_core::policy::Locality;
+use kv_core::request::Options;
 
 /// Most connections never use `WAIT`, so the limit is low until they do.
 const BYTES_MAX: (usize, usize) = (8 << 10, 1 << 20);
@@ -13,6 +15,8 @@ pub struct RecentWrites {
     /// Each bucket with each explicit W that was used on it.
     pub quorums: Vec<(Bytes, Option<QuorumSize>)>,
     pub keys: Vec<Key>,
+    /// Whether a request has asked for a local quorum explicitly.
+    pub has_zonal: bool,
     /// There were too many keys to remember.
     pub is_incomplete: bool,
     bytes: usize,
@@ -23,10 +27,12 @@ pub struct RecentWrites {
 
 impl RecentWrites {
     #[inline]
-    pub fn record(&mut self, key: &Key, w: Option<QuorumSize>) {
+    pub fn record(&mut self, key: &Key, options: &Options) {
         if self.is_closed {
             *self = RecentWrites { has_waited: true, ..RecentWrites::default() };
         }
+        let w = options.w;
+        self.has_zonal |= options.locality() == Some(Locality::Zone);
         if !self.quorums.iter().any(|(bucket, used)| *used == w && *bucket == key.bucket) {
             self.quorums.push((key.bucket.clone(), w));
         }
