@@ -5,6 +5,7 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use kv_client::{AnyContents, Client, ClientError, Contents, Failure, QuorumSize};
 use kv_common::json::{Binary, CollectionJson};
+use kv_core::policy::Locality;
 use kv_core::request::Kind;
 use serde_json::json;
 
@@ -118,6 +119,9 @@ pub struct Target {
     /// Do not use fallbacks
     #[arg(long, conflicts_with = "sloppy")]
     no_sloppy: bool,
+    /// Count the replicas of the server's zone or of the whole cluster: zone or cluster [default: the bucket's setting]
+    #[arg(long)]
+    locality: Option<Locality>,
 }
 
 /// The client's handle for a [`Target`].
@@ -129,6 +133,7 @@ macro_rules! handle {
         handle = $target.pr.into_iter().fold(handle, |handle, pr| handle.pr(pr));
         handle = $target.pw.into_iter().fold(handle, |handle, pw| handle.pw(pw));
         handle = $target.key_options().sloppiness().into_iter().fold(handle, |handle, sloppy| handle.sloppy(sloppy));
+        handle = $target.locality.into_iter().fold(handle, |handle, locality| handle.locality(locality));
         if $target.strict { handle.strict() } else { handle }
     }};
 }
@@ -232,7 +237,7 @@ impl Target {
     }
 
     fn key_options(&self) -> KeyOptions {
-        let Target { strict, sloppy, no_sloppy, .. } = *self;
-        KeyOptions { bucket: self.bucket.clone(), n: None, strict, sloppy, no_sloppy }
+        let Target { strict, sloppy, no_sloppy, locality, .. } = *self;
+        KeyOptions { bucket: self.bucket.clone(), n: None, strict, sloppy, no_sloppy, locality }
     }
 }

@@ -8,6 +8,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use humantime::DurationError;
 use kv_client::QuorumSize;
 use kv_config::{parse_duration, resolve};
+use kv_core::policy::Locality;
 
 use crate::name::Name;
 
@@ -29,6 +30,9 @@ pub struct KeyOptions {
     /// Do not use fallbacks
     #[arg(long, conflicts_with = "sloppy")]
     pub no_sloppy: bool,
+    /// Count the replicas of the server's zone or of the whole cluster: zone or cluster [default: the bucket's setting]
+    #[arg(long, conflicts_with = "n")]
+    pub locality: Option<Locality>,
 }
 
 impl KeyOptions {
@@ -56,6 +60,9 @@ macro_rules! keyed {
         let (mut operation, keyed) = ($operation.bucket(&$keyed.bucket), &$keyed);
         if let Some(n) = keyed.n {
             operation = operation.n(n);
+        }
+        if let Some(locality) = keyed.locality {
+            operation = operation.locality(locality);
         }
         if keyed.strict {
             operation = operation.strict();

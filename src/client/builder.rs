@@ -23,6 +23,7 @@ pub(crate) struct Settings {
     pub transport: Transport,
     pub login: Option<Login>,
     pub relay: bool,
+    pub zone: Option<String>,
 }
 
 /// Configures and connects a [`Client`].
@@ -60,6 +61,7 @@ impl Default for Builder {
             transport: Transport::default(),
             login: None,
             relay: false,
+            zone: None,
         })
     }
 }
@@ -75,6 +77,13 @@ impl Builder {
     /// cluster of the first node that answers.
     pub fn cluster(mut self, name: impl Into<String>) -> Builder {
         self.0.cluster = Some(name.into());
+        self
+    }
+
+    /// Prefers the nodes of this zone for reads and writes. Default: the zone of the first server that answers, if all
+    /// [servers](Builder::servers) that are members share it.
+    pub fn zone(mut self, zone: impl Into<String>) -> Builder {
+        self.0.zone = Some(zone.into());
         self
     }
 

@@ -38,6 +38,7 @@ pub use kv_core::bucket::{BlindWrite, QuorumSize};
 pub use kv_core::collection::stream::{StreamEntry, StreamHeader, StreamId};
 pub use kv_core::collection::{AnyContents, ConsumerContents, Contents, GroupContents, StreamContents};
 use kv_core::id::NodeId;
+pub use kv_core::policy::Locality;
 pub use kv_core::request::{Failure, Value};
 use kv_wire::report::{Inspect, Inspection, RingReport};
 pub use list::{Entry, Items, Listing, Page};

@@ -52,6 +52,13 @@ macro_rules! key_options {
             self
         }
 
+        /// Counts the replicas of the [client's zone](crate::Builder::zone) or of the whole cluster. Default: the bucket's
+        /// setting. It replaces any `n`.
+        pub fn locality(mut self, locality: kv_core::policy::Locality) -> Self {
+            self.common.options.set_locality(locality);
+            self
+        }
+
         /// Overrides the client's timeout, which includes retries.
         pub fn timeout(mut self, timeout: Duration) -> Self {
             self.common.timeout = Some(timeout);

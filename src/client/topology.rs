@@ -1,12 +1,14 @@
 //! Routing: the client's copy of the ring and its links to the members.
 //!
 //! All clients prefer the same primary for a key, so that its writers share a coordinator. The choice depends on the
-//! key's hash, which spreads the load. Nodes that are down or slow come last.
+//! key's hash, which spreads the load. Nodes that are down or slow come last. A client in a zone prefers the
+//! nodes of that zone.
 //!
 //! The ring is refreshed in the background when a response carries a newer epoch or a node fails. It is refreshed
 //! before the next attempt when a key has moved or a request names an unknown node.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -15,6 +17,7 @@ use kv_core::bucket::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::Member;
+use kv_core::ring::Ring;
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use kv_wire::resolver;
 use kv_wire::servers::is_same_place;
@@ -65,6 +68,8 @@ pub(crate) struct View {
     /// The addresses that the application gave. A last resort, because the members' advertised addresses may be
     /// unreachable from here.
     seeds: Vec<Arc<Link>>,
+    /// The members in the client's zone, unless those are all.
+    near: BTreeSet<StoreId>,
 }
 
 impl Topology {
@@ -79,6 +84,7 @@ impl Topology {
         let seeds: Vec<Arc<Link>> = links.settings.servers.iter().map(|s| links.open(s, None, &mut rng)).collect();
         let (report, seed) = ask_for_ring(seeds.clone(), None, Instant::now() + links.settings.timeout).await?;
         links.cluster.get_or_init(|| report.cluster.clone());
+        links.settings.zone = own_zone(&links.settings, &report.ring, &seeds, &seed);
         if links.settings.relay {
             let member = seed.node().and_then(|node| report.ring.node(node));
             let is_forwarded = member.is_none_or(|member| !is_same_place(&member.address, seed.address()));
@@ -201,13 +207,28 @@ impl View {
         };
         let members = report.ring.members().iter().map(|member| (member.store, link_to(member))).collect();
         let buckets = report.buckets.iter().cloned().collect();
-        View { report: Arc::new(report), buckets, members, seeds }
+        let is_near = |member: &&Member| links.settings.zone.as_ref() == Some(&member.zone);
+        let mut near = BTreeSet::from_iter(report.ring.members().iter().filter(is_near).map(|member| member.store));
+        if near.len() == report.ring.members().len() {
+            near.clear();
+        }
+        View { report: Arc::new(report), buckets, members, seeds, near }
     }
 
     /// The best untried node for a key.
     pub fn pick(&self, key: &Key, n: Option<u8>, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
         let partition = self.report.ring.partition_of(key);
-        self.pick_owner(partition, self.replicas(key, n), key.token().0 as usize, tried)
+        let (n, preferred) = (self.replicas(key, n), key.token().0 as usize);
+        self.pick_near(partition, n, tried).or_else(|| self.pick_owner(partition, n, preferred, tried))
+    }
+
+    /// An untried node of the client's zone that is not down, best a primary. Another zone may lack its latest writes.
+    fn pick_near(&self, partition: Partition, n: u8, tried: &[Arc<Link>]) -> Option<Arc<Link>> {
+        self.near.first()?;
+        let primaries = self.report.ring.primaries(partition, n).filter(|store| self.near.contains(store));
+        let links = primaries.chain(self.near.iter().copied()).filter_map(|store| self.members.get(&store));
+        let untried = links.filter(|link| !tried.iter().any(|t| t.address() == link.address()));
+        untried.min_by_key(|link| link.rank()).filter(|link| link.rank() != Rank::Down).cloned()
     }
 
     /// The best untried node for a partition. `preferred` is any number; it breaks ties between primaries.
@@ -270,6 +291,19 @@ impl LinkFactory {
         };
         Link::open(address.into(), options)
     }
+}
+
+/// The configured zone, or that of the node behind `first` unless another seed is known to be elsewhere.
+fn own_zone(settings: &Settings, ring: &Ring, seeds: &[Arc<Link>], first: &Link) -> Option<String> {
+    if let Some(zone) = &settings.zone {
+        if ring.members().iter().all(|member| member.zone != *zone) {
+            log::warn!("no node is in the client's zone '{zone}'; using all zones");
+        }
+        return Some(zone.clone());
+    }
+    let zone = &ring.node(first.node()?)?.zone;
+    let is_seed = |member: &&Member| seeds.iter().any(|seed| is_same_place(&member.address, seed.address()));
+    ring.members().iter().filter(is_seed).all(|member| member.zone == *zone).then(|| zone.clone())
 }
 
 /// Asks the links with staggered starts, and returns the first ring that is new enough and its source.

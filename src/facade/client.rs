@@ -66,8 +66,8 @@
 pub use kv_client::{
     Add, Answering, AnyContents, AnyEntry, AnyRead, AnyValue, Backup, BadContext, BlindWrite, Builder, Client,
     ClientError, Conditional, ConsumerContents, Contents, Context, Copied, Counter, Delete, Entry, Failure, Get,
-    GroupContents, Items, Listing, Map, Page, Put, PutCollection, QuorumSize, Read, Set, StreamContents, StreamEntry,
-    StreamHeader, StreamId, TypedEntry, TypedRead, TypedValue, Value, Written,
+    GroupContents, Items, Listing, Locality, Map, Page, Put, PutCollection, QuorumSize, Read, Set, StreamContents,
+    StreamEntry, StreamHeader, StreamId, TypedEntry, TypedRead, TypedValue, Value, Written,
 };
 
 /// A blocking client for programs without an async runtime.

@@ -8,22 +8,34 @@ use super::console;
 const TYPES: [(&str, &[&str]); 2] = [("", &[]), ("/types/{type}", &["type"])];
 
 /// The parameters of each operation.
-const READ: [&str; 9] =
-    ["r", "pr", "n_val", "sloppy_quorum", "timeout", "notfound_ok", "basic_quorum", "vtag", "if-none-match"];
-const WRITE: [&str; 11] = [
+const READ: [&str; 10] = [
+    "r",
+    "pr",
+    "n_val",
+    "sloppy_quorum",
+    "locality",
+    "timeout",
+    "notfound_ok",
+    "basic_quorum",
+    "vtag",
+    "if-none-match",
+];
+const WRITE: [&str; 12] = [
     "w",
     "pw",
     "dw",
     "node_confirms",
     "n_val",
     "sloppy_quorum",
+    "locality",
     "timeout",
     "returnbody",
     "x-riak-vclock",
     "if-none-match",
     "if-match",
 ];
-const DELETE: [&str; 9] = ["rw", "r", "w", "pr", "pw", "n_val", "sloppy_quorum", "timeout", "x-riak-vclock"];
+const DELETE: [&str; 10] =
+    ["rw", "r", "w", "pr", "pw", "n_val", "sloppy_quorum", "locality", "timeout", "x-riak-vclock"];
 
 /// Errors common to all operations: invalid, unauthenticated, forbidden, too large, and unavailable.
 const ALWAYS: [u16; 5] = [400, 401, 403, 413, 503];
@@ -108,7 +120,7 @@ fn object() -> Value {
 }
 
 fn data_type(what: &str, media_type: &str) -> Value {
-    let read = ["r", "pr", "sloppy_quorum", "timeout", "notfound_ok", "basic_quorum", "include_context"];
+    let read = ["r", "pr", "sloppy_quorum", "locality", "timeout", "notfound_ok", "basic_quorum", "include_context"];
     json!({
         "get": operation(&format!("Read {what}"), &read, &[200, 404, 409]),
         "post": update(&format!("Update {what}"), media_type, &[200, 204]),
@@ -116,7 +128,7 @@ fn data_type(what: &str, media_type: &str) -> Value {
 }
 
 fn update(summary: &str, media_type: &str, statuses: &[u16]) -> Value {
-    let parameters = ["r", "w", "pr", "pw", "dw", "sloppy_quorum", "timeout", "returnbody", "returnvalue"];
+    let parameters = ["r", "w", "pr", "pw", "dw", "sloppy_quorum", "locality", "timeout", "returnbody", "returnvalue"];
     let mut post = operation(summary, &parameters, &[statuses, &[408, 409]].concat());
     post["requestBody"] = json!({ "required": true, "content": { media_type: { "schema": {} } } });
     post
@@ -187,6 +199,11 @@ fn parameters() -> Map<String, Value> {
             "timeout",
             "Request timeout in milliseconds; 0 uses the node's default",
             json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
+        ),
+        (
+            "locality",
+            "Which replicas count towards R and W; not with n_val",
+            json!({ "type": "string", "enum": ["zone", "cluster", "default"] }),
         ),
         ("sloppy_quorum", "Whether fallback nodes may replace primaries that are down", flag()),
         ("notfound_ok", "Whether a replica's not-found answer counts towards r", flag()),

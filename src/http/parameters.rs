@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use actix_web::web::Query;
 use kv_core::bucket::{Bucket, QuorumSize};
+use kv_core::policy::Locality;
 use kv_core::request::Options;
 
 use super::error::HttpError;
@@ -21,6 +22,7 @@ pub struct Parameters {
     n_val: Option<QuorumSize>,
     timeout_ms: Option<u32>,
     sloppy: Option<bool>,
+    locality: Option<Locality>,
     notfound_ok: Option<bool>,
     basic_quorum: Option<bool>,
     pub returnbody: bool,
@@ -50,6 +52,9 @@ impl Parameters {
                 errors.push(error);
             }
         }
+        if parameters.locality.is_some() && parameters.n_val.is_some() {
+            errors.push("locality and n_val cannot be combined".into());
+        }
         if errors.is_empty() { Ok(parameters) } else { Err(HttpError::bad_request(errors.join("\n"))) }
     }
 
@@ -69,6 +74,8 @@ impl Parameters {
                 self.timeout_ms = Some(timeout).filter(|ms| *ms > 0);
             }
             "sloppy_quorum" => self.sloppy = flag(name, &value)?,
+            "locality" if value == "default" => self.locality = None,
+            "locality" => self.locality = Some(value.parse::<Locality>().map_err(|error| error.to_string())?),
             "notfound_ok" => self.notfound_ok = flag(name, &value)?,
             "basic_quorum" => self.basic_quorum = flag(name, &value)?,
             "returnbody" => self.returnbody = value == "true",
@@ -115,7 +122,9 @@ impl Parameters {
 
     fn common(&self, n: u8) -> Options {
         let n = self.n_val.filter(|asked| *asked != QuorumSize::All).map(|asked| asked.of(n));
-        Options { n, sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() }
+        let mut options = Options { n, sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() };
+        self.locality.into_iter().for_each(|locality| options.set_locality(locality));
+        options
     }
 
     fn check<const N: usize>(&self, n: u8, sizes: [Option<QuorumSize>; N]) -> Result<(), HttpError> {
