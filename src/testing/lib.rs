@@ -5,6 +5,7 @@
 mod links;
 mod node;
 mod ports;
+pub mod wan;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -24,7 +24,7 @@ kv-server [check|health] --config FILE [OPTIONS]
        kv-server ID LISTEN SERVERS [OPTIONS]
        kv-server --join HOST:PORT --listen HOST:PORT --data-dir FOLDER [OPTIONS]
        kv-server --dev [OPTIONS]
-       kv-server demo [--base-port PORT] [FOLDER]";
+       kv-server demo [--base-port PORT] [--zones ZONES [--delay DURATION]] [FOLDER]";
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,4 +1,4 @@
-//! `kv-server demo`: runs a local three-node cluster, with each node in a child process.
+//! `kv-server demo`: runs a local cluster, with each node in a child process.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -10,15 +10,22 @@ use std::time::Duration;
 
 use clap::Args;
 use kv_common::signals;
+use kv_config::Config;
 use kv_testing::free_addresses;
+use kv_testing::wan::{Conditions, Site, Wan};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::health;
 
-/// The default native, HTTP and Redis ports of node 1. Nodes 2 and 3 use the following ports.
+/// The default native, HTTP and Redis ports of node 1. The other nodes use the following ports.
 const PORTS: [u16; 3] = [8000, 8098, 6380];
 const BUCKETS: &str = "buckets.db1 = { transactions = true }\n";
+const ZONED_BUCKETS: &str = "buckets.default = { collections = \"merge\", locality = \"zone\" }\n\
+    buckets.db1 = { transactions = true, collections = \"atomic\", locality = \"cluster\" }\n";
 const NODES: usize = 3;
+const NODES_PER_ZONE: usize = 2;
+/// The nodes' default timeouts allow no more.
+const DELAY_MAX: Duration = Duration::from_millis(400);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of log lines shown for a node that fails to start.
 const LOG_TAIL_LINES: usize = 5;
@@ -30,31 +37,51 @@ type Addresses = Vec<Vec<String>>;
 pub struct Demo {
     /// Directory for configuration, data and logs; reuse it to resume [default: a temporary directory]
     folder: Option<PathBuf>,
-    /// Use nine ports from PORT: three native, three HTTP, then three Redis [default: 8000-8002, 8098-8100 and
-    /// 6380-6382, or free ports if any of those is in use]
+    /// Use consecutive ports from PORT: each node's native port, then HTTP, then Redis [default: from 8000, 8098 and
+    /// 6380, or free ports if any of those is in use]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65527))]
     base_port: Option<u16>,
+    /// Run two nodes in each of this many zones, with local quorums and data types that merge in database 0
+    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=5))]
+    zones: Option<u8>,
+    /// Round trip between zones, such as 80ms; at most 400ms [default: none]
+    #[arg(long, value_name = "DURATION", requires = "zones", value_parser = parse_delay)]
+    delay: Option<Duration>,
 }
 
 impl Demo {
     /// Runs the nodes until this process is signalled to stop.
     pub fn run(self) -> ExitCode {
         let result = match &self.folder {
-            Some(folder) => run_in(folder, self.base_port, "is kept; run the same command to resume"),
+            Some(folder) => run_in(folder, &self, "is kept; run the same command to resume"),
             None => tempfile::Builder::new()
                 .prefix("kv-demo-")
                 .tempdir()
-                .and_then(|folder| run_in(folder.path(), self.base_port, "is deleted on exit")),
+                .and_then(|folder| run_in(folder.path(), &self, "is deleted on exit")),
         };
         result.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
     }
 }
 
-fn run_in(folder: &Path, base_port: Option<u16>, retention: &str) -> io::Result<()> {
+fn parse_delay(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text)
+        .ok()
+        .filter(|delay| *delay <= DELAY_MAX)
+        .ok_or("expected a duration from 0ms to 400ms")
+}
+
+fn run_in(folder: &Path, demo: &Demo, retention: &str) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    let requested = base_port.map(|base| loopback_addresses([base, base + 3, base + 6]));
+    let count = demo.zones.map_or(NODES, |zones| NODES_PER_ZONE * usize::from(zones)) as u16;
+    if demo.base_port.is_some_and(|base| base.checked_add(3 * count - 1).is_none()) {
+        return Err(io::Error::other(format!("the demo needs {} ports; choose a lower --base-port", 3 * count)));
+    }
+    let requested = demo.base_port.map(|base| loopback_addresses([base, base + count, base + 2 * count], count));
     let error = |reason| Err(io::Error::other(format!("{} {reason}", folder.display())));
     let addresses = match read_addresses(folder) {
+        Some(existing) if existing.len() != usize::from(count) => {
+            return error("contains a demo with other zones; repeat its --zones or use another directory");
+        }
         Some(existing) if requested.as_ref().is_some_and(|requested| *requested != existing) => {
             return error("contains a demo that uses other ports; omit --base-port or use another directory");
         }
@@ -62,10 +89,13 @@ fn run_in(folder: &Path, base_port: Option<u16>, retention: &str) -> io::Result<
         None if fs::read_dir(folder)?.next().is_some() => {
             return error("is not empty and does not contain a demo; use a new or empty directory");
         }
-        None => write_files(folder, choose_addresses(requested)?)?,
+        None => write_files(folder, choose_addresses(requested, count)?, demo.zones)?,
     };
+    let (sites, round_trip) = (demo.zones.map(|_| read_sites(folder)), demo.delay.unwrap_or_default());
+    let _wan =
+        sites.clone().map(|sites| Wan::start(sites, Conditions { round_trip, ..Conditions::default() })).transpose()?;
     let mut nodes = Nodes { folder: folder.into(), running: Vec::new() };
-    for id in 1..=NODES {
+    for id in 1..=addresses.len() {
         nodes.start(id)?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -84,7 +114,8 @@ fn run_in(folder: &Path, base_port: Option<u16>, retention: &str) -> io::Result<
                     .iter()
                     .all(|node| health::ask(&node[1], health::CLUSTER).is_ok_and(|(is_ready, _)| is_ready))
             {
-                print!("{}", welcome(folder, &addresses, retention));
+                let zones = sites.as_ref().map(|sites| describe_zones(sites, &addresses, round_trip));
+                print!("{}", welcome(folder, &addresses, zones, retention));
                 io::stdout().flush()?;
                 announced = true;
             }
@@ -103,7 +134,7 @@ impl Nodes {
         let log = File::create(self.log(id))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("--config").arg(self.folder.join(format!("node{id}.toml")));
-        // These would give all three nodes the same settings.
+        // These would give all nodes the same settings.
         for (variable, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"KV_")) {
             command.env_remove(variable);
         }
@@ -156,55 +187,82 @@ impl Drop for Nodes {
     }
 }
 
+fn read_configs(folder: &Path) -> impl Iterator<Item = Config> {
+    (1..).map_while(|id| Config::load(&folder.join(format!("node{id}.toml")), &Default::default()).ok())
+}
+
 /// Reads the addresses of an existing demo in `folder`.
 fn read_addresses(folder: &Path) -> Option<Addresses> {
-    let node = |id: usize| {
-        let config = kv_config::Config::load(&folder.join(format!("node{id}.toml")), &Default::default()).ok()?;
-        Some(vec![config.node.listen, config.node.http.listen?, config.node.resp.listen?])
+    let count = read_configs(folder).next()?.cluster.nodes.len();
+    let addresses = |Config { node, .. }| Some(vec![node.advertise, node.http.listen?, node.resp.listen?]);
+    read_configs(folder).take(count).map(addresses).collect::<Option<Addresses>>().filter(|all| all.len() == count)
+}
+
+fn read_sites(folder: &Path) -> Vec<Site> {
+    let site = |Config { node, cluster, .. }| {
+        Some(Site { zone: cluster.node(node.id)?.zone.clone(), advertise: node.advertise, listen: node.listen })
     };
-    (1..=NODES).map(node).collect()
+    read_configs(folder).map_while(site).collect()
 }
 
 /// Gives node 1 `first_ports`, and each further node the following ports.
-fn loopback_addresses(first_ports: [u16; 3]) -> Addresses {
-    (0..NODES as u16).map(|node| first_ports.map(|port| format!("127.0.0.1:{}", port + node)).into()).collect()
+fn loopback_addresses(first_ports: [u16; 3], nodes: u16) -> Addresses {
+    (0..nodes).map(|node| first_ports.map(|port| format!("127.0.0.1:{}", port + node)).into()).collect()
 }
 
 /// Requested addresses must be free. Without a request, random ports replace the defaults if any of those is in use.
-fn choose_addresses(requested: Option<Addresses>) -> io::Result<Addresses> {
+fn choose_addresses(requested: Option<Addresses>, nodes: u16) -> io::Result<Addresses> {
     let is_requested = requested.is_some();
-    let addresses = requested.unwrap_or_else(|| loopback_addresses(PORTS));
+    let addresses = requested.unwrap_or_else(|| loopback_addresses(PORTS, nodes));
     let unusable = addresses.iter().flatten().find_map(|address| Some((address, TcpListener::bind(address).err()?)));
     match unusable {
         None => Ok(addresses),
         Some((address, error)) if is_requested => {
             Err(io::Error::other(format!("cannot listen on {address}: {error}; choose another --base-port")))
         }
-        Some(_) => Ok(free_addresses(NODES * PORTS.len())?.chunks(PORTS.len()).map(Into::into).collect()),
+        Some(_) => Ok(free_addresses(usize::from(nodes) * PORTS.len())?.chunks(PORTS.len()).map(Into::into).collect()),
     }
 }
 
 /// Writes the shared cluster file and one file per node.
-fn write_files(folder: &Path, addresses: Addresses) -> io::Result<Addresses> {
-    let nodes =
-        addresses.iter().zip(1..).map(|(node, id)| format!("    {{ id = {id}, address = \"{}\" }},\n", node[0]));
-    let nodes: String = nodes.collect();
+fn write_files(folder: &Path, addresses: Addresses, zones: Option<u8>) -> io::Result<Addresses> {
+    // The first three nodes are the voters, so the zones take turns.
+    let zone =
+        |id: u8| zones.map(|zones| format!(", zone = \"{}\"", char::from(b'a' + (id - 1) % zones))).unwrap_or_default();
+    let entry =
+        |(node, id): (&Vec<String>, _)| format!("    {{ id = {id}, address = \"{}\"{} }},\n", node[0], zone(id));
+    let nodes: String = addresses.iter().zip(1..).map(entry).collect();
+    let rest = zones.map_or(BUCKETS.into(), |_| format!("replication = {}\n{ZONED_BUCKETS}", addresses.len()));
     fs::write(
         folder.join("cluster.toml"),
-        format!("name = \"demo\"\nnodes = [\n{nodes}]\ncoordination = {{ bootstrap = true }}\n{BUCKETS}"),
+        format!("name = \"demo\"\nnodes = [\n{nodes}]\ncoordination = {{ bootstrap = true }}\n{rest}"),
     )?;
+    // With zones, a relay has each node's public port.
+    let mut private = free_addresses(zones.map_or(0, |_| (PORTS.len() + 1) * addresses.len()))?;
+    private.retain(|address| !addresses.iter().flatten().any(|public| public == address));
     for (node, id) in addresses.iter().zip(1..) {
-        let [listen, http, resp] = &node[..] else { unreachable!("three ports each") };
+        let [public, http, resp] = &node[..] else { unreachable!("three ports each") };
+        let (listen, advertise) =
+            private.pop().map_or((public.clone(), String::new()), |own| (own, format!("advertise = \"{public}\"\n")));
         let text = format!(
             "cluster = \"cluster.toml\"\nid = {id}\nlisten = \"{listen}\"\ndata_dir = \"node{id}\"\narbiters = 1\n\
-             http = {{ listen = \"{http}\" }}\nresp = {{ listen = \"{resp}\" }}\n"
+             {advertise}http = {{ listen = \"{http}\" }}\nresp = {{ listen = \"{resp}\" }}\n"
         );
         fs::write(folder.join(format!("node{id}.toml")), text)?;
     }
     Ok(addresses)
 }
 
-fn welcome(folder: &Path, addresses: &Addresses, retention: &str) -> String {
+fn describe_zones(sites: &[Site], addresses: &Addresses, round_trip: Duration) -> String {
+    let mut text =
+        format!("\nThe zones are {} ms apart. Each reads and writes database 0 locally:\n", round_trip.as_millis());
+    for (Site { zone, .. }, node) in sites.iter().zip(addresses).take(sites.len() / NODES_PER_ZONE) {
+        text += &format!("  redis-cli -u redis://{} incr visits   # zone {zone}\n", node[2]);
+    }
+    text
+}
+
+fn welcome(folder: &Path, addresses: &Addresses, zones: Option<String>, retention: &str) -> String {
     let own: Vec<&str> = addresses.iter().map(|node| node[0].as_str()).collect();
     let is_usual = own[0].ends_with(&format!(":{}", PORTS[0]));
     let servers = if is_usual { String::new() } else { format!("  export KV_SERVERS={}\n", own.join(",")) };
@@ -216,10 +274,11 @@ fn welcome(folder: &Path, addresses: &Addresses, retention: &str) -> String {
         }
         _ => String::new(),
     };
+    let (count, zones) = zones.map_or(("Three".into(), String::new()), |zones| (own.len().to_string(), zones));
     format!(
-        "Three nodes are ready at {}. In another terminal:\n\n{servers}  kv-cli set foo bar\n  kv-cli get foo\n  \
+        "{count} nodes are ready at {}. In another terminal:\n\n{servers}  kv-cli set foo bar\n  kv-cli get foo\n  \
          curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nWeb console: http://{http}/ui\n\
-         {transactional}\nCtrl-C stops them. Their data and logs are in {}, which {retention}.\n",
+         {transactional}{zones}\nCtrl-C stops them. Their data and logs are in {}, which {retention}.\n",
         own.join(", "),
         folder.display(),
     )
