@@ -11,7 +11,7 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 .DEFAULT_GOAL := help
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
 	verify fix sim chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked bench-join \
-	bench-overload bench-peers bench-instructions bench-plan clean-data
+	bench-overload bench-peers bench-regions bench-instructions bench-plan clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -113,6 +113,9 @@ bench-overload: build ## measure throughput, latency, memory and recovery at twi
 
 bench-peers: build ## run the same workload on Redis, Kvrocks and etcd, if they are installed (7 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)
+
+bench-regions: build ## measure local quorums in three zones, and recovery from a partition (9 minutes)
+	@$(BIN)/kv-bench regions --dir $(TARGET)
 
 bench-instructions: build ## count the instructions per request; needs valgrind (2 minutes)
 	@$(BIN)/kv-bench instructions

@@ -11,6 +11,7 @@ use clap::ValueEnum;
 use kv_client::{Client, ClientError};
 use kv_core::access::{Grant, Right, Scope, UserChange};
 use kv_core::key::DEFAULT_BUCKET;
+use kv_testing::wan::{Conditions, Site, Wan};
 use kv_wire::access::{Login, Secret};
 use kv_wire::tls::{Authority, Holder};
 use serde::Serialize;
@@ -25,6 +26,8 @@ use crate::machine::{self, MemoryMib};
 const NAME: &str = "bench";
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(7 * 86_400);
 const NODES: u32 = 3;
+/// The nodes of [`Nodes::start_in_zones`] belong to these in turn.
+pub const ZONES: [&str; 3] = ["a", "b", "c"];
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -71,6 +74,8 @@ struct CoordinationTable {
 struct NodeEntry {
     id: u32,
     address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zone: Option<String>,
 }
 
 /// A node's configuration. Founding nodes set `cluster` and `id`; a joining node sets `join`.
@@ -127,6 +132,14 @@ struct Launch {
     uses_callgrind: bool,
     /// The `[buckets]` tables of `cluster.toml`.
     buckets: &'static str,
+    /// The nodes, if they are behind relays.
+    sites: Vec<Site>,
+}
+
+impl Launch {
+    fn founders(&self) -> u32 {
+        NODES.max(self.sites.len() as u32)
+    }
 }
 
 impl Nodes {
@@ -140,6 +153,26 @@ impl Nodes {
     pub fn start_transactional(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
         let launch = Launch { buckets: "[buckets.default]\ntransactions = true\n", ..Launch::default() };
         Nodes::start_for(None, StorageTable { sync, cache_bytes: None }, toml::Table::new(), below, launch)
+    }
+
+    /// Starts two nodes in each zone, with a replica on each. The default bucket merges and has local quorums.
+    pub fn start_in_zones(
+        sync: Sync,
+        below: Option<&Path>,
+        conditions: Conditions,
+    ) -> Result<(Nodes, Wan), BenchError> {
+        let free = kv_testing::free_addresses(4 * ZONES.len()).map_err(BenchError::io("find free ports"))?;
+        let site = |(pair, zone): (&[String], &str)| Site {
+            zone: zone.into(),
+            advertise: pair[0].clone(),
+            listen: pair[1].clone(),
+        };
+        let sites = Vec::from_iter(free.chunks(2).zip(ZONES.repeat(2)).map(site));
+        let wan = Wan::start(sites.clone(), conditions).map_err(BenchError::io("start the relays"))?;
+        let buckets = "[buckets.default]\ncollections = \"merge\"\nlocality = \"zone\"\n";
+        let (storage, launch) =
+            (StorageTable { sync, cache_bytes: None }, Launch { buckets, sites, ..Launch::default() });
+        Ok((Nodes::start_for(None, storage, toml::Table::new(), below, launch)?, wan))
     }
 
     /// Starts three nodes that never fsync and have the given `storage.cache_bytes`.
@@ -179,11 +212,12 @@ impl Nodes {
             None => TempDir::with_prefix("kv-bench-"),
         };
         let directory = made.map_err(BenchError::io("create a directory for the nodes"))?;
-        let (addresses, others) = free_addresses(NODES).map_err(BenchError::io("find free ports"))?;
+        let (mut addresses, others) = free_addresses(launch.founders()).map_err(BenchError::io("find free ports"))?;
+        addresses.iter_mut().zip(&launch.sites).for_each(|(address, site)| address.clone_from(&site.advertise));
         let mut nodes = Nodes { processes: Vec::new(), addresses, others, directory, storage, transfer, user, launch };
         nodes.certify().map_err(BenchError::io("create certificates"))?;
         nodes.write_files().map_err(BenchError::io("write the nodes' configuration"))?;
-        (1..=NODES).try_for_each(|id| nodes.spawn(id))?;
+        (1..=nodes.launch.founders()).try_for_each(|id| nodes.spawn(id))?;
         Ok(nodes)
     }
 
@@ -290,23 +324,30 @@ impl Nodes {
     }
 
     fn write_files(&self) -> std::io::Result<()> {
-        let entries = (1..).zip(&self.addresses).map(|(id, address)| NodeEntry { id, address: address.clone() });
+        let zone = |id: u32| self.launch.sites.get(id as usize - 1).map(|site| site.zone.clone());
+        let entries =
+            (1..).zip(&self.addresses).map(|(id, address)| NodeEntry { id, address: address.clone(), zone: zone(id) });
         let coordination = CoordinationTable { bootstrap: true };
-        let cluster =
-            ClusterFile { name: NAME, partitions: 256, replication: 3, nodes: entries.collect(), coordination };
+        let cluster = ClusterFile {
+            name: NAME,
+            partitions: 256,
+            replication: self.launch.founders() as u8,
+            nodes: entries.collect(),
+            coordination,
+        };
         let timing = if self.launch.uses_callgrind { SLOW_COORDINATION } else { "" };
         fs::write(self.directory.path().join("cluster.toml"), to_toml(&cluster) + timing + self.launch.buckets)?;
-        (1..=NODES).try_for_each(|id| self.write_file(id))
+        (1..=self.launch.founders()).try_for_each(|id| self.write_file(id))
     }
 
     fn write_file(&self, id: u32) -> std::io::Result<()> {
-        let is_founder = id <= NODES;
+        let is_founder = id <= self.launch.founders();
         let (address, [resp, http]) = (&self.addresses[id as usize - 1], &self.others[id as usize - 1]);
         let node = NodeFile {
             cluster: is_founder.then_some("cluster.toml"),
             id: is_founder.then_some(id),
             join: if is_founder { vec![] } else { vec![self.addresses[0].clone()] },
-            listen: address.clone(),
+            listen: self.launch.sites.get(id as usize - 1).map_or(address, |site| &site.listen).clone(),
             advertise: address.clone(),
             data_dir: self.directory.path().join(format!("data{id}")),
             tls: self.certificate("node.pem"),

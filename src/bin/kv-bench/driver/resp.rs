@@ -21,12 +21,22 @@ impl RespConnection {
 
     /// Sends a command and discards its reply. Fails if the reply is an error, null or empty.
     pub async fn execute(&mut self, command: &[Vec<u8>]) -> Result<(), BenchError> {
-        let result = timeout(RESPONSE_TIMEOUT, self.exchange(command)).await;
+        self.request(command, |_| {}).await
+    }
+
+    /// Likewise for a command of words, but returns the strings and numbers of the reply.
+    pub async fn query(&mut self, command: &str) -> Result<Vec<String>, BenchError> {
+        let (words, mut reply) = (Vec::from_iter(command.split(' ').map(Vec::from)), vec![]);
+        self.request(&words, |part| reply.push(String::from_utf8_lossy(part).into())).await.map(|()| reply)
+    }
+
+    async fn request(&mut self, command: &[Vec<u8>], visit: impl FnMut(&[u8])) -> Result<(), BenchError> {
+        let result = timeout(RESPONSE_TIMEOUT, self.exchange(command, visit)).await;
         let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         result.map_err(|source| BenchError::Io { what: command[0].escape_ascii().to_string(), source })
     }
 
-    async fn exchange(&mut self, command: &[Vec<u8>]) -> io::Result<()> {
+    async fn exchange(&mut self, command: &[Vec<u8>], mut visit: impl FnMut(&[u8])) -> io::Result<()> {
         let mut request = BytesMut::new();
         put_command(&mut request, command);
         self.0.get_mut().write_all(&request).await?;
@@ -36,11 +46,12 @@ impl RespConnection {
             self.0.read_line(&mut line).await?;
             let (marker, text) = line.trim_end().split_at_checked(1).ok_or(io::ErrorKind::UnexpectedEof)?;
             match (marker, text.parse::<usize>()) {
-                ("+" | ":", _) => {}
+                ("+" | ":", _) => visit(text.as_bytes()),
                 ("*", Ok(length @ 1..)) => unread += length,
                 ("$", Ok(length)) => {
                     bulk.resize(length + 2, 0);
                     self.0.read_exact(&mut bulk).await?;
+                    visit(&bulk[..length]);
                 }
                 _ => return Err(io::Error::other(format!("the reply is {marker}{text}"))),
             }
