@@ -18,6 +18,7 @@ use crate::home::{Copy, Drive};
 use crate::machine::Machine;
 use crate::recorder::Recorder;
 use crate::sessions::Sessions;
+use crate::zones::Zones;
 
 /// The last-write-wins bucket.
 pub const LWW: &str = "lww";
@@ -64,6 +65,7 @@ pub struct Shape {
     pub resp: bool,
     /// Whether the bucket [`MERGE`] exists.
     pub merges: bool,
+    pub zones: Option<Zones>,
     /// Whether the bucket of [`TRANSACTIONAL_DATABASE`] exists.
     pub has_transactions: bool,
     /// The nodes' certificate file, if TLS and authentication are required.
@@ -76,10 +78,14 @@ impl Shape {
         config.cluster.name = NAME.into();
         config.cluster.partitions = 16;
         let entry = |id: u32| {
-            let owner = NodeEntry::new(NodeId(id), format!("n{id}:{PORT}"));
+            let mut owner = NodeEntry::new(NodeId(id), format!("n{id}:{PORT}"));
+            owner.zone = self.zones.map_or(owner.zone, |zones| format!("z{}", zones.of(id)));
             if id > self.nodes { NodeEntry { weight: 0, ..owner } } else { owner }
         };
         config.cluster.nodes = (1..=self.nodes + self.guests).map(entry).collect();
+        if let Some(zones) = self.zones {
+            (config.cluster.replication, config.cluster.partitions) = (zones.replication, 4);
+        }
         let lww = Bucket { conflict: Conflict::Lww, ..Bucket::default() };
         config.cluster.buckets.insert(LWW.into(), lww);
         let merge = Bucket { collections: CollectionMode::Merge, ..Bucket::default() };
@@ -170,14 +176,29 @@ impl SimCluster {
             copy: None,
         };
         let nodes = machines.into_iter().map(node);
-        SimCluster {
+        let cluster = SimCluster {
             nodes: nodes.collect(),
             sessions: Sessions::new(recorder.clone()),
             rolled_back: vec![],
             shape: shape.clone(),
             copy: None,
             recorder,
+        };
+        let names = || cluster.nodes.iter().map(|node| node.machine.name.as_str());
+        names().for_each(|one| names().for_each(|other| cluster.delay_between_zones(sim, one, other)));
+        cluster
+    }
+
+    /// Sets the latency of a link if it connects two zones.
+    pub fn delay_between_zones(&self, sim: &turmoil::Sim, one: &str, other: &str) {
+        let id = |host: &str| host.strip_prefix('n')?.parse().ok();
+        if let Some(latency) = self.shape.zones.and_then(|zones| zones.latency(id(one)?, id(other)?)) {
+            sim.set_link_latency(one, other, latency);
         }
+    }
+
+    pub fn zones(&self) -> Option<Zones> {
+        self.shape.zones
     }
 
     /// The session timeout.
@@ -281,7 +302,8 @@ impl SimCluster {
     /// The nodes that the nemesis may stop.
     pub fn may_stop(&self) -> Vec<usize> {
         let may_stop = |node: &usize| self.nodes[*node].running && !self.nodes[*node].is_rolled_back;
-        (0..self.nodes.len()).filter(may_stop).collect()
+        let is_exposed = |node: &usize| self.shape.zones.is_none_or(|zones| !zones.spares(*node as u32 + 1));
+        (0..self.nodes.len()).filter(may_stop).filter(is_exposed).collect()
     }
 
     /// Kills a node's process. A power loss also discards unsynced data.

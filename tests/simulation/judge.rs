@@ -13,6 +13,7 @@ use kv::wire::change::ChangeReport;
 use kv::wire::report::{Inspect, Inspection, LocateReport};
 use tokio::time::{Instant, sleep};
 
+use crate::cluster::MERGE;
 use crate::expiring;
 use crate::history::{Call, ClientId, Outcome, Quorums, What, WriteId};
 use crate::operator::progress;
@@ -211,7 +212,15 @@ async fn read(client: &Client, key: &Key, quorums: Quorums) -> Result<Vec<WriteI
 
 async fn locate(client: &Client, key: &Key) -> Result<LocateReport, String> {
     match client.inspect_any(Inspect::Locate(key.clone())).await {
-        Ok(Inspection::Located(located)) => Ok(located),
+        Ok(Inspection::Located(mut located)) => {
+            // The size of a mergeable value depends on its replica's page layout.
+            let held =
+                located.replicas.iter_mut().filter(|_| key.bucket == MERGE).flat_map(|replica| &mut replica.holds);
+            held.flatten()
+                .flat_map(|held| &mut held.siblings)
+                .for_each(|sibling| sibling.bytes = sibling.bytes.and(Some(0)));
+            Ok(located)
+        }
         other => Err(format!("locate {key}: {other:?}")),
     }
 }

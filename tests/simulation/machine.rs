@@ -11,6 +11,7 @@ use kv::coordination::nookeeper::Nookeeper;
 use kv::core::hint;
 use kv::core::id::StoreId;
 use kv::core::key::Key;
+use kv::core::policy::{BucketPolicy, Locality};
 use kv::node::bootstrap::{Ending, SharedHome};
 use kv::node::env::{Env, Simulated};
 use kv::storage::home::Home;
@@ -20,6 +21,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 
+use crate::cluster::MERGE;
 use crate::collection_workload::pages;
 use crate::history::What;
 use crate::home::Drive;
@@ -225,7 +227,13 @@ impl Machine {
         self.recorder.record(What::Started { store: home.identity().store });
         let home: SharedHome = Arc::new(Mutex::new(home));
         let (skew_ms, sync_us_max, observer) = (self.skew_ms.clone(), self.sync_us_max.clone(), self.recorder.clone());
-        let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer });
+        let cluster = &self.config.cluster;
+        let has_zones = cluster.nodes.iter().any(|node| node.zone != cluster.nodes[0].zone);
+        let zoned = ["default", MERGE]
+            .into_iter()
+            .filter(|name| has_zones && (*name != MERGE || cluster.buckets.contains_key(MERGE)));
+        let policies = zoned.map(|name| (name.into(), BucketPolicy::of(Locality::Zone).clone())).collect();
+        let env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer }).with_policies(policies);
         match Server::start(self.config.clone(), home.clone(), None, env).await {
             Ok(server) => self.serve(server, home).await,
             // A peer may give the node a reason to stop during the handshake, before it starts serving.

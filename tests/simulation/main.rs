@@ -49,3 +49,4 @@ mod transaction_workload;
 mod warden;
 mod watched;
 mod workload;
+mod zones;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{MERGE, RESP_PORT};
 use crate::history::What;
+use crate::history::merging::HealthyZone;
 use crate::history::merging::{COUNTED, Change, Element, Event, Id, Outcome, State};
 use crate::linearizability;
 use crate::nemesis::Kind;
@@ -26,6 +27,7 @@ use crate::redis::{Redis, Reply};
 use crate::redis_workload::KEY_PREFIX;
 use crate::run::Plan;
 use crate::shrink::Part;
+use crate::zones::{Health, Zones};
 
 const CLIENTS_PER_HOST: u32 = 2;
 /// Makes a collection paged after a few markers.
@@ -58,7 +60,7 @@ const COLLECTIONS: [Target; 5] = [Target::Hash, Target::Set, Target::SortedSet, 
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The share of connections that use `R 1 W 1`.
-    single_copy_share: f64,
+    pub single_copy_share: f64,
     /// Whether mergeable commands may be refused.
     may_refuse: bool,
 }
@@ -113,6 +115,7 @@ pub struct Workload {
     settings: Settings,
     seed: u64,
     nodes: u32,
+    zones: Option<Zones>,
     part: Part,
     duration: Duration,
     pause_max: Duration,
@@ -133,6 +136,7 @@ impl Workload {
             settings: plan.merging?,
             seed: plan.seed,
             nodes: plan.nodes + plan.guests,
+            zones: plan.zones,
             part: plan.part.clone(),
             duration: plan.part.lasts(plan.habits.duration),
             pause_max: plan.habits.pause_max,
@@ -190,7 +194,9 @@ impl Workload {
             }
             let Some(connection) = kept.take() else { continue };
             let (target, change) = self.next_operation(&mut rng);
-            kept = self.execute(connection, target, change, rng.random_ratio(1, 8)).await;
+            let is_exclusive =
+                rng.random_ratio(1, 8) && self.zones.is_none_or(|zones| zones.health != Health::FirstZone);
+            kept = self.execute(connection, target, change, is_exclusive).await;
         }
     }
 
@@ -226,7 +232,19 @@ impl Workload {
         let name = format!("{KEY_PREFIX}{}-{target:?}", self.seed);
         let (lines, key) = (lines(&name, target, change, id, is_exclusive), Key::new(MERGE, name));
         let must_succeed = !self.settings.may_refuse && !is_exclusive && change != Change::Delete { reads: false };
-        self.recorder.record(What::Merging(Event::Invoked { id, node: to.node, key, change, must_succeed }));
+        let healthy_zone = self.zones.filter(|zones| zones.spares(to.node) || zones.health == Health::AllZones);
+        let healthy_zone = healthy_zone.map(|zones| HealthyZone {
+            number: zones.of(to.node),
+            time_limit: zones.spares(to.node).then_some(zones.round_trip),
+        });
+        self.recorder.record(What::Merging(Event::Invoked {
+            id,
+            node: to.node,
+            key,
+            change,
+            must_succeed,
+            healthy_zone,
+        }));
         let reply = timeout(REPLY_TIMEOUT, to.redis.ask_all(&lines)).await.ok().flatten().and_then(|mut all| all.pop());
         // A transaction that fails on its only key replies an error for each command.
         let reply = match reply {

@@ -33,6 +33,7 @@ use crate::slow_links::Links;
 use crate::transaction_workload;
 use crate::warden::{self, Papers};
 use crate::workload::{Character, Habits, Worker};
+use crate::zones::Zones;
 
 /// The wall time at which a run starts: 2026, so that clocks can be skewed in both directions.
 pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);
@@ -83,6 +84,8 @@ pub struct Plan {
     pub transactions: Option<transaction_workload::Settings>,
     /// Slows the links between nodes, and replaces the nodes' short timeouts with the defaults.
     pub links: Option<Links>,
+    /// Spreads the nodes over zones, and gives the ordinary buckets local quorums.
+    pub zones: Option<Zones>,
 }
 
 impl Plan {
@@ -150,6 +153,7 @@ impl Plan {
             merging: None,
             transactions: None,
             links: None,
+            zones: None,
         }
     }
 
@@ -362,6 +366,7 @@ pub fn run(plan: Plan) -> Report {
         repair_ms: plan.repair_ms,
         tls: papers.as_deref().map(Papers::for_nodes),
         merges: plan.merging.is_some(),
+        zones: plan.zones,
         has_transactions: plan.transactions.is_some(),
         resp: plan.is_locked
             || plan.has_redis_workload()

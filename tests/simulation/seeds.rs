@@ -91,6 +91,12 @@ fn seeds_pass_with_merging() {
     pass(Plan::merging, "seeds_pass_with_merging");
 }
 
+/// Local quorums keep their promise, and all other guarantees hold across zones.
+#[test]
+fn seeds_pass_in_zones() {
+    pass(Plan::zones, "seeds_pass_in_zones");
+}
+
 /// One node is enough to read and write mergeable values.
 #[test]
 fn seeds_pass_with_merging_in_partitions() {

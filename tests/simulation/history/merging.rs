@@ -1,6 +1,7 @@
 //! The operations of Redis clients in a bucket with `collections = merge`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kv::core::key::Key;
 
@@ -53,6 +54,13 @@ pub enum Outcome {
     Invalid(String),
 }
 
+/// The zone of an operation's node, if no fault affects it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HealthyZone {
+    pub number: u32,
+    pub time_limit: Option<Duration>,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// `must_succeed` says that the operation may fail only with an unknown outcome.
@@ -62,6 +70,7 @@ pub enum Event {
         key: Key,
         change: Change,
         must_succeed: bool,
+        healthy_zone: Option<HealthyZone>,
     },
     Completed {
         id: Id,

@@ -17,23 +17,25 @@ use kv::core::key::Key;
 
 use super::Finding;
 use super::timeline::{Place, Timeline};
+use crate::history::merging::HealthyZone;
 use crate::history::merging::{COUNTED, Change, Element, Event, Id, Outcome, State};
 use crate::history::{History, What};
 
-struct Operation<'h> {
-    id: Id,
-    change: Change,
+pub struct Operation<'h> {
+    pub id: Id,
+    pub change: Change,
     must_succeed: bool,
-    invoked: Place,
-    completed: Place,
+    pub healthy_zone: Option<HealthyZone>,
+    pub invoked: Place,
+    pub completed: Place,
     /// `None` if the run ended first.
     outcome: Option<&'h Outcome>,
 }
 
-type Operations<'h> = BTreeMap<Id, Operation<'h>>;
+pub type Operations<'h> = BTreeMap<Id, Operation<'h>>;
 
 impl Operation<'_> {
-    fn state(&self) -> Option<&State> {
+    pub fn state(&self) -> Option<&State> {
         if let Some(Outcome::Done(state)) = self.outcome { Some(state) } else { None }
     }
 
@@ -45,7 +47,7 @@ impl Operation<'_> {
         self.state().is_some_and(|state| state.contains_key(&Element::Marker(other.id)))
     }
 
-    fn may_have_observed(&self, other: &Operation) -> bool {
+    pub fn may_have_observed(&self, other: &Operation) -> bool {
         match (self.change, self.state()) {
             _ if self.is_refused() || self.id == other.id => false,
             (Change::Delete { reads: false }, Some(_)) => other.invoked < self.completed,
@@ -70,14 +72,21 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
     findings.collect()
 }
 
-fn by_key(history: &History) -> BTreeMap<&Key, Operations<'_>> {
+pub fn by_key(history: &History) -> BTreeMap<&Key, Operations<'_>> {
     let (mut keys, mut all) = (BTreeMap::new(), BTreeMap::<_, Operations>::new());
     for (place, event) in history.events().iter().enumerate() {
         match &event.what {
-            What::Merging(Event::Invoked { id, key, change, must_succeed, .. }) => {
+            What::Merging(Event::Invoked { id, key, change, must_succeed, healthy_zone, .. }) => {
                 let (id, change, must_succeed) = (*id, *change, *must_succeed);
-                let operation =
-                    Operation { id, change, must_succeed, invoked: place, completed: Place::MAX, outcome: None };
+                let operation = Operation {
+                    id,
+                    change,
+                    must_succeed,
+                    healthy_zone: *healthy_zone,
+                    invoked: place,
+                    completed: Place::MAX,
+                    outcome: None,
+                };
                 keys.insert(id, key);
                 all.entry(key).or_default().insert(id, operation);
             }
@@ -192,6 +201,7 @@ mod tests {
                 sketch.settle();
             }
             sketch.record(What::Merging(Event::Invoked {
+                healthy_zone: None,
                 id,
                 node: 0,
                 key: Key::bare("k"),

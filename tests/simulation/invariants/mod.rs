@@ -24,7 +24,8 @@
 //! | [`complete_pages`] | P1 | a store has all pages of its collections and no others, after every restart and at the end | PatchWrongBase |
 //! | [`lost_elements`] | P1, P10 | a strict read of a collection returns each acknowledged element that no command may have removed; a move never loses its element | DropMovedElement |
 //! | [`extra_elements`] | P2, P10 | no element is a phantom, returns after its removal or reaches two consumers, except after a move of unknown outcome | |
-//! | [`merged_values`] | P1, P2, P3 | in a bucket with `collections = merge`, every state equals a model's: adds win, and each increment counts once | RemoveUnseenAdds, RepeatIncrements, ReviveRemovedElements |
+//! | [`merged_values`] | P1, P2, P3 | in a bucket with `collections = merge`, every state equals a model's: adds win, and each increment counts once | RemoveUnseenAdds, RepeatIncrements, ReviveRemovedElements, JoinDeltaAcrossGap |
+//! | [`local_quorums`] | P12 | a healthy zone waits for no other zone, and reads its own writes | CountRemoteReplica |
 //! | [`woken_waiters`] | docs/redis.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
 //! | [`ordered_messages`] | docs/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
 //! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
@@ -62,6 +63,7 @@ mod false_supersession;
 mod forgetful_stores;
 mod left_empty;
 mod linearizable;
+mod local_quorums;
 mod locked_once;
 mod lost_elements;
 mod lost_writes;
@@ -93,7 +95,7 @@ use crate::history::History;
 
 type Check = fn(&Timeline) -> Vec<Finding>;
 
-const INVARIANTS: [(&str, Check); 28] = [
+const INVARIANTS: [(&str, Check); 29] = [
     ("lost writes", lost_writes::check),
     ("left empty", left_empty::check),
     ("false supersession", false_supersession::check),
@@ -113,6 +115,7 @@ const INVARIANTS: [(&str, Check); 28] = [
     ("lost elements", lost_elements::check),
     ("extra elements", extra_elements::check),
     ("merged values", merged_values::check),
+    ("local quorums", local_quorums::check),
     ("woken waiters", woken_waiters::check),
     ("ordered messages", ordered_messages::check),
     ("newest survives", newest_survives::check),

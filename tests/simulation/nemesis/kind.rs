@@ -46,6 +46,8 @@ pub enum Kind {
     Unled,
     /// One node is partitioned from the other nodes. Clients can reach all nodes.
     Lonely,
+    /// One zone is partitioned from the others. Clients can reach all nodes.
+    IsolateZone,
     /// A machine loses power and starts again at once, while requests that it has seen are still running.
     Reboot,
     /// The node with this index stops gracefully and starts again. With bursts of one, restarts do not overlap.

@@ -226,6 +226,7 @@ impl Nemesis {
             Ending::Quicken(a, b) => {
                 sim.set_link_latency(a.as_str(), b.as_str(), LATENCY_MIN);
                 sim.set_link_max_message_latency(a.as_str(), b.as_str(), LATENCY_MAX);
+                cluster.delay_between_zones(sim, &a, &b);
                 sim.repair(a.as_str(), b.as_str());
             }
             Ending::Majority(ending) => {

@@ -56,6 +56,13 @@ impl Nemesis {
                     hosts.into_iter().partition(|host| owners.contains(host));
                 Some(self.cut(sim, owners, others))
             }
+            Kind::IsolateZone => {
+                let zones = cluster.zones()?;
+                let (zone, mut ids) = (self.rng.random_range(0..zones.count), 1..);
+                let nodes = hosts.into_iter().take(cluster.nodes.len());
+                let (inside, outside) = nodes.partition(|_| ids.next().is_some_and(|id| zones.of(id) == zone));
+                Some(self.cut(sim, inside, outside))
+            }
             Kind::Deaf => {
                 let (from, to) = self.two(&hosts)?;
                 sim.partition_oneway(from.as_str(), to.as_str());
