@@ -4,6 +4,7 @@
 //! - [`differential`] compares replies with those of `redis-server`.
 //! - [`collections`], [`blocking`] and [`pubsub`] cover what involves several nodes, and their limits.
 //! - [`merging`] covers buckets with `collections = merge`, through every interface.
+//! - [`regions`] covers local quorums in distant zones.
 //! - [`transactional`] and [`transactional_faults`] cover transactional buckets.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
@@ -85,6 +86,7 @@ mod notifications;
 mod ordering;
 mod pubsub;
 mod queues;
+mod regions;
 mod replication;
 mod scripting;
 mod servers;

@@ -1,0 +1,196 @@
+//! Local quorums, on two nodes in each of three zones. Nodes 1 and 4 are in the zone `east`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::process::Command;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kv::client::{Client, Locality};
+use kv::core::id::NodeId;
+use kv::testing::free_addresses;
+use kv::wire::report::{Inspect, Inspection};
+use kv_testing::wan::{self, Conditions, Wan};
+use kv_wire::zones::ZoneLink;
+
+use crate::http::Http;
+use crate::process::{Cluster, Setup, Site};
+use crate::redis::Redis;
+use crate::wait::{until, until_ok};
+
+const ZONES: [&str; 3] = ["east", "west", "south"];
+const ROUND_TRIP: Duration = Duration::from_millis(40);
+/// Database 0 has local quorums. Database 1 only merges.
+const BUCKETS: &str =
+    "[buckets.default]\ncollections = \"merge\"\nlocality = \"zone\"\n[buckets.db1]\nlocality = \"cluster\"\n";
+
+struct Regions {
+    cluster: Cluster,
+    wan: Wan,
+    /// For each node: the advertised, native, Redis and HTTP addresses.
+    addresses: Vec<Vec<String>>,
+}
+
+impl Regions {
+    async fn start() -> Regions {
+        let addresses = Vec::from_iter(free_addresses(24).unwrap().chunks(4).map(<[_]>::to_vec));
+        let relayed = Vec::from_iter(addresses.iter().zip(ZONES.repeat(2)).map(|(own, zone)| wan::Site {
+            zone: zone.into(),
+            advertise: own[0].clone(),
+            listen: own[1].clone(),
+        }));
+        let site = |own: &Vec<String>| Site { listen: own[1].clone(), address: own[0].clone(), namespace: None };
+        let mut cluster = Cluster::prepare(Setup {
+            nodes: 6,
+            own: "[timing]\npeer_timeout_ms = 3000\nrequest_timeout_ms = 20000\n".into(),
+            sync: "never",
+            coordination: "session_timeout_ms = 10000\n".into(),
+            partitions: 16,
+            sites: BTreeMap::from_iter((1..).zip(addresses.iter().map(site))),
+            ..Setup::default()
+        });
+        let shared = fs::read_to_string(cluster.path("cluster.toml")).unwrap();
+        let mut shared = format!("replication = 6\n{}{BUCKETS}", shared.replace("replication = 3\n", ""));
+        for ((id, own), site) in (1..).zip(&addresses).zip(&relayed) {
+            shared = shared.replace(&format!("id = {id}\n"), &format!("id = {id}\nzone = \"{}\"\n", site.zone));
+            let mut config = OpenOptions::new().append(true).open(cluster.config(id)).unwrap();
+            writeln!(config, "[resp]\nlisten = \"{}\"\n[http]\nlisten = \"{}\"", own[2], own[3]).unwrap();
+        }
+        fs::write(cluster.path("cluster.toml"), shared).unwrap();
+        let wan = Wan::start(relayed, Conditions { round_trip: ROUND_TRIP, ..Conditions::default() }).unwrap();
+        cluster.run_all().await;
+        Regions { cluster, wan, addresses }
+    }
+
+    async fn connect(&self, id: usize) -> Redis {
+        until_ok("the node listens", async || Redis::dial(&self.addresses[id - 1][2]).await).await
+    }
+
+    async fn until_links(&self, ids: &[u32], holds: impl Fn(&ZoneLink) -> bool) {
+        let client = self.cluster.patient_client().await;
+        for id in ids {
+            until_ok("the node reports that of both other zones", async || {
+                let report = client.inspect(NodeId(*id), Inspect::Stats).await;
+                let Ok(Inspection::Stats(stats)) = report else { return Err(format!("{report:?}")) };
+                let links = ZoneLink::from_counters(&stats.counters);
+                if links.len() == 2 && links.iter().all(&holds) { Ok(()) } else { Err(format!("{links:?}")) }
+            })
+            .await;
+        }
+    }
+
+    async fn until_converged(&self) {
+        let is_current =
+            |link: &ZoneLink| link.lag_ms == 0 && link.round_trip_us >= Some(ROUND_TRIP.as_micros() as u64);
+        self.until_links(&self.cluster.ids(), is_current).await;
+    }
+}
+
+fn words(pattern: &str, count: u32) -> String {
+    Vec::from_iter((0..count).map(|number| pattern.replace('#', &number.to_string()))).join(" ")
+}
+
+/// Nothing crosses the cut, so every reply proves that its request needed no other zone.
+#[tokio::test]
+async fn an_isolated_zone_serves_every_interface_and_converges() {
+    let regions = Regions::start().await;
+    let (mut east, mut neighbor, mut west) =
+        (regions.connect(1).await, regions.connect(4).await, regions.connect(2).await);
+    east.expect(&format!("HSET hash {}", words("f# #", 3000)), "3000").await;
+    east.expect(&format!("ZADD scores {}", words("# m#", 3000)), "3000").await;
+    east.expect(&format!("SADD deleted {}; WAIT 5 0", words("m#", 3000)), "5").await;
+    east.expect("RPUSH list a", "1").await;
+
+    regions.wan.change(|conditions| conditions.isolated = Some("east".into()));
+    east.expect("SET s 1; GET s; DEL s; SET s 2 EX 100; INCR s; DEL s; SET s 3; GET s", "3").await;
+    east.expect("HINCRBY hash f1 10; HDEL hash f2; ZINCRBY scores 5000 m1; DEL deleted; INCRBY n 5", "5").await;
+    east.expect("WAIT 5 100", "1").await;
+    neighbor.expect("HMGET hash f1 f2", "[11, nil]").await;
+    neighbor.expect("LRANGE list 0 -1", "[a]").await;
+    west.expect("HINCRBY hash f1 100; ZREM scores m2999; SADD deleted new; INCR n; GET s", "nil").await;
+
+    neighbor.expect("SELECT 1; KV.QUORUM LOCALITY ZONE; SADD override a; SCARD override", "1").await;
+    neighbor.expect("KV.QUORUM LOCALITY NEAR", "-ERR 'near' is not a locality").await;
+    let servers = regions.addresses.iter().map(|own| &own[0]);
+    let client =
+        Client::builder().servers(servers).zone("east").timeout(Duration::from_secs(20)).connect().await.unwrap();
+    for key in ["a", "b", "c", "d"] {
+        client.put(key, "native").bucket("db1").locality(Locality::Zone).await.unwrap();
+        neighbor.expect(&format!("GET {key}"), "native").await;
+    }
+    let http = Http(regions.addresses[0][3].clone());
+    assert_eq!(http.get("/buckets/db1/keys/a?locality=zone").await.status, 200);
+    assert_eq!(http.get("/buckets/db1/keys/a?locality=zone&n_val=2").await.status, 400);
+    let arguments = ["--servers", &regions.addresses[3][0], "read", "a", "--bucket", "db1", "--locality", "zone"];
+    let read = Command::new(env!("CARGO_BIN_EXE_kv-cli")).args(arguments).output().unwrap();
+    assert_eq!(read.stdout.trim_ascii(), b"native", "{read:?}");
+
+    east.expect(&format!("MSET {}", words("k# #", 200)), "OK").await;
+    regions.until_links(&[1, 4], |link| link.round_trip_us.is_none() && link.lag_ms > 0).await;
+    assert_eq!(http.get("/health/ready").await.status, 200);
+    for refused in ["SET lock 1 NX", "RPUSH list b", "DEL list", "KV.QUORUM LOCALITY CLUSTER; GET s"] {
+        east.expect(refused, "-").await;
+    }
+
+    regions.wan.change(|conditions| conditions.isolated = None);
+    regions.until_converged().await;
+    for id in 1..=3 {
+        let mut redis = regions.connect(id).await;
+        redis.expect("MGET s n k199", "[3, 6, 199]").await;
+        redis.expect("HMGET hash f1 f2", "[111, nil]").await;
+        redis.expect("ZRANGE scores -2 -1", "[m2998, m1]").await;
+        redis.expect("SMEMBERS deleted", "[new]").await;
+        redis.expect("SELECT 1; KV.QUORUM LOCALITY ZONE; SMEMBERS override", "[a]").await;
+    }
+}
+
+#[tokio::test]
+async fn exclusive_commands_see_local_writes_and_a_zone_survives_its_node() {
+    let mut regions = Regions::start().await;
+    let mut first = regions.connect(1).await;
+    first.expect(&format!("SADD busy {}", words("m#", 3000)), "3000").await;
+    let exclusive = join_all((1..=3).map(async |id| {
+        let mut redis = regions.connect(id).await;
+        redis.expect(&format!("SET s{id} a; APPEND s{id} b; EXPIRE s{id} 100; GET s{id}"), "ab").await;
+        redis.expect(&format!("RPUSH l{id} a; DEL l{id}; EXISTS l{id}"), "0").await;
+        redis.expect(&format!("SADD t{id} a; SPOP t{id}"), "a").await;
+        redis.expect(&format!("INCR w{id}; WATCH w{id}; GET w{id}; MULTI; INCR w{id}; EXEC"), "[2]").await;
+        let count = redis.sorted("SPOP busy 2").await.len();
+        assert!(count == 2 && redis.sorted("SMEMBERS busy").await.len() >= 2994);
+        redis.last_reply("SET lock 1 NX").await
+    }));
+    let writers = join_all((4..=6).map(async |id| {
+        let mut redis = regions.connect(id).await;
+        for number in 0.. {
+            redis.expect(&format!("SADD busy {id}-{number}"), "1").await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }));
+    tokio::select! {
+        locks = exclusive => assert_eq!(locks.iter().filter(|reply| *reply == "OK").count(), 1, "{locks:?}"),
+        _ = writers => unreachable!("they never stop"),
+    }
+
+    first.expect("KV.QUORUM R 1 W 1", "OK").await;
+    for number in 0..60 {
+        first.expect(&format!("SADD own{} {number}", number % 8), "1").await;
+        first.expect(&format!("SISMEMBER own{} {number}", number % 8), "1").await;
+    }
+
+    regions.cluster.kill(&[4]);
+    let client = regions.cluster.patient_client().await;
+    until("node 1 has lost its neighbor", async || match client.inspect(NodeId(1), Inspect::Status).await {
+        Ok(Inspection::Status(status)) => status.peers.iter().find(|peer| !peer.up).map(drop),
+        _ => None,
+    })
+    .await;
+    first.expect("KV.QUORUM SLOPPY; SET alone 1", "OK").await;
+    first.expect("SADD busy alone", "1").await;
+    regions.cluster.run_all().await;
+    regions.until_converged().await;
+    let members = first.sorted("SMEMBERS busy").await;
+    for id in 2..=6 {
+        assert!(regions.connect(id).await.sorted("SMEMBERS busy").await == members, "node {id}");
+    }
+}
